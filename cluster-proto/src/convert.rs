@@ -73,7 +73,8 @@ impl TryFrom<command::Op> for Op {
     type Error = Error;
 
     fn try_from(op: command::Op) -> Result<Self, Error> {
-        let (kind, name) = (kind(&op.kind)?, name(&op.name)?);
+        let kind = kind(&op.kind)?;
+        let name = name(&op.name)?;
         Ok(match (op.doc, op.created) {
             (Some(doc), _) => Self::Put {
                 kind,

@@ -175,7 +175,8 @@ fn cluster_change() -> impl Strategy<Value = ClusterChange> {
                 gossip: Secret(gossip),
                 tickets: Secret(tickets),
             };
-            let (ca_key, pepper) = (Secret(ca_key), Secret(pepper));
+            let ca_key = Secret(ca_key);
+            let pepper = Secret(pepper);
             ClusterChange::ReplaceSecrets {
                 ca_certificate,
                 ca_key,
@@ -200,7 +201,8 @@ fn used() -> impl Strategy<Value = QuotaUsage> {
         counts,
     )
         .prop_map(|(numbers, [period, resets], text, counts)| {
-            let ([key, ends_at_s, limit], [policy, limit_name, by]) = (numbers, text);
+            let [key, ends_at_s, limit] = numbers;
+            let [policy, limit_name, by] = text;
             QuotaUsage {
                 key,
                 period,

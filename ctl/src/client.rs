@@ -267,7 +267,8 @@ impl Client {
         call: RawCall,
         read: impl AsyncFn(Response<Incoming>) -> Result<T, String>,
     ) -> Result<T, Failure> {
-        let (method, path) = (call.method.clone(), call.path.clone());
+        let method = call.method.clone();
+        let path = call.path.clone();
         let read = async |response: Response<Incoming>| {
             let status = response.status();
             if status.is_success() {

@@ -46,7 +46,8 @@ pub(crate) fn shorten_cell(text: &str, width: usize) -> String {
     if length <= width || text.contains(' ') {
         return shorten(text, width);
     }
-    let (start, end) = (width.saturating_sub(1) / 2, length - width / 2);
+    let start = width.saturating_sub(1) / 2;
+    let end = length - width / 2;
     text.chars()
         .take(start)
         .chain(['…'])

@@ -178,7 +178,8 @@ mod tests {
 
     #[test]
     fn an_object_can_get_the_age_that_it_had_before_it_was_deleted() {
-        let (kind, name) = (Kind::Consumer, Name::min());
+        let kind = Kind::Consumer;
+        let name = Name::min();
         let put = || Op::Put {
             kind,
             name: name.clone(),

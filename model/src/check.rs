@@ -205,7 +205,8 @@ fn check_relations(
     overlap::check(after, change, violations);
     alias::check(after, change, violations);
     for kind in Kind::ALL {
-        let (count, what) = (after.count(kind), kind.plural());
+        let count = after.count(kind);
+        let what = kind.plural();
         let count_max = count_max(kind);
         if count > count_max {
             violations.object = what.to_owned();

@@ -63,7 +63,8 @@ impl<'c> Dependencies<'c> {
 
     /// Like [`objects_of`](Self::objects_of), for an object of any kind.
     pub fn used_by(&mut self, kind: Kind, name: &Name) -> Vec<(Kind, Name)> {
-        let (config, catalog) = (self.config, self.catalog);
+        let config = self.config;
+        let catalog = self.catalog;
         let mut open = check::references_of(config, kind, name, catalog);
         if let Some(route) = config.routes.get(name).filter(|_| kind == Kind::Route) {
             let is_called =

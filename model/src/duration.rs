@@ -31,7 +31,9 @@ pub fn parse(text: &str) -> Result<Duration, String> {
             "{text:?} is not a duration: write integers with ms, s, m, h or d, as in 250ms or 1m30s"
         )
     };
-    let (mut rest, mut shorter_units, mut ms) = (text, UNITS.iter(), 0u64);
+    let mut rest = text;
+    let mut shorter_units = UNITS.iter();
+    let mut ms = 0u64;
     loop {
         let (number, after) = rest.split_at(rest.bytes().take_while(u8::is_ascii_digit).count());
         let (unit, after) =

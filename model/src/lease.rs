@@ -152,7 +152,8 @@ mod tests {
 
     #[test]
     fn a_full_upstream_keeps_its_leases_and_blocks_no_other() {
-        let (mut leases, full) = (Leases::default(), Name::new("full").unwrap());
+        let mut leases = Leases::default();
+        let full = Name::new("full").unwrap();
         for port in 1..=1_000 {
             leases.register(&full, address(port), TTL_DEFAULT).unwrap();
         }
@@ -165,7 +166,8 @@ mod tests {
 
     #[test]
     fn an_expiry_changes_only_existing_leases() {
-        let (mut before, name) = (Leases::default(), Name::new("u").unwrap());
+        let mut before = Leases::default();
+        let name = Name::new("u").unwrap();
         for port in 1..=3 {
             before.register(&name, address(port), TTL_DEFAULT).unwrap();
         }

@@ -207,7 +207,8 @@ mod tests {
     use super::*;
 
     fn put(objects: &mut Objects<u64>, name: &str, revision: u64) {
-        let (created, changed) = (Revision(1), Revision(revision));
+        let created = Revision(1);
+        let changed = Revision(revision);
         let entry = Entry {
             created,
             changed,

@@ -153,7 +153,8 @@ mod tests {
 
     #[test]
     fn a_request_survives_concurrent_changes_of_the_leader() {
-        let (mut orders, name) = (Orders::default(), Name::new("a").unwrap());
+        let mut orders = Orders::default();
+        let name = Name::new("a").unwrap();
         let attempt = |leaf: &str| Order {
             leaf: leaf.to_owned(),
             attempts: 1,

@@ -124,7 +124,8 @@ mod tests {
     }
 
     fn store(object: &Value) -> (Config, Name) {
-        let (mut config, name) = (Config::default(), Name::new("a").unwrap());
+        let mut config = Config::default();
+        let name = Name::new("a").unwrap();
         let put = Op::Put {
             kind: Kind::Upstream,
             name: name.clone(),

@@ -192,7 +192,9 @@ fn object(kind: Kind, generator: &mut SchemaGenerator, policies: &[PolicyType]) 
 /// A policy has the fields of its type. `if` and `then` let validators report the errors in these
 /// fields; with `oneOf` they would only say that no type matches.
 fn policy(generator: &mut SchemaGenerator, policies: &[PolicyType]) -> Schema {
-    let (mut names, mut descriptions, mut types) = (Vec::new(), Vec::new(), Vec::new());
+    let mut names = Vec::new();
+    let mut descriptions = Vec::new();
+    let mut types = Vec::new();
     let mut snippets = Vec::new();
     for PolicyType {
         name,

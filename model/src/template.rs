@@ -198,7 +198,8 @@ pub fn split_query(text: &str) -> (&str, Option<&str>) {
 
 /// Yields each character with its offset and brace depth. Skips string literals in expressions.
 fn brace_depths(text: &str) -> impl Iterator<Item = (usize, char, usize)> {
-    let (mut level, mut quote) = (0_usize, None);
+    let mut level = 0_usize;
+    let mut quote = None;
     text.char_indices().filter_map(move |(at, char)| {
         match char {
             _ if quote == Some(char) => quote = None,

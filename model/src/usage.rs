@@ -55,7 +55,8 @@ pub fn period_key(counter: u64, period: u32) -> u64 {
 /// Returns the consumer in the description of a key, such as `consumer acme, route orders`. Quoted
 /// values come from clients, and are skipped.
 pub fn consumer_in(by: &str) -> Option<&str> {
-    let (mut is_quoted, mut is_escaped) = (false, false);
+    let mut is_quoted = false;
+    let mut is_escaped = false;
     let is_separator = |character: char| {
         is_quoted ^= character == '"' && !is_escaped;
         is_escaped = character == '\\' && !is_escaped;
@@ -424,7 +425,8 @@ mod tests {
                 dice = dice.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
                 shuffled.swap(at, usize::try_from((dice >> 33) % (at as u64 + 1)).unwrap());
             }
-            let (mut one, mut other) = (Usage::default(), Usage::default());
+            let mut one = Usage::default();
+            let mut other = Usage::default();
             one.apply(&reports);
             shuffled.iter().for_each(|report| drop(other.apply(std::slice::from_ref(report))));
             prop_assert!(one.iter().eq(other.iter()));

@@ -71,7 +71,8 @@ impl Api for Arc<Node> {
 
     async fn answer(&self, request: Request<Incoming>, origin: &Origin) -> Response<Body> {
         let request_id = hex::encode(&crate::tokens::random::<8>());
-        let (method, path) = (request.method().clone(), request.uri().path().to_owned());
+        let method = request.method().clone();
+        let path = request.uri().path().to_owned();
         let stopped = async {
             self.stopping().cancelled().await;
             tokio::time::sleep(STOP_GRACE).await;

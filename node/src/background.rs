@@ -74,11 +74,13 @@ pub(crate) async fn while_leader<S, F>(
     S: Default,
     F: Future<Output = S>,
 {
-    let (mut term, mut state) = (None, S::default());
+    let mut term = None;
+    let mut state = S::default();
     loop {
         let now = leading_term();
         if now != term {
-            (term, state) = (now, S::default());
+            term = now;
+            state = S::default();
         }
         if term.is_some() {
             state = Box::pin(round(state)).await;
@@ -119,7 +121,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_stop_cancels_tasks_and_waits_for_the_graceful_ones() {
-        let (tasks, finished) = (Tasks::default(), Arc::new(AtomicU32::new(0)));
+        let tasks = Tasks::default();
+        let finished = Arc::new(AtomicU32::new(0));
         let work = |amount| {
             let finished = finished.clone();
             async move {

@@ -47,7 +47,8 @@ impl Change {
     /// Returns `None` if the history no longer has the revision.
     pub(crate) fn new(past: &Past, revision: Revision) -> Option<Self> {
         let event = past.history.event_of(revision)?;
-        let (mut objects, mut affects_callers) = (BTreeMap::new(), false);
+        let mut objects = BTreeMap::new();
+        let mut affects_callers = false;
         for Difference {
             kind,
             name,
@@ -79,7 +80,8 @@ impl Change {
                 objects.entry((kind, name)).or_default();
             }
         }
-        let (author, message) = (event.author.clone(), event.action.message.clone());
+        let author = event.author.clone();
+        let message = event.action.message.clone();
         Some(Self {
             revision,
             author,
@@ -337,7 +339,8 @@ mod tests {
 
     /// Returns the harm of a route whose requests all end like this one, after they have succeeded.
     fn harm(status: u16, policy: Option<&str>, fault: Option<Fault>) -> Harm {
-        let (mut history, mut recorder) = (History::default(), Recorder::new(&[]));
+        let mut history = History::default();
+        let mut recorder = Recorder::new(&[]);
         for at_s in 3..60 {
             let mut record = Record {
                 route: recorder.route_id("shop"),

@@ -220,7 +220,8 @@ impl Doctor {
 
     /// Judges the traffic of the routes. Returns `true` if an incident is open, or has just ended.
     async fn judge(&self, node: &Node, member: &Member) -> bool {
-        let (now_s, watched) = (clock::unix_s(), self.incidents.lock().watched());
+        let now_s = clock::unix_s();
+        let watched = self.incidents.lock().watched();
         let was_open = !watched.is_empty();
         let evidence = routes::collect(node, member, watched, now_s).await;
         let mut incidents = self.incidents.lock();
@@ -239,7 +240,8 @@ impl Doctor {
             measuring,
             self.stored.refresh(node)
         );
-        let (space, now_ms) = (space.flatten(), clock::unix_ms());
+        let space = space.flatten();
+        let now_ms = clock::unix_ms();
         let visit = CheckContext {
             doctor: self,
             node,
@@ -325,7 +327,8 @@ fn until_next_slice() -> Duration {
 
 /// Examines the node at intervals.
 pub(crate) async fn watch(doctor: Arc<Doctor>, node: Arc<Node>, member: Arc<Member>) {
-    let (member, mut ticks) = (&*member, 0);
+    let member = &*member;
+    let mut ticks = 0;
     loop {
         tokio::time::sleep(until_next_slice()).await;
         config::track_lag(&doctor, &node, member);

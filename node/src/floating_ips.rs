@@ -166,8 +166,10 @@ impl<'a> Driver<'a> {
     }
 
     fn tick(&mut self, member: &Member, watch: BTreeSet<IpAddr>) {
-        let (node, is_draining) = (self.node, self.node.phase() == Phase::Draining);
-        let (me, voters) = (member.identity.node_id, member.consensus.status().voters);
+        let node = self.node;
+        let is_draining = self.node.phase() == Phase::Draining;
+        let me = member.identity.node_id;
+        let voters = member.consensus.status().voters;
         let state = match node.ready() {
             Ok(()) => None,
             // The phase may have changed since it was read.
@@ -207,7 +209,8 @@ impl<'a> Driver<'a> {
             .send_replace(hold.is_empty() || is_draining && !is_leaving);
         self.wait_for_long_requests(steps.values().any(|step| *step == HandoverStep::Notify));
         self.follow_steps(steps, &hold);
-        let (probe, announce) = (packets_of(Packet::Probe), packets_of(Packet::Announcement));
+        let probe = packets_of(Packet::Probe);
+        let announce = packets_of(Packet::Announcement);
         self.announcer.update(Update {
             watch,
             hold,
@@ -249,10 +252,8 @@ impl<'a> Driver<'a> {
     /// Reports long requests to the state machine while a handover is in its first step. Each response
     /// closes its connection then, so an old connection is idle or has a long request.
     fn wait_for_long_requests(&mut self, is_notifying: bool) {
-        let (now_ms, finished) = (
-            self.node.floating.now_ms(),
-            self.long_search.try_join_next(),
-        );
+        let now_ms = self.node.floating.now_ms();
+        let finished = self.long_search.try_join_next();
         if !is_notifying || !self.long_search.is_empty() {
             return;
         }
@@ -290,7 +291,8 @@ impl<'a> Driver<'a> {
             .collect();
         self.drop_syns(filtered);
         if !draining.is_empty() && self.search.is_empty() {
-            let (now_ms, ports) = (self.node.floating.now_ms(), self.ports.clone());
+            let now_ms = self.node.floating.now_ms();
+            let ports = self.ports.clone();
             self.search.spawn_blocking(move || {
                 (now_ms, connections::without_connections(draining, &ports))
             });

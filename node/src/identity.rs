@@ -167,7 +167,8 @@ pub(crate) struct Founded {
 /// Creates a cluster: its id, CA, gossip key, pepper and first admin token, and the identity of
 /// node 1. Nothing is stored before [`NodeIdentity::store`].
 pub(crate) fn found(data: &Path, info: &NodeInfo) -> Result<Founded, Error> {
-    let (cluster_id, node_id) = (hex::encode(&tokens::random::<16>()), NodeId(1));
+    let cluster_id = hex::encode(&tokens::random::<16>());
+    let node_id = NodeId(1);
     let authority = Authority::generate(&cluster_id)?;
     let (identity, node) = first_member(data, info, &authority, (&cluster_id, 1), node_id)?;
     let admin = tokens::Admin::generate();
@@ -347,7 +348,9 @@ impl NodeIdentity {
 
     /// The identity of this node in the Raft group. Other members reach it at `address`.
     pub(crate) fn raft_identity(&self, address: String) -> raft::Identity {
-        let (node_id, cluster_id, epoch) = (self.node_id, self.cluster_id.clone(), self.epoch);
+        let node_id = self.node_id;
+        let cluster_id = self.cluster_id.clone();
+        let epoch = self.epoch;
         raft::Identity {
             node_id,
             cluster_id,

@@ -155,7 +155,8 @@ async fn relay(node: Arc<Node>, question: Relay) -> Result<Result<(), WebhookFai
 }
 
 fn subscriber(webhook: &Webhook) -> Subscriber {
-    let (name, created) = (&webhook.name, webhook.created);
+    let name = &webhook.name;
+    let created = webhook.created;
     Subscriber {
         id: format!("{name}@{created}"),
         created,
@@ -261,8 +262,9 @@ impl Sender {
                     &self.node.settings.name,
                     &notifications,
                 );
-                let (notifier, node, member) =
-                    (self.notifier.clone(), self.node.clone(), member.clone());
+                let notifier = self.notifier.clone();
+                let node = self.node.clone();
+                let member = member.clone();
                 self.deliveries.spawn(Box::pin(deliver(
                     notifier,
                     node,
@@ -317,7 +319,8 @@ async fn observe(node: &Node, member: &Member) -> Observation {
     for problem in &mut report.problems {
         message::name_finders(problem, report.nodes.len(), |id| member.name_of(id));
     }
-    let (now_ms, history) = (clock::unix_ms(), member.consensus.past().history);
+    let now_ms = clock::unix_ms();
+    let history = member.consensus.past().history;
     let recent = history
         .events()
         .take_while(|event| now_ms.saturating_sub(event.at_ms) < REVERT_AGE_MAX_MS);

@@ -15,7 +15,8 @@ pub(crate) async fn follow(node: Arc<Node>) {
     let Ok(sources) = node.with_gateway(Gateway::sources) else {
         return;
     };
-    let (config, failures) = (node.config.clone(), node.registry_failures.clone());
+    let config = node.config.clone();
+    let failures = node.registry_failures.clone();
     Clients {
         config,
         sources,

@@ -108,7 +108,10 @@ pub(crate) async fn lead(
     node: Arc<Node>,
     member: Arc<Member>,
 ) {
-    let (rollouts, doctor, node, member) = (&rollouts, &doctor, &*node, &*member);
+    let rollouts = &rollouts;
+    let doctor = &doctor;
+    let node = &*node;
+    let member = &*member;
     let round = |(phase, mut steps): (Option<PhaseWatch>, StepWatches)| async move {
         let (config, mut findings) = (
             member.consensus.config().borrow().clone(),
@@ -208,7 +211,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_short_phase_lasts_until_three_whole_slices_were_judged() {
-        let (began, duration) = (Instant::now(), Duration::from_secs(10));
+        let began = Instant::now();
+        let duration = Duration::from_secs(10);
         assert!(!is_over(began, duration, 3, 12));
         tokio::time::advance(duration).await;
         assert!(is_over(began, duration, 3, 12) && !is_over(began, duration, 3, 11));

@@ -232,7 +232,8 @@ impl Runner {
         // Open admin requests still need the member. But a slow client must not delay the handover.
         let _ = tokio::time::timeout(admin::STOP_GRACE, node.tasks.stop()).await;
         if let Some(member) = node.member.replace(None) {
-            let (view, data) = (member.limits.clone(), node.settings.data.clone());
+            let view = member.limits.clone();
+            let data = node.settings.data.clone();
             write_to_disk("save the counts of rate limits", move || {
                 view.save_windows(&data)
             })

@@ -252,7 +252,8 @@ impl Settings {
 
     /// Derives the advertised addresses that are not set from the addresses of the listeners.
     fn derive_addresses(&mut self) {
-        let (peer, admin) = (self.peer, self.admin);
+        let peer = self.peer;
+        let admin = self.admin;
         if self.advertise.is_none() {
             let is_dialable = !peer.ip().is_unspecified() && peer.port() != 0;
             let towards_nodes = || {

@@ -337,7 +337,8 @@ mod tests {
 
     #[test]
     fn keys_have_the_documented_format() {
-        let (one, other) = (issue_key(), issue_key());
+        let one = issue_key();
+        let other = issue_key();
         assert_ne!(one, other);
         assert_eq!(one.len(), 8 + 30 + 6);
         assert!(model::key::is_well_formed(&one));

@@ -136,7 +136,8 @@ impl Traffic {
         self: &Arc<Self>,
         work: impl FnOnce(&Self) -> T + Send + 'static,
     ) -> anyhow::Result<T> {
-        let (traffic, turn) = (self.clone(), self.readers.clone().acquire_owned().await?);
+        let traffic = self.clone();
+        let turn = self.readers.clone().acquire_owned().await?;
         let working = panics::spawn_blocking(move || {
             let _turn = turn;
             work(&traffic)
@@ -276,7 +277,8 @@ impl Traffic {
     /// Adds up the traffic in this range of Unix seconds. Also returns when the statistics begin,
     /// if there are any.
     fn sum(&self, times_s: &Range<u64>, parts: Parts) -> (Counts, Option<u64>) {
-        let (mut counts, mut first_s) = (Counts::default(), None);
+        let mut counts = Counts::default();
+        let mut first_s = None;
         self.read(DAY_S, times_s, parts, &mut |summary| {
             first_s = Some(first_s.map_or(summary.from_s, |first: u64| first.min(summary.from_s)));
             counts.add(summary);

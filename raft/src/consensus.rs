@@ -133,7 +133,8 @@ impl Consensus {
         announced.retain(|node, _| *node <= identity.node_id);
         let directory = Directory::following(&storage, announced);
         let addresses = Addresses::default();
-        let (known, book) = (directory.clone(), addresses.clone());
+        let known = directory.clone();
+        let book = addresses.clone();
         let dial = Arc::new(TlsDial::new(&identity.cluster_id, &tls.client, known, book));
         Self::start_over(
             storage,
@@ -158,9 +159,11 @@ impl Consensus {
         let identity = Arc::new(identity);
         let config = Arc::new(settings.openraft(&identity.cluster_id)?);
         let peers = Peers::new(identity.clone(), dial);
-        let (state_machine, log) = (storage.state_machine.clone(), storage.log.clone());
+        let state_machine = storage.state_machine.clone();
+        let log = storage.log.clone();
         let cutoff = compaction::Cutoff::default();
-        let (cluster, callers) = (state_machine.cluster(), stopped::Callers::default());
+        let cluster = state_machine.cluster();
+        let callers = stopped::Callers::default();
         let network = network::Network {
             peers: peers.clone(),
             cutoff: cutoff.clone(),
@@ -428,7 +431,8 @@ impl Consensus {
     /// # Errors
     /// [`Error::Io`] if the data directory has no space for the backup.
     pub async fn backup(&self) -> Result<Backup, Error> {
-        let (state, snapshots) = (self.state(), self.inner.snapshots.clone());
+        let state = self.state();
+        let snapshots = self.inner.snapshots.clone();
         blocking::run(move || Backup::write(&state, &snapshots)).await?
     }
 

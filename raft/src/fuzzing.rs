@@ -224,7 +224,8 @@ const HIGH_WATER: &str = "/high-water";
 /// # Errors
 /// If it is damaged.
 pub fn raise_high_water(bytes: &[u8]) -> Result<Vec<u8>, String> {
-    let (files, path) = (MemoryFiles::default(), Path::new(HIGH_WATER));
+    let files = MemoryFiles::default();
+    let path = Path::new(HIGH_WATER);
     files.put(path, bytes);
     let mut file = HighWater::open(&files, path, false).map_err(text)?;
     let before = file.mark().clone();

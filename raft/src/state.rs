@@ -351,7 +351,8 @@ impl State {
         steps: &mut Vec<Step>,
         change: impl FnOnce(&mut Cluster) -> T,
     ) -> T {
-        let (before, logins) = (cluster_parts(&self.cluster), self.cluster.logins.clone());
+        let before = cluster_parts(&self.cluster);
+        let logins = self.cluster.logins.clone();
         let leases = self.cluster.leases.clone();
         let changed = change(Arc::make_mut(&mut self.cluster));
         let after = cluster_parts(&self.cluster);
@@ -462,7 +463,8 @@ mod tests {
             })
         };
         let log_in = |id: &str, sso: &str| {
-            let (digest, label) = (String::new(), id.to_owned());
+            let digest = String::new();
+            let label = id.to_owned();
             let token = AdminToken {
                 digest,
                 role: Role::Admin,
@@ -481,7 +483,8 @@ mod tests {
                 login,
             })
         };
-        let (mut state, mut steps) = (State::default(), Vec::new());
+        let mut state = State::default();
+        let mut steps = Vec::new();
         for (command, ids) in [
             (change(0, vec![put("a", "one"), put("b", "one")]), ""),
             (log_in("1", "a"), "1"),

@@ -87,10 +87,8 @@ fn run_gwctl(gwnode: &Path, contexts: &Path, arguments: &[&str]) -> String {
 /// The original cluster keeps running. Returns the state before and after.
 pub fn back_up_and_restore(admin: &Admin) -> Restored {
     let dir = TempDir::new().expect("a temporary directory");
-    let (file, socket) = (
-        dir.path().join("backup"),
-        admin.socket().display().to_string(),
-    );
+    let file = dir.path().join("backup");
+    let socket = admin.socket().display().to_string();
     let words = [
         "--socket",
         &socket,
@@ -227,7 +225,8 @@ impl Cluster {
     /// Like [`Cluster::restored`], with more options for `gwnode restore`, such as the key of an
     /// encrypted backup.
     pub fn restored_with(source: &Path, options: &[&str]) -> Self {
-        let (program, dir) = (gwnode(), TempDir::new().expect("a temporary directory"));
+        let program = gwnode();
+        let dir = TempDir::new().expect("a temporary directory");
         let mut node = Node::new(&program, dir.path().join("node1"), None);
         let restored = node.restore_with(source, options);
         assert!(
@@ -236,7 +235,9 @@ impl Cluster {
             String::from_utf8_lossy(&restored.stderr)
         );
         node.start();
-        let (nodes, folders, environment) = (vec![node], Vec::new(), BTreeMap::new());
+        let nodes = vec![node];
+        let folders = Vec::new();
+        let environment = BTreeMap::new();
         Self {
             nodes,
             formed: Value::Null,
@@ -312,7 +313,8 @@ impl Cluster {
 
     /// Adds a node to the cluster, waits until it has its role, and returns its id.
     pub fn join(&mut self) -> u64 {
-        let (token, address) = (self.token(), self.nodes[0].peer.to_string());
+        let token = self.token();
+        let address = self.nodes[0].peer.to_string();
         let joined = self.add().admin.must(
             "POST",
             "/v1/cluster/join",

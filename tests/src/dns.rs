@@ -109,7 +109,8 @@ impl Shared {
 
     /// Returns the response to a query with one question (RFC 1035, section 4).
     fn answer(&self, query: &[u8]) -> Option<Vec<u8>> {
-        let (mut name, mut at) = (String::new(), 12);
+        let mut name = String::new();
+        let mut at = 12;
         loop {
             let length = usize::from(*query.get(at)?);
             let label = query.get(at + 1..at + 1 + length)?;

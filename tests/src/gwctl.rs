@@ -122,7 +122,8 @@ pub fn formed(dir: &Path) -> (Cluster, Gwctl) {
     let cluster = Cluster::form(1);
     let gwctl = Gwctl::new(dir);
     let text = |name: &str| Value::from(cluster.formed[name].as_str().expect("text")).to_string();
-    let (token, ca) = (text("admin_token"), text("ca_certificate"));
+    let token = text("admin_token");
+    let ca = text("ca_certificate");
     let file = format!(
         "current = \"test\"\n[contexts.test]\naddresses = [\"{}\"]\ntoken = {token}\nca = {ca}\n",
         cluster.nodes[0].admin_tls,

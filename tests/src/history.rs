@@ -145,7 +145,8 @@ impl Operation {
 impl fmt::Display for Operation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ms = |us: u64| format!("{}.{:03} ms", us / 1_000, us % 1_000);
-        let (from, to) = (ms(self.called_us), ms(self.returned_us));
+        let from = ms(self.called_us);
+        let to = ms(self.returned_us);
         write!(
             f,
             "{from} to {to}, client {} at {}: {:?}: {:?}",

@@ -85,15 +85,18 @@ impl Keys {
     /// Starts to issue keys at these nodes. [`Keys::create_route`] must have been called. Times are
     /// relative to `began`.
     pub fn start(members: &[Member], began: Instant, seed: u64) -> Self {
-        let (members, stop) = (Mutex::new(members.to_vec()), AtomicBool::new(false));
+        let members = Mutex::new(members.to_vec());
+        let stop = AtomicBool::new(false);
         let shared = Arc::new(Shared {
             began,
             members,
             stop,
         });
-        let (worker, mut rng) = (shared.clone(), Rng::new(seed, CLIENT.into()));
+        let worker = shared.clone();
+        let mut rng = Rng::new(seed, CLIENT.into());
         let thread = thread::spawn(move || {
-            let (mut recording, mut keys) = (KeyRecording::default(), Vec::new());
+            let mut recording = KeyRecording::default();
+            let mut keys = Vec::new();
             while !worker.stop.load(Ordering::Relaxed) {
                 if let Some((revoked, key)) =
                     worker.issue_and_revoke(&mut rng, &mut recording.operations)
@@ -166,7 +169,8 @@ impl Shared {
             operations,
         )?;
         let body = issued.answer.json();
-        let (id, key) = (body["id"].as_str()?, body["key"].as_str()?.to_owned());
+        let id = body["id"].as_str()?;
+        let key = body["key"].as_str()?.to_owned();
         let mut checks: Vec<KeyCheck> = members
             .iter()
             .filter_map(|member| self.check_key(member, &key))
@@ -174,7 +178,8 @@ impl Shared {
         let target = format!("/v1/keys/{id}");
         let AcknowledgedChange { revision, .. } =
             self.change(rng, "DELETE", &target, &Value::Null, TRIES, operations)?;
-        let (revoked_at, revoked_us) = (Instant::now(), self.now_us());
+        let revoked_at = Instant::now();
+        let revoked_us = self.now_us();
         // In parallel, so that a paused node does not delay the others.
         let after: Vec<Vec<KeyCheck>> = thread::scope(|scope| {
             let key = &key;
@@ -213,7 +218,9 @@ impl Shared {
         let called_us = self.now_us();
         let key = format!("{method} {target} {called_us}");
         let target = format!("{target}?timeout={}", TIMEOUT.0);
-        let (mut node, mut first, mut acknowledged) = (String::new(), None, None);
+        let mut node = String::new();
+        let mut first = None;
+        let mut acknowledged = None;
         for _ in 0..tries {
             let member = rng.choose(&self.members()).clone();
             let admin = member.admin.within(TIMEOUT.1);
@@ -293,7 +300,8 @@ impl Shared {
         let began_us = self.now_us();
         let answer =
             http::get_within(REQUEST_TIMEOUT, member.proxy, PATH, &[("x-api-key", key)]).ok()?;
-        let (node, ended_us) = (member.name.clone(), self.now_us());
+        let node = member.name.clone();
+        let ended_us = self.now_us();
         Some(KeyCheck {
             node,
             began_us,

@@ -28,7 +28,8 @@ impl Load {
     /// `rate` is the total number of requests per second.
     pub fn start(proxies: &[SocketAddr], clients: usize, rate: u32, target: &str) -> Self {
         let client = |proxy: SocketAddr| {
-            let (mut connection, target) = (None, target.to_owned());
+            let mut connection = None;
+            let target = target.to_owned();
             Box::new(move || {
                 let answer = http::get_on(&mut connection, proxy, &target);
                 answer
@@ -48,7 +49,8 @@ impl Load {
         let stop = Arc::<AtomicBool>::default();
         let balancer = Balancer::start(nodes, stop.clone());
         let client = |at| {
-            let (mut client, target) = (balancer.client(at), target.to_owned());
+            let mut client = balancer.client(at);
+            let target = target.to_owned();
             Box::new(move || client.get(&target).and_then(|answer| must_be_ok(&answer))) as Client
         };
         Self::run(stop, (0..clients).map(client).collect(), rate)
@@ -60,15 +62,15 @@ impl Load {
     }
 
     fn run(stop: Arc<AtomicBool>, clients: Vec<Client>, rate: u32) -> Self {
-        let (done, failures) = (
-            Arc::<AtomicUsize>::default(),
-            Arc::<Mutex<Vec<String>>>::default(),
-        );
+        let done = Arc::<AtomicUsize>::default();
+        let failures = Arc::<Mutex<Vec<String>>>::default();
         let pause = Duration::from_secs(1)
             * u32::try_from(clients.len()).expect("a handful of clients")
             / rate;
         let clients = clients.into_iter().map(|mut client| {
-            let (stop, done, failures) = (stop.clone(), done.clone(), failures.clone());
+            let stop = stop.clone();
+            let done = done.clone();
+            let failures = failures.clone();
             thread::spawn(move || {
                 let mut due = Instant::now();
                 while !stop.load(Ordering::Relaxed) {

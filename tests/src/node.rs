@@ -94,7 +94,9 @@ impl Node {
     /// Creates a node with this data directory, without starting it. With `links`, other nodes
     /// reach it through a relay.
     pub fn new(program: &Path, data: PathBuf, links: Option<&Links>) -> Self {
-        let (proxy, listens, admin_tls) = (free_port(), free_port(), free_port());
+        let proxy = free_port();
+        let listens = free_port();
+        let admin_tls = free_port();
         let admin = Admin::at(&data);
         let pid = Arc::<AtomicU32>::default();
         let peer = links.map_or(listens, |links| {
@@ -104,7 +106,8 @@ impl Node {
                 Some(pid.clone()),
             )
         });
-        let (program, environment) = (program.to_owned(), BTreeMap::new());
+        let program = program.to_owned();
+        let environment = BTreeMap::new();
         Self {
             proxy,
             peer,
@@ -130,7 +133,9 @@ impl Node {
     /// Changes the addresses for other nodes and for the admin API at the next start. Not for nodes
     /// with links.
     pub fn set_addresses(&mut self, (peer, admin_tls): (SocketAddr, SocketAddr)) {
-        (self.listens, self.peer, self.admin_tls) = (peer, peer, admin_tls);
+        self.listens = peer;
+        self.peer = peer;
+        self.admin_tls = admin_tls;
     }
 
     /// Selects new free ports for other nodes and for the admin API at the next start. Not for

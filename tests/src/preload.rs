@@ -61,10 +61,8 @@ impl Preload {
 
     /// Sets the system clock of one of these nodes this many seconds ahead, with immediate effect.
     pub fn set_clock(&self, node: &Node, ahead_s: i64) {
-        let (file, new) = (
-            self.clock_file(node),
-            self.library.with_file_name("new-clock"),
-        );
+        let file = self.clock_file(node);
+        let new = self.library.with_file_name("new-clock");
         let written =
             std::fs::write(&new, ahead_s.to_string()).and_then(|()| std::fs::rename(new, file));
         written.expect("the file can be written");

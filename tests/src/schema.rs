@@ -15,7 +15,8 @@ pub const TEXT: &str = include_str!("../../ctl/config.schema.json");
 /// Returns one line for each error.
 pub fn check(document: &Value) -> Result<(), String> {
     static COMPILED: LazyLock<(Schemas, SchemaIndex)> = LazyLock::new(|| {
-        let (mut compiler, mut schemas) = (Compiler::new(), Schemas::new());
+        let mut compiler = Compiler::new();
+        let mut schemas = Schemas::new();
         let schema = serde_json::from_str(TEXT).expect("the schema is JSON");
         compiler
             .add_resource("config.schema.json", schema)

@@ -75,7 +75,8 @@ impl Watch {
     /// Starts without nodes. Times are relative to `began`. Only routes with this prefix are
     /// recorded.
     pub fn new(began: Instant, prefix: &str) -> Self {
-        let (reports, stop) = (Mutex::default(), AtomicBool::new(false));
+        let reports = Mutex::default();
+        let stop = AtomicBool::new(false);
         let shared = Shared {
             began,
             prefix: prefix.to_owned(),
@@ -138,7 +139,8 @@ impl Shared {
         let called_us = self.now_us();
         if view && let Ok(answer) = admin.ask("GET", "/v1/routes?limit=10000", &Value::Null) {
             let outcome = response::outcome(&Action::ReadAll, &answer, &self.prefix);
-            let (returned_us, node) = (self.now_us(), member.name.clone());
+            let returned_us = self.now_us();
+            let node = member.name.clone();
             let action = Action::ReadAll;
             self.lock().views.push(Operation {
                 client: 0,
@@ -176,7 +178,8 @@ fn sample(node: &str, status: &Value) -> Option<Sample> {
 /// confirms the read.
 pub fn last_read(member: &Member, began: Instant, prefix: &str) -> Operation {
     let now_us = || u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
-    let (called_us, node) = (now_us(), member.name.clone());
+    let called_us = now_us();
+    let node = member.name.clone();
     let target = "/v1/routes?limit=10000&consistency=linearizable";
     let outcome = until("a final read succeeds", || {
         let answer = member.admin.ask("GET", target, &Value::Null).ok()?;

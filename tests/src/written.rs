@@ -86,10 +86,8 @@ impl ChangedRoute {
             "match": [{"path": {"exact": format!("/{}", self.name)}}],
             "respond": {"status": 200, "body": number.to_string()},
         });
-        let (target, key) = (
-            format!("/v1/routes/{}?timeout=1s", self.name),
-            format!("{}-{number}", self.name),
-        );
+        let target = format!("/v1/routes/{}?timeout=1s", self.name);
+        let key = format!("{}-{number}", self.name);
         let answer = until("a change is acknowledged", || {
             let answer = admin.ask_with("PUT", &target, &[("idempotency-key", &key)], &spec);
             answer.ok().filter(|answer| answer.status == 200)
@@ -152,8 +150,9 @@ impl Writers {
         mut state: T,
         write: impl Fn(&mut T, &Admin) -> bool + Send + 'static,
     ) -> JoinHandle<T> {
-        let (admin, stop, acknowledged) =
-            (admin.clone(), self.stop.clone(), self.acknowledged.clone());
+        let admin = admin.clone();
+        let stop = self.stop.clone();
+        let acknowledged = self.acknowledged.clone();
         thread::spawn(move || {
             while !stop.load(Ordering::Relaxed) {
                 let is_acknowledged = write(&mut state, &admin);

@@ -280,10 +280,8 @@ fn run_job(name: &str, mut command: Command) -> bool {
             None
         }
         Ok(output) => {
-            let (stdout, stderr) = (
-                String::from_utf8_lossy(&output.stdout),
-                String::from_utf8_lossy(&output.stderr),
-            );
+            let stdout = String::from_utf8_lossy(&output.stdout);
+            let stderr = String::from_utf8_lossy(&output.stderr);
             Some(format!("{}\n{stdout}{stderr}", output.status))
         }
         Err(error) => Some(format!("can't start it: {error}")),

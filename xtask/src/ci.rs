@@ -67,7 +67,8 @@ pub(crate) fn run(sh: &Shell, args: &Args) -> Result<()> {
     sh.set_var("CLIPPY_ARGS", "--deny=warnings");
     let mut times = Vec::new();
     for check in checks {
-        let (name, start) = (format!("{check:?}").to_lowercase(), Instant::now());
+        let name = format!("{check:?}").to_lowercase();
+        let start = Instant::now();
         eprintln!("\n== {name}");
         run_check(sh, check).with_context(|| format!("`cargo xtask ci {name}` failed"))?;
         times.push(format!("{name} {} s", start.elapsed().as_secs()));

@@ -200,7 +200,8 @@ fn release(sh: &Shell, args: &Args, dist: &Path) -> Result<()> {
     }
     packages::build(sh, &folder, dist)?;
     image::release_image(sh, &folder, DEFAULT_TAG)?;
-    let (tag, arch) = (format!("phalanx:{VERSION}"), std::env::consts::ARCH);
+    let tag = format!("phalanx:{VERSION}");
+    let arch = std::env::consts::ARCH;
     cmd!(sh, "docker tag {DEFAULT_TAG} {tag}").run()?;
     cmd!(
         sh,
@@ -254,10 +255,8 @@ mod tests {
 
     #[test]
     fn a_tag_must_agree_with_the_version_and_the_changelog() {
-        let (tag, changelog) = (
-            format!("v{VERSION}"),
-            format!("# Changelog\n\n## {VERSION} (2030-01-31)\n"),
-        );
+        let tag = format!("v{VERSION}");
+        let changelog = format!("# Changelog\n\n## {VERSION} (2030-01-31)\n");
         assert!(check_git_tag(&tag, &changelog).is_ok());
         assert!(check_git_tag(&format!("{tag}1"), &changelog).is_err());
         assert!(check_git_tag(&tag, &format!("## Unreleased\n## {VERSION}-rc.1\n")).is_err());

@@ -117,7 +117,8 @@ fn import_cases(sh: &Shell, gwctl: &Path) -> Result<Vec<Generated>> {
 /// Returns the number and both versions of the first line that differs, or `None` if the texts are
 /// equal.
 fn first_difference(current: &str, expected: &str) -> Option<String> {
-    let (mut current, mut expected) = (current.split('\n'), expected.split('\n'));
+    let mut current = current.split('\n');
+    let mut expected = expected.split('\n');
     let mut number = 0;
     loop {
         number += 1;

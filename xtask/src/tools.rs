@@ -323,10 +323,8 @@ fn conda(sh: &Shell, package: &str, version: &str, program: &str) -> Result<()> 
         bail!("neither {program} nor micromamba is in PATH: install one of them");
     }
     announce(&format!("{package} {version}"), "conda-forge");
-    let (root, prefix) = (
-        tools_dir().join("conda"),
-        tools_dir().join("conda").join(package),
-    );
+    let root = tools_dir().join("conda");
+    let prefix = tools_dir().join("conda").join(package);
     let options = [
         "--quiet",
         "--yes",
@@ -367,10 +365,8 @@ fn pip_install(sh: &Shell, requirements: &str, packages: &Path) -> Result<()> {
     }
     // Compiled packages work with one version of Python only.
     let version = cmd!(sh, "python3 --version").read()?;
-    let (stamp, wanted) = (
-        packages.join("installed"),
-        version + &sh.read_file(requirements)?,
-    );
+    let stamp = packages.join("installed");
+    let wanted = version + &sh.read_file(requirements)?;
     if sh
         .read_file(&stamp)
         .is_ok_and(|installed| installed == wanted)

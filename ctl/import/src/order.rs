@@ -104,7 +104,8 @@ struct Conflict {
 
 impl Conflict {
     fn find(rules: &[Rule], winner: usize, loser: usize, solved: &HashSet<String>) -> Option<Self> {
-        let (one, other) = (&rules[winner], &rules[loser]);
+        let one = &rules[winner];
+        let other = &rules[loser];
         if winner == loser
             || one.rank >= other.rank && other.excluded.is_empty()
             || one.treats_alike(other)
@@ -168,7 +169,8 @@ impl Conflict {
 
     fn solve(&self, rules: &mut Vec<Rule>, findings: &mut Report) {
         let (winner, loser) = self.conditions(rules);
-        let (winner, loser) = (winner.clone(), loser.clone());
+        let winner = winner.clone();
+        let loser = loser.clone();
         if self.by_host {
             let mut copy = copy(&rules[self.winner]);
             copy.hosts = vec![self.host.clone()];
@@ -242,7 +244,8 @@ impl Conflict {
     /// Removes a condition from the loser, because the winner shadows it on this host.
     fn remove(&self, rules: &mut Vec<Rule>, findings: &mut Report) {
         let condition = rules[self.loser].conditions.remove(self.conditions.1);
-        let (winner, loser) = (&rules[self.winner], &rules[self.loser]);
+        let winner = &rules[self.winner];
+        let loser = &rules[self.loser];
         let mut rest = Rule {
             conditions: vec![condition],
             ..loser.clone()

@@ -149,7 +149,8 @@ impl Path {
     /// False if no path matches both conditions. False positives are possible.
     pub(crate) fn may_overlap(&self, other: &Self) -> bool {
         // Every pair of routes is compared, so decide most pairs without parsing a regex.
-        let (one, two) = (self.plain_start(), other.plain_start());
+        let one = self.plain_start();
+        let two = other.plain_start();
         match (self, other) {
             _ if !one.starts_with(two) && !two.starts_with(one) => false,
             (Self::Exact(path), condition) | (condition, Self::Exact(path)) => {
@@ -164,7 +165,8 @@ impl Path {
                 Self::Below(below.clone()).matches(longer) && below != longer || longer_matches
             }
             _ => {
-                let (one, two) = (self.start(), other.start());
+                let one = self.start();
+                let two = other.start();
                 one.starts_with(&two) || two.starts_with(&one)
             }
         }

@@ -53,7 +53,9 @@ pub(crate) fn from_start(found: &str) -> Option<String> {
 
 /// True if the expression has a `|` outside of groups and classes.
 fn has_alternation(pattern: &str) -> bool {
-    let (mut depth, mut in_class, mut is_escaped) = (0_usize, false, false);
+    let mut depth = 0_usize;
+    let mut in_class = false;
+    let mut is_escaped = false;
     for char in pattern.chars() {
         match char {
             _ if is_escaped => is_escaped = false,

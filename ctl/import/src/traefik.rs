@@ -241,7 +241,8 @@ impl<'t> Traefik<'t> {
         exposure.report_listeners(&self.sources.settings, &base, &mut self.output);
         let mut scheme = exposure.scheme;
         if scheme == Some("https") && !has_plain {
-            (scheme, base.treatment.https_redirect) = (None, true);
+            scheme = None;
+            base.treatment.https_redirect = true;
         }
         for tls in &exposure.tls {
             self.check_tls(name, tls, &mut base);

@@ -35,7 +35,8 @@ impl<T> Call<T> {
         let Declaration {
             method, statuses, ..
         } = O::declaration();
-        let (path, body) = (api::request_target(operation, common), body.write());
+        let path = api::request_target(operation, common);
+        let body = body.write();
         let headers = body
             .iter()
             .map(|_| (header::CONTENT_TYPE, "application/json".to_owned()))

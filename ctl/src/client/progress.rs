@@ -48,7 +48,8 @@ impl Progress {
     where
         S: AsyncRead + AsyncWrite + Unpin + Send,
     {
-        let (progress, mut bytes) = (self.clone(), 0_usize);
+        let progress = self.clone();
+        let mut bytes = 0_usize;
         let count = move |passed: &[u8]| {
             bytes += passed.len();
             if bytes >= PROGRESS_BYTES_MIN {
@@ -100,7 +101,8 @@ mod tests {
         for (bytes_per_s, is_finished) in [(1, false), (PROGRESS_BYTES_MIN, true)] {
             let progress = Progress::new();
             let sending = async {
-                let (mut stream, data) = (progress.watch(empty()), vec![0; bytes_per_s]);
+                let mut stream = progress.watch(empty());
+                let data = vec![0; bytes_per_s];
                 for _ in 0..100 {
                     stream.write_all(&data).await.unwrap();
                     sleep(Duration::from_secs(1)).await;

@@ -31,7 +31,8 @@ pub(crate) struct Audit {
 impl Audit {
     /// Runs the command.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
-        let (client, filter) = (global.client()?, self.range.filter());
+        let client = global.client()?;
+        let filter = self.range.filter();
         if self.refused {
             let report = client.call(&ListRefusals { filter }).await?;
             let names = client.node_names().await;

@@ -35,7 +35,8 @@ pub(super) async fn serve(
     refusal: Option<&'static str>,
     handle: impl AsyncFn(Request<Incoming>) -> Response<Full<Bytes>> + 'static,
 ) {
-    let (tasks, handle) = (LocalSet::new(), Rc::new(handle));
+    let tasks = LocalSet::new();
+    let handle = Rc::new(handle);
     loop {
         let Ok((stream, client)) = tasks.run_until(listener.accept()).await else {
             tokio::time::sleep(ACCEPT_BACKOFF).await;

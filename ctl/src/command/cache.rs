@@ -121,7 +121,9 @@ fn describe(found: &StoredPages, names: &NodeNames) -> String {
         "TAGS",
     ])
     .with_optional(&["VARIES BY", "PUBLIC", "BYTES", "TAGS", "ROUTE"]);
-    let (mut rows, mut missing, mut empty) = (0, String::new(), Vec::new());
+    let mut rows = 0;
+    let mut missing = String::new();
+    let mut empty = Vec::new();
     for (id, pages) in &found.nodes {
         let node = names.name(*id);
         for page in pages {
@@ -130,7 +132,8 @@ fn describe(found: &StoredPages, names: &NodeNames) -> String {
                 table.row(row(&node, page, variant));
             }
             if let Some(reason) = &page.not_stored {
-                let (url, why) = (sanitize(&page.url), sanitize(&reason.why));
+                let url = sanitize(&page.url);
+                let why = sanitize(&reason.why);
                 missing.push_str(&format!("node {node}: {url} is not stored: {why}\n"));
             }
         }

@@ -128,7 +128,8 @@ fn format_hosts(spec: &Value) -> String {
 
 /// Requests an order, and waits up to `--timeout` for the new certificate.
 async fn renew(global: &Global, name: Name, message: Option<String>) -> Result<(), Failure> {
-    let (client, begun) = (global.client()?, Instant::now());
+    let client = global.client()?;
+    let begun = Instant::now();
     let common = CommonParameters {
         message,
         ..CommonParameters::default()

@@ -157,7 +157,8 @@ impl Command {
             Self::Backup(backup) => backup.run(global).await,
             Self::Leave(local) => removal::leave(&local.client(global)).await,
             Self::Reconnect { addresses, local } => {
-                let (client, request) = (local.client(global), ReconnectRequest { addresses });
+                let client = local.client(global);
+                let request = ReconnectRequest { addresses };
                 let ReconnectResult { reached } = client.call_with(&Reconnect {}, &request).await?;
                 if reached.is_empty() {
                     let hint = "check that these are addresses of peer ports (7000 by default)";

@@ -111,10 +111,8 @@ impl Proxy {
                 "open the whole address that gwctl console has printed",
             );
         };
-        let (method, path) = (
-            request.method().clone(),
-            target.split('?').next().unwrap_or_default(),
-        );
+        let method = request.method().clone();
+        let path = target.split('?').next().unwrap_or_default();
         // `Explain` is the only POST operation without side effects.
         let is_read =
             matches!(method, Method::GET | Method::HEAD) || path == Explain::declaration().path;
@@ -138,7 +136,8 @@ impl Proxy {
         if is_session && !is_read {
             return text_response(StatusCode::FORBIDDEN, "gwctl console does not use cookies");
         }
-        let (path, mut headers) = (target.to_owned(), Vec::new());
+        let path = target.to_owned();
+        let mut headers = Vec::new();
         if self.is_read_only {
             // Some GET requests return secrets, such as a backup, so the node must check the role.
             headers.push((

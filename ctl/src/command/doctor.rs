@@ -41,10 +41,8 @@ impl Doctor {
             ));
             return Ok(());
         }
-        let (report, names) = (
-            client.call(&ListProblems {}).await?,
-            client.node_names().await,
-        );
+        let report = client.call(&ListProblems {}).await?;
+        let names = client.node_names().await;
         output::print(global.output, &report, |report| {
             describe(report, |id| names.name(id), clock::unix_ms(), line_width())
         })?;
@@ -148,7 +146,8 @@ fn describe(
         1 => "1 problem".to_owned(),
         count => format!("{count} problems"),
     };
-    let (answered, all) = (report.nodes.len(), report.nodes.len() + report.silent.len());
+    let answered = report.nodes.len();
+    let all = report.nodes.len() + report.silent.len();
     text + &format!("{problems}, {passed} checks passed on {answered} of {all} nodes\n")
 }
 

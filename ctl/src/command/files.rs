@@ -78,16 +78,15 @@ pub(crate) async fn store(
 ) -> Result<(), Failure> {
     let bytes: usize = files.values().map(String::len).sum();
     if bytes > UNPACKED_BYTES_MAX {
-        let (mebibytes, most) = (bytes >> 20, UNPACKED_BYTES_MAX >> 20);
+        let mebibytes = bytes >> 20;
+        let most = UNPACKED_BYTES_MAX >> 20;
         return Err(Failure::usage(format!(
             "the files have {mebibytes} MiB, but may have at most {most} MiB"
         )));
     }
-    let (name, request, common) = (
-        parse_name(name)?,
-        FilesRequest { files },
-        wait.parameters(global),
-    );
+    let name = parse_name(name)?;
+    let request = FilesRequest { files };
+    let common = wait.parameters(global);
     let call = match kind {
         Kind::RuleSet => Call::new(&PutRuleSet { name }, &request, &common),
         _ => Call::new(

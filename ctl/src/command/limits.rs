@@ -46,15 +46,13 @@ Examples:
 impl Limits {
     /// Runs the command.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
-        let (
-            Self {
-                limit,
-                policy,
-                consumer,
-                command,
-            },
-            client,
-        ) = (self, global.client()?);
+        let Self {
+            limit,
+            policy,
+            consumer,
+            command,
+        } = self;
+        let client = global.client()?;
         if let Some(Command::Reset(options)) = command {
             let (selection, parameters) = options.into_request();
             return reset::print(

@@ -45,7 +45,8 @@ pub(crate) struct Login {
 impl Login {
     /// Logs in, and stores the token in the context of the cluster.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
-        let (path, given) = (context::path()?, global.given_context()?);
+        let path = context::path()?;
+        let given = global.given_context()?;
         let mut contexts = Contexts::load(&path)?;
         let name = context_name(&contexts, global.context.as_deref(), &given)?;
         let mut context = merge(contexts.contexts.get(&name), &given)?;
@@ -74,7 +75,8 @@ impl Login {
                 "warning: unset PHALANX_TOKEN, or other commands use it instead of the new token",
             );
         }
-        let (label, role) = (login.label, format!("{:?}", login.role).to_lowercase());
+        let label = login.label;
+        let role = format!("{:?}", login.role).to_lowercase();
         let shown = json!({"context": name, "label": label, "role": role, "expires_at_ms": login.expires_at_ms});
         output::print(global.output, &shown, |_| {
             format!(
@@ -89,7 +91,8 @@ impl Login {
 
 /// Deletes the token of a login, in the cluster and in the context.
 pub(crate) async fn log_out(global: &Global) -> Result<(), Failure> {
-    let (path, given) = (context::path()?, global.given_context()?);
+    let path = context::path()?;
+    let given = global.given_context()?;
     let mut contexts = Contexts::load(&path)?;
     let name = context_name(&contexts, global.context.as_deref(), &given)?;
     let context = merge(Some(context::select(&contexts, Some(&name))?.1), &given)?;
@@ -218,7 +221,9 @@ mod tests {
 
     #[test]
     fn a_login_never_selects_the_context_of_another_cluster() {
-        let (one, two, three) = (cluster("AAAA"), cluster("BBBB"), cluster("CCCC"));
+        let one = cluster("AAAA");
+        let two = cluster("BBBB");
+        let three = cluster("CCCC");
         let mut contexts = Contexts::default();
         assert_eq!(context_name(&contexts, None, &one).unwrap(), "default");
         for (name, context) in [("default", &one), ("mine", &one), ("two", &two)] {

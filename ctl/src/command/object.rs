@@ -236,7 +236,8 @@ pub(crate) async fn list_with(
     client: &Client,
     mut list: ListObjects,
 ) -> Result<(Vec<api::Object>, BTreeSet<NodeId>), Failure> {
-    let (mut items, mut silent) = (Vec::new(), BTreeSet::new());
+    let mut items = Vec::new();
+    let mut silent = BTreeSet::new();
     loop {
         let page = client.call(&list).await?;
         items.extend(page.items);

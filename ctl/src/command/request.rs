@@ -93,16 +93,14 @@ pub(crate) struct Requests {
 impl Requests {
     /// Runs the command.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
-        let (
-            client,
-            Self {
-                route,
-                consumer,
-                reason,
-                status,
-                limit,
-            },
-        ) = (global.client()?, self);
+        let client = global.client()?;
+        let Self {
+            route,
+            consumer,
+            reason,
+            status,
+            limit,
+        } = self;
         let filter = ListFailedRequests {
             id: None,
             route,

@@ -100,7 +100,8 @@ impl Tap {
                 })
                 .await?;
         }
-        let (when, body) = (self.condition(), self.body.unwrap_or_default());
+        let when = self.condition();
+        let body = self.body.unwrap_or_default();
         let tap = StartTap {
             when,
             duration: Some(self.duration),
@@ -119,7 +120,8 @@ impl Tap {
                 "TIME", "NODE", "STATUS", "TOOK", "ROUTE", "CALLER", "REQUEST",
             ]))?;
         }
-        let (mut pending, mut count) = (Vec::new(), 0_u64);
+        let mut pending = Vec::new();
+        let mut count = 0_u64;
         let explain = |failure: Failure| {
             failure.hint("try again. A tap also stops when its admin token is deleted")
         };
@@ -202,11 +204,9 @@ impl Layout {
                 }
             )
         };
-        let (node, route, caller) = (
-            cell(node, self.node_width),
-            cell(route, 12),
-            cell(caller, 15),
-        );
+        let node = cell(node, self.node_width);
+        let route = cell(route, 12);
+        let caller = cell(caller, 15);
         let row =
             format!("{time:<8}  {node}  {status:<6}  {took:>7}  {route}  {caller}  {request}");
         shorten(&sanitize(&row), self.width.unwrap_or(usize::MAX)) + "\n"
@@ -230,10 +230,8 @@ fn describe(request: &TappedRequest, zone: TimeZone, layout: &Layout) -> String 
         ms => format!("{:.0} s", ms / 1e3),
     };
     let asked = format!("{} {}", cell("method"), cell("path"));
-    let (node, caller) = (
-        layout.names.name(request.node_id),
-        field("consumer").unwrap_or_else(|| cell("client")),
-    );
+    let node = layout.names.name(request.node_id);
+    let caller = field("consumer").unwrap_or_else(|| cell("client"));
     let time = cell("timestamp").parse::<Timestamp>();
     let time = time.map_or_else(
         |_| "-".to_owned(),
@@ -363,7 +361,8 @@ mod tests {
             body: None,
         };
         assert_eq!(tap.condition(), tap.when);
-        (tap.route, tap.consumer) = (Name::new("orders").ok(), Name::new("acme").ok());
+        tap.route = Name::new("orders").ok();
+        tap.consumer = Name::new("acme").ok();
         let expected = "(status == 500 || retries > 0) && route == 'orders' && consumer == 'acme'";
         assert_eq!(tap.condition().unwrap(), expected);
     }

@@ -41,7 +41,8 @@ pub(crate) struct Top {
 impl Top {
     /// Runs the command until the user quits.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
-        let (client, scope) = (global.client()?, Scope::all(self.view));
+        let client = global.client()?;
+        let scope = Scope::all(self.view);
         // If no node is reachable, fail before switching to the alternate screen.
         let first = load::snapshot(&client, &scope).await?;
         if self.once {

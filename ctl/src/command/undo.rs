@@ -51,10 +51,8 @@ impl Undo {
         verb: &str,
     ) -> Result<(), Failure> {
         let client = global.client()?;
-        let (revision, common) = (
-            Revision(self.revision),
-            self.confirm.parameters(&self.wait, global),
-        );
+        let revision = Revision(self.revision);
+        let common = self.confirm.parameters(&self.wait, global);
         let call = |dry_run| Call::new(&operation, &UndoRequest { revision, dry_run }, &common);
         let mut base = None;
         if !self.yes {

@@ -192,7 +192,8 @@ Examples:
 /// weight, priority and zone.
 pub(crate) fn set_targets(spec: &mut Value, urls: &[String]) -> Result<(), Failure> {
     let with = |scheme: &str| urls.iter().filter(|url| url.starts_with(scheme)).count();
-    let (https, http) = (with("https://"), with("http://"));
+    let https = with("https://");
+    let http = with("http://");
     let is_tls = spec.get("tls").is_some_and(|tls| !tls.is_null());
     if https != 0 && https != urls.len() {
         let failure = Failure::usage("some targets are https:// and others are not");

@@ -100,7 +100,8 @@ fn describe_one(node: &str, report: &AttackReport) -> String {
         .with_optional(&["VALUE", "SCORE"]);
     let mut exceptions: Vec<SuggestedException> = Vec::new();
     for finding in &report.findings {
-        let (rule, target) = (finding.rule, finding.target.clone());
+        let rule = finding.rule;
+        let target = finding.target.clone();
         table.row([
             rule.to_string(),
             target.clone(),
@@ -112,8 +113,9 @@ fn describe_one(node: &str, report: &AttackReport) -> String {
         match exceptions.iter_mut().find(|one| one.target == target) {
             Some(known) => drop(known.rules.insert(rule)),
             None => {
-                let (policy, rules, descriptions) =
-                    (policy.clone(), [rule].into(), BTreeMap::new());
+                let policy = policy.clone();
+                let rules = [rule].into();
+                let descriptions = BTreeMap::new();
                 exceptions.push(SuggestedException {
                     policy,
                     target,

@@ -39,10 +39,8 @@ impl Change<'_> {
             (None, Some(after)) => format!("+ {path}: {}", shorten(&text(after), 0)),
             (Some(before), None) => format!("- {path}: {}", shorten(&text(before), 0)),
             (before, after) => {
-                let (before, after) = (
-                    before.map(text).unwrap_or_default(),
-                    after.map(text).unwrap_or_default(),
-                );
+                let before = before.map(text).unwrap_or_default();
+                let after = after.map(text).unwrap_or_default();
                 let common = before
                     .chars()
                     .zip(after.chars())
@@ -186,14 +184,16 @@ fn compare_lists<'a>(
         .zip(new)
         .take_while(|(old, new)| old == new)
         .count();
-    let (old, new) = (&old[start..], &new[start..]);
+    let old = &old[start..];
+    let new = &new[start..];
     let end = old
         .iter()
         .rev()
         .zip(new.iter().rev())
         .take_while(|(old, new)| old == new)
         .count();
-    let (old, new) = (&old[..old.len() - end], &new[..new.len() - end]);
+    let old = &old[..old.len() - end];
+    let new = &new[..new.len() - end];
     for at in 0..old.len().max(new.len()) {
         compare_items(
             &format!("{path}[{}]", start + at),
@@ -336,7 +336,9 @@ mod tests {
         );
         let moved = targets(&[("a:1", 1), ("b:2", 1)]);
         assert_eq!(lines(&before, &moved), ["~ targets[1].address: b:1 -> b:2"]);
-        let (one, two, three) = (json!({"m": 1}), json!({"m": 2}), json!({"m": 3}));
+        let one = json!({"m": 1});
+        let two = json!({"m": 2});
+        let three = json!({"m": 3});
         assert_eq!(
             lines(
                 &json!({"match": [&one, &three]}),

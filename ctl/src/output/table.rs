@@ -184,10 +184,8 @@ impl Table {
 
     /// Formats the table with lines of at most `width` characters.
     fn fitted_text(&self, width: usize, wrapped: &[usize]) -> String {
-        let (mut widths, head) = (
-            self.widths(),
-            self.rows.first().map_or(&[][..], Vec::as_slice),
-        );
+        let mut widths = self.widths();
+        let head = self.rows.first().map_or(&[][..], Vec::as_slice);
         let code_width_max = width.saturating_sub(GAP) / 2;
         let columns = head
             .iter()
@@ -310,10 +308,8 @@ mod tests {
         let mut table = Table::new(&head)
             .with_numbers(1..2)
             .with_optional(&["METHODS"]);
-        let (name, host) = (
-            "checkout-payments-europe",
-            "payments.europe.internal.example.com",
-        );
+        let name = "checkout-payments-europe";
+        let host = "payments.europe.internal.example.com";
         table.row(
             [
                 name,
@@ -381,7 +377,8 @@ More columns: -o wide
     #[test]
     fn a_narrow_terminal_keeps_the_reason() {
         let mut table = Table::new(&["ID", "STATUS", "REASON", "ROUTE", "REQUEST"]);
-        let (id, reason) = ("9c1e04b7d25fa630-0000000018", "response_incomplete");
+        let id = "9c1e04b7d25fa630-0000000018";
+        let reason = "response_incomplete";
         table.row(
             [
                 id,

@@ -64,7 +64,8 @@ pub(crate) async fn count_on_node(
 
 /// Handles the operation on the node that has received it.
 pub(crate) async fn get_deliveries(call: Call<GetDeliveries>) -> Result<DeliveryReport, Failure> {
-    let (policy, config) = (call.parameters.policy, call.cluster.config());
+    let policy = call.parameters.policy;
+    let config = call.cluster.config();
     if config
         .policies
         .get(&policy)

@@ -20,7 +20,8 @@ fn a_node_checks_counts_and_logs_webhooks_and_keeps_their_secret() {
         settings.into(),
         1,
     );
-    let (node, admin) = (&cluster.nodes[0], cluster.admin(0));
+    let node = &cluster.nodes[0];
+    let admin = cluster.admin(0);
     admin.must("PUT", "/v1/secrets/github", &json!({"value": SECRET}));
     admin.must(
         "PUT",

@@ -91,7 +91,8 @@ impl Endpoint {
         F: Future<Output = Result<O::Response, Failure>> + Send + 'static,
     {
         let start: Box<Start> = Box::new(move |cluster, caller, parameters, body| {
-            let (parameters, body) = (api::read_parameters(parameters)?, O::Body::read(body)?);
+            let parameters = api::read_parameters(parameters)?;
+            let body = O::Body::read(body)?;
             let encode = |result: F::Output| {
                 serde_json::to_vec(&result?)
                     .map_err(|error| Failure::new(Code::Internal, error.to_string()))

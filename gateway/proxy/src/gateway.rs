@@ -221,7 +221,8 @@ impl Gateway {
         config: Option<Config>,
         role: Role,
     ) -> impl Future<Output = Result<Result<Explanation, CompileError>, JoinError>> + use<> {
-        let (mut plan, settings) = (self.plan.load_full(), self.settings.clone());
+        let mut plan = self.plan.load_full();
+        let settings = self.settings.clone();
         panics::spawn_blocking(move || {
             if let Some(config) = config {
                 plan = Arc::new(plan.install(&config)?);
@@ -329,7 +330,8 @@ fn start_policy_types(
     registry: &Registry,
     shutdown: watch::Receiver<()>,
 ) -> Result<(), Error> {
-    let (mut started, mut state) = (Plan::clone(&plan.load()), StateMap::default());
+    let mut started = Plan::clone(&plan.load());
+    let mut state = StateMap::default();
     // A weak reference avoids a cycle, because the state in the Plan may store it.
     let current = Arc::downgrade(plan);
     let policies = InstalledPolicies::new(move |visit| {
@@ -487,7 +489,8 @@ impl Installer {
 
     /// Replaces the Plan that new requests use.
     fn activate(&self, old: &Plan, new: Plan) {
-        let (before, after) = (&old.config, &new.config);
+        let before = &old.config;
+        let after = &new.config;
         let drained = before.drains.upstreams().chain(after.drains.upstreams());
         let names = drained
             .chain(before.leases.upstreams())
@@ -501,7 +504,8 @@ impl Installer {
     /// Makes one new Plan for all answers that have arrived and all holds that have ended. Notifies the
     /// requests that wait for the first addresses.
     fn refresh(&self) {
-        let (old, outdated) = (self.plan.load_full(), self.sources.take_outdated());
+        let old = self.plan.load_full();
+        let outdated = self.sources.take_outdated();
         if outdated.is_empty() {
             return;
         }
@@ -527,8 +531,8 @@ impl Installer {
             }
             Ok(Err(error)) => (error.to_string(), None),
             Err(panic) => {
-                let (revision, location) =
-                    (config.revision.to_string(), panic.location().to_owned());
+                let revision = config.revision.to_string();
+                let location = panic.location().to_owned();
                 panic
                     .label("revision", &revision)
                     .report(Operation::Install);

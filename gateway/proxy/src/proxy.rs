@@ -324,12 +324,15 @@ impl<'a> Flow<'a> {
         target: &Target<'_>,
         start: Start,
     ) -> Result<Response<ResponseBody>, Rejection> {
-        let (route, found) = (matched.route, start.hop);
+        let route = matched.route;
+        let found = start.hop;
         // Read the address before policies can change `X-Forwarded-For`.
         let client = client_address(self.services, self.connection, &head.headers);
         self.ending.record.trail.client = Some(client.nearest());
         let mut query = target.query.map(Cow::Borrowed);
-        let (mut caller, mut new_path, mut hidden) = (None, None, HiddenCredentials::default());
+        let mut caller = None;
+        let mut new_path = None;
+        let mut hidden = HiddenCredentials::default();
         if route.needs_exchange() {
             self.matched = Some(matched);
             // The client may leave before the policies have decided.
@@ -341,8 +344,9 @@ impl<'a> Flow<'a> {
             timer::refresh();
             let authorized = authorized?;
             self.ending.record.trail.verdict = Verdict::Admitted;
-            (caller, new_path, hidden) =
-                (authorized.caller, authorized.new_path, authorized.hidden);
+            caller = authorized.caller;
+            new_path = authorized.new_path;
+            hidden = authorized.hidden;
             if let Some(changed) = authorized.changed_query {
                 query = changed.map(Cow::Owned);
             }
@@ -355,10 +359,8 @@ impl<'a> Flow<'a> {
             }
         }
         if let Some(canary) = route.canary().filter(|_| self.side == Variant::None) {
-            let (headers, query) = (
-                hidden.restore_headers(&head.headers),
-                hidden.restore_query(query.as_deref()),
-            );
+            let headers = hidden.restore_headers(&head.headers);
+            let query = hidden.restore_query(query.as_deref());
             self.side = canary.choose(self.plan, &headers, query.as_deref(), client.nearest());
         }
         self.plan.remove_private_cookies(&mut head.headers);
@@ -401,14 +403,13 @@ impl<'a> Flow<'a> {
         self.record_upstream(&upstream);
         let client = client.nearest();
         if let Some(rules) = &upstream.affinity {
-            let (headers, query) = (
-                hidden.restore_headers(&head.headers),
-                hidden.restore_query(query.as_deref()),
-            );
+            let headers = hidden.restore_headers(&head.headers);
+            let query = hidden.restore_query(query.as_deref());
             let affinity = rules.read(&headers, query.as_deref(), || client);
             head.extensions.insert(affinity);
         }
-        let (scheme, upstream) = (self.connection.arrival().scheme(&head.headers), &upstream);
+        let scheme = self.connection.arrival().scheme(&head.headers);
+        let upstream = &upstream;
         let to = Forwarding {
             matched,
             upstream,

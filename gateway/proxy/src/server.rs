@@ -127,7 +127,8 @@ impl Server {
             .zip(counts.iter().cloned())
             .enumerate()
         {
-            let (shared, running) = (shared.clone(), (running.clone(), working.clone()));
+            let shared = shared.clone();
+            let running = (running.clone(), working.clone());
             let thread = std::thread::Builder::new().name(format!("gateway-{number}"));
             let thread = thread.stack_size(panics::STACK_BYTES).spawn(move || {
                 let _running = running;
@@ -234,7 +235,8 @@ fn start_sinks(
     let working = ending.clone().drop_guard();
     let thread = std::thread::Builder::new().name("gateway-sinks".into());
     let thread = thread.stack_size(panics::STACK_BYTES).spawn(move || {
-        let (_running, number) = (running, shared.settings.worker_count());
+        let _running = running;
+        let number = shared.settings.worker_count();
         if let Err(error) = sinks::thread::run(number, shared, counts, ending, posts) {
             tracing::error!(%error, "the thread that sends to sinks has failed");
         }

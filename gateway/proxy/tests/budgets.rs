@@ -35,7 +35,8 @@ static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
 /// Reads a message that ends with `end`. Returns `false` if the peer has closed the connection.
 fn read_message(mut stream: &TcpStream, end: &[u8]) -> bool {
-    let (mut buffer, mut length) = ([0; 1_024], 0);
+    let mut buffer = [0; 1_024];
+    let mut length = 0;
     while !buffer[..length].ends_with(end) {
         match stream.read(&mut buffer[length..]) {
             Ok(0) | Err(_) => return false,
@@ -96,7 +97,8 @@ fn count_allocations(client: &TcpStream) -> usize {
 
 #[tokio::test]
 async fn requests_and_idle_connections_keep_to_their_heap_budgets() {
-    let ((sender, batches), mut settings) = (sync_channel(128), settings());
+    let (sender, batches) = sync_channel(128);
+    let mut settings = settings();
     settings.traffic = Some(sender);
     // On a busy machine, the first connections would time out before the last one is open.
     settings.limits.idle_timeout = Duration::from_secs(3_600);

@@ -275,8 +275,8 @@ mod tests {
     #[test]
     #[ignore = "needs io_uring"]
     fn a_batch_with_io_uring_loses_no_data_if_its_ring_fails() {
-        let (mut batch, (socket, peer)) =
-            (Batch::with_io_uring().unwrap(), UnixStream::pair().unwrap());
+        let mut batch = Batch::with_io_uring().unwrap();
+        let (socket, peer) = UnixStream::pair().unwrap();
         batch.push(socket.try_clone().unwrap(), &[IoSlice::new(b"abc")]);
         // The kernel refuses the submissions of other threads.
         let submitting = std::thread::spawn(move || {

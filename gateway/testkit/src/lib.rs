@@ -108,7 +108,8 @@ impl Kit {
         let document =
             json!({"version": 1, "policies": {"p": serde_json::from_str::<Value>(doc).unwrap()}});
         let Schema(schemas, index) = self.schema.get_or_init(|| {
-            let (mut compiler, mut schemas) = (boon::Compiler::new(), Schemas::new());
+            let mut compiler = boon::Compiler::new();
+            let mut schemas = Schemas::new();
             compiler
                 .add_resource(
                     "config.json",
@@ -302,8 +303,11 @@ fn decide(
 
 /// Calls a function with the exchange for `GET /`.
 fn with_exchange<T>(world: &World, plan: &Plan, call: impl FnOnce(&mut Exchange<'_>) -> T) -> T {
-    let (mut headers, mut hooks) = (HeaderMap::new(), HookQueue::default());
-    let (alone, route, mut body) = (RateLimits::standalone(), Name::new("all").unwrap(), None);
+    let mut headers = HeaderMap::new();
+    let mut hooks = HookQueue::default();
+    let alone = RateLimits::standalone();
+    let route = Name::new("all").unwrap();
+    let mut body = None;
     let request = RoutedRequest {
         route: &route,
         method: &GET,

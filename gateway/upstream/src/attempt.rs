@@ -409,10 +409,8 @@ async fn send_on_http2(
     };
     let saved_body = save_body(to, &mut request);
     // A retry may need the head.
-    let (body, head) = (
-        std::mem::replace(request.body_mut(), RequestBody::Empty),
-        request,
-    );
+    let body = std::mem::replace(request.body_mut(), RequestBody::Empty);
+    let head = request;
     upload.iter().for_each(|upload| upload.offer());
     if let Some(sender) = sender {
         sent.begin_upload(sender, body).await;

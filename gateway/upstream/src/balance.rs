@@ -140,7 +140,8 @@ impl<'u> Choice<'u> {
 
     /// Returns an available endpoint that was not tried.
     fn choose_available(&self) -> Option<usize> {
-        let (endpoints, spec) = (&self.upstream.endpoints, &self.upstream.spec);
+        let endpoints = &self.upstream.endpoints;
+        let spec = &self.upstream.spec;
         if let Some(shares) = endpoints.shares() {
             let health = endpoints.levels().iter().map(|level| {
                 let available = endpoints
@@ -197,7 +198,8 @@ impl<'u> Choice<'u> {
     }
 
     fn draw_from_level(&self, level: &Level, is_eligible: impl Fn(usize) -> bool) -> Option<usize> {
-        let (endpoints, draw) = (self.upstream.endpoints.in_level(level), &level.draw);
+        let endpoints = self.upstream.endpoints.in_level(level);
+        let draw = &level.draw;
         let is_eligible =
             |index: &usize| !is_drained(&endpoints[*index]) && is_eligible(level.first + *index);
         let first_of = |choices: &mut dyn Iterator<Item = usize>| {

@@ -157,8 +157,10 @@ impl Sources {
     /// Returns an empty table, and the receiver of the DNS names that must be resolved.
     pub fn new() -> (Arc<Self>, mpsc::UnboundedReceiver<Weak<WatchedSource>>) {
         let (unresolved, receiver) = mpsc::unbounded_channel();
-        let (service_added, changed) = (watch::Sender::new(()), watch::Sender::new(()));
-        let (known, outdated) = (Mutex::default(), Mutex::default());
+        let service_added = watch::Sender::new(());
+        let changed = watch::Sender::new(());
+        let known = Mutex::default();
+        let outdated = Mutex::default();
         (
             Arc::new(Self {
                 known,
@@ -276,7 +278,8 @@ pub(crate) mod tests {
     fn upstreams_share_a_name_and_the_last_one_removes_it() {
         let (sources, mut receiver) = Sources::new();
         let query = Source::Dns(DnsQuery::Host("a".into()));
-        let (one, two) = (sources.watch(query.clone()), sources.watch(query.clone()));
+        let one = sources.watch(query.clone());
+        let two = sources.watch(query.clone());
         assert!(Arc::ptr_eq(&one, &two));
         let received = receiver.try_recv().unwrap();
         assert!(receiver.try_recv().is_err());
@@ -318,8 +321,8 @@ pub(crate) mod tests {
         let mut changed = |answer: Resolution| {
             let before = watched.version();
             sources.store(&watched, answer);
-            let (is_notified, is_new) =
-                (changes.has_changed().unwrap(), watched.version() != before);
+            let is_notified = changes.has_changed().unwrap();
+            let is_new = watched.version() != before;
             changes.mark_unchanged();
             assert_eq!(is_notified, is_new);
             is_notified

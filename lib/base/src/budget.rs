@@ -179,7 +179,8 @@ mod tests {
     #[test]
     fn dropped_permits_return_their_units() {
         let budget = Budget::new(10, 1);
-        let (mut one, mut two) = (budget.empty_permit(None), budget.empty_permit(None));
+        let mut one = budget.empty_permit(None);
+        let mut two = budget.empty_permit(None);
         assert!(one.grow(6) && !two.grow(5) && two.grow(4) && !one.grow(1));
         drop(one);
         assert!(two.grow(6));
@@ -188,7 +189,8 @@ mod tests {
 
     #[test]
     fn a_rejected_client_keeps_the_share_of_its_network() {
-        let (budget, client) = (Budget::new(2, 1), Some(IpAddr::from([192, 0, 2, 1])));
+        let budget = Budget::new(2, 1);
+        let client = Some(IpAddr::from([192, 0, 2, 1]));
         let all = budget.try_acquire(None, 2);
         assert!(all.is_some() && budget.try_acquire(client, 1).is_none());
         drop(all);
@@ -199,10 +201,8 @@ mod tests {
     #[test]
     fn unauthenticated_clients_get_half_and_large_permits_leave_room_for_small_ones() {
         let budget = Budget::new(16 * SMALL_AMOUNT_MAX, 1);
-        let (mut large, mut small) = (
-            budget.unauthenticated_permit(None),
-            budget.unauthenticated_permit(None),
-        );
+        let mut large = budget.unauthenticated_permit(None);
+        let mut small = budget.unauthenticated_permit(None);
         assert!(large.grow(7 * SMALL_AMOUNT_MAX) && !large.grow(1));
         assert!(small.grow(SMALL_AMOUNT_MAX) && !budget.unauthenticated_permit(None).grow(1));
         assert!(budget.try_acquire(None, 8 * SMALL_AMOUNT_MAX).is_some());

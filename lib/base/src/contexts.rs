@@ -213,10 +213,8 @@ mod tests {
     #[test]
     fn concurrent_commands_keep_all_contexts_and_symbolic_links() {
         let dir = tempfile::tempdir().unwrap();
-        let (file, link) = (
-            dir.path().join("dotfiles.toml"),
-            dir.path().join("contexts.toml"),
-        );
+        let file = dir.path().join("dotfiles.toml");
+        let link = dir.path().join("contexts.toml");
         std::fs::write(&file, "").unwrap();
         std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o600)).unwrap();
         std::os::unix::fs::symlink(&file, &link).unwrap();

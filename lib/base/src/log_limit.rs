@@ -23,7 +23,8 @@ pub struct LogLimit {
 impl LogLimit {
     /// Allows `lines_max` lines in each interval. An interval begins with its first line.
     pub const fn new(lines_max: u32, interval: Duration) -> Self {
-        let (end_us, lines_left) = (AtomicU64::new(0), AtomicU32::new(0));
+        let end_us = AtomicU64::new(0);
+        let lines_left = AtomicU32::new(0);
         Self {
             lines_max,
             interval,
@@ -64,7 +65,8 @@ mod tests {
 
     #[test]
     fn one_line_is_written_in_each_interval() {
-        let (limit, start) = (LogLimit::default(), Instant::now());
+        let limit = LogLimit::default();
+        let start = Instant::now();
         let lines =
             [0, 0, 9, 10, 5, 25, 34].map(|s| limit.admit_at(start + Duration::from_secs(s)));
         assert_eq!(lines, [true, false, false, true, false, true, false]);
@@ -72,7 +74,8 @@ mod tests {
 
     #[test]
     fn a_flood_logs_only_the_first_lines_of_each_interval() {
-        let (interval, start) = (Duration::from_secs(10), Instant::now());
+        let interval = Duration::from_secs(10);
+        let start = Instant::now();
         let limit = LogLimit::new(5, interval);
         for now in [start, start + interval] {
             assert_eq!((0..1_000).filter(|_| limit.admit_at(now)).count(), 5);

@@ -118,7 +118,8 @@ impl Shared {
         messages: &Receiver<Message>,
         mut write: impl FnMut(&[u8]) -> io::Result<()>,
     ) {
-        let (mut is_failing, mut reported) = (false, 0);
+        let mut is_failing = false;
+        let mut reported = 0;
         for message in messages {
             let (mut bytes, count, _memory) = match message {
                 Message::Lines { count, .. } if self.is_skipping.load(Relaxed) => {
@@ -211,7 +212,8 @@ mod tests {
 
     #[test]
     fn lines_that_can_not_be_written_are_counted() {
-        let (mut results, (file, written)) = ([false, true, false].into_iter(), mpsc::channel());
+        let mut results = [false, true, false].into_iter();
+        let (file, written) = mpsc::channel();
         let flaky = move |bytes: &[u8]| -> io::Result<()> {
             let has_room = results.next().unwrap();
             file.send(if has_room {

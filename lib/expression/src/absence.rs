@@ -231,7 +231,8 @@ impl AbsenceAnalysis<'_> {
     /// Checks the operands of `&&` or `||`. A failing operand is ignored if another one decides the
     /// result, so their order does not matter.
     fn check_logical(&mut self, parts: &[Code]) -> Result<Presence, WouldFail> {
-        let (mut asks, mut fails) = (false, false);
+        let mut asks = false;
+        let mut fails = false;
         for part in parts {
             match self.check_condition(part) {
                 Ok(asked) => asks |= asked,
@@ -265,7 +266,8 @@ impl AbsenceAnalysis<'_> {
         left: &Code,
         right: &Code,
     ) -> Result<Presence, WouldFail> {
-        let (left_found, right_found) = (self.value(left)?, self.value(right)?);
+        let left_found = self.value(left)?;
+        let right_found = self.value(right)?;
         let is_null = |code: &Code| matches!(code, Code::Constant(value) if value.is_null());
         match relation {
             Relation::Equal | Relation::NotEqual => {
@@ -332,7 +334,8 @@ impl AbsenceAnalysis<'_> {
         variables: &[Presence],
         check: impl FnOnce(&mut Self) -> Result<Presence, WouldFail>,
     ) -> Result<Presence, WouldFail> {
-        let (before, asks) = (self.variables.len(), self.asks);
+        let before = self.variables.len();
+        let asks = self.asks;
         self.variables.extend(variables);
         let found = check(self);
         self.variables.truncate(before);

@@ -33,7 +33,9 @@ pub(crate) fn compile(
     embedding: Embedding,
     scope: &Scope,
 ) -> Result<(Code, Vec<Name>), Vec<SourceError>> {
-    let (names, variables, errors) = (Vec::new(), Vec::new(), Vec::new());
+    let names = Vec::new();
+    let variables = Vec::new();
+    let errors = Vec::new();
     let mut compiler = Compiler {
         text,
         embedding,

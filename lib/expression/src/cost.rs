@@ -120,7 +120,8 @@ impl<'f> Cost<'f> {
     #[cold]
     fn continue_with(&mut self, ticks: u64) -> Result<(), Failure> {
         let remaining = self.ticks.saturating_add(self.rest).checked_sub(ticks);
-        (self.ticks, self.rest) = (0, 0);
+        self.ticks = 0;
+        self.rest = 0;
         let remaining = remaining.ok_or_else(Failure::cost)?;
         if self.supervisor.is_some_and(Supervisor::is_cancelled) {
             return Err(Failure::cancelled());
@@ -159,7 +160,8 @@ impl<'f> Cost<'f> {
         {
             return Ok(());
         }
-        (self.ticks, self.rest) = (0, 0);
+        self.ticks = 0;
+        self.rest = 0;
         Err(Failure::cost())
     }
 

@@ -25,7 +25,8 @@ impl Spelling {
             '.' | ' ' | '[' | ']' => self == Self::Parameter,
             _ => false,
         };
-        let (mut rest, mut is_inner) = (self.without_prefix(sent), false);
+        let mut rest = self.without_prefix(sent);
+        let mut is_inner = false;
         for wanted in self.without_prefix(name).chars() {
             if is_inner && is_separator(wanted) {
                 continue;

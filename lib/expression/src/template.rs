@@ -35,7 +35,9 @@ impl Template {
         if text.len() > TEXT_MAX {
             return Err(problem(0, "a text with expressions may have at most 4 KiB"));
         }
-        let (mut parts, mut names, mut problems) = (Vec::new(), Vec::new(), Vec::new());
+        let mut parts = Vec::new();
+        let mut names = Vec::new();
+        let mut problems = Vec::new();
         let mut literal = String::new();
         let mut at = 0;
         while let Some(brace) = text[at..].find(['{', '}']).map(|found| at + found) {

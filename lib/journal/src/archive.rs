@@ -120,10 +120,8 @@ impl Archive {
             return Ok(());
         };
         if bytes > segment_bytes {
-            let (file, max) = (
-                shelf.folder.clone(),
-                segment_bytes.saturating_sub(OVERHEAD_BYTES),
-            );
+            let file = shelf.folder.clone();
+            let max = segment_bytes.saturating_sub(OVERHEAD_BYTES);
             return Err(Error::TooLarge {
                 file,
                 bytes: record.len(),
@@ -261,11 +259,9 @@ impl SeriesStore {
             None => self.next_segment(files, time_s)?,
         };
         let payload = [&[RECORD], &time_s.to_le_bytes()[..], record].concat();
-        let (file, bytes, max) = (
-            newest.path.clone(),
-            record.len(),
-            frame::PAYLOAD_BYTES_MAX as u64,
-        );
+        let file = newest.path.clone();
+        let bytes = record.len();
+        let max = frame::PAYLOAD_BYTES_MAX as u64;
         let frame = frame::seal(newest.number, newest.end, &payload).ok_or(Error::TooLarge {
             file,
             bytes,

@@ -276,7 +276,8 @@ impl Chain {
             });
         };
         let newest = newest.get_mut();
-        let (mut frames, mut positions) = (Vec::new(), Vec::with_capacity(payloads.len()));
+        let mut frames = Vec::new();
+        let mut positions = Vec::with_capacity(payloads.len());
         for payload in payloads {
             let at = newest.end + frames.len() as u64;
             let frame = frame::seal(newest.number, at, payload).ok_or_else(|| Error::TooLarge {

@@ -77,7 +77,8 @@ impl Cipher {
     /// `context`.
     #[must_use]
     pub fn encrypt(&self, context: &[u8], plain: &[u8]) -> Vec<u8> {
-        let (mut salt, mut sealed) = ([0; SALT_BYTES], plain.to_vec());
+        let mut salt = [0; SALT_BYTES];
+        let mut sealed = plain.to_vec();
         aws_lc_rs::rand::fill(&mut salt).expect("the system has random numbers");
         self.derive(&salt)
             .seal_in_place_append_tag(
@@ -94,7 +95,8 @@ impl Cipher {
     #[must_use]
     pub fn decrypt(&self, context: &[u8], message: &[u8]) -> Option<Vec<u8>> {
         let (salt, sealed) = message.split_at_checked(SALT_BYTES)?;
-        let (mut plain, nonce) = (sealed.to_vec(), Nonce::assume_unique_for_key(NONCE));
+        let mut plain = sealed.to_vec();
+        let nonce = Nonce::assume_unique_for_key(NONCE);
         let length = self
             .derive(salt)
             .open_in_place(nonce, Aad::from(context), &mut plain)

@@ -253,10 +253,8 @@ pub(crate) fn next_frame(segment: u64, bytes: &[u8], at: u64) -> Result<(&[u8], 
 
 /// Reads `length` bytes at offset `at`, or fewer at the end of the file.
 pub(crate) fn read(file: &dyn OpenFile, at: u64, length: u64) -> io::Result<Vec<u8>> {
-    let (mut bytes, mut read) = (
-        vec![0; usize::try_from(length).map_err(io::Error::other)?],
-        0,
-    );
+    let mut bytes = vec![0; usize::try_from(length).map_err(io::Error::other)?];
+    let mut read = 0;
     while read < bytes.len() {
         match file.read_at(&mut bytes[read..], at + read as u64)? {
             0 => bytes.truncate(read),

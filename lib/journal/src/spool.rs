@@ -84,7 +84,8 @@ impl Spool {
         let next_number = last
             .checked_add(1)
             .ok_or_else(|| Error::damaged(folder, "the newest segment", "no number is left"))?;
-        let (folder, ends) = (folder.to_owned(), ends.into());
+        let folder = folder.to_owned();
+        let ends = ends.into();
         Ok(Self {
             files,
             folder,
@@ -166,8 +167,9 @@ impl Spool {
     /// # Errors
     /// If the disk fails.
     pub fn read(&mut self, bytes: usize) -> Result<Unconfirmed, Error> {
-        let (mut found, mut found_bytes, mut position) =
-            (Unconfirmed::default(), 0, self.confirmed);
+        let mut found = Unconfirmed::default();
+        let mut found_bytes = 0;
+        let mut position = self.confirmed;
         for end in &self.ends {
             if *end <= position || found_bytes >= bytes {
                 continue;
@@ -236,7 +238,8 @@ impl Spool {
                 _ => self.ends.pop_front(),
             };
         }
-        let (path, Position { segment, at }) = (self.folder.join(CONFIRMED), self.confirmed);
+        let path = self.folder.join(CONFIRMED);
+        let Position { segment, at } = self.confirmed;
         let record = record::seal(
             CONFIRMED.as_bytes(),
             &[segment.to_le_bytes(), at.to_le_bytes()].concat(),

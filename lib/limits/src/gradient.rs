@@ -81,7 +81,8 @@ impl Gradient {
                 .compare_exchange(started_us, now_us, AcqRel, Relaxed)
                 .is_ok()
         {
-            let (samples, sum_us) = (self.samples.swap(0, AcqRel), self.sum_us.swap(0, AcqRel));
+            let samples = self.samples.swap(0, AcqRel);
+            let sum_us = self.sum_us.swap(0, AcqRel);
             let peak = self.peak.swap(0, Relaxed);
             if samples > 0 {
                 self.end_measurement(bounds, sum_us as f64 / samples as f64, peak);

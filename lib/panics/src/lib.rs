@@ -54,7 +54,8 @@ pub fn has_test_faults() -> bool {
 
 /// Prints a panic like the default hook, which would wait forever for a blocked standard error.
 fn print(info: &PanicHookInfo<'_>) {
-    let (thread, backtrace) = (std::thread::current(), Backtrace::capture());
+    let thread = std::thread::current();
+    let backtrace = Backtrace::capture();
     let name = thread.name().unwrap_or("<unnamed>");
     let backtrace = match backtrace.status() {
         BacktraceStatus::Captured => format!("\nstack backtrace:\n{backtrace}"),

@@ -158,7 +158,8 @@ impl Panic {
             message,
             labels,
         } = &*self.0;
-        let (operation, context) = (operation.as_str(), labels.join(" "));
+        let operation = operation.as_str();
+        let context = labels.join(" ");
         tracing::error!(
             operation,
             context = context.as_str(),

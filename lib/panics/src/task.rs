@@ -55,7 +55,8 @@ pin_project! {
     impl<F> PinnedDrop for Contained<F> {
         fn drop(this: Pin<&mut Self>) {
             let this = this.project();
-            let (mut task, operation) = (this.task, *this.operation);
+            let mut task = this.task;
+            let operation = *this.operation;
             if let Err(panic) = catch(|| task.set(None)) {
                 panic.report(operation);
             }

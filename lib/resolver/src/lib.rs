@@ -101,7 +101,8 @@ impl Resolver {
 
     /// Returns the addresses of a host name, IPv4 first, and how long they are valid.
     pub async fn lookup_ips(&self, host: &str) -> Result<(Vec<IpAddr>, Duration), LookupFailure> {
-        let (name, sources) = (parse_name(host)?, self.sources()?);
+        let name = parse_name(host)?;
+        let sources = self.sources()?;
         let listed = sources.find_in_hosts(&name, self.strategy);
         if !listed.is_empty() {
             return Ok((listed, HOSTS_TTL));
@@ -122,7 +123,8 @@ impl Resolver {
         name: &str,
         kind: RecordType,
     ) -> Result<Vec<Record>, LookupFailure> {
-        let (name, sources) = (parse_name(name)?, self.sources()?);
+        let name = parse_name(name)?;
+        let sources = self.sources()?;
         match Box::pin(sources.dns.lookup(name, kind)).await {
             Ok(answer) => Ok(answer.answers().to_vec()),
             Err(NetError::Dns(DnsError::NoRecordsFound(negative))) => Ok(negative

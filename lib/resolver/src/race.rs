@@ -13,7 +13,8 @@ pub async fn first_success<T, E, F>(attempts: Vec<F>, head_start: Duration) -> R
 where
     F: Future<Output = Result<T, E>>,
 {
-    let (mut attempts, mut errors) = (attempts.into_iter(), Vec::new());
+    let mut attempts = attempts.into_iter();
+    let mut errors = Vec::new();
     let mut running = FuturesUnordered::<F>::new();
     loop {
         running.extend(attempts.next());

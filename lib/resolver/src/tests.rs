@@ -14,13 +14,15 @@ type Zone = Arc<Mutex<Vec<IpAddr>>>;
 
 async fn start_name_server() -> (Vec<SocketAddr>, Zone) {
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-    let (address, zone) = (socket.local_addr().unwrap(), Zone::default());
+    let address = socket.local_addr().unwrap();
+    let zone = Zone::default();
     let served = zone.clone();
     tokio::spawn(async move {
         let mut bytes = [0; 1_024];
         while let Ok((length, from)) = socket.recv_from(&mut bytes).await {
             let mut response = Message::from_vec(&bytes[..length]).unwrap().into_response();
-            let (query, ips) = (response.queries[0].clone(), served.lock().clone());
+            let query = response.queries[0].clone();
+            let ips = served.lock().clone();
             if ips.is_empty() {
                 response.metadata.response_code = ResponseCode::NXDomain;
             }
@@ -65,10 +67,8 @@ async fn neither_a_missing_name_nor_an_address_is_cached() {
 #[tokio::test]
 async fn ipv4_addresses_come_first_or_alone() {
     let (servers, zone) = start_name_server().await;
-    let (both, preferring) = (
-        Resolver::new(servers.clone()),
-        Resolver::preferring_ipv4(servers),
-    );
+    let both = Resolver::new(servers.clone());
+    let preferring = Resolver::preferring_ipv4(servers);
     *zone.lock() = ips(&["fd00::1", "10.0.0.1"]);
     assert_eq!(
         lookup(&both, "a.test").await,
@@ -83,7 +83,8 @@ async fn ipv4_addresses_come_first_or_alone() {
 async fn a_name_in_the_hosts_file_gets_no_addresses_from_the_name_server() {
     let (servers, zone) = start_name_server().await;
     *zone.lock() = ips(&["10.0.0.9", "fd00::9"]);
-    let (resolver, mut hosts) = (Resolver::new(servers.clone()), Hosts::default());
+    let resolver = Resolver::new(servers.clone());
+    let mut hosts = Hosts::default();
     hosts
         .read_hosts_conf(&b"10.0.0.1 gw-1\nfd00::2 gw-2\n"[..])
         .unwrap();
@@ -107,10 +108,8 @@ async fn a_comment_in_another_encoding_hides_no_name_of_the_hosts_file() {
 #[tokio::test]
 async fn a_connection_tries_each_address_of_a_host() {
     let (servers, zone) = start_name_server().await;
-    let (resolver, listener) = (
-        Resolver::new(servers),
-        TcpListener::bind("127.0.0.1:0").await.unwrap(),
-    );
+    let resolver = Resolver::new(servers);
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     *zone.lock() = ips(&["127.0.0.2", "127.0.0.1"]);
     for host in ["a.test", "localhost", "127.0.0.1"] {

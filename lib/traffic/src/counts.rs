@@ -104,7 +104,8 @@ impl Counts {
 
     /// Counts a request whose code has this id.
     pub(crate) fn count_with_code(&mut self, record: &Record, code: u32) {
-        let (tally, bucket) = (Tally::from(record), histogram::bucket(record.duration_us));
+        let tally = Tally::from(record);
+        let bucket = histogram::bucket(record.duration_us);
         self.totals.stats.count(&tally, bucket, record.status, code);
         let route = self.routes.names.known(record.route);
         self.routes

@@ -135,7 +135,8 @@ impl Histogram {
         ) else {
             return;
         };
-        let (from, length) = (first + skipped, last + 1 - skipped);
+        let from = first + skipped;
+        let length = last + 1 - skipped;
         let added = counts[skipped..=last]
             .iter()
             .map(|count| Into::<u64>::into(*count));

@@ -181,7 +181,8 @@ impl Attributes<'_> {
 /// Builds the body of an export request from buffers of spans or log records. `service` holds the
 /// resource attributes, and `scope` the name and version of the instrumentation scope.
 pub fn export(service: &[(&str, &str)], scope: (&str, &str), buffers: &[&[u8]]) -> Vec<u8> {
-    let (mut resource, mut scope_bytes) = (Vec::new(), Vec::new());
+    let mut resource = Vec::new();
+    let mut scope_bytes = Vec::new();
     write_message(&mut resource, 1, |to| {
         service
             .iter()
@@ -302,8 +303,8 @@ fn write_message(to: &mut Vec<u8>, field: u8, content: impl FnOnce(&mut Vec<u8>)
     content(to);
     let size = to.len() - start;
     if (0x80..0x4000).contains(&size) {
-        (to[start - 2], to[start - 1]) =
-            (size.to_le_bytes()[0] | 0x80, (size >> 7).to_le_bytes()[0]);
+        to[start - 2] = size.to_le_bytes()[0] | 0x80;
+        to[start - 1] = (size >> 7).to_le_bytes()[0];
     } else if size < 0x80 {
         to[start - 2] = size.to_le_bytes()[0];
         to.remove(start - 1);
@@ -385,7 +386,8 @@ mod tests {
     #[test]
     fn texts_of_every_size_can_be_read_again() {
         for size in (0..200).chain(16_300..16_400) {
-            let (text, mut item) = ("x".repeat(size), Vec::new());
+            let text = "x".repeat(size);
+            let mut item = Vec::new();
             LogRecord::default().write(&mut item, |attributes| attributes.text("key", &text));
             let record = Record::decode(&Fields::decode(&item[..]).unwrap().second[..]).unwrap();
             let value = record.attribute.unwrap().second;

@@ -97,8 +97,10 @@ impl Recorder {
     #[inline]
     pub fn record(&mut self, epoch: Epoch, mut record: Record) {
         if epoch != self.epoch && record.route != NONE_ID {
-            (record.route, record.consumer) = (OTHERS_ID, OTHERS_ID);
-            (record.upstream, record.policy) = (NONE_ID, NONE_ID);
+            record.route = OTHERS_ID;
+            record.consumer = OTHERS_ID;
+            record.upstream = NONE_ID;
+            record.policy = NONE_ID;
         }
         self.records.requests.push(record);
     }

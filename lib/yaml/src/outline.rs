@@ -88,7 +88,8 @@ impl Outline {
                     let too_large =
                         || Error::custom("the tags make this document too large").at(node.position);
                     *budget = budget.checked_sub(bytes).ok_or_else(too_large)?;
-                    let (text, pointer) = (text.to_string(), pointer.clone());
+                    let text = text.to_string();
+                    let pointer = pointer.clone();
                     found.push(Tagged {
                         tag,
                         text,
@@ -142,9 +143,13 @@ impl Outline {
     /// Returns the line of the value at a path such as `routes.a.hosts[0]`. If there is no such
     /// value, returns the line of its nearest parent. Lines start at 1.
     pub fn line(&self, path: &str) -> usize {
-        let (mut node, mut line, mut path) = (&self.root, self.root.position.line, path);
+        let mut node = &self.root;
+        let mut line = self.root.position.line;
+        let mut path = path;
         while let Some((label, child, rest)) = descend(node, path) {
-            (node, line, path) = (child, label.position.line, rest);
+            node = child;
+            line = label.position.line;
+            path = rest;
         }
         line
     }
@@ -215,7 +220,8 @@ mod tests {
 
     #[test]
     fn each_copy_is_charged_for_its_pointer_and_text() {
-        let (long, aliases) = ("x".repeat(1_000), ", *a".repeat(20));
+        let long = "x".repeat(1_000);
+        let aliases = ", *a".repeat(20);
         for (key, name, fits) in [
             ("k", "v", true),
             (long.as_str(), "v", false),

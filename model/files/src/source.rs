@@ -52,7 +52,8 @@ impl Source {
     /// line is never part of a scalar (YAML 1.2, section 9.1.4).
     pub(crate) fn split(&self) -> Vec<Self> {
         let mut documents = Vec::new();
-        let (mut current, mut has_content) = (Self::new(&self.name, 0, ""), false);
+        let mut current = Self::new(&self.name, 0, "");
+        let mut has_content = false;
         let mut is_after_directive = false;
         for (index, line) in self.text.split_inclusive('\n').enumerate() {
             let after = |marker: &str| {

@@ -81,7 +81,8 @@ impl Resolver<'_, '_> {
 
     /// Returns the upstream or policy that a reference names, if `uses` allows it.
     fn gwctl_object(&self, reference: &Reference, kind: Kind) -> Result<Name, Fault> {
-        let (uses, name) = (&self.context.settings.uses, &reference.name);
+        let uses = &self.context.settings.uses;
+        let name = &reference.name;
         let (expected, allowed) = if kind == Kind::Policy {
             ("Policy", &uses.policies)
         } else {

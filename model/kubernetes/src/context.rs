@@ -121,7 +121,8 @@ impl<'c> Context<'c> {
         drafts: &[Draft],
     ) -> Result<Vec<Checked>, String> {
         let source = Arc::new(source.clone());
-        let (mut ops, mut checked) = (Vec::new(), Vec::new());
+        let mut ops = Vec::new();
+        let mut checked = Vec::new();
         for (kind, name, value) in drafts {
             let doc = document::read_object(*kind, &format!("{}.{name}", kind.plural()), value);
             let doc = doc.map_err(|invalid| describe(&invalid.violations))?;

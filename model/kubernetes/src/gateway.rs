@@ -108,8 +108,8 @@ impl Gateways {
             for listener in &spec.listeners {
                 let mut listener = Listener::new(key, spec, listener, context.settings.ports);
                 if let Some(fault) = &refusal {
-                    (listener.owns, listener.refusal) =
-                        (None, Some(Fault::new("Invalid", &fault.message)));
+                    listener.owns = None;
+                    listener.refusal = Some(Fault::new("Invalid", &fault.message));
                 }
                 all.listeners.push(listener);
             }
@@ -174,8 +174,8 @@ impl Gateways {
             let claim = (served_by, listener.spec.hostname.clone());
             if let Some(owner) = owners.get(&claim) {
                 let message = format!("{owner} already has a listener with this port and hostname");
-                (listener.owns, listener.refusal) =
-                    (None, Some(Fault::new("HostnameConflict", message)));
+                listener.owns = None;
+                listener.refusal = Some(Fault::new("HostnameConflict", message));
             } else {
                 owners.insert(claim, listener.gateway.clone());
             }

@@ -104,7 +104,9 @@ impl Objects {
 impl Object {
     /// Returns `None` for a Secret or ConfigMap without certificates.
     fn read(kind: ResourceKind, object: &Value) -> Option<Self> {
-        let (metadata, spec, data) = (&object["metadata"], &object["spec"], &object["data"]);
+        let metadata = &object["metadata"];
+        let spec = &object["spec"];
+        let data = &object["data"];
         let mut error = None;
         let body = match kind {
             ResourceKind::GatewayClass => {

@@ -113,10 +113,8 @@ mod tests {
 
     /// Returns how many matches with this regular expression a route may have.
     fn count_max(regex: &str) -> usize {
-        let (mut budget, entry) = (
-            RegexBudget::default(),
-            json!({"query": {"a": {"regex": regex}}}),
-        );
+        let mut budget = RegexBudget::default();
+        let entry = json!({"query": {"a": {"regex": regex}}});
         std::iter::from_fn(|| budget.admit(entry.clone()).ok()).count()
     }
 

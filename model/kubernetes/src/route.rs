@@ -103,7 +103,8 @@ impl TranslatedRoute {
         rules: &[Value],
         placement: Option<&Placement>,
     ) -> Faults {
-        let (name, tls_policies) = (Name::min(), BTreeSet::new());
+        let name = Name::min();
+        let tls_policies = BTreeSet::new();
         let mut resolver = Resolver {
             context,
             route: key,
@@ -112,9 +113,11 @@ impl TranslatedRoute {
             unresolved: None,
             tls_policies,
         };
-        let (kind, name) = (key.kind.kind(), format!("{}/{}", key.namespace, key.name));
+        let kind = key.kind.kind();
+        let name = format!("{}/{}", key.namespace, key.name);
         let protocol = kind.trim_end_matches("Route").to_ascii_lowercase();
-        let (mut errors, mut budget) = (Vec::new(), RegexBudget::default());
+        let mut errors = Vec::new();
+        let mut budget = RegexBudget::default();
         let mut warnings = Vec::new();
         for (number, rule) in (0..u16::MAX).zip(rules) {
             resolver.name = resolver

@@ -262,7 +262,8 @@ impl Translator {
         ) in &self.tls_policies
         {
             let entries = ancestors.remove(key).into_iter().flatten().map(|gateway| {
-                let (namespace, name) = (Some(gateway.namespace.clone()), gateway.name.clone());
+                let namespace = Some(gateway.namespace.clone());
+                let name = gateway.name.clone();
                 (
                     attachment::status_reference(&Reference {
                         namespace,

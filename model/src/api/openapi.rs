@@ -75,7 +75,8 @@ struct Schemas {
 
 impl Schemas {
     fn describe(&mut self, operation: &Signature, kind: Option<Kind>) -> Value {
-        let (declaration, parameters) = (&operation.declaration, operation.parameter_schema());
+        let declaration = &operation.declaration;
+        let parameters = operation.parameter_schema();
         let text = parameters["description"].as_str().unwrap_or_default();
         let mut described = json!({
             "summary": text.split(". ").next().map(|sentence| sentence.trim_end_matches('.')),

@@ -119,7 +119,8 @@ fn placeholder(segment: &str) -> Option<&str> {
 impl Declaration {
     /// Returns the values of the placeholders, or `None` if this is not the path of the operation.
     pub fn match_path(&self, path: &str) -> Option<PathValues> {
-        let (mut segments, mut values) = (path.split('/'), Vec::new());
+        let mut segments = path.split('/');
+        let mut values = Vec::new();
         for pattern in self.path.split('/') {
             let segment = segments.next()?;
             match placeholder(pattern) {
@@ -170,10 +171,8 @@ impl Signature {
     /// Returns the schema of all parameters, including the common ones. Its description is the
     /// summary of the operation.
     pub(super) fn parameter_schema(&self) -> Value {
-        let (mut own, common) = (
-            schema::inline(self.parameters),
-            schema::inline(CommonParameters::json_schema),
-        );
+        let mut own = schema::inline(self.parameters);
+        let common = schema::inline(CommonParameters::json_schema);
         for &name in self.declaration.common {
             own["properties"][name] = common["properties"][name].clone();
         }
@@ -191,7 +190,8 @@ impl Signature {
         query: &str,
     ) -> Result<(CommonParameters, Value), String> {
         let schema = self.parameter_schema();
-        let (mut common, mut own) = (Map::new(), Map::new());
+        let mut common = Map::new();
+        let mut own = Map::new();
         for (name, text) in path {
             own.insert(
                 name.to_owned(),
@@ -265,10 +265,8 @@ fn to_json(name: &str, text: &str, schema: &Value) -> Result<Value, String> {
             .map(Value::Bool)
             .map_err(|_| format!("{name} must be true or false")),
         Some("integer") => {
-            let (min, max) = (
-                schema["minimum"].as_u64().unwrap_or(0),
-                schema["maximum"].as_u64(),
-            );
+            let min = schema["minimum"].as_u64().unwrap_or(0);
+            let max = schema["maximum"].as_u64();
             let number = text
                 .parse()
                 .ok()
@@ -288,7 +286,8 @@ pub fn request_target<O: Operation>(operation: &O, common: &CommonParameters) ->
 }
 
 fn write_target(declaration: &Declaration, parameters: [Value; 2]) -> String {
-    let (mut path, mut query) = (declaration.path.to_owned(), Vec::new());
+    let mut path = declaration.path.to_owned();
+    let mut query = Vec::new();
     for (name, value) in parameters.iter().filter_map(Value::as_object).flatten() {
         let text = match value {
             Value::Null => continue,
@@ -318,10 +317,8 @@ mod tests {
     };
 
     fn read<O: Operation>(target: &str) -> Result<(CommonParameters, O), String> {
-        let (signature, (path, query)) = (
-            Signature::new::<O>(),
-            target.split_once('?').unwrap_or((target, "")),
-        );
+        let signature = Signature::new::<O>();
+        let (path, query) = target.split_once('?').unwrap_or((target, ""));
         let (common, own) =
             signature.decode(signature.declaration.match_path(path).unwrap(), query)?;
         Ok((common, read_parameters(&own)?))

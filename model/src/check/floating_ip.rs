@@ -148,7 +148,8 @@ mod tests {
 
     #[test]
     fn an_address_can_be_swapped_but_not_used_twice() {
-        let (v4, v6) = ("192.0.2.100", "2001:db8::100");
+        let v4 = "192.0.2.100";
+        let v6 = "2001:db8::100";
         let mut config = Config::default();
         assert_eq!(
             errors(&config, &[("a", v6), ("b", "2001:DB8:0::100")]).len(),
@@ -181,7 +182,8 @@ mod tests {
 
     #[test]
     fn a_member_and_a_floating_ip_cannot_share_an_address_whichever_comes_last() {
-        let (address, admin) = ("192.0.2.1:7000".to_owned(), "[2001:db8::1]:7001".to_owned());
+        let address = "192.0.2.1:7000".to_owned();
+        let admin = "[2001:db8::1]:7001".to_owned();
         let node = Node {
             address,
             admin,

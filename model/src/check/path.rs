@@ -84,10 +84,8 @@ pub(super) fn check_rewrite(
         None => {}
         Some(PathRewrite::Full(text)) => {
             let (path, query) = template::split_query(text);
-            let (path, query) = (
-                template::without_expressions(path),
-                template::without_expressions(query.unwrap_or_default()),
-            );
+            let path = template::without_expressions(path);
+            let query = template::without_expressions(query.unwrap_or_default());
             let location = format!("{location}.full");
             violations.report(&location, check_path(&path, route.raw_path));
             violations.report(&location, check_placeholders(text, route));

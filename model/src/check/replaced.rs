@@ -103,10 +103,8 @@ fn settings(route: &Route) -> Vec<Setting<'_>> {
         settings.push(("request.host".to_owned(), "host", all));
     }
     for (at, split) in route.upstreams.iter().enumerate() {
-        let (field, mut own) = (
-            format!("upstreams[{at}].request"),
-            Vec::from_iter(&split.upstream),
-        );
+        let field = format!("upstreams[{at}].request");
+        let mut own = Vec::from_iter(&split.upstream);
         settings.extend(header_settings(&field, &split.request.headers, &own));
         if split.request.host.is_some() {
             own.extend(route.mirror.iter().map(|mirror| &mirror.upstream));

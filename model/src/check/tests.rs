@@ -46,10 +46,8 @@ fn an_authorization_header_that_a_token_would_replace_is_refused() {
 
 #[test]
 fn a_setting_that_all_its_upstreams_replace_is_refused_whichever_comes_last() {
-    let (host, team) = (
-        json!({"host": "b.example"}),
-        json!({"headers": {"set": {"X-Team": "b"}}}),
-    );
+    let host = json!({"host": "b.example"});
+    let team = json!({"headers": {"set": {"X-Team": "b"}}});
     let both = json!([{"upstream": "t"}, {"upstream": "u"}]);
     let step = |field: &str, value: Value| json!({"compose": {"steps": {"a": {"upstream": "t", field: value}}}});
     let fixing = upstream_with(json!({"headers": {"x-key": {"secret": "s"}, "x-team": "a"}}));
@@ -955,7 +953,8 @@ proptest! {
     /// one, and does nothing on a conflict.
     #[test]
     fn apply_is_total_and_deterministic(changes in prop::collection::vec(prop::collection::vec(any_op(), 0..6), 0..12)) {
-        let (mut one, mut other) = (Config::default(), Config::default());
+        let mut one = Config::default();
+        let mut other = Config::default();
         for ops in changes {
             let before = one.clone();
             let stale = Change { base: Revision(before.revision.0 + 1), ops: ops.clone() };

@@ -35,7 +35,8 @@ pub(super) fn check(upstream: &Upstream, violations: &mut Violations) {
 fn check_headers(upstream: &Upstream, violations: &mut Violations) {
     let mut seen = std::collections::BTreeSet::new();
     for (name, value) in &upstream.headers {
-        let (location, lower) = (format!("headers.{name}"), name.to_ascii_lowercase());
+        let location = format!("headers.{name}");
+        let lower = name.to_ascii_lowercase();
         let checked = match (lower.as_str(), value) {
             ("host", TextOrSecret::Text(host)) => text::check_host_header(host),
             ("host", TextOrSecret::Secret(_)) => {

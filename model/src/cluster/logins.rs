@@ -121,7 +121,8 @@ mod tests {
     use crate::cluster::Role;
 
     fn login(label: &str, number: u64) -> Login {
-        let (digest, label) = (String::new(), label.to_owned());
+        let digest = String::new();
+        let label = label.to_owned();
         let token = AdminToken {
             digest,
             role: Role::Viewer,

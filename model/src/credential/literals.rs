@@ -37,7 +37,8 @@ pub fn hide_in_expression(text: &str) -> String {
     let has_table = tokens
         .windows(2)
         .any(|pair| matches!(pair, ["}", "[" | "." | ")"] | ["in", "{"]));
-    let (mut shown, mut end) = (String::new(), 0);
+    let mut shown = String::new();
+    let mut end = 0;
     for (at, token) in found.iter().enumerate() {
         let is_member = match (&tokens[..at], tokens.get(at + 1)) {
             ([.., "{" | ","], Some(&":")) => !has_table,
@@ -125,7 +126,9 @@ fn hide_token_like_words(text: &str) -> String {
 
 /// Replaces the parts between the expressions of a template, and hides the literals in the expressions.
 fn map_template(text: &str, mut replace: impl FnMut(&str) -> String) -> String {
-    let (mut shown, mut start, mut at) = (String::new(), 0, 0);
+    let mut shown = String::new();
+    let mut start = 0;
+    let mut at = 0;
     while let Some(brace) = text[at..].find('{').map(|found| at + found) {
         if text[brace..].starts_with("{{") {
             at = brace + 2;

@@ -20,9 +20,12 @@ pub fn read_parts<A: DeserializeOwned, B: DeserializeOwned>(
     object: &Map<String, Value>,
     left_out: &[&str],
 ) -> Result<(A, B), Vec<Violation>> {
-    let (first, mut second) = (fields::<A>().to_vec(), fields::<B>().to_vec());
+    let first = fields::<A>().to_vec();
+    let mut second = fields::<B>().to_vec();
     second.retain(|field| !left_out.contains(field));
-    let (mut of_first, mut of_second, mut violations) = (Map::new(), Map::new(), Vec::new());
+    let mut of_first = Map::new();
+    let mut of_second = Map::new();
+    let mut violations = Vec::new();
     for (name, value) in object {
         if first.contains(&name.as_str()) {
             of_first.insert(name.clone(), value.clone());

@@ -26,7 +26,8 @@ pub fn parse(text: &str) -> Result<Value, Violation> {
     // Some editors on Windows add a byte order mark.
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     // What is left. Each value costs 1 of the size, and so does each byte of a string.
-    let (size, values) = (Cell::new(0_usize), Cell::new(0_usize));
+    let size = Cell::new(0_usize);
+    let values = Cell::new(0_usize);
     let charge = |length: usize, _: bool| -> Result<(), &'static str> {
         size.set(size.get().checked_sub(length + 1).ok_or(TOO_MANY_ALIASES)?);
         values.set(values.get().checked_sub(1).ok_or(TOO_MANY_VALUES)?);

@@ -316,8 +316,10 @@ mod tests {
             hint in "([!-~]{4})?", label in ".{0,40}", digest: [u8; 32], pepper in 0_u32..3,
             issued_at_s: u32, expires_at_s in prop::option::of(1..=u64::from(u32::MAX)),
         ) {
-            let (consumer, issued_at_s) = (Name::new("c").unwrap(), issued_at_s.into());
-            let (hint, label) = (hint.into(), label.into());
+            let consumer = Name::new("c").unwrap();
+            let issued_at_s = issued_at_s.into();
+            let hint = hint.into();
+            let label = label.into();
             let key = Key { consumer, digest, pepper, hint, label, issued_at_s, expires_at_s };
             let mut config = Config::default();
             let stored = put(&mut config, "k1", document::canonical(&serde_json::to_value(&key).unwrap()));

@@ -103,7 +103,9 @@ fn merge_variants(fields: &mut Fields) {
     let Some(Value::Array(variants)) = fields.get("oneOf") else {
         return;
     };
-    let (mut words, mut descriptions, mut contents) = (Vec::new(), Vec::new(), Fields::new());
+    let mut words = Vec::new();
+    let mut descriptions = Vec::new();
+    let mut contents = Fields::new();
     let mut marked = Vec::new();
     for variant in variants {
         let description = variant

@@ -150,13 +150,11 @@ mod tests {
     }
 
     fn describe(before: &Config, op: Op) -> Vec<String> {
-        let (mut after, change) = (
-            before.clone(),
-            Change {
-                base: before.revision,
-                ops: vec![op],
-            },
-        );
+        let mut after = before.clone();
+        let change = Change {
+            base: before.revision,
+            ops: vec![op],
+        };
         after.apply(&change);
         uses(before, &after, &change, &TestCatalog)
             .iter()

@@ -84,7 +84,8 @@ impl Target {
 
     /// Returns the query for the registry, if the target has one.
     pub fn service_query(&self) -> Option<ServiceQuery> {
-        let (registry, service) = (self.registry.clone()?, self.service.clone()?);
+        let registry = self.registry.clone()?;
+        let service = self.service.clone()?;
         Some(ServiceQuery {
             registry,
             service,

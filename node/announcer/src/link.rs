@@ -58,7 +58,8 @@ impl Link {
     }
 
     pub(crate) fn send(&self, ip: IpAddr, packet: Packet) -> io::Result<()> {
-        let (socket, mac) = (SockRef::from(&self.socket), self.interface.mac);
+        let socket = SockRef::from(&self.socket);
+        let mac = self.interface.mac;
         let multicast = |(message, group): (Vec<u8>, _)| {
             socket.send_to(
                 &message,

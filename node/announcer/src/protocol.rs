@@ -187,7 +187,8 @@ mod tests {
             announce: all,
             timeout: TIMEOUT,
         };
-        let (request, file) = (Request::Update(update), tempfile::tempfile().unwrap());
+        let request = Request::Update(update);
+        let file = tempfile::tempfile().unwrap();
         near.send(&request, &[file.as_fd(); DESCRIPTORS_MAX])
             .unwrap();
         let (received, descriptors) = far.receive::<Request>().await.unwrap();

@@ -97,7 +97,8 @@ fn listen(path: &Path) -> io::Result<Socket> {
 /// Serves a node until its connection fails or is silent. Returns `Ok` with an error that must end
 /// the announcer.
 async fn serve(mut channel: Channel, mut host: Host<'_>) -> io::Result<Error> {
-    let (mut timeout, mut deadline) = (TIMEOUT, Instant::now() + TIMEOUT);
+    let mut timeout = TIMEOUT;
+    let mut deadline = Instant::now() + TIMEOUT;
     loop {
         let received = tokio::select! {
             biased;
@@ -141,7 +142,8 @@ mod tests {
     #[test]
     fn only_a_stale_socket_is_replaced() {
         let folder = tempfile::tempdir().unwrap();
-        let (path, file) = (folder.path().join("new/socket"), folder.path().join("file"));
+        let path = folder.path().join("new/socket");
+        let file = folder.path().join("file");
         let first = listen(&path).unwrap();
         assert_eq!(
             fs::metadata(&path).unwrap().permissions().mode() & 0o777,

@@ -66,7 +66,8 @@ impl Clients {
     /// last targets stay meanwhile. Each client has a thread, so without a registry there is none.
     pub async fn run(mut self) {
         let mut started = BTreeMap::<Name, (Settings, AbortHandle)>::new();
-        let (mut running, mut agents) = (FuturesUnordered::new(), HashMap::new());
+        let mut running = FuturesUnordered::new();
+        let mut agents = HashMap::new();
         loop {
             let config = self.config.borrow_and_update().clone();
             started.retain(|name, (settings, client)| {

@@ -75,10 +75,8 @@ impl PolledService {
 
 /// Publishes the instances of the registry's services. Never returns.
 pub(crate) async fn follow(context: Context, agent: Arc<Agent>, token: Option<String>) {
-    let (datacenter, ca) = (
-        context.registry.datacenter.clone(),
-        context.registry.ca.clone(),
-    );
+    let datacenter = context.registry.datacenter.clone();
+    let ca = context.registry.ca.clone();
     let access = Arc::new(Access {
         token,
         datacenter,
@@ -86,7 +84,8 @@ pub(crate) async fn follow(context: Context, agent: Arc<Agent>, token: Option<St
     });
     let mut services = HashMap::<String, PolledService>::new();
     let mut answers = SelectAll::<Abortable<Answers>>::new();
-    let (mut new_services, mut cleanup) = (context.sources.new_services(), Instant::now());
+    let mut new_services = context.sources.new_services();
+    let mut cleanup = Instant::now();
     loop {
         tokio::select! {
             _ = timeout_at(cleanup, new_services.changed()) => {}

@@ -81,7 +81,8 @@ impl Controllers {
     /// future when the node no longer leads.
     pub async fn run(&self) {
         let mut configs = self.cluster.configs();
-        let (mut names, mut running) = (BTreeSet::new(), FuturesUnordered::new());
+        let mut names = BTreeSet::new();
+        let mut running = FuturesUnordered::new();
         loop {
             let wanted = controlled_registries(&configs.borrow_and_update());
             for name in wanted {

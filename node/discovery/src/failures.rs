@@ -62,7 +62,8 @@ impl Failures {
 
     /// Returns the longest current failure of each registry that has one.
     pub fn current(&self) -> BTreeMap<Name, Failure> {
-        let (now, mut longest) = (Instant::now(), BTreeMap::<Name, Failure>::new());
+        let now = Instant::now();
+        let mut longest = BTreeMap::<Name, Failure>::new();
         for part in self.0.lock().iter().filter_map(Weak::upgrade) {
             let outage = part.outage.lock();
             let Some(Outage {
@@ -130,17 +131,16 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_failure_lasts_until_a_lasting_recovery_or_the_end_of_its_reporter() {
-        let (failures, prod) = (Failures::default(), Name::new("prod").unwrap());
+        let failures = Failures::default();
+        let prod = Name::new("prod").unwrap();
         let current = || {
             failures
                 .current()
                 .remove("prod")
                 .map(|one| (one.reason, one.duration.as_secs()))
         };
-        let (slices, routes) = (
-            failures.reporter(&prod, "slices"),
-            failures.reporter(&prod, "routes"),
-        );
+        let slices = failures.reporter(&prod, "slices");
+        let routes = failures.reporter(&prod, "routes");
         slices.fail("refused".to_owned());
         advance(Duration::from_secs(7)).await;
         slices.recover();

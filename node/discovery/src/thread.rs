@@ -6,7 +6,8 @@ use tokio::{runtime::Handle, sync::oneshot};
 /// Dropping the result cancels the task. A panic continues in the caller.
 pub(crate) async fn on_own_thread(task: impl Future<Output = ()> + Send + 'static) {
     let (_running, cancelled) = oneshot::channel::<()>();
-    let (runtime, task) = (Handle::current(), Box::pin(task));
+    let runtime = Handle::current();
+    let task = Box::pin(task);
     let until_cancelled = async move {
         tokio::select! {
             biased;

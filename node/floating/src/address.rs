@@ -169,7 +169,8 @@ impl Address {
                 self.last_holder = None;
             }
         }
-        let (holder, witnessed) = (peers.holder(self.ip), peers.witnessed_claim(self.ip));
+        let holder = peers.holder(self.ip);
+        let witnessed = peers.witnessed_claim(self.ip);
         if let State::Held(hold) = &mut self.state {
             let wins = |(id, rival): (NodeId, Entry)| (rival.claim, me) > (hold.claim, id);
             if !holder.is_some_and(wins) && witnessed.is_none_or(|claim| claim <= hold.claim) {
@@ -200,7 +201,8 @@ impl Address {
                 || witnessed.is_some()
                 || release.is_some_and(|(successor, _)| peers.is_able(successor, self.ip)) =>
             {
-                (self.state, self.conflict) = (State::Elsewhere, None);
+                self.state = State::Elsewhere;
+                self.conflict = None;
             }
             (State::Free { .. }, _) => {}
             _ => {
@@ -317,7 +319,8 @@ impl Address {
             inherited.unwrap_or(0)
         };
         self.highest_claim = self.highest_claim.max(claim);
-        (self.last_holder, self.conflict) = (None, None);
+        self.last_holder = None;
+        self.conflict = None;
         let mut hold = Hold::new(claim, context.now);
         // If the announcer of that node was killed, its kernel still has the address.
         hold.defends_until = inherited.map_or(0, |_| context.now + LINGER_MS);

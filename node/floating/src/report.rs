@@ -209,7 +209,8 @@ mod tests {
             has_majority in any::<bool>(),
             entries in prop::collection::btree_map(any::<IpAddr>(), entry(), 0..=64),
         ) {
-            let (report, mut bytes) = (Report { has_majority, entries }, Vec::new());
+            let report = Report { has_majority, entries };
+            let mut bytes = Vec::new();
             report.encode(&mut bytes);
             prop_assert_eq!(Report::decode(&bytes), Ok(report));
         }

@@ -58,11 +58,13 @@ fn the_return_of_an_unplugged_or_paused_node_moves_nothing() {
     for ((mut world, ip, _), id) in clusters(3, 1).zip((1..=3).cycle()) {
         for is_pause in [false, true] {
             let node = world.node(id);
-            (node.is_paused, node.is_unplugged) = (is_pause, !is_pause);
+            node.is_paused = is_pause;
+            node.is_unplugged = !is_pause;
             world.run(8_000);
             let server = world.server(ip).unwrap();
             let node = world.node(id);
-            (node.is_paused, node.is_unplugged) = (false, false);
+            node.is_paused = false;
+            node.is_unplugged = false;
             assert!(world.run_until(|world| world.holders(ip) == [server]) <= 1_000);
             world.run(1_000);
             assert_eq!(
@@ -139,8 +141,10 @@ fn a_handover_takes_its_steps_in_order_and_waits_for_connections() {
     for ((mut world, ip, holder), is_busy) in clusters(3, 1).zip([false, true].into_iter().cycle())
     {
         let node = world.node(holder);
-        (node.obstacle, node.is_busy) = (Some(Obstacle::Stopping), is_busy);
-        let (start, mut steps) = (world.now, Vec::new());
+        node.obstacle = Some(Obstacle::Stopping);
+        node.is_busy = is_busy;
+        let start = world.now;
+        let mut steps = Vec::new();
         while world.holders(ip) == [holder] {
             steps.extend(
                 world.nodes[&holder]
@@ -190,7 +194,8 @@ fn a_stopping_node_keeps_its_address_while_no_other_node_can_hold_it() {
 #[test]
 fn the_address_of_another_machine_is_reported_and_taken_when_it_becomes_free() {
     let mut world = World::new(1, 3, 3, 1);
-    let (ip, conflict) = (world.ips[0], Some(Trouble::Conflict([99; 6])));
+    let ip = world.ips[0];
+    let conflict = Some(Trouble::Conflict([99; 6]));
     world.foreign.push(ip);
     world.run(3_000);
     assert_eq!(
@@ -272,7 +277,8 @@ fn spreading_waits_for_long_requests_within_a_bound_and_a_stop_does_not() {
         world.run(30_000);
         assert_eq!(world.loads(), [0, 2]);
         let node = world.node(1);
-        (node.has_long_request, node.obstacle) = (has_long_request, obstacle);
+        node.has_long_request = has_long_request;
+        node.obstacle = obstacle;
         assert!(world.run_until(|world| world.takes.iter().any(|(_, id)| *id == 2)) <= limit_ms);
     }
 }

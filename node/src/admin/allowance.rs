@@ -62,10 +62,12 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_large_change_has_extra_time_until_it_ends_or_hangs() {
-        let (all, timeout) = (Allowances(Mutex::default()), Duration::from_secs(10));
+        let all = Allowances(Mutex::default());
+        let timeout = Duration::from_secs(10);
         drop(all.for_objects(100_000));
         assert!(!all.is_busy());
-        let (large, small) = (all.for_objects(100_000), all.for_body(200));
+        let large = all.for_objects(100_000);
+        let small = all.for_body(200);
         tokio::time::advance(Duration::from_secs(60)).await;
         assert!(all.is_busy());
         assert_eq!(

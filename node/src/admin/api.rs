@@ -174,7 +174,8 @@ mod tests {
 
     #[test]
     fn the_document_has_every_operation_once_and_no_other() {
-        let (mut handled, mut ids) = (BTreeSet::new(), BTreeSet::new());
+        let mut handled = BTreeSet::new();
+        let mut ids = BTreeSet::new();
         for (method, path, operation) in
             operations(&openapi_document(&policies_standard::standard()))
         {

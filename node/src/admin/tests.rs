@@ -244,10 +244,8 @@ async fn a_node_is_formed_and_configured_over_its_socket() {
     // revision is accepted.
     let on = |base: &str, dry_run: bool| {
         let document = json!({"version": 1, "consumers": {"carol": {}}}).to_string();
-        let (data, headers) = (
-            data.clone(),
-            [("if-match".to_owned(), format!("\"{base}\""))],
-        );
+        let data = data.clone();
+        let headers = [("if-match".to_owned(), format!("\"{base}\""))];
         async move {
             let headers = headers
                 .each_ref()

@@ -197,7 +197,8 @@ impl Folder {
 
 fn encrypt(content: &Content, encryptor: age::Encryptor, file: &File) -> io::Result<()> {
     let mut writer = encryptor.wrap_output(file)?;
-    let (mut part, mut at) = (vec![0; PART_BYTES], 0_u64);
+    let mut part = vec![0; PART_BYTES];
+    let mut at = 0_u64;
     loop {
         let read = content.read_at(&mut part, at)?;
         if read == 0 {
@@ -273,9 +274,8 @@ mod tests {
     #[test]
     fn a_busy_day_does_not_displace_the_days_before_it() {
         let dir = tempfile::tempdir().unwrap();
-        let (folder, time) = (folder(dir.path()), |hour: i64| {
-            Timestamp::from_second(hour * 3_600).unwrap()
-        });
+        let folder = folder(dir.path());
+        let time = |hour: i64| Timestamp::from_second(hour * 3_600).unwrap();
         for hour in 0..100 {
             fs::write(dir.path().join(folder.file_name(time(hour))), "").unwrap();
             folder.prune(time(hour), 3).unwrap();
@@ -290,7 +290,8 @@ mod tests {
     fn a_draft_is_private_and_stays_only_if_it_is_published() {
         for create in [Folder::create_draft, Folder::create_hidden_draft] {
             let dir = tempfile::tempdir().unwrap();
-            let (folder, target) = (folder(dir.path()), dir.path().join("done"));
+            let folder = folder(dir.path());
+            let target = dir.path().join("done");
             drop(create(&folder).unwrap());
             let draft = create(&folder).unwrap();
             assert!(names(dir.path()).iter().all(|name| folder.is_draft(name)));

@@ -134,7 +134,8 @@ impl Scheduler<'_> {
         path: &Path,
         written: &mut Option<Written>,
     ) -> anyhow::Result<Duration> {
-        let (every, keep) = (self.settings.backup_every, self.settings.backup_keep);
+        let every = self.settings.backup_every;
+        let keep = self.settings.backup_keep;
         let now = Timestamp::from_second(i64::try_from(clock::unix_s())?)?;
         let Some(folder) = self.folder(path) else {
             return Ok(MEMBER_INTERVAL);
@@ -162,7 +163,8 @@ impl Scheduler<'_> {
             let Some(content) = self.collect().await? else {
                 return Ok(MEMBER_INTERVAL);
             };
-            let (folder, keys) = (folder.clone(), self.settings.backup_encrypt_to.clone());
+            let folder = folder.clone();
+            let keys = self.settings.backup_encrypt_to.clone();
             self.status
                 .run_blocking(WRITE_TIMEOUT, move || folder.write(&content, &keys, now))
                 .await?;
@@ -207,7 +209,8 @@ impl Scheduler<'_> {
     async fn collect(&self) -> anyhow::Result<Option<Content>> {
         // The export may wait for silent members, so the state is fresher if it comes second.
         // Its two waits must leave time for the rest of the backup.
-        let (data, wait_max) = (&self.settings.data, self.settings.backup_every / 4);
+        let data = &self.settings.data;
+        let wait_max = self.settings.backup_every / 4;
         // Boxed, because the future is large.
         let exported = Box::pin(traffic::backup::export(
             self.traffic,

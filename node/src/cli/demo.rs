@@ -192,7 +192,8 @@ async fn request_until_success<O: Operation<Response: DeserializeOwned>>(
             Err(error) => error,
         };
         if Instant::now() > until {
-            let (path, log) = (O::declaration().path, node.data.with_extension("log"));
+            let path = O::declaration().path;
+            let log = node.data.with_extension("log");
             return Err(error.context(format!(
                 "node{}: {path}; its log is {}",
                 node.number,
@@ -417,8 +418,10 @@ mod tests {
 
     #[test]
     fn the_temporary_folder_is_new_and_private() {
-        let (one, other) = (create_temp_dir().unwrap(), create_temp_dir().unwrap());
-        let (one, other) = (one.path(), other.path());
+        let one = create_temp_dir().unwrap();
+        let other = create_temp_dir().unwrap();
+        let one = one.path();
+        let other = other.path();
         assert_ne!(one, other);
         assert_eq!(
             std::fs::metadata(one).unwrap().permissions().mode() & 0o777,

@@ -21,7 +21,8 @@ pub(crate) async fn bind(listen: SocketAddr) -> anyhow::Result<TcpListener> {
 /// Answers all requests on this listener. Never returns.
 pub(crate) async fn serve(name: String, listener: TcpListener) {
     loop {
-        let (stream, name) = (accept(&listener).await, name.clone());
+        let stream = accept(&listener).await;
+        let name = name.clone();
         let service =
             service_fn(move |request| ready(Ok::<_, Infallible>(answer(&name, &request))));
         // Errors only mean that the client closed the connection.

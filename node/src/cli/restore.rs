@@ -74,7 +74,8 @@ pub(crate) async fn run(
     let Some(settings) = settings else {
         return Ok(());
     };
-    let (data, voting) = (settings.data.clone(), settings.voting());
+    let data = settings.data.clone();
+    let voting = settings.voting();
     let advertise = settings.advertise.context(
         "the address at which other nodes reach this one is missing: --advertise HOST:PORT",
     )?;
@@ -148,7 +149,8 @@ fn describe(
     days: Option<&Days>,
     catalog: &Catalog,
 ) -> anyhow::Result<()> {
-    let (cluster, revision) = (remains.cluster(), remains.revision());
+    let cluster = remains.cluster();
+    let revision = remains.revision();
     let founding = cluster
         .founding
         .as_ref()

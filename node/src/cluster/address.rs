@@ -63,7 +63,8 @@ mod tests {
     fn the_address_from_gwctl_is_used_until_the_settings_change() {
         let data = tempfile::tempdir().unwrap();
         let choose = |given: Option<&str>, settings: Option<&str>| {
-            let (given, settings) = (given.map(str::to_owned), settings.map(str::to_owned));
+            let given = given.map(str::to_owned);
+            let settings = settings.map(str::to_owned);
             super::choose(
                 data.path(),
                 given,

@@ -133,7 +133,8 @@ impl Timekeeper {
             Source::Running(ms) => ms,
         };
         if !agree(step_ms, 0) {
-            (self.steps, self.stepped_at) = (self.steps.wrapping_add(1), now);
+            self.steps = self.steps.wrapping_add(1);
+            self.stepped_at = now;
         }
         let is_confirmed = majority_ms.is_some();
         let is_undisputed = others.is_empty() && source == Source::System;
@@ -195,14 +196,12 @@ mod tests {
             // The other voters are down, so this one may be wrong.
             (false, false, &[HOUR_MS], Source::System, false),
         ] {
-            let (now, readings) = (
-                Instant::now(),
-                Readings {
-                    is_voter,
-                    has_one_voter,
-                    ..readings(0, others)
-                },
-            );
+            let now = Instant::now();
+            let readings = Readings {
+                is_voter,
+                has_one_voter,
+                ..readings(0, others)
+            };
             let (source, clocks) = Timekeeper::new(now).decide(&readings, now);
             assert_eq!(
                 (source, clocks.is_confirmed),
@@ -242,7 +241,8 @@ mod tests {
     #[test]
     fn an_isolated_node_follows_a_jump_late_and_a_single_node_at_once() {
         let now = Instant::now();
-        let (mut keeper, jumped) = (Timekeeper::new(now), readings(HOUR_MS, &[]));
+        let mut keeper = Timekeeper::new(now);
+        let jumped = readings(HOUR_MS, &[]);
         assert_eq!(keeper.decide(&jumped, now + HOLD / 2).0, Source::Running(0));
         assert_eq!(keeper.decide(&jumped, now + HOLD).0, Source::System);
         let alone = Readings {

@@ -153,11 +153,9 @@ impl Gossip {
 
     /// All other members, ordered by id. Their facts are up to 200 ms old.
     pub(crate) fn peers(&self) -> Vec<PeerFacts> {
-        let (members, contacts, now) = (
-            self.port.members.load_full(),
-            self.port.contacts.lock(),
-            Instant::now(),
-        );
+        let members = self.port.members.load_full();
+        let contacts = self.port.contacts.lock();
+        let now = Instant::now();
         let known = self.known.load();
         let peer = |node: &NodeId| {
             let contact = contacts.get(node);

@@ -121,7 +121,8 @@ pub(crate) async fn join(
         let token = token.ok_or_else(|| {
             Error::refused(Code::NotFound, format!("{address} is in no cluster yet"))
         })?;
-        let (token_id, token_secret) = (token.id.clone(), token.secret.clone());
+        let token_id = token.id.clone();
+        let token_secret = token.secret.clone();
         let reply = ask(
             address,
             stream,
@@ -166,7 +167,8 @@ pub(crate) async fn dry_run(
 ) -> Result<JoinReply, Error> {
     let token = tokens::Join::parse(token)?;
     let stream = connect_with_timeout(address, Some(token.ca_sha256)).await?;
-    let (token_id, token_secret) = (token.id.clone(), token.secret.clone());
+    let token_id = token.id.clone();
+    let token_secret = token.secret.clone();
     let request = request_without_token(info, identity.csr()?);
     ask(
         address,
@@ -353,7 +355,8 @@ fn answer<'a, R>(
                 }
                 accepted = listener.accept() => match accepted {
                     Ok((stream, from)) => {
-                        let (accepting, calls) = (acceptor.accept(stream), calls.cloned());
+                        let accepting = acceptor.accept(stream);
+                        let calls = calls.cloned();
                         let handshake = timeout(HANDSHAKE_TIMEOUT, async move {
                             let stream = accepting.await.ok()?;
                             calls?.receive(stream).await

@@ -108,12 +108,11 @@ async fn expire_due(member: &Member, timers: &mut Timers) -> Result<(), raft::Er
     for ((upstream, expiry), addresses) in due {
         // An entry that is appended without a quorum could be committed when the hosts are back.
         member.consensus.read_barrier(QUORUM_TIMEOUT).await?;
-        let (request, message) = (
-            format!("DELETE /v1/upstreams/{upstream}/targets"),
-            expiry.describe(),
-        );
+        let request = format!("DELETE /v1/upstreams/{upstream}/targets");
+        let message = expiry.describe();
         let action = Action::of_cluster(&request, message.to_owned());
-        let (count, is_held) = (addresses.len(), expiry == Expiry::Held);
+        let count = addresses.len();
+        let is_held = expiry == Expiry::Held;
         let change = ClusterChange::ExpireLeases {
             upstream: upstream.clone(),
             addresses,

@@ -108,7 +108,8 @@ impl Member {
     /// Returns the newest revision that this node or the leader has applied. The revisions of other
     /// members don't count, because they could claim any.
     pub(crate) fn newest_revision(&self) -> Revision {
-        let (leader, peers) = (self.consensus.status().leader, self.gossip.peers());
+        let leader = self.consensus.status().leader;
+        let peers = self.gossip.peers();
         let leader = peers.iter().find(|peer| Some(peer.node_id) == leader);
         let announced = leader
             .and_then(|leader| leader.facts.as_ref())
@@ -201,7 +202,8 @@ impl Member {
     /// Waits until a component fails permanently, and returns the reason. The process must then
     /// exit.
     pub(crate) async fn failure(&self) -> String {
-        let (mut consensus, mut gossip) = (self.consensus.fatal(), self.gossip.failed());
+        let mut consensus = self.consensus.fatal();
+        let mut gossip = self.gossip.failed();
         tokio::select! {
             why = first_reason(&mut consensus) => format!("consensus has stopped: {why}"),
             why = first_reason(&mut gossip) => format!("gossip has stopped: {why}"),
@@ -254,9 +256,11 @@ impl Member {
 
 /// Returns the function that asks other members for their current session.
 pub(crate) fn ask(consensus: &Consensus, boot: &LocalBoot) -> Ask {
-    let (consensus, boot) = (consensus.clone(), boot.clone());
+    let consensus = consensus.clone();
+    let boot = boot.clone();
     Arc::new(move |node| {
-        let (consensus, boot) = (consensus.clone(), boot.clone());
+        let consensus = consensus.clone();
+        let boot = boot.clone();
         Box::pin(async move { Ok(peer_service::confirm_start(&consensus, node, &boot).await?) })
     })
 }

@@ -66,13 +66,16 @@ fn merge(
     reports: BTreeMap<NodeId, TargetHealthReport>,
     name: &dyn Fn(NodeId) -> String,
 ) -> TargetHealthReport {
-    let (answered, mut targets, mut out) = (reports.len(), 0, 0);
+    let answered = reports.len();
+    let mut targets = 0;
+    let mut out = 0;
     let mut rows: BTreeMap<(Name, String), Vec<(NodeId, TargetHealth)>> = BTreeMap::new();
     let mut empty = BTreeSet::new();
     for (id, report) in reports {
         empty.extend(report.empty);
         // A node may have more targets than it lists.
-        (targets, out) = (report.targets.max(targets), report.out.max(out));
+        targets = report.targets.max(targets);
+        out = report.out.max(out);
         for item in report.items {
             rows.entry((item.upstream.clone(), item.target.clone()))
                 .or_default()
@@ -147,10 +150,8 @@ fn summarize(nodes: &[TargetOnNode], answered: usize, name: &dyn Fn(NodeId) -> S
             .filter(|node| node.state == state)
             .map(|node| name(node.node_id))
             .collect();
-        let (words, names_max) = (
-            state.replace('_', " "),
-            if state == "in_use" { 1 } else { NAMES_MAX },
-        );
+        let words = state.replace('_', " ");
+        let names_max = if state == "in_use" { 1 } else { NAMES_MAX };
         match names.len() {
             0 => None,
             count if count == answered => Some(words),

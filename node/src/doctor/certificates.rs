@@ -33,10 +33,8 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
     );
     let failed = cluster.orders.pending.keys().filter_map(|name| {
         let target = acme::Target::find(&config, name)?;
-        let (error, wait_s) = (
-            target.order(&cluster.orders)?.error?,
-            target.wait_s(&cluster.orders, now_s),
-        );
+        let error = target.order(&cluster.orders)?.error?;
+        let wait_s = target.wait_s(&cluster.orders, now_s);
         let leaf = CertificateInfo::from_chain(&config.certificates.get(name)?.spec.chain).ok()?;
         let is_valid = !acme::is_provisional(&leaf) && leaf.not_after_s > now_s;
         let problem = describe_order(name, &error, is_valid, wait_s);
@@ -161,10 +159,8 @@ fn add_harm(visit: &CheckContext<'_>, name: &Name, problem: FoundProblem) -> Fou
         return problem;
     };
     let config = plan.config();
-    let (hosts, is_default) = (
-        served_hosts(&plan, name),
-        plan.certificate_for("") == Some(name),
-    );
+    let hosts = served_hosts(&plan, name);
+    let is_default = plan.certificate_for("") == Some(name);
     let is_served = is_default || !hosts.is_empty();
     let has_certificate = |host: &String| {
         let is_below = |suffix: &str| hosts.iter().any(|served| served.ends_with(suffix));
@@ -309,7 +305,8 @@ mod tests {
             this_update_s: 0,
             next_update_s: 30 * 86_400,
         };
-        let (name, lists) = (Name::new("a").unwrap(), [list]);
+        let name = Name::new("a").unwrap();
+        let lists = [list];
         let what =
             |day: u64| describe_crls(&name, &lists, day * 86_400 + 1).map(|problem| problem.what);
         assert_eq!(what(24), None);

@@ -6,10 +6,8 @@ use super::CheckContext;
 use crate::tasks::clocks::OFFSET_MAX_MS;
 
 pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
-    let (me, voters) = (
-        visit.member.identity.node_id,
-        visit.member.consensus.status().voters,
-    );
+    let me = visit.member.identity.node_id;
+    let voters = visit.member.consensus.status().voters;
     let offsets = visit.node.clocks.borrow().offsets.clone();
     let offsets_ms: Vec<i64> = voters
         .iter()
@@ -19,7 +17,8 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
         return Vec::new();
     };
     let word = if behind_ms > 0 { "behind" } else { "ahead of" };
-    let (name, seconds) = (visit.member.name_of(me), behind_ms.unsigned_abs() / 1_000);
+    let name = visit.member.name_of(me);
+    let seconds = behind_ms.unsigned_abs() / 1_000;
     vec![FoundProblem::new(
         ProblemKind::ClockOff,
         me,

@@ -34,7 +34,8 @@ pub(crate) async fn report(node: &Node, member: &Member) -> ProblemReport {
     let mut problems = merge(&answers);
     problems.extend(compare(&answers, clock::unix_ms(), |id| member.name_of(id)));
     problems.sort_by(rank);
-    let (checks, nodes) = (ProblemKind::ALL.len(), answers.into_keys().collect());
+    let checks = ProblemKind::ALL.len();
+    let nodes = answers.into_keys().collect();
     ProblemReport {
         problems,
         checks,
@@ -141,7 +142,8 @@ mod tests {
             routes: vec![model::Name::new("orders").unwrap()],
             ..problem(ProblemKind::ErrorsUp).critical()
         };
-        let (busy, quiet) = (harmful(0.4, 200.0), harmful(1.0, 1.0));
+        let busy = harmful(0.4, 200.0);
+        let quiet = harmful(1.0, 1.0);
         let ended = FoundProblem {
             ended_ms: Some(1),
             ..busy.clone()

@@ -38,17 +38,16 @@ impl Lag {
 
 /// Records which revision the node uses now. Returns the newest one if the node is too far behind.
 pub(super) fn track_lag(doctor: &Doctor, node: &Node, member: &Member) -> Option<Revision> {
-    let (newest, installed) = (member.newest_revision(), *node.installed.borrow());
+    let newest = member.newest_revision();
+    let installed = *node.installed.borrow();
     let mut lag = doctor.lag.lock();
     lag.update(installed, newest, Instant::now())
         .map(|_| newest)
 }
 
 pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
-    let (newest, installed) = (
-        track_lag(visit.doctor, visit.node, visit.member),
-        *visit.node.installed.borrow(),
-    );
+    let newest = track_lag(visit.doctor, visit.node, visit.member);
+    let installed = *visit.node.installed.borrow();
     let (what, next) = match (panic_location(visit.node), newest) {
         (Some(location), _) => (
             format!(
@@ -110,7 +109,8 @@ mod tests {
 
     #[test]
     fn only_a_node_that_stays_behind_has_a_problem() {
-        let (mut lag, start) = (Lag::default(), Instant::now());
+        let mut lag = Lag::default();
+        let start = Instant::now();
         let mut update = |installed, newest, after_s| {
             let now = start + Duration::from_secs(after_s);
             lag.update(Revision(installed), Revision(newest), now)

@@ -26,7 +26,8 @@ pub(super) struct SyncWindow {
 impl SyncWindow {
     /// True if at least 1 % of the recent syncs took over 100 ms.
     fn is_slow(&self, now: SyncCounts) -> bool {
-        let (all, slow) = (now.all - self.before.all, now.slow - self.before.slow);
+        let all = now.all - self.before.all;
+        let slow = now.slow - self.before.slow;
         slow >= SLOW_SYNCS_MIN && slow * 100 >= all
     }
 }

@@ -14,7 +14,8 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
     };
     let found = plan.config().upstreams.keys().filter_map(|name| {
         let upstream = plan.upstream(name)?;
-        let (why, held) = (upstream.why_held()?, list_names(&upstream.held_targets()));
+        let why = upstream.why_held()?;
+        let held = list_names(&upstream.held_targets());
         let what = format!("upstream {name} has lost its targets at once, and holds {held}: {why}");
         let clients = "not affected while the held targets work and `hold` lasts";
         let next = format!(

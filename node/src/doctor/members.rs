@@ -33,7 +33,8 @@ static BLOCKED_AFTER: LazyLock<Duration> = LazyLock::new(|| {
 });
 
 pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
-    let (member, followers) = (visit.member, visit.followers.as_ref());
+    let member = visit.member;
+    let followers = visit.followers.as_ref();
     let me = member.identity.node_id;
     if member.consensus.was_removed_itself() {
         let what = format!(
@@ -44,10 +45,8 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
         let clients = "are served with an outdated config by this node";
         return vec![FoundProblem::new(ProblemKind::NoQuorum, "", what, clients, next).critical()];
     }
-    let (status, cluster) = (
-        member.consensus.status(),
-        member.consensus.cluster().borrow().clone(),
-    );
+    let status = member.consensus.status();
+    let cluster = member.consensus.cluster().borrow().clone();
     let silence = member.silences();
     let reach = |id: NodeId, limit: Duration| {
         Reachability::new(id, Some(silence(id)), &status, followers, limit)
@@ -83,7 +82,8 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
 /// Reports a cluster of several nodes that tolerates no failure even while all of them run.
 pub(super) fn check_voters(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
     let cluster = visit.member.consensus.cluster().borrow().clone();
-    let (nodes, voters) = (cluster.nodes.len(), cluster.possible_voters());
+    let nodes = cluster.nodes.len();
+    let voters = cluster.possible_voters();
     let what = format!("the cluster tolerates no failure: {voters} of its {nodes} nodes may vote");
     let clients = "not affected; if a voter fails, the config can't be changed";
     let next = "add nodes, or set `may_vote = \"on\"`, until three nodes may vote";
@@ -125,7 +125,8 @@ fn describe_lost_quorum(
     status: &Status,
     missing: &[String],
 ) -> Option<FoundProblem> {
-    let (member, followers) = (visit.member, visit.followers.as_ref());
+    let member = visit.member;
+    let followers = visit.followers.as_ref();
     let has_fault = |id: &NodeId| member.consensus.fault(*id).is_some();
     let lacks_majority = member.consensus.lacks_majority(followers);
     // A new leader has not heard its followers yet.

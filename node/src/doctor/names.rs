@@ -84,10 +84,8 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
     by_subject
         .values_mut()
         .for_each(|uses| sort_by_harm(uses, &errors));
-    let (dependents, revisions) = (
-        Dependents::new(&visit.node.catalog, plan.config()),
-        Revisions::new(visit),
-    );
+    let dependents = Dependents::new(&visit.node.catalog, plan.config());
+    let revisions = Revisions::new(visit);
     let found = by_subject
         .iter()
         .take(REPORTED_MAX)
@@ -127,10 +125,8 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
 
 /// Returns the number of recent errors by upstream.
 fn count_errors(history: &History, now_s: u64) -> BTreeMap<String, u64> {
-    let (times_s, mut errors) = (
-        now_s.saturating_sub(RECENT_S)..now_s,
-        BTreeMap::<String, u64>::new(),
-    );
+    let times_s = now_s.saturating_sub(RECENT_S)..now_s;
+    let mut errors = BTreeMap::<String, u64>::new();
     for series in history
         .routes(times_s.start)
         .filter_map(|route| history.series(route))

@@ -57,10 +57,8 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
     if by_issuer.is_empty() {
         return Vec::new();
     }
-    let (dependents, revisions) = (
-        Dependents::new(&visit.node.catalog, config),
-        Revisions::new(visit),
-    );
+    let dependents = Dependents::new(&visit.node.catalog, config);
+    let revisions = Revisions::new(visit);
     let found = by_issuer
         .iter()
         .take(REPORTED_MAX)

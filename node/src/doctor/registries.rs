@@ -55,7 +55,8 @@ fn check_ports(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
     let found = targets
         .filter(|(_, target)| target.weight > 0)
         .filter_map(|(upstream, target)| {
-            let (name, label) = (&upstream.name, target.label());
+            let name = &upstream.name;
+            let label = target.label();
             let (_, why) = upstream
                 .no_instance(&label)
                 .filter(|(cause, _)| *cause == NoInstance::WrongPort)?;

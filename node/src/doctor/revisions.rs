@@ -55,7 +55,8 @@ impl Revisions {
             .node
             .with_gateway(Gateway::started_s)
             .unwrap_or(u64::MAX);
-        let (past, now_ms) = (visit.member.consensus.past(), visit.now_ms);
+        let past = visit.member.consensus.past();
+        let now_ms = visit.now_ms;
         Self {
             past,
             started_ms: started_s.saturating_mul(1_000),
@@ -116,7 +117,8 @@ impl Revisions {
 
     fn of_upstream_change(&self, upstream: &Name, failing: &[FailingTarget]) -> Option<Culprit> {
         let entry = self.past.config.upstreams.get(upstream)?;
-        let (revision, age) = (entry.changed, self.age(entry.changed)?);
+        let revision = entry.changed;
+        let age = self.age(entry.changed)?;
         let before: Upstream = self.before(revision, Kind::Upstream, upstream)?;
         let actions: Option<Vec<&str>> = failing
             .iter()
@@ -264,7 +266,8 @@ mod tests {
                 };
                 find_harm(before, after, &target, Duration::from_secs(60))
             };
-        let (plain, other) = (upstream("web:80", json!({})), upstream("web:81", json!({})));
+        let plain = upstream("web:80", json!({}));
+        let other = upstream("web:81", json!({}));
         let checked = upstream(
             "web:80",
             json!({"health": {"active": {"http": {"path": "/"}}}}),

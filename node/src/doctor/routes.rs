@@ -82,7 +82,8 @@ pub(super) async fn accept(
     (doctor, node): (Arc<Doctor>, Arc<Node>),
     Accept(route): Accept,
 ) -> Result<bool, String> {
-    let (mut incidents, mut had_incident) = (doctor.incidents.lock(), false);
+    let mut incidents = doctor.incidents.lock();
+    let mut had_incident = false;
     for incident in incidents
         .0
         .iter_mut()
@@ -269,7 +270,8 @@ fn recent_changes(node: &Node, past: &Past, now_s: u64) -> Vec<(u64, Arc<Change>
 
 /// True if hardly any of the harmed clients were served between a revision and the regression.
 fn is_just_before(at_s: u64, regression: &Regression, series: &Responses) -> bool {
-    let (since_s, series) = (regression.since_s, regression.harm.select(series));
+    let since_s = regression.since_s;
+    let series = regression.harm.select(series);
     // On a quiet route, the series reaches back to older revisions.
     let is_known = at_s + DELAY_MAX_S >= since_s
         || series
@@ -353,14 +355,12 @@ impl Incidents {
 
     /// Updates the open incidents, and opens new ones.
     pub(super) fn judge(&mut self, evidence: &Evidence, node: &Node, member: &Member, now_s: u64) {
-        let (
-            Evidence {
-                suspects,
-                changes,
-                traffic,
-            },
-            past,
-        ) = (evidence, member.consensus.past());
+        let Evidence {
+            suspects,
+            changes,
+            traffic,
+        } = evidence;
+        let past = member.consensus.past();
         for incident in self.measurable(traffic, now_s) {
             let regression = &mut incident.regression;
             regression.update(&incident.row.add_up(traffic.nodes.values()), now_s);
@@ -407,7 +407,8 @@ impl Incidents {
             return;
         };
         // The revert of a repair would lead back to a worse incident.
-        let (harm, since_s) = (&regression.harm, regression.since_s);
+        let harm = &regression.harm;
+        let since_s = regression.since_s;
         let follows_worse = self
             .0
             .iter()
@@ -592,14 +593,13 @@ impl Incident {
     /// Updates the rate of harmed requests. Returns the node that has nearly all of them, if the other nodes
     /// have enough requests to tell.
     fn measure(&mut self, traffic: &ClusterTraffic, now_s: u64) -> Option<NodeId> {
-        let (harm, times_s) = (
-            &self.regression.harm,
-            self.regression.since_s.max(now_s.saturating_sub(60))..now_s,
-        );
+        let harm = &self.regression.harm;
+        let times_s = self.regression.since_s.max(now_s.saturating_sub(60))..now_s;
         let recent = harm
             .select(&self.row.add_up(traffic.nodes.values()))
             .during(&times_s);
-        let (all, symptom) = (recent.sum(), harm.symptom);
+        let all = recent.sum();
+        let symptom = harm.symptom;
         let usual_bad = harm.usual * (all.bad(symptom) + all.good(symptom)) as f64;
         let seconds = now_s.saturating_sub(times_s.start).max(1);
         self.harmed_per_s = (all.bad(symptom) as f64 - usual_bad).max(0.0) / seconds as f64;

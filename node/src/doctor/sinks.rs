@@ -115,7 +115,8 @@ mod tests {
 
     #[test]
     fn a_webhook_is_reported_after_a_minute_of_failures() {
-        let (webhooks, name) = (FailingWebhooks::default(), Name::new("ops").unwrap());
+        let webhooks = FailingWebhooks::default();
+        let name = Name::new("ops").unwrap();
         let before = Instant::now();
         webhooks.record(&name, Err("connect_refused".to_owned()));
         let later = Instant::now() + DELAY_MAX;

@@ -68,10 +68,8 @@ fn find(visit: &CheckContext<'_>, is_wanted: fn(&Outage<'_>) -> bool) -> Vec<Fou
     if outages.is_empty() {
         return Vec::new();
     }
-    let (dependents, revisions) = (
-        Dependents::new(&visit.node.catalog, plan.config()),
-        Revisions::new(visit),
-    );
+    let dependents = Dependents::new(&visit.node.catalog, plan.config());
+    let revisions = Revisions::new(visit);
     let found = outages.iter().map(|outage| {
         let routes = dependents.routes(&[outage.upstream], &[]);
         let problem =

@@ -50,7 +50,8 @@ impl Files {
             }
         };
         let (document, found) = Document::read_leniently(&text);
-        let (mut before, mut after) = (Config::default(), Config::default());
+        let mut before = Config::default();
+        let mut after = Config::default();
         let ops = document.change(&before, false).ops;
         apply(&mut after, ops.clone());
         let references = outside_references(&after, catalog);

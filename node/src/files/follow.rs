@@ -77,7 +77,8 @@ fn report(node: &Node, files: &Files, failure: Option<&Failure>, previous: Optio
         errors
             .iter()
             .for_each(|error| tracing::error!(target: LOG_TARGET, "{error}"));
-        let (name, revision) = (files.name(), node.config.borrow().revision);
+        let name = files.name();
+        let revision = node.config.borrow().revision;
         tracing::error!(target: LOG_TARGET, "{name} is not applied until this is fixed. Revision {revision} stays");
     }
 

@@ -111,7 +111,8 @@ impl Files {
         config: &Config,
     ) -> anyhow::Result<()> {
         const ADVICE: &str = "Start it with `gwnode run`, and change the config with `gwctl apply`";
-        let (name, count) = (self.name(), cluster.nodes.len());
+        let name = self.name();
+        let count = cluster.nodes.len();
         ensure!(
             count <= 1,
             "this node is in a cluster of {count} nodes, whose config {name} must not overwrite. {ADVICE}"
@@ -178,10 +179,8 @@ pub(crate) async fn run((node, files): (Arc<Node>, Files)) {
 
 /// Makes this node the current context of gwctl, with a new admin token.
 async fn install_context(node: &Node, member: &Member) -> anyhow::Result<Installed> {
-    let (token, addresses) = (
-        tokens::Admin::generate(),
-        vec![node.settings.admin_advertise.clone()],
-    );
+    let token = tokens::Admin::generate();
+    let addresses = vec![node.settings.admin_advertise.clone()];
     let context = Context {
         addresses,
         token: token.text(),

@@ -116,7 +116,8 @@ impl AnnouncerClient {
         let sent = descriptors
             .chunks(DESCRIPTORS_MAX)
             .try_for_each(|some| session.channel.send(&request, some));
-        (self.filtered, self.filter_sent_at) = (addresses, Instant::now());
+        self.filtered = addresses;
+        self.filter_sent_at = Instant::now();
         if let Err(error) = sent {
             self.fail(&error);
         }

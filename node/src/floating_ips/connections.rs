@@ -36,7 +36,8 @@ pub(super) fn without_connections(
 /// Returns the remote addresses that have open connections, of which none is stalled. Blocks.
 /// One stalled connection is enough, because idle ones look healthy long after their path has failed.
 pub(super) fn answering_peers() -> BTreeSet<SocketAddr> {
-    let (mut healthy, mut stalled) = (BTreeSet::new(), BTreeSet::new());
+    let mut healthy = BTreeSet::new();
+    let mut stalled = BTreeSet::new();
     scan(
         |Connection {
              remote, is_stalled, ..
@@ -61,7 +62,8 @@ impl Ages {
     /// Returns the addresses with a long connection. Blocks. The connections of the first call count
     /// as long, because their age is unknown.
     pub(super) fn find_long(&mut self, ports: &[u16], now_ms: u64) -> BTreeSet<IpAddr> {
-        let (mut open, mut long) = (HashMap::new(), BTreeSet::new());
+        let mut open = HashMap::new();
+        let mut long = BTreeSet::new();
         scan(|Connection { local, remote, .. }| {
             if !ports.contains(&local.port()) {
                 return true;
@@ -153,7 +155,8 @@ mod tests {
 
     #[test]
     fn a_connection_that_waits_to_be_accepted_is_open_and_a_listener_is_not() {
-        let ((_listener, local), (_unused, other)) = (listen(2), listen(3));
+        let (_listener, local) = listen(2);
+        let (_unused, other) = listen(3);
         let all = BTreeSet::from([local.ip(), other.ip()]);
         assert_eq!(without_connections(all.clone(), &[local.port()]), all);
         let _client = TcpStream::connect(local).unwrap();
@@ -166,7 +169,8 @@ mod tests {
 
     #[test]
     fn a_connection_is_long_after_two_seconds_or_if_its_age_is_unknown() {
-        let ((_listener, local), mut ages) = (listen(4), Ages::default());
+        let (_listener, local) = listen(4);
+        let mut ages = Ages::default();
         let has_long = |ages: &mut Ages, now_ms| {
             ages.find_long(&[local.port()], now_ms)
                 .contains(&local.ip())

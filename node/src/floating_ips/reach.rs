@@ -219,7 +219,8 @@ async fn ask(
     if names.is_empty() {
         return (Vec::new(), Vec::new());
     }
-    let (question, mut asking) = (Probe(names.to_vec()), Vec::new());
+    let question = Probe(names.to_vec());
+    let mut asking = Vec::new();
     for id in peers {
         asking.push(member.ask_one(NodeId(*id), &question, ANSWER_TIMEOUT));
     }

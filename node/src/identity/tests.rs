@@ -67,10 +67,8 @@ async fn tls_between_nodes_shows_the_key_of_either_side_whoever_it_is() {
     let (one, other) = [(); 2]
         .map(|()| found(data.path(), &node_info()).unwrap().identity)
         .into();
-    let (server, client) = (
-        one.peer_tls().unwrap().server,
-        other.peer_tls().unwrap().client,
-    );
+    let server = one.peer_tls().unwrap().server;
+    let client = other.peer_tls().unwrap().client;
     let shown = handshake(server, client, "any.name").await.unwrap();
     assert_eq!(
         leaf_public_key(&shown).unwrap(),
@@ -92,7 +90,8 @@ async fn a_client_with_a_long_chain_of_certificates_is_refused() {
         .resolve(&[], &[])
         .unwrap();
     for (length, is_accepted) in [(3, true), (4, false), (1_000, false)] {
-        let (mut client, mut padded) = ((*tls.client).clone(), (*own).clone());
+        let mut client = (*tls.client).clone();
+        let mut padded = (*own).clone();
         padded.cert.resize(length, vec![0].into());
         client.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(padded));
         let result = handshake(tls.server.clone(), Arc::new(client), "any.name").await;

@@ -57,7 +57,8 @@ impl Certificate {
     /// certificate is accepted: a node that was off for a long time still serves clients, and other
     /// members recognise it by its key.
     pub(super) fn new(key: &Key, pem: &str, ca_pem: &str) -> Result<Self, Error> {
-        let (leaf, root) = (ca::certificate(pem)?, ca::certificate(ca_pem)?);
+        let leaf = ca::certificate(pem)?;
+        let root = ca::certificate(ca_pem)?;
         if ca::leaf_public_key(&leaf)? != key.public_key_sha256() {
             return Err(certificate_error(
                 "the certificate does not belong to this node's key",

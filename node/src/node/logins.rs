@@ -177,7 +177,8 @@ mod tests {
 
     #[test]
     fn replays_of_a_jwt_leave_room_for_its_label() {
-        let (logins, now) = (Logins::default(), Instant::now());
+        let logins = Logins::default();
+        let now = Instant::now();
         let admit = |jwt: String| logins.admit_token("ci:job", &Proof::Jwt { sso: None, jwt }, now);
         let replays = (0..1_000)
             .filter(|signature| admit(format!("head.claims.{signature}")))

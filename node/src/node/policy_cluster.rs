@@ -28,7 +28,8 @@ impl Cluster for Node {
 
     fn members(&self) -> Option<Members> {
         let member = self.member.get()?;
-        let (me, peers) = (member.identity.node_id, member.gossip.peers());
+        let me = member.identity.node_id;
+        let peers = member.gossip.peers();
         let reachable = peers
             .iter()
             .filter(|peer| peer.health.is_reachable())

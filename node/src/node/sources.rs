@@ -142,11 +142,14 @@ pub(crate) fn load(data: &Path) -> SourceAnswers {
 /// Stores the answers whenever they change. After a crash between the two writes, the recent answers
 /// are those of the previous round.
 pub(crate) async fn keep_stored(node: Arc<Node>) {
-    let (sources, data) = (&node.sources, &node.settings.data);
-    let (mut changes, mut written, mut written_at) =
-        (sources.table.changes(), Vec::new(), Instant::now());
+    let sources = &node.sources;
+    let data = &node.settings.data;
+    let mut changes = sources.table.changes();
+    let mut written = Vec::new();
+    let mut written_at = Instant::now();
     // If anything was stored, the first round must replace the recent answers.
-    let (mut recent, mut written_recent) = (Vec::new(), sources.stored.clone());
+    let mut recent = Vec::new();
+    let mut written_recent = sources.stored.clone();
     loop {
         recent = overlay(recent, sources.table.take_unstored());
         let is_due =
@@ -156,7 +159,8 @@ pub(crate) async fn keep_stored(node: Arc<Node>) {
                 .update_json(data, sources.answers_to_store(), &mut written)
                 .await
         {
-            (recent, written_at) = (Vec::new(), Instant::now());
+            recent = Vec::new();
+            written_at = Instant::now();
         }
         if RECENT_FILE
             .update_json(data, recent.clone(), &mut written_recent)
@@ -189,7 +193,8 @@ pub(super) async fn get_answers(
 
 /// Gets answers for the sources that have none, after each change of the config and at intervals.
 pub(crate) async fn fill_missing(node: Arc<Node>, member: Arc<Member>) {
-    let (mut installed, mut attempt) = (node.installed.clone(), 0_u32);
+    let mut installed = node.installed.clone();
+    let mut attempt = 0_u32;
     loop {
         if node.sources.started.elapsed() < UNUSED_KEPT {
             node.sources.table.adopt(&node.sources.stored);

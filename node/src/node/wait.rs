@@ -63,17 +63,13 @@ async fn reach(node: &Node, goal: Goal) -> Result<(), BoxError> {
         ),
         Goal::Purged(number) => drop(node.purged.clone().wait_for(|now| *now >= number).await?),
         Goal::Reset { key, resets } => {
-            let (member, key) = (
-                node.member.require()?,
-                NonZeroU64::new(key).ok_or("0 is not a key")?,
-            );
+            let member = node.member.require()?;
+            let key = NonZeroU64::new(key).ok_or("0 is not a key")?;
             member.limits.until_reset(key, resets).await;
         }
         Goal::Served => {
-            let (member, mut installed) = (
-                node.member.require()?,
-                node.with_gateway(Gateway::installed)?,
-            );
+            let member = node.member.require()?;
+            let mut installed = node.with_gateway(Gateway::installed)?;
             member.consensus.read_barrier(SERVED_TIMEOUT).await?;
             while !is_served(node, member.consensus.past())? {
                 installed.changed().await?;

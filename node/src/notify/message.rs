@@ -242,7 +242,9 @@ mod tests {
                 tool,
                 ..Action::of_cluster("POST /v1/revert", message.to_owned())
             };
-            let (author, objects, revision) = (String::new(), Vec::new(), Some(Revision(9)));
+            let author = String::new();
+            let objects = Vec::new();
+            let revision = Some(Revision(9));
             let event = Event {
                 number: 1,
                 at_ms: 1,

@@ -244,7 +244,8 @@ fn with_old_data(data: &Path) -> io::Result<Vec<PathBuf>> {
 
 /// Lists the files in the entries [`REWRITTEN`].
 fn secret_files(data: &Path) -> io::Result<Vec<PathBuf>> {
-    let (mut pending, mut files) = (Vec::new(), Vec::new());
+    let mut pending = Vec::new();
+    let mut files = Vec::new();
     for folder in with_old_data(data)? {
         pending.extend(
             REWRITTEN
@@ -275,11 +276,9 @@ mod tests {
 
     #[test]
     fn a_key_file_has_one_or_two_keys_and_is_found_through_links() {
-        let (dir, data, key) = (
-            tempfile::tempdir().unwrap(),
-            tempfile::tempdir().unwrap(),
-            "aB".repeat(32),
-        );
+        let dir = tempfile::tempdir().unwrap();
+        let data = tempfile::tempdir().unwrap();
+        let key = "aB".repeat(32);
         for bad in [
             String::new(),
             "abab".to_owned(),
@@ -304,8 +303,10 @@ mod tests {
 
     #[test]
     fn an_interrupted_rewrite_continues_and_covers_old_data_and_temporary_files() {
-        let (keys, dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let (key, data) = (key_file(keys.path(), &"ab".repeat(32)).unwrap(), dir.path());
+        let keys = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let key = key_file(keys.path(), &"ab".repeat(32)).unwrap();
+        let data = dir.path();
         let names = [
             "identity.json",
             "move.json.tmp",

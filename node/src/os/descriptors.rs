@@ -37,10 +37,8 @@ impl Descriptors {
     /// Raises the soft limit of open files to the hard one, and divides the descriptors.
     pub(crate) fn claim() -> Self {
         let limit = getrlimit(Resource::Nofile);
-        let (soft, hard) = (
-            limit.current.unwrap_or(u64::MAX),
-            limit.maximum.unwrap_or(u64::MAX),
-        );
+        let soft = limit.current.unwrap_or(u64::MAX);
+        let hard = limit.maximum.unwrap_or(u64::MAX);
         if soft >= hard {
             return Self::divide(soft);
         }

@@ -79,7 +79,8 @@ impl StoredFile {
         written: &mut T,
     ) -> bool {
         if value != *written {
-            let (data, json) = (data.to_owned(), serde_json::to_vec(&value));
+            let data = data.to_owned();
+            let json = serde_json::to_vec(&value);
             let saving =
                 panics::spawn_blocking(move || json.is_ok_and(|json| self.save(&data, &json)));
             if !saving.await.unwrap_or(false) {
@@ -97,7 +98,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_missing_or_damaged_file_counts_as_empty() {
-        let (dir, file) = (tempfile::tempdir().unwrap(), StoredFile("numbers"));
+        let dir = tempfile::tempdir().unwrap();
+        let file = StoredFile("numbers");
         let load = || file.load_json::<Vec<u8>>(dir.path());
         assert!(load().is_empty());
         assert!(

@@ -75,9 +75,11 @@ struct Leader {
 impl Leader {
     /// Returns the members, except those that `doctor` reports as `NodeDown`.
     async fn running_members(&self, limit: Duration) -> Vec<NodeId> {
-        let (member, consensus) = (&self.member, &self.member.consensus);
+        let member = &self.member;
+        let consensus = &self.member.consensus;
         let followers = consensus.followers(limit).await;
-        let (status, cluster) = (consensus.status(), consensus.cluster().borrow().clone());
+        let status = consensus.status();
+        let cluster = consensus.cluster().borrow().clone();
         let silence = member.silences();
         let is_down = |id: NodeId| {
             Reachability::new(

@@ -117,11 +117,9 @@ impl StepWatches {
             began.elapsed() >= progress.spec.every * OVERDUE_FACTOR
         });
         let describe = |(route, (progress, _)): (&Name, &(CanaryProgress, Instant))| {
-            let (upstream, at, note) = (
-                &progress.spec.upstream,
-                progress.percent(),
-                findings.get(route)?.note.as_ref()?,
-            );
+            let upstream = &progress.spec.upstream;
+            let at = progress.percent();
+            let note = findings.get(route)?.note.as_ref()?;
             let what = format!("the canary {upstream} of route {route} stays at {at} %: {note}");
             let next =
                 format!("gwctl rollout status. Then `gwctl rollout promote {route}` or `abort`");
@@ -173,7 +171,8 @@ async fn commit(member: &Member, route: &Name, progress: Box<CanaryProgress>, de
 
 /// `is_due` says that the time of the step is over.
 fn judge(progress: &CanaryProgress, trial: &Trial, is_due: bool, now_s: u64) -> Decision {
-    let (at, canary) = (progress.percent(), trial.after.of_side(Variant::Canary));
+    let at = progress.percent();
+    let canary = trial.after.of_side(Variant::Canary);
     let mut harms = trial.judge_canary(at == 100, Some(now_s));
     if is_due && canary.sum().requests() >= REQUESTS_MIN {
         harms.extend(trial.judge_canary(at == 100, None));
@@ -186,11 +185,9 @@ fn judge(progress: &CanaryProgress, trial: &Trial, is_due: bool, now_s: u64) -> 
     let note = match worst {
         None => None,
         Some(harm) => {
-            let ((reason, symptom), share, usual) = (
-                describe_symptom(harm.symptom),
-                percent(harm.share),
-                percent(harm.usual),
-            );
+            let (reason, symptom) = describe_symptom(harm.symptom);
+            let share = percent(harm.share);
+            let usual = percent(harm.usual);
             let comparison = format!("it had {share} {symptom}, and the stable version {usual}");
             let Some(doubt) = &harm.doubt else {
                 let failed = CanaryProgress {
@@ -241,7 +238,8 @@ fn judge(progress: &CanaryProgress, trial: &Trial, is_due: bool, now_s: u64) -> 
         step: next.step + 1,
         ..next
     };
-    let (stable, canary) = (next.stable, next.canary);
+    let stable = next.stable;
+    let canary = next.canary;
     let result = if at == 100 {
         "has passed".to_owned()
     } else {

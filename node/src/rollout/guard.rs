@@ -78,7 +78,9 @@ impl PhaseWatch {
     /// Returns the watch of the current phase, which is `old` unless the phase is new.
     pub(super) fn current(member: &Member, old: Option<Self>) -> Option<Self> {
         let (open, _) = member.consensus.unconfirmed()?;
-        let (revision, guard, now) = (open.revision, open.guard?, Instant::now());
+        let revision = open.revision;
+        let guard = open.guard?;
+        let now = Instant::now();
         let old = old.filter(|old| old.revision == revision && old.guard == guard);
         Some(old.unwrap_or(Self {
             revision,
@@ -101,13 +103,11 @@ impl PhaseWatch {
             is_first: self.guard.first_node.is_some(),
             is_serving: true,
         };
-        let (rows, control) = (
-            reports.rows(phase),
-            reports.rows(Phase {
-                is_serving: false,
-                ..phase
-            }),
-        );
+        let rows = reports.rows(phase);
+        let control = reports.rows(Phase {
+            is_serving: false,
+            ..phase
+        });
         let duration = Duration::from_millis(self.guard.duration_ms).min(duration::MAX);
         let from_s = rows
             .iter()
@@ -178,10 +178,8 @@ impl PhaseWatch {
         times_s: &[Option<u64>],
     ) -> Vec<RowHarm> {
         let past = member.consensus.past();
-        let (change, mut found) = (
-            LazyCell::new(|| Change::new(&past, self.revision)),
-            Vec::new(),
-        );
+        let change = LazyCell::new(|| Change::new(&past, self.revision));
+        let mut found = Vec::new();
         for ((index, (row, trial)), now_s) in rows
             .iter()
             .flat_map(|row| times_s.iter().map(move |now_s| (row, *now_s)))
@@ -421,15 +419,11 @@ fn describe_harm(routes: &[String], harm: &Harm, excuse: &str) -> String {
         .as_ref()
         .map(|name| format!(" for consumer {name}"))
         .unwrap_or_default();
-    let (routes, symptom) = (
-        routes[..routes.len().min(NAMED_MAX)].join(", "),
-        describe_symptom(harm.symptom).1,
-    );
-    let (usual, share, but) = (
-        percent(harm.usual),
-        percent(harm.share),
-        if excuse.is_empty() { "" } else { ", but " },
-    );
+    let routes = routes[..routes.len().min(NAMED_MAX)].join(", ");
+    let symptom = describe_symptom(harm.symptom).1;
+    let usual = percent(harm.usual);
+    let share = percent(harm.share);
+    let but = if excuse.is_empty() { "" } else { ", but " };
     format!("{symptom} of {routes}{more}{consumer} rose from {usual} to {share}{but}{excuse}")
 }
 
@@ -479,8 +473,10 @@ fn list(rows: &Rows, worse: &[usize]) -> Vec<GuardRow> {
 
 /// Describes the open change.
 pub(super) fn describe(member: &Member, reports: &Reports) -> Option<OpenChange> {
-    let ((open, left), past) = (member.consensus.unconfirmed()?, member.consensus.past());
-    let (revision, event) = (open.revision, past.history.event_of(open.revision));
+    let (open, left) = member.consensus.unconfirmed()?;
+    let past = member.consensus.past();
+    let revision = open.revision;
+    let event = past.history.event_of(open.revision);
     let node = open.first_node().map(|first| member.name_of(first.node));
     let guard_ms = open.guard.map(|guard| guard.duration_ms);
     let found = reports.findings().and_then(|found| found.phase.clone());

@@ -109,7 +109,8 @@ impl LocalTrials {
         let running = canary::running(config)
             .map(|(route, progress)| (route.clone(), progress))
             .collect();
-        let (old, new) = (std::mem::replace(&mut self.steps, running), &self.steps);
+        let old = std::mem::replace(&mut self.steps, running);
+        let new = &self.steps;
         if old == *new {
             return;
         }
@@ -168,14 +169,16 @@ pub(super) async fn respond(
     _: GetTrials,
 ) -> Result<NodeReport, String> {
     let member = node.member.require()?;
-    let (process, is_leader) = (member.process(), member.leading_term().is_some());
+    let process = member.process();
+    let is_leader = member.leading_term().is_some();
     let open = member
         .consensus
         .unconfirmed()
         .map(|(open, _)| open.revision);
     let reading = node.traffic.run_blocking(move |traffic| {
         let serves = open.filter(|revision| includes(&rollouts.served.borrow(), *revision));
-        let (local, mut history) = (rollouts.local.lock(), traffic.history());
+        let local = rollouts.local.lock();
+        let mut history = traffic.history();
         history.flush();
         let read_step = |(route, progress): (&Name, &CanaryProgress)| {
             (

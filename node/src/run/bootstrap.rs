@@ -200,7 +200,8 @@ impl Runner {
     /// Joins the cluster of a member that calls, of one of the nodes in `join`, or of a former
     /// member. If there is none, the first node forms it, but only with `bootstrap = "auto"`.
     async fn discover(self: &Arc<Self>, calls: &Calls) {
-        let (nodes, began) = (&self.node.settings.join, Instant::now());
+        let nodes = &self.node.settings.join;
+        let began = Instant::now();
         let is_own = |node: &&String| Some(*node) == self.node.settings.advertise.as_ref();
         let former = rejoin::former_members(&self.node.settings.data);
         let may_form = self.node.settings.bootstrap == Bootstrap::Auto
@@ -208,7 +209,8 @@ impl Runner {
             && former.is_empty()
             && !rejoin::has_old_data(&self.node.settings.data);
         while self.node.member.get().is_none() {
-            let (mut without_cluster, mut has_found_member) = (0, false);
+            let mut without_cluster = 0;
+            let mut has_found_member = false;
             let caller = calls.caller().filter(|caller| !nodes.contains(caller));
             for address in caller
                 .iter()

@@ -61,7 +61,8 @@ impl Runner {
         admin: TcpListener,
         advertise: Option<String>,
     ) -> anyhow::Result<Arc<Member>> {
-        let (node, settings) = (&self.node, &self.node.settings);
+        let node = &self.node;
+        let settings = &self.node.settings;
         let tls = identity.admin_tls()?;
         let parts = self
             .member_parts
@@ -112,7 +113,9 @@ impl Runner {
 
     /// Starts the tasks whose panic aborts the process.
     fn spawn_essential_tasks(&self, member: &Arc<Member>) {
-        let (node, tasks, consensus) = (&self.node, &self.node.tasks, &member.consensus);
+        let node = &self.node;
+        let tasks = &self.node.tasks;
+        let consensus = &member.consensus;
         tasks.spawn(keep_listed(
             node.clone(),
             member.clone(),
@@ -172,9 +175,12 @@ impl Runner {
     /// Starts the tasks that restart after a panic. They read the config, and one config must not
     /// crash all nodes, or each new leader.
     fn spawn_restarted_tasks(&self, member: &Arc<Member>) {
-        let (tasks, both) = (&self.node.tasks, &(self.node.clone(), member.clone()));
-        let (outputs, rollouts) = (self.floating.clone(), self.rollouts.clone());
-        let (doctor, notifier) = (self.doctor.clone(), self.notifier.clone());
+        let tasks = &self.node.tasks;
+        let both = &(self.node.clone(), member.clone());
+        let outputs = self.floating.clone();
+        let rollouts = self.rollouts.clone();
+        let doctor = self.doctor.clone();
+        let notifier = self.notifier.clone();
         tasks.spawn(restarted(member, certificates::watch));
         let shared = (rollouts, doctor.clone());
         tasks.spawn(restarted(both, move |(node, member)| {
@@ -246,16 +252,15 @@ async fn start_member(
         certificate_expires_at_ms: identity.certificate_expires_at_ms(),
         ..node.facts(None)
     };
-    let (cluster, tls) = (storage.cluster(), identity.peer_tls()?);
+    let cluster = storage.cluster();
+    let tls = identity.peer_tls()?;
     let settings = raft::Settings {
         promote_after: node.settings.promote_after,
         descriptors_end: node.descriptors.peer_end,
         ..raft::Settings::default()
     };
-    let (who, members) = (
-        identity.raft_identity(node.advertised()),
-        (*identity.members).clone(),
-    );
+    let who = identity.raft_identity(node.advertised());
+    let members = (*identity.members).clone();
     let admin_certificate = node.settings.admin_certificate.clone();
     let checks = Arc::new(Checks::new(
         node.catalog.clone(),
@@ -265,7 +270,8 @@ async fn start_member(
     let consensus = Consensus::start(storage, who, &tls, members, checks, settings).await?;
     consensus.follow_installed(node.installed.clone());
 
-    let (server, boot) = (Tasks::default(), gossip::record_start(&node.settings.data)?);
+    let server = Tasks::default();
+    let boot = gossip::record_start(&node.settings.data)?;
     let joining = (
         node.auth_failures.clone(),
         node.settings.join_secret.clone(),
@@ -277,11 +283,9 @@ async fn start_member(
         responders.clone(),
         joining,
     );
-    let (serving, stop, failures) = (
-        consensus.clone(),
-        server.stopping().clone(),
-        node.auth_failures.clone(),
-    );
+    let serving = consensus.clone();
+    let stop = server.stopping().clone();
+    let failures = node.auth_failures.clone();
     let on_refusal: OnRefusal =
         Arc::new(move |address, why| failures.refuse(PEER_PORT, address, None, why));
     server.spawn_graceful(async move { serving.serve(tcp, &tls, routes, on_refusal, stop).await });
@@ -292,7 +296,9 @@ async fn start_member(
             .context("form the cluster")?;
     }
 
-    let (limits, roles, members) = (counters.view(), consensus.clone(), consensus.clone());
+    let limits = counters.view();
+    let roles = consensus.clone();
+    let members = consensus.clone();
     counters.begin(move || Roles::read(&roles));
     let starting = Gossip::start(
         identity.node_id,
@@ -309,7 +315,8 @@ async fn start_member(
     // Boxed, because the future is large.
     let gossip = Box::pin(starting).await.context("start gossip")?;
     tracing::info!(address = %gossip.address(), "gossiping");
-    let (since, draining) = (Instant::now(), CancellationToken::new());
+    let since = Instant::now();
+    let draining = CancellationToken::new();
     Ok(Member {
         consensus,
         identity,

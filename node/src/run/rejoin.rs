@@ -167,7 +167,8 @@ pub(super) fn set_old_data_aside(data: &Path, name: &str) -> anyhow::Result<()> 
 /// Keeps only the copies of daily statistics, and adds the days of the removed member to them. Its
 /// own summaries would count a second time, for the new id.
 fn set_statistics_aside(data: &Path, old: &Path, id: NodeId, name: &str) -> io::Result<()> {
-    let (folder, old) = (data.join(traffic::FOLDER), old.join(traffic::FOLDER));
+    let folder = data.join(traffic::FOLDER);
+    let old = old.join(traffic::FOLDER);
     if !folder.is_dir() {
         return Ok(());
     }
@@ -203,7 +204,8 @@ mod tests {
 
     #[test]
     fn a_node_that_rejoins_remembers_the_addresses_of_the_other_members() {
-        let (dir, mut cluster) = (tempfile::tempdir().unwrap(), Cluster::default());
+        let dir = tempfile::tempdir().unwrap();
+        let mut cluster = Cluster::default();
         for id in 1..=3 {
             cluster.nodes.insert(
                 NodeId(id),

@@ -41,7 +41,8 @@ impl Runner {
         token: &str,
         advertise: Option<String>,
     ) -> Result<bool, Error> {
-        let (own, data) = (&member.identity, &self.node.settings.data);
+        let own = &member.identity;
+        let data = &self.node.settings.data;
         let listed = member
             .consensus
             .cluster()

@@ -133,8 +133,10 @@ pub(super) async fn start(
     let port = PeerPort::bind(&settings).await?;
     let mut newest = gateway.installed();
     let (install, installed) = watch::channel(newest.borrow().revision);
-    let (policy_state, known_purges) = (gateway.policy_state(), storage.purges());
-    let (mut policy_tasks, mut purge_listeners) = (Vec::new(), Vec::new());
+    let policy_state = gateway.policy_state();
+    let known_purges = storage.purges();
+    let mut policy_tasks = Vec::new();
+    let mut purge_listeners = Vec::new();
     let (purge, purged) = watch::channel(known_purges.borrow().newest());
     let runner = Arc::new_cyclic(|runner: &Weak<Runner>| {
         let node = Arc::new(Node {
@@ -169,7 +171,8 @@ pub(super) async fn start(
             node.logins.sso.get_or_init(|| sso);
         }
         let mut responders = control.responders;
-        (policy_tasks, purge_listeners) = (control.tasks, control.purge_listeners);
+        policy_tasks = control.tasks;
+        purge_listeners = control.purge_listeners;
         node::questions::add_responders(&mut responders, &node);
         doctor::add_responders(&mut responders, &doctor, &node);
         floating_ips::reach::add_responders(&mut responders, &node);
@@ -205,7 +208,8 @@ pub(super) async fn start(
             rollouts: rollouts.clone(),
         }
     });
-    let (node, tasks) = (&runner.node, &runner.node.tasks);
+    let node = &runner.node;
+    let tasks = &runner.node.tasks;
     tasks.spawn(async move {
         while newest.changed().await.is_ok() {
             install.send_replace(newest.borrow_and_update().revision);

@@ -62,9 +62,12 @@ pub(crate) fn add_responders(
 /// Starts jobs while this node is the leader. Running jobs continue after a change of leader.
 pub(crate) async fn order_and_renew(handles: Handles) {
     let consensus = &handles.consensus;
-    let (mut states, mut configs) = (consensus.cluster(), consensus.config());
-    let (mut schedule, accounts) = (Schedule::default(), Arc::new(Accounts::default()));
-    let (mut jobs, mut caught_up_in) = (JoinSet::new(), None);
+    let mut states = consensus.cluster();
+    let mut configs = consensus.config();
+    let mut schedule = Schedule::default();
+    let accounts = Arc::new(Accounts::default());
+    let mut jobs = JoinSet::new();
+    let mut caught_up_in = None;
     loop {
         let term = consensus.status().leading_term();
         // A new leader may not have applied the last attempts and waits yet.

@@ -56,7 +56,8 @@ pub(crate) async fn keep_time(member: Arc<Member>, clocks: watch::Sender<Clocks>
         .cluster()
         .wait_for(|cluster| cluster.nodes.contains_key(&me))
         .await;
-    let (mut keeper, mut reported) = (Timekeeper::new(Instant::now()), BTreeSet::new());
+    let mut keeper = Timekeeper::new(Instant::now());
+    let mut reported = BTreeSet::new();
     let mut suspended = suspended_time();
     loop {
         let readings = read_clocks(&member).await;
@@ -96,7 +97,8 @@ pub(crate) async fn keep_time(member: Arc<Member>, clocks: watch::Sender<Clocks>
 }
 
 async fn read_clocks(member: &Member) -> Readings {
-    let (voters, me) = (member.consensus.status().voters, member.identity.node_id);
+    let voters = member.consensus.status().voters;
+    let me = member.identity.node_id;
     let mut members: Vec<NodeId> = voters.iter().copied().filter(|node| *node != me).collect();
     if voters == [me] {
         // Data is deleted by its age only if a second clock confirms the time.

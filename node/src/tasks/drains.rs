@@ -111,7 +111,8 @@ mod tests {
     #[test]
     fn a_drain_expires_when_its_address_was_missing_for_ten_minutes_in_a_row() {
         let drains = || vec![(Name::new("u").unwrap(), "10.0.0.1:80".to_owned())];
-        let (mut absences, start) = (Absences::default(), Instant::now());
+        let mut absences = Absences::default();
+        let start = Instant::now();
         for (seconds, is_missing, has_expired) in [
             (0, true, false),
             (599, false, false),

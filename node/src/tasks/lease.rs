@@ -23,7 +23,8 @@ pub(crate) async fn renew_periodically(
     mut installed: watch::Receiver<Revision>,
     lease: Arc<Lease>,
 ) {
-    let (mut was_isolated, mut confirmed) = (false, false);
+    let mut was_isolated = false;
+    let mut confirmed = false;
     loop {
         let sent = Moment::now();
         confirmed = confirm(&consensus, &mut installed, confirmed).await;

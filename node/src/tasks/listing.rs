@@ -50,7 +50,8 @@ impl Listing {
     /// Updates the entry whenever it differs from the running node's settings and version.
     /// Returns only if another process runs with this node's identity.
     pub(crate) async fn keep_updated(&self) -> Duplicate {
-        let (mut cluster, mut is_first) = (self.member.consensus.cluster(), true);
+        let mut cluster = self.member.consensus.cluster();
+        let mut is_first = true;
         loop {
             let listed = cluster
                 .borrow_and_update()

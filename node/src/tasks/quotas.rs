@@ -135,7 +135,8 @@ mod tests {
         [of_day(1, 19), of_day(2, 1), of_day(3, 20)]
             .into_iter()
             .for_each(|used| usage.insert(used));
-        let (unknown, now_s) = (Clocks::default(), 20 * DAY_S + 3_600);
+        let unknown = Clocks::default();
+        let now_s = 20 * DAY_S + 3_600;
         let confirmed = Clocks {
             is_confirmed: true,
             ..Clocks::default()

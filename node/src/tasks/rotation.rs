@@ -152,7 +152,8 @@ pub(crate) async fn rotate_all(
     author: &str,
     action: &Action,
 ) -> Result<(), raft::Error> {
-    let (catalog, config) = (catalog.clone(), consensus.config().borrow().clone());
+    let catalog = catalog.clone();
+    let config = consensus.config().borrow().clone();
     let rotating = panics::spawn_blocking(move || rotate(&catalog, &config, |_| true, true));
     let ops = rotating.await.unwrap_or_default();
     if !ops.is_empty() {

@@ -105,7 +105,8 @@ pub(crate) async fn export(
     wait_max: Duration,
 ) -> anyhow::Result<Export> {
     let sharing = Sharing { traffic, member };
-    let (me, data) = (member.identity.node_id, data.to_owned());
+    let me = member.identity.node_id;
+    let data = data.to_owned();
     let mut export = Export::new(
         traffic
             .run_blocking(move |_| tempfile::tempfile_in(data))
@@ -238,7 +239,8 @@ fn read_frames(
     mut input: Box<dyn Read>,
     mut each: impl FnMut(Frame),
 ) -> anyhow::Result<Box<dyn Read>> {
-    let (mut number, mut start) = (0_u64, Vec::new());
+    let mut number = 0_u64;
+    let mut start = Vec::new();
     (&mut input)
         .take(MAGIC.len() as u64)
         .read_to_end(&mut start)?;
@@ -257,7 +259,8 @@ fn read_frames(
 
 /// Returns the next frame, or `None` at the end.
 fn read_frame(input: &mut impl Read, number: u64) -> anyhow::Result<Option<Frame>> {
-    let (mut length, mut record) = ([0; 4], Vec::new());
+    let mut length = [0; 4];
+    let mut record = Vec::new();
     input.read_exact(&mut length)?;
     let length = u64::from(u32::from_le_bytes(length));
     // The buffer only grows with the input, so a wrong length allocates nothing.
@@ -267,10 +270,8 @@ fn read_frame(input: &mut impl Read, number: u64) -> anyhow::Result<Option<Frame
     if payload.is_empty() {
         return Ok(None);
     }
-    let (time, node) = (
-        read_number(&mut payload)?,
-        NodeId(read_number(&mut payload)?),
-    );
+    let time = read_number(&mut payload)?;
+    let node = NodeId(read_number(&mut payload)?);
     if payload.is_empty() {
         return Ok(Some(Frame::Silent {
             id: node,
@@ -324,7 +325,8 @@ fn copy_folder(from: &Path, to: &Path) -> io::Result<()> {
     fs::create_dir_all(to)?;
     for entry in entries {
         let entry = entry?;
-        let (kind, target) = (entry.file_type()?, to.join(entry.file_name()));
+        let kind = entry.file_type()?;
+        let target = to.join(entry.file_name());
         if kind.is_dir() {
             copy_folder(&entry.path(), &target)?;
         } else if kind.is_file() {
@@ -359,7 +361,8 @@ mod tests {
                 time_s: 9,
             },
         ];
-        let (mut file, mut bytes) = (export.finish(9).unwrap().file, Vec::new());
+        let mut file = export.finish(9).unwrap().file;
+        let mut bytes = Vec::new();
         file.rewind().unwrap();
         file.read_to_end(&mut bytes).unwrap();
         let read = |bytes: Vec<u8>| Days::read(Box::new(Cursor::new(bytes)));

@@ -35,7 +35,8 @@ pub(crate) fn copy_own_days(folder: &Path, id: NodeId, name: &str) -> anyhow::Re
 /// Records that the counts of a member are lost, from its newest copy until the Unix time `end_s`.
 /// Days without a copy get an empty one. The gap is thus replicated and backed up like any day.
 pub(super) fn record_gap(copies: &Copies, id: NodeId, node: &Node, end_s: u64) -> io::Result<()> {
-    let (joined_s, last) = (node.joined_at_ms / 1_000, end_s / DAY_S);
+    let joined_s = node.joined_at_ms / 1_000;
+    let last = end_s / DAY_S;
     let newest = copies.days().into_iter().rfind(|day| day.node == id);
     let first = newest
         .map_or(joined_s / DAY_S, |day| day.number)
@@ -78,7 +79,8 @@ mod tests {
 
     #[test]
     fn a_gap_begins_with_the_newest_copy_and_keeps_its_requests() {
-        let (folder, node) = (tempfile::tempdir().unwrap(), NodeId(7));
+        let folder = tempfile::tempdir().unwrap();
+        let node = NodeId(7);
         let copies = Copies::open(folder.path().to_owned(), 1 << 20);
         for number in [10, 11] {
             copies
@@ -102,7 +104,8 @@ mod tests {
 
     #[test]
     fn the_last_minutes_of_a_removed_member_become_a_copy() {
-        let (folder, number) = (tempfile::tempdir().unwrap(), clock::unix_s() / DAY_S - 3);
+        let folder = tempfile::tempdir().unwrap();
+        let number = clock::unix_s() / DAY_S - 3;
         Traffic::for_tests(folder.path())
             .store
             .add_minute(&first_minute(number));

@@ -282,7 +282,9 @@ impl Traffic {
     fn answer_for(&self, node: NodeId, question: &TrafficQuestion) -> Received {
         let mut received = Received::default();
         for asked in &question.sums {
-            let (mut counts, mut first_s, mut is_partial) = (Counts::default(), None, false);
+            let mut counts = Counts::default();
+            let mut first_s = None;
+            let mut is_partial = false;
             self.copies
                 .read(node, &asked.times_s, asked.parts, &mut |day| {
                     let is_counted = asked.has_overlapping_days || is_within(day, &asked.times_s);
@@ -444,7 +446,8 @@ mod tests {
     fn copies_answer_for_whole_days_and_say_if_requests_are_missing() {
         let folder = tempfile::tempdir().unwrap();
         let traffic = Traffic::for_tests(folder.path());
-        let (node, first) = (NodeId(7), clock::unix_s() / DAY_S - 10);
+        let node = NodeId(7);
+        let first = clock::unix_s() / DAY_S - 10;
         let mut counts = Counts::default();
         counts.count(&Record::default());
         for number in first..first + 3 {

@@ -140,10 +140,8 @@ impl Sharing<'_> {
 
     /// Returns the encoded summary of a day that this node stores. Fails if the node is stopping.
     pub(super) async fn load(&self, day: Day) -> anyhow::Result<Option<Vec<u8>>> {
-        let (me, cluster) = (
-            self.member.identity.node_id,
-            self.member.consensus.cluster().borrow().clone(),
-        );
+        let me = self.member.identity.node_id;
+        let cluster = self.member.consensus.cluster().borrow().clone();
         let name = cluster
             .nodes
             .get(&me)
@@ -214,7 +212,8 @@ impl Sharing<'_> {
     /// Copies the days of all other members, and waits until it is time for the next round.
     async fn run_round(&self) {
         let me = self.member.identity.node_id;
-        let (mut cluster, mut delay) = (self.member.consensus.cluster(), INTERVAL);
+        let mut cluster = self.member.consensus.cluster();
+        let mut delay = INTERVAL;
         let members = others(&cluster.borrow(), me);
         for id in self.others(me) {
             if let Err(error) = self.copy_from(id).await {

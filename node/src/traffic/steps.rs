@@ -50,7 +50,8 @@ impl RecentSteps {
 
     /// Adds up the steps that are not on the disk yet. From now on, they count as stored.
     pub(super) fn close_minute(&mut self) -> Option<Summary> {
-        let (mut counts, mut times_s) = (Counts::default(), None::<Range<u64>>);
+        let mut counts = Counts::default();
+        let mut times_s = None::<Range<u64>>;
         for step in self.0.iter_mut().filter(|step| !step.is_stored) {
             step.is_stored = true;
             step.summary(Parts::ALL)

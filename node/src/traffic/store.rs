@@ -132,7 +132,8 @@ impl Store {
     /// Stores the summaries of hours and days that have ended and have none yet.
     pub(super) fn close_hours(&self, now_s: u64) {
         for (shorter, gaps_max) in GAPS_MAX.into_iter().enumerate() {
-            let (series, length_s) = (shorter + 1, LENGTHS_S[shorter + 1]);
+            let series = shorter + 1;
+            let length_s = LENGTHS_S[shorter + 1];
             let end_s = now_s / length_s * length_s;
             let starts = (1..=gaps_max).map_while(|back| end_s.checked_sub(back * length_s));
             let is_open = |from_s: &u64| !self.has(series, *from_s..*from_s + length_s);
@@ -145,7 +146,8 @@ impl Store {
 
     /// Adds up the shorter summaries of an hour or a day.
     fn close(&self, series: usize, times_s: Range<u64>) {
-        let (mut counts, mut from_s) = (Counts::default(), None);
+        let mut counts = Counts::default();
+        let mut from_s = None;
         self.read_series(
             series - 1,
             times_s.clone(),
@@ -278,10 +280,8 @@ mod tests {
     /// Stores every tenth of these minutes, with one request each.
     fn add(store: &Store, minutes: Range<u64>) {
         for minute in minutes.step_by(10) {
-            let (from_s, to_s) = (
-                FIRST_S + minute * MINUTE_S,
-                FIRST_S + (minute + 10) * MINUTE_S,
-            );
+            let from_s = FIRST_S + minute * MINUTE_S;
+            let to_s = FIRST_S + (minute + 10) * MINUTE_S;
             let mut counts = Counts::default();
             let route = counts.route_id("orders");
             counts.count(&Record {
@@ -299,7 +299,8 @@ mod tests {
 
     /// The number of requests between two minutes, and of the summaries that were read.
     fn requests(store: &Store, minutes: Range<u64>) -> (u64, usize) {
-        let (mut counts, mut summaries) = (Counts::default(), 0);
+        let mut counts = Counts::default();
+        let mut summaries = 0;
         let times_s = FIRST_S + minutes.start * MINUTE_S..FIRST_S + minutes.end * MINUTE_S;
         store.read(DAY_S, times_s, Parts::default(), &mut |summary| {
             counts.add(summary);
@@ -327,7 +328,8 @@ mod tests {
         });
         assert_eq!(store.days(), [(20_000, 144), (20_001, 144), (20_002, 144)]);
         // Only hours and minutes have addresses.
-        let (mut hours, mut days) = (Counts::default(), Counts::default());
+        let mut hours = Counts::default();
+        let mut days = Counts::default();
         store.read(
             DAY_S,
             FIRST_S..FIRST_S + DAY_S,

@@ -238,7 +238,8 @@ pub(super) fn explain(exchange: &Exchange<'_>, credential: &str, reason: Reason)
         };
         return Some(text.to_owned());
     };
-    let (name, consumer) = (key.id(), key.consumer.as_str());
+    let name = key.id();
+    let consumer = key.consumer.as_str();
     Some(match (reason, key.expires_at_s()) {
         (reasons::KEY_EXPIRED, Some(at_s)) => {
             format!(

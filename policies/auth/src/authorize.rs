@@ -139,10 +139,8 @@ impl PolicyType for Authorize {
             ("allow", spec.allow.as_deref().unwrap_or_default()),
         ] {
             for (at, rule) in rules.iter().enumerate() {
-                let (groups, consumers) = (
-                    rule.groups.iter().flatten(),
-                    rule.consumers.iter().flatten(),
-                );
+                let groups = rule.groups.iter().flatten();
+                let consumers = rule.consumers.iter().flatten();
                 references.extend(Reference::list(
                     &format!("{list}[{at}].groups"),
                     Kind::Group,

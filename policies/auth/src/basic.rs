@@ -207,7 +207,8 @@ impl Basic {
             let text = "Too many passwords are being checked. Try again later.";
             return Err(identity::unavailable(Reason::OverBudget, text));
         };
-        let (identity, users) = (self.identity.clone(), users.clone());
+        let identity = self.identity.clone();
+        let users = users.clone();
         Ok(Verdict::wait(async move {
             let is_right = checking.await;
             move |exchange: &mut Exchange<'_>| decide(&identity, exchange, &users, &user, is_right)

@@ -366,10 +366,8 @@ impl Login {
         session: &mut Session,
         again: &str,
     ) -> Result<Vec<HeaderValue>, Refusal> {
-        let (now_s, site) = (
-            exchange.now_s(),
-            Site::new(exchange).ok_or_else(page::unavailable)?,
-        );
+        let now_s = exchange.now_s();
+        let site = Site::new(exchange).ok_or_else(page::unavailable)?;
         let scope = self
             .cookies
             .session_scope(&site.host)
@@ -388,7 +386,8 @@ impl Login {
                 return Ok(cookies);
             }
             if !session.shorten() {
-                let (policy, bytes) = (self.identity.name(), text.len());
+                let policy = self.identity.name();
+                let bytes = text.len();
                 tracing::warn!(%policy, bytes, "a session is too large for cookies: choose what is stored with session.claims");
                 return Err(page::too_large(session, again));
             }

@@ -242,7 +242,8 @@ impl Provider {
         authorization: Option<HeaderValue>,
         form: String,
     ) -> ProviderRequest {
-        let (source, failures) = (self.source.clone(), self.failures.clone());
+        let source = self.source.clone();
+        let failures = self.failures.clone();
         ProviderRequest {
             source,
             url,
@@ -289,7 +290,8 @@ impl Provider {
         let is_new = self.fetches.send_if_modified(|state| {
             let is_new = !state.is_running && may_start(state);
             if is_new {
-                (state.is_running, state.requested) = (true, Some(Instant::now()));
+                state.is_running = true;
+                state.requested = Some(Instant::now());
             }
             is_new
         });
@@ -344,7 +346,8 @@ impl Provider {
             self.fetched_s.store(fetched_s, Relaxed);
         }
         self.fetches.send_modify(|state| {
-            (state.is_running, state.has_failed) = (false, fetched_s.is_none());
+            state.is_running = false;
+            state.has_failed = fetched_s.is_none();
             state.finished += 1;
         });
     }

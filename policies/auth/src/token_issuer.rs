@@ -76,11 +76,9 @@ impl PolicyType for TokenIssuer {
     /// The routes for tokens, for the public keys, and for the discovery documents (RFC 8414,
     /// section 3; OpenID Connect Discovery, section 4).
     fn routes(name: &Name, spec: &Spec, config: &Config) -> Vec<PolicyRoute> {
-        let (host, path, issuer) = (
-            spec.host.as_str(),
-            format!("/.auth/{name}"),
-            issuer(&spec.host, name),
-        );
+        let host = spec.host.as_str();
+        let path = format!("/.auth/{name}");
+        let issuer = issuer(&spec.host, name);
         let discovery = json!({
             "issuer": issuer,
             "token_endpoint": format!("{issuer}/token"),

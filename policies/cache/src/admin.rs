@@ -146,7 +146,8 @@ fn read(request: &PurgeRequest) -> Result<Vec<Purge>, String> {
 }
 
 async fn usage(call: Call<GetCacheReport>) -> Result<CacheReport, Failure> {
-    let (policy, config) = (call.parameters.policy, call.cluster.config());
+    let policy = call.parameters.policy;
+    let config = call.cluster.config();
     if let Some(name) = policy
         .as_ref()
         .filter(|name| !config.policies.contains_key(*name))

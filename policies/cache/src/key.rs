@@ -62,7 +62,8 @@ fn write(part: &[u8], key: &mut KeyBytes) {
 /// Returns the key for a request, or `None` if the cache is partitioned by caller and the caller is
 /// unknown. `version` identifies the config of the rest of the route.
 pub(crate) fn key(exchange: &Exchange<'_>, version: u64, owners: &[Owner]) -> Option<KeyBytes> {
-    let (mut key, headers) = (KeyBytes::new(), &*exchange.headers);
+    let mut key = KeyBytes::new();
+    let headers = &*exchange.headers;
     key.extend_from_slice(&version.to_le_bytes());
     write(exchange.route.as_str().as_bytes(), &mut key);
     key.push(exchange.arrival.scheme(headers) as u8);

@@ -39,7 +39,8 @@ impl PolicyType for CachePolicy {
         let settings = spec.compile(&mut violations);
         violations.into_result()?;
         let version = changed_body::version(&context.fields_json());
-        let (counts, node) = (context.stats.extension(), context.state());
+        let counts = context.stats.extension();
+        let node = context.state();
         let cache = Cache {
             name: context.name.clone(),
             version,
@@ -74,7 +75,8 @@ impl PolicyType for CachePolicy {
 impl Policy for CachePolicy {
     fn declare(&self) -> Declaration {
         let settings = &self.0.settings;
-        let (mut needs, mut varies_by) = (Vec::new(), Vec::new());
+        let mut needs = Vec::new();
+        let mut varies_by = Vec::new();
         for owner in &settings.owners {
             match owner {
                 Owner::Consumer => needs.push(CallerFact::Consumer),

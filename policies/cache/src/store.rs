@@ -109,7 +109,8 @@ impl Store {
         let (mut evicted, current);
         let lock = usize::try_from(self.hasher.hash_one(key) % UPDATE_LOCKS as u64).unwrap_or(0);
         let changing = self.changes[lock].lock();
-        (evicted, current) = (Vec::new(), self.pages.peek(key));
+        evicted = Vec::new();
+        current = self.pages.peek(key);
         match change(current.as_deref()) {
             Some(page) => {
                 let bytes = (key.len() + page.bytes()) as u64;

@@ -29,13 +29,11 @@ fn read(stream: &[u8], chunk_bytes: usize, answers: &mut Vec<HeaderMap>) -> Resu
         conversation.headers(direction, std::iter::empty(), false);
         conversation.body(direction, Bytes::new(), true);
     }
-    let (mut decoder, budget) = (
-        Decoder::new(1 << 20),
-        Budget {
-            memory: Memory::new(1 << 20),
-            client: None,
-        },
-    );
+    let mut decoder = Decoder::new(1 << 20);
+    let budget = Budget {
+        memory: Memory::new(1 << 20),
+        client: None,
+    };
     for chunk in stream.chunks(chunk_bytes) {
         decoder.push(Bytes::copy_from_slice(chunk));
         while let Some(message) = decoder.next_message(&budget)? {

@@ -194,10 +194,8 @@ impl Conversation {
         if [new.request_trailer_mode, new.response_trailer_mode].contains(&messages::HEADERS_SEND) {
             return Err(UNSUPPORTED_MODE);
         }
-        let (request, response) = (
-            with_body(new.request_body_mode)?,
-            with_body(new.response_body_mode)?,
-        );
+        let request = with_body(new.request_body_mode)?;
+        let response = with_body(new.response_body_mode)?;
         if direction == Direction::Response {
             self.set_mode(direction, response);
             return Ok(());

@@ -106,11 +106,9 @@ impl Spec {
                 message: message.to_owned(),
             }]);
         }
-        let (name, stats, is_shadow) = (
-            context.name.clone(),
-            context.stats.clone(),
-            context.is_shadow,
-        );
+        let name = context.name.clone();
+        let stats = context.stats.clone();
+        let is_shadow = context.is_shadow;
         let version = ChangeVersion::new(&context.fields_json());
         Ok(Processor {
             name,

@@ -243,7 +243,8 @@ impl CompressResponse {
     /// Compresses a body with the first encoding that has enough memory, or reuses a cached
     /// compressed body. Returns `None` if the body stays unchanged.
     fn compress(&self, body: &mut ResponseBody, encoders: &Arc<Memory>) -> Option<Encoding> {
-        let (levels, kept) = (&self.settings.levels, body.encoded());
+        let levels = &self.settings.levels;
+        let kept = body.encoded();
         for encoding in self.accepted.iter().copied() {
             let form = Form {
                 encoding: encoding.name(),

@@ -12,14 +12,12 @@ pub fn read_usage(body: &[u8], is_stream: bool, chunk_bytes: usize) -> Option<Ve
     for path in ["usage", "message.usage", "usageMetadata"] {
         sources.add(path).ok()?;
     }
-    let (memory, format) = (
-        Memory::new(usize::MAX),
-        if is_stream {
-            Format::Events
-        } else {
-            Format::Json
-        },
-    );
+    let memory = Memory::new(usize::MAX);
+    let format = if is_stream {
+        Format::Events
+    } else {
+        Format::Json
+    };
     let mut reader = UsageReader::new(sources.into(), format, memory.reserve(None), memory);
     body.chunks(chunk_bytes)
         .for_each(|chunk| reader.read(chunk));

@@ -274,11 +274,13 @@ impl UsageReader {
 
     /// Adds bytes to the copy. Gives up if the copy would exceed a limit.
     fn keep(&mut self, bytes: &[u8]) {
-        let (needed, permitted) = (self.pending.len() + bytes.len(), self.permit.amount());
+        let needed = self.pending.len() + bytes.len();
+        let permitted = self.permit.amount();
         if needed > permitted {
             let capacity = needed.max(permitted * 2).min(COPY_BYTES_MAX);
             if needed > capacity || !self.permit.grow(capacity - permitted) {
-                (self.usage.is_partial, self.pending) = (true, Vec::new());
+                self.usage.is_partial = true;
+                self.pending = Vec::new();
                 self.permit = self.memory.reserve(None);
                 return;
             }

@@ -107,10 +107,8 @@ impl Format {
             }
             Self::StandardWebhooks => {
                 let items = single_value(headers, WEBHOOK_SIGNATURE)?.split(' ');
-                let (id, time) = (
-                    single_value(headers, WEBHOOK_ID)?,
-                    single_value(headers, WEBHOOK_TIMESTAMP)?,
-                );
+                let id = single_value(headers, WEBHOOK_ID)?;
+                let time = single_value(headers, WEBHOOK_TIMESTAMP)?;
                 // With a dot in the id, the same signed bytes could be split into another id, time
                 // and body.
                 if id.is_empty() || id.contains('.') {

@@ -111,7 +111,8 @@ fn a_signature_is_valid_only_for_its_body_and_its_secret() {
             "{format}"
         );
         for at in 0..headers.len() {
-            let (mut missing, mut repeated) = (headers.clone(), headers.clone());
+            let mut missing = headers.clone();
+            let mut repeated = headers.clone();
             repeated.push(missing.remove(at));
             assert_eq!(
                 send(&policy, &missing, body),
@@ -195,7 +196,8 @@ fn one_valid_signature_of_version_1_in_a_short_list_is_enough() {
 
 #[test]
 fn the_timestamp_must_be_within_the_tolerance_in_both_directions() {
-    let (policy, headers) = (build("stripe", &["hook"]), stripe("1700000000", STRIPE));
+    let policy = build("stripe", &["hook"]);
+    let headers = stripe("1700000000", STRIPE);
     let results = [TIME - 301, TIME - 300, TIME + 300, TIME + 301]
         .map(|now| send_at(now, &policy, &headers, BODY));
     assert_eq!(
@@ -240,7 +242,8 @@ fn the_timestamp_and_the_id_are_signed_and_unambiguous() {
 
 #[test]
 fn a_large_body_is_verified_on_a_helper_thread() {
-    let (policy, body) = (build("standard-webhooks", &["hook"]), "a".repeat(100_000));
+    let policy = build("standard-webhooks", &["hook"]);
+    let body = "a".repeat(100_000);
     assert_eq!(
         send(&policy, &standard("msg_1", STANDARD_LARGE), &body),
         "ok"
@@ -259,7 +262,8 @@ fn a_large_body_is_verified_on_a_helper_thread() {
 
 #[test]
 fn the_headers_are_checked_before_the_size_of_the_body() {
-    let (policy, body) = (build("stripe", &["hook"]), "a".repeat(2 << 20));
+    let policy = build("stripe", &["hook"]);
+    let body = "a".repeat(2 << 20);
     assert_eq!(
         send(&policy, &stripe("1", STRIPE), &body),
         "signature_expired"

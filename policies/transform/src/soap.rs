@@ -107,7 +107,8 @@ impl PolicyType for Soap {
         };
         let head = SoapRequest::new(version, &action)
             .map_err(|problem| wrong("action", problem.message))?;
-        let (mut request, mut response) = (request.or_else(empty), response.or_else(empty));
+        let mut request = request.or_else(empty);
+        let mut response = response.or_else(empty);
         if let Some(request) = &mut request {
             request.wrap(version, &namespaces);
         }

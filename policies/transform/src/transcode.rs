@@ -211,10 +211,8 @@ impl Policy for Transcode {
             }
         }
         // Clone the policy, because the conversion may outlive the Plan.
-        let (policy, converting) = (
-            self.clone(),
-            helper::run_for(move |waiter| convert(Some(waiter))),
-        );
+        let policy = self.clone();
+        let converting = helper::run_for(move |waiter| convert(Some(waiter)));
         Ok(Verdict::wait(async move {
             let converted = converting.await.unwrap_or_else(|| {
                 let text = "The gateway could not convert the request. Try again later.";
@@ -280,7 +278,8 @@ impl Transcode {
             .get(header::CONTENT_TYPE)
             .and_then(|kind| kind.to_str().ok());
         let content_type = content_type.unwrap_or_default().to_owned();
-        let (options, bytes_max) = (self.options, self.bytes_max);
+        let options = self.options;
+        let bytes_max = self.bytes_max;
         let limits = Limits::for_request(bytes_max, exchange.memory);
         move |waiter: Option<&Waiter>| {
             let body = encoding.decode(body.clone(), bytes_max).map_err(|error| match error {

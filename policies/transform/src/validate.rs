@@ -174,11 +174,9 @@ impl Policy for Validate {
         if let Some(outcome) = budget::try_here(exchange.memory, check) {
             return self.after_head(exchange, operation, outcome);
         }
-        let (checked, query, headers) = (
-            operation.clone(),
-            query.map(str::to_owned),
-            headers.into_owned(),
-        );
+        let checked = operation.clone();
+        let query = query.map(str::to_owned);
+        let headers = headers.into_owned();
         let checking = budget::run_on_helper(exchange.memory.clone(), move |budget| {
             reject_if_violated(&checked.check_head(query.as_deref(), &headers, budget))
         });
@@ -250,13 +248,12 @@ impl Validate {
         exchange: &Exchange<'_>,
         operation: &Operation,
     ) -> Result<(), Ambiguous> {
-        let (sent, query) = (exchange.method.as_str(), exchange.query.as_deref());
+        let sent = exchange.method.as_str();
+        let query = exchange.query.as_deref();
         let mut reading = Reading::default();
         loop {
-            let (method, path) = (
-                reading.method(sent, query, exchange.headers),
-                reading.path(exchange.path, &[]),
-            );
+            let method = reading.method(sent, query, exchange.headers);
+            let path = reading.path(exchange.path, &[]);
             if method != sent || path != exchange.path {
                 let other = self.contract.find(&method, &path);
                 if other.map_or(method != sent, |other| !other.is_same(operation)) {
@@ -310,11 +307,10 @@ impl Validate {
         };
         let is_read_alike = body.is_empty() || is_clear(exchange.headers, &body);
         let encoding = BodyEncoding::from_headers(exchange.headers);
-        let (content_type, bytes_max) = (
-            content_type(exchange.headers).map(str::to_owned),
-            self.bytes_max,
-        );
-        let (checked, is_long) = (operation.clone(), encoding.is_long(body.len()));
+        let content_type = content_type(exchange.headers).map(str::to_owned);
+        let bytes_max = self.bytes_max;
+        let checked = operation.clone();
+        let is_long = encoding.is_long(body.len());
         let check = move |budget: &Budget<'_>| match decode(&encoding, &body, bytes_max, budget) {
             // A violation comes first, because it names the allowed types.
             Ok(body) => {
@@ -335,10 +331,8 @@ impl Validate {
                 outcome.unwrap_or_else(overloaded),
             );
         }
-        let (policy, checking) = (
-            self.clone(),
-            budget::run_on_helper(exchange.memory.clone(), check),
-        );
+        let policy = self.clone();
+        let checking = budget::run_on_helper(exchange.memory.clone(), check);
         Ok(Verdict::wait(async move {
             let outcome = checking.await.unwrap_or_else(overloaded);
             move |exchange: &mut Exchange<'_>| policy.finish(exchange, Some(operation), outcome)

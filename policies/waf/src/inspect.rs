@@ -191,11 +191,10 @@ impl Waf {
         exchange.exempt_decision();
         let (score, findings) = inspection.findings();
         add_log_fields(exchange, score, &findings);
-        let (policy, record) = (
-            Arc::new(self.clone()),
-            self.record(exchange, WafOutcome::Passed, 0),
-        );
-        let (headers, memory) = (exchange.headers.clone(), exchange.memory.clone());
+        let policy = Arc::new(self.clone());
+        let record = self.record(exchange, WafOutcome::Passed, 0);
+        let headers = exchange.headers.clone();
+        let memory = exchange.memory.clone();
         let reserved = memory.reserve_for(exchange.client.single(), exchange.caller.is_some());
         let copy = StreamCopy::new(need, reserved, move |bytes, is_whole| async move {
             let part = inspection.body_part(&policy, &headers, (bytes, is_whole), memory);

@@ -102,7 +102,8 @@ impl AttackLog {
 
     /// Returns the findings from the oldest to the newest.
     pub(super) fn entries(&self) -> impl Iterator<Item = Arc<Entry>> {
-        let (slots, next) = (self.slots.get(), self.next.load(Relaxed));
+        let slots = self.slots.get();
+        let next = self.next.load(Relaxed);
         (0..FINDINGS_MAX).filter_map(move |at| slots?[(next + at) % FINDINGS_MAX].load_full())
     }
 
@@ -202,7 +203,8 @@ impl AttackLog {
         })?;
         add(SECONDS, &[], |log| {
             let nanoseconds: u64 = log.times.iter().map(|time| time.0.load(Relaxed)).sum();
-            let (mut seconds, mut total) = (Metric::default(), Counter::default());
+            let mut seconds = Metric::default();
+            let mut total = Counter::default();
             total.set_value(nanoseconds as f64 / 1e9);
             seconds.set_counter(total);
             vec![seconds]

@@ -33,7 +33,8 @@ impl Consensus {
     pub async fn change(&self, mut edit: Edit, timeout: Duration) -> Result<Outcome, Error> {
         // If the answer is lost, the retry uses the same key, so the change can't happen twice.
         edit.idempotency_key.get_or_insert_with(random_key);
-        let (edit, prechecked) = (&edit, &OnceCell::new());
+        let edit = &edit;
+        let prechecked = &OnceCell::new();
         let attempt = |leader: Option<NodeId>, left| async move {
             let Some(leader) = leader else {
                 return self

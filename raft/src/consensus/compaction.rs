@@ -78,19 +78,22 @@ impl Sizes {
 pub(super) async fn run(consensus: Consensus, cutoff: Cutoff) -> Option<()> {
     let inner = &*consensus.inner;
     let mut applied = inner.state_machine.applied();
-    let (mut snapshot, mut requested_purge) =
-        (inner.raft.metrics().borrow_watched().snapshot, None);
-    let (mut state, mut state_peak) = (0, inner.snapshots.bytes());
+    let mut snapshot = inner.raft.metrics().borrow_watched().snapshot;
+    let mut requested_purge = None;
+    let mut state = 0;
+    let mut state_peak = inner.snapshots.bytes();
     loop {
         let applied_index = *applied.borrow_and_update();
         let newest = inner.raft.metrics().borrow_watched().snapshot;
         if newest != snapshot {
             // The snapshot may be older than the changes since the last round.
-            (snapshot, state_peak) = (newest, state);
+            snapshot = newest;
+            state_peak = state;
         }
         state = consensus.state().bytes();
         state_peak = state_peak.max(state);
-        let (journal, kept_bytes) = (inner.log.journal().clone(), inner.settings.log_kept_bytes);
+        let journal = inner.log.journal().clone();
+        let kept_bytes = inner.settings.log_kept_bytes;
         let snapshot_bytes = inner.snapshots.bytes();
         // On a blocking thread, because the journal is locked while a write waits for the disk.
         let reading = blocking::run(move || {

@@ -51,7 +51,8 @@ impl Consensus {
                 transfer: self.inner.inbox.in_progress(),
             });
         }
-        let (sent, limit) = (Instant::now(), PING_TIMEOUT + self.distance_allowance());
+        let sent = Instant::now();
+        let limit = PING_TIMEOUT + self.distance_allowance();
         let reply = timeout(limit, self.probe(node, ProbeDetail::None, None))
             .await
             .ok()?

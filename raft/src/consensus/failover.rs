@@ -205,11 +205,9 @@ async fn probe(consensus: &Consensus, contact: &Contact) -> Option<LeaderState> 
 /// log, or with the lowest id among equals. All of them choose the same candidate, so the vote is
 /// not split.
 async fn poll_voters(consensus: &Consensus, contact: &Contact) -> Option<NodeId> {
-    let (me, status, began) = (
-        consensus.identity().node_id,
-        consensus.status(),
-        Instant::now(),
-    );
+    let me = consensus.identity().node_id;
+    let status = consensus.status();
+    let began = Instant::now();
     let others = status
         .voters
         .iter()
@@ -298,7 +296,8 @@ mod tests {
 
     /// Returns the lateness in milliseconds after messages with these gaps and terms.
     fn lateness(messages: impl IntoIterator<Item = (u64, u64)>) -> u128 {
-        let (mut at, mut contact) = (Instant::now(), None);
+        let mut at = Instant::now();
+        let mut contact = None;
         for (gap_ms, term) in messages {
             at += Duration::from_millis(gap_ms);
             contact = Some(Contact::after(

@@ -209,7 +209,8 @@ impl LeaderClient {
         mut self,
         report: &[QuotaUsage],
     ) -> Result<Response, ForwardError> {
-        let (report, timeout_ms) = (Some(usage_report(report)), millis(self.timeout));
+        let report = Some(usage_report(report));
+        let timeout_ms = millis(self.timeout);
         let request = proto::ReportUsageRequest {
             header: self.header,
             report,
@@ -230,7 +231,8 @@ impl LeaderClient {
     }
 
     pub(super) async fn transfer(mut self, to: Option<NodeId>) -> Result<NodeId, ForwardError> {
-        let (to, timeout_ms) = (to.map(|id| id.0), millis(self.timeout));
+        let to = to.map(|id| id.0);
+        let timeout_ms = millis(self.timeout);
         let request = proto::TransferRequest {
             header: self.header,
             to,

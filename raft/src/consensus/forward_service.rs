@@ -46,7 +46,8 @@ impl Forward for Service {
         let _memory = match message.upload.take() {
             Some(upload) => match self.uploaded::<proto::ChangeRequest>(caller, &upload).await {
                 Ok((uploaded, permit)) => {
-                    (message.ops, message.expect) = (uploaded.ops, uploaded.expect);
+                    message.ops = uploaded.ops;
+                    message.expect = uploaded.expect;
                     permit
                 }
                 // The caller uploads the change again.
@@ -119,7 +120,8 @@ impl Forward for Service {
                 "a report of usage may have at most 1,000 items",
             ));
         }
-        let (request, conditions) = (usage_request(report), Conditions::forwarded_by(caller));
+        let request = usage_request(report);
+        let conditions = Conditions::forwarded_by(caller);
         Ok(outcome(
             self.consensus
                 .proposer()
@@ -147,7 +149,8 @@ impl Forward for Service {
         request: Request<proto::TransferRequest>,
     ) -> Reply<proto::ForwardReply> {
         let (_, message) = self.open(request, |message| message.header.take())?;
-        let (to, timeout) = (message.to.map(NodeId), timeout(message.timeout_ms));
+        let to = message.to.map(NodeId);
+        let timeout = timeout(message.timeout_ms);
         let leader = membership::transfer(&self.consensus, to, timeout).await;
         Ok(reply(leader.map(|leader| Answer::Leader(leader.0))))
     }

@@ -191,7 +191,9 @@ impl Consensus {
     }
 
     fn assess(&self) -> Assessment {
-        let (health, me, status) = (&self.inner.health, self.identity().node_id, self.status());
+        let health = &self.inner.health;
+        let me = self.identity().node_id;
+        let status = self.status();
         let (committed, last_applied) = {
             let metrics = self.inner.raft.metrics();
             let metrics = metrics.borrow_watched();
@@ -218,13 +220,15 @@ impl Consensus {
             installed,
         };
         let is_admitted = self.cluster().borrow().nodes.contains_key(&me);
-        let (disk, fatal) = (health.disk.state(), self.inner.fatal.borrow().clone());
+        let disk = health.disk.state();
+        let fatal = self.inner.fatal.borrow().clone();
 
         let mut known = health.lock();
         let newest = newest_served(&known, &status);
         known.backlog.update(installed, newest);
         known.start = known.start.advance(position);
-        let (missing, overdue) = (known.backlog.missing(), known.backlog.overdue());
+        let missing = known.backlog.missing();
+        let overdue = known.backlog.overdue();
         let fault = match fatal.or(disk.failure) {
             Some(error) => Some(Fault::Failed(error)),
             None if disk.delay >= STALLED_AFTER => Some(Fault::Stalled(disk.operation)),
@@ -254,10 +258,8 @@ impl Consensus {
         let Assessment {
             position, fault, ..
         } = self.assess();
-        let (disk_delay, transfer) = (
-            self.inner.health.worst_disk_delay(),
-            self.inner.inbox.in_progress(),
-        );
+        let disk_delay = self.inner.health.worst_disk_delay();
+        let transfer = self.inner.inbox.in_progress();
         Report {
             fault,
             disk_delay,

@@ -116,7 +116,9 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let files = || fs::read_dir(folder.path()).unwrap().count();
         let snapshots = Snapshots::open(Arc::new(SystemFiles), folder.path().to_owned()).unwrap();
-        let (incoming, inbox, from) = (Incoming::default(), Inbox::default(), NodeId(1));
+        let incoming = Incoming::default();
+        let inbox = Inbox::default();
+        let from = NodeId(1);
         let receive = async |key: &'static str| {
             incoming
                 .receive(

@@ -33,7 +33,8 @@ impl Consensus {
     where
         F: Future<Output = Result<T, ForwardError>>,
     {
-        let (mut until, mut transferred) = (Instant::now() + timeout, self.transferred_bytes());
+        let mut until = Instant::now() + timeout;
+        let mut transferred = self.transferred_bytes();
         let mut leader_by = until.min(Instant::now() + LEADER_WAIT_MAX);
         let mut sent = false;
         let ended = loop {
@@ -59,7 +60,8 @@ impl Consensus {
                 }
             }
             if self.transferred_bytes() > transferred && self.status().quorum {
-                (until, transferred) = (Instant::now() + timeout, self.transferred_bytes());
+                until = Instant::now() + timeout;
+                transferred = self.transferred_bytes();
                 leader_by = until.min(Instant::now() + LEADER_WAIT_MAX);
             }
             if self

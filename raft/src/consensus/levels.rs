@@ -59,7 +59,8 @@ impl Levels {
         if needed.level <= cluster.feature_level.level {
             return Ok(());
         }
-        let (mut old, mut silent) = (Vec::new(), Vec::new());
+        let mut old = Vec::new();
+        let mut silent = Vec::new();
         for id in cluster.nodes.keys() {
             match self.get(*id) {
                 Some(level) if level >= needed.level => {}
@@ -145,7 +146,8 @@ mod tests {
 
     #[test]
     fn a_feature_waits_until_every_member_supports_it() {
-        let (mut cluster, levels) = (cluster(&[1, 2, 3]), Levels::new(NodeId(1), 2));
+        let mut cluster = cluster(&[1, 2, 3]);
+        let levels = Levels::new(NodeId(1), 2);
         levels.set(NodeId(2), 1);
         assert_eq!(
             refusal(&levels, &cluster),
@@ -166,7 +168,8 @@ mod tests {
 
     #[test]
     fn a_feature_that_was_used_never_waits_again() {
-        let (mut cluster, levels) = (cluster(&[1, 2]), Levels::new(NodeId(1), 2));
+        let mut cluster = cluster(&[1, 2]);
+        let levels = Levels::new(NodeId(1), 2);
         assert!(refusal(&levels, &cluster).contains("node n2"));
         cluster.feature_level = later_release();
         assert_eq!(refusal(&levels, &cluster), "");

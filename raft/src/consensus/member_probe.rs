@@ -61,7 +61,8 @@ pub(crate) struct ProbeResult {
 
 /// Probes the other members now and at intervals.
 pub(crate) async fn repeat(consensus: Consensus) {
-    let (mut was_removed, mut is_in_doubt) = (false, true);
+    let mut was_removed = false;
+    let mut is_in_doubt = true;
     for round in 0.. {
         let is_current = consensus.inner.directory.is_state_current();
         let result = if round == 0 || (is_in_doubt && !is_current) {
@@ -93,7 +94,8 @@ pub(crate) async fn repeat(consensus: Consensus) {
 /// Returns the voters. A node with an unconfirmed state adds other followers in each round, because
 /// the voters that it knows may have been removed. The leader needs the distances of all followers.
 fn choose_few(consensus: &Consensus, round: usize, is_current: bool) -> Vec<NodeId> {
-    let (status, me) = (consensus.status(), consensus.identity().node_id);
+    let status = consensus.status();
+    let me = consensus.identity().node_id;
     let cluster = consensus.cluster().borrow().clone();
     // Each node begins after its own id, so that they don't all ask the same followers.
     let mut followers: Vec<NodeId> = cluster
@@ -141,14 +143,13 @@ fn known_ids(consensus: &Consensus) -> Vec<NodeId> {
 /// Asks these members for the list of members, and sends them this node's address. Updates the
 /// directory if most of them agree.
 async fn ask_these(consensus: &Consensus, mut asked: Vec<NodeId>) -> ProbeResult {
-    let (me, status, own) = (
-        consensus.identity(),
-        consensus.status(),
-        consensus.own_lists(),
-    );
+    let me = consensus.identity();
+    let status = consensus.status();
+    let own = consensus.own_lists();
     let (cluster, known) = (consensus.cluster().borrow().clone(), known_ids(consensus));
     asked.retain(|id| *id != me.node_id);
-    let (detail, members_digest) = (ProbeDetail::Members.into(), digest_of(&own).into());
+    let detail = ProbeDetail::Members.into();
+    let members_digest = digest_of(&own).into();
     let request = &ProbeRequest {
         detail,
         members_digest,
@@ -157,9 +158,12 @@ async fn ask_these(consensus: &Consensus, mut asked: Vec<NodeId>) -> ProbeResult
     let own = (public_keys(own.members), public_keys(own.leaving));
     let call = |id: NodeId| async move { (id, consensus.send_probe(id, request.clone()).await) };
     let mut calls: FuturesUnordered<_> = asked.iter().copied().map(call).collect();
-    let (mut answers, mut answered, mut refusals, mut is_outdated) =
-        (Vec::new(), Vec::new(), 0, false);
-    let (began, mut round_trip) = (Instant::now(), Duration::ZERO);
+    let mut answers = Vec::new();
+    let mut answered = Vec::new();
+    let mut refusals = 0;
+    let mut is_outdated = false;
+    let began = Instant::now();
+    let mut round_trip = Duration::ZERO;
     loop {
         // Quick followers don't end the wait for the voters, nor removed voters that for the others.
         let has_majority = status.has_majority(|id| id == me.node_id || answered.contains(&id))
@@ -247,7 +251,8 @@ impl Consensus {
     pub(super) fn list_members(&self, callers_digest: &[u8]) -> Members {
         // Read this first, so that the member list is at least as new as the index.
         let applied = self.status().applied_index.unwrap_or_default();
-        let (lists, may_lag) = (self.own_lists(), !self.inner.directory.is_state_current());
+        let lists = self.own_lists();
+        let may_lag = !self.inner.directory.is_state_current();
         let is_same = digest_of(&lists) == callers_digest;
         let lists = if is_same { Members::default() } else { lists };
         Members {

@@ -103,7 +103,8 @@ fn next_step(consensus: &Consensus, tracker: &mut Tracker) -> Option<Step> {
     let metrics = consensus.inner.raft.metrics();
     let metrics = metrics.borrow_watched();
     let leads = metrics.current_leader == Some(metrics.id) && cluster.founding.is_some();
-    let (mut step, mut dismissed) = (None, BTreeSet::new());
+    let mut step = None;
+    let mut dismissed = BTreeSet::new();
     if leads {
         tracker.update(&metrics);
     }

@@ -72,7 +72,8 @@ impl Consensus {
         caller: &PeerCertificate,
         request: ProbeRequest,
     ) -> Result<ProbeReply, Status> {
-        let (from, detail) = (caller.node_id, request.detail());
+        let from = caller.node_id;
+        let detail = request.detail();
         // Only after its first member probe does this node know whether it can believe the caller.
         // A request for the members can't wait for that: nodes that start together would deadlock.
         if detail != ProbeDetail::Members {

@@ -149,7 +149,8 @@ impl Proposer {
             base: config.revision,
             ops: edit.ops.clone(),
         };
-        let (admission, edit) = (self.admission.clone(), edit.clone());
+        let admission = self.admission.clone();
+        let edit = edit.clone();
         let checking = move || catch_panic(|| edit.check(&*admission, &config, &change).is_ok());
         blocking::run(checking).await?
     }
@@ -264,7 +265,8 @@ impl Worker {
             }
             return Vec::new();
         }
-        let (state_machine, admission) = (self.state_machine.clone(), self.admission.clone());
+        let state_machine = self.state_machine.clone();
+        let admission = self.admission.clone();
         let levels = self.levels.clone();
         let checking = blocking::run(move || check(jobs, &state_machine, &levels, &*admission));
         let Ok(Checked {
@@ -302,8 +304,10 @@ impl Worker {
             .map(|(job, _)| job.until)
             .fold(Instant::now() + self.lease, Instant::max);
         let (jobs, requests): (Vec<_>, Vec<_>) = admitted.into_iter().unzip();
-        let (all, mut jobs) = (jobs.len(), jobs.into_iter());
-        let (mut retry, mut applied) = (Vec::new(), 0);
+        let all = jobs.len();
+        let mut jobs = jobs.into_iter();
+        let mut retry = Vec::new();
+        let mut applied = 0;
         let committing = async {
             let Ok(mut results) = self
                 .raft

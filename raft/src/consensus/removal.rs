@@ -37,7 +37,8 @@ impl Consensus {
         idempotency_key: Option<String>,
         timeout: Duration,
     ) -> Result<ClusterOutcome, Error> {
-        let (until, is_itself) = (Instant::now() + timeout, node_id == self.identity().node_id);
+        let until = Instant::now() + timeout;
+        let is_itself = node_id == self.identity().node_id;
         let is_leaving = || is_itself && self.was_removed_itself();
         if !is_itself {
             // A node that lags may not know the member yet.
@@ -171,7 +172,8 @@ async fn wait_for_majority_without(
     node: NodeId,
     timeout: Duration,
 ) -> Result<Attendance, ForwardError> {
-    let (start, mut watched) = (Instant::now(), consensus.inner.raft.metrics());
+    let start = Instant::now();
+    let mut watched = consensus.inner.raft.metrics();
     loop {
         let members: Vec<NodeId> = consensus.cluster().borrow().nodes.keys().copied().collect();
         let metrics = watched.borrow_watched().clone();

@@ -15,7 +15,8 @@ const SILENCE_MAX: Duration = Duration::from_secs(4);
 
 /// Logs each change once.
 pub(super) async fn log_changes(consensus: Consensus) {
-    let (mut leader, mut watched) = (None, BTreeMap::new());
+    let mut leader = None;
+    let mut watched = BTreeMap::new();
     loop {
         let status = consensus.status();
         if status.leader.is_some() && status.leader != leader {

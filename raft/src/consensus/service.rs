@@ -295,10 +295,8 @@ impl RaftService for Service {
             .last_applied;
         message_validation::check_snapshot(meta.last_log_id.as_ref(), applied.as_ref(), &vote)?;
         message_validation::check_log_id(meta.last_membership.log_id().as_ref(), &vote)?;
-        let (inner, upload) = (
-            &self.consensus.inner,
-            head.upload.ok_or_else(|| missing("upload"))?,
-        );
+        let inner = &self.consensus.inner;
+        let upload = head.upload.ok_or_else(|| missing("upload"))?;
         let snapshot = match self
             .incoming
             .receive(&inner.inbox, &inner.snapshots, from, &upload)

@@ -87,7 +87,8 @@ impl Consensus {
     }
 
     async fn until_announcing_is_useless(&self) -> Result<(), Error> {
-        let (me, began) = (self.identity().node_id, Instant::now());
+        let me = self.identity().node_id;
+        let began = Instant::now();
         loop {
             let cluster = self.cluster().borrow().clone();
             if !cluster
@@ -113,8 +114,8 @@ impl Consensus {
         node: NodeId,
         limit: Duration,
     ) -> Result<(), ForwardError> {
-        let (mut dismissed, mut metrics) =
-            (self.inner.dismissed.subscribe(), self.inner.raft.metrics());
+        let mut dismissed = self.inner.dismissed.subscribe();
+        let mut metrics = self.inner.raft.metrics();
         let me = self.identity().node_id.0;
         let waiting = async {
             while !dismissed.borrow_and_update().contains(&node) {

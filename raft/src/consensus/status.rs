@@ -147,7 +147,8 @@ impl Consensus {
 
     /// Records that this node has accepted a message of the leader with this vote.
     pub(crate) fn record_leader_contact(&self, vote: Vote) {
-        let (now, settings) = (Instant::now(), &self.inner.settings);
+        let now = Instant::now();
+        let settings = &self.inner.settings;
         self.inner
             .contact
             .send_modify(|last| *last = Some(Contact::after(*last, vote, now, settings)));

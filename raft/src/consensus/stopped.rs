@@ -79,18 +79,17 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_stopped_member_that_answers_is_served_without_a_probe() {
-        let (id, node) = (
-            NodeId(2),
-            Node {
-                presence: Presence::Stopped,
-                ..Node::default()
-            },
-        );
+        let id = NodeId(2);
+        let node = Node {
+            presence: Presence::Stopped,
+            ..Node::default()
+        };
         let cluster = Cluster {
             nodes: BTreeMap::from([(id, node)]),
             ..Cluster::default()
         };
-        let (cluster, callers) = (watch::Sender::new(Arc::new(cluster)), Callers::default());
+        let cluster = watch::Sender::new(Arc::new(cluster));
+        let callers = Callers::default();
         let mut pause = Pause::new(cluster.subscribe(), &callers);
         tokio::time::advance(SILENT_AFTER).await;
         assert!(pause.wait(id).await.is_ok());

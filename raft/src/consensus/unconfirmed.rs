@@ -390,7 +390,8 @@ mod tests {
                 ops: vec![put(Kind::Consumer, consumer, &json!({}))],
             });
         }
-        let (revision, within_ms) = (config.revision, Some(60_000));
+        let revision = config.revision;
+        let within_ms = Some(60_000);
         config.apply(&Change {
             base: revision,
             ops: vec![certificate("old")],

@@ -100,7 +100,8 @@ fn pick(
     size: usize,
     per_zone: usize,
 ) -> BTreeSet<NodeId> {
-    let (mut chosen, mut by_zone) = (BTreeSet::<NodeId>::new(), BTreeMap::<&str, usize>::new());
+    let mut chosen = BTreeSet::<NodeId>::new();
+    let mut by_zone = BTreeMap::<&str, usize>::new();
     for _ in 0..size {
         let in_zone = |one: &Candidate<'_>| by_zone.get(one.zone).copied().unwrap_or(0);
         let best = candidates

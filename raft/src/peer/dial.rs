@@ -119,7 +119,8 @@ impl Dial for TlsDial {
             .keep_alive_while_idle(true)
             .initial_stream_window_size(1 << 20)
             .initial_connection_window_size(4 << 20);
-        let (dial, dialled) = (self.clone(), address.to_owned());
+        let dial = self.clone();
+        let dialled = address.to_owned();
         let channel = endpoint.connect_with_connector_lazy(tower::service_fn(move |_| {
             let (dial, name, addresses) = (
                 dial.clone(),

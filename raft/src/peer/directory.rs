@@ -312,7 +312,8 @@ impl Directory {
     /// Waits until the certificate's holder may no longer call this node. Returns `None` if this
     /// node stops first.
     pub(crate) async fn wait_for_removal(&self, certificate: &PeerCertificate) -> Option<()> {
-        let (mut cluster, mut probes) = (self.cluster.clone(), self.was_probed.subscribe());
+        let mut cluster = self.cluster.clone();
+        let mut probes = self.was_probed.subscribe();
         while self.may_call_raft(certificate) {
             tokio::select! {
                 changed = cluster.changed() => changed.ok()?,
@@ -371,7 +372,8 @@ impl Directory {
         // In a cluster that scales, all members may be new to a node that was down.
         let new = new.into_iter().take(NODES_MAX).collect();
         let mut reports = self.reports.lock();
-        (reports.removed, reports.gone) = (removed, gone);
+        reports.removed = removed;
+        reports.gone = gone;
         // Without an answer, nothing new is known.
         if answers.len() + refusals > 0 {
             reports.is_removed_itself = refusals > answers.len();
@@ -502,7 +504,8 @@ mod tests {
     fn most_of_the_other_members_decide_who_was_removed() {
         let directory = directory(PublicKeys::new());
         let is_member = || directory.status(&certificate(1, "one")) == PeerStatus::Member;
-        let (with, without) = ([(1, "one"), (4, "four")], [(4, "four")]);
+        let with = [(1, "one"), (4, "four")];
+        let without = [(4, "four")];
         directory.update(
             &[
                 answer(4, 20, &without),
@@ -611,7 +614,8 @@ mod tests {
     fn a_single_member_can_t_invent_others() {
         let directory = directory(PublicKeys::new());
         let invented: Vec<(u64, &str)> = (0..300).map(|n| ((1 << 40) + n, "invented")).collect();
-        let (liar, honest) = (answer(4, 1 << 62, &invented), answer(5, 20, &[(5, "five")]));
+        let liar = answer(4, 1 << 62, &invented);
+        let honest = answer(5, 20, &[(5, "five")]);
         directory.update(&[liar.clone(), honest], 0);
         assert_eq!(
             directory.status(&certificate(1 << 40, "invented")),

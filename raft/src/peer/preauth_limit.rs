@@ -88,10 +88,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn an_unauthenticated_caller_is_read_up_to_the_limit() {
-        let (mut reader, mut read) = (
-            PreauthLimit::default().wrap(repeat(0).take(1 << 20)),
-            Vec::new(),
-        );
+        let mut reader = PreauthLimit::default().wrap(repeat(0).take(1 << 20));
+        let mut read = Vec::new();
         assert!(reader.read_to_end(&mut read).await.is_err());
         assert_eq!(read.len() as u64, PREAUTH_BYTES_MAX);
         assert!(reader.read_u8().await.is_err());
@@ -100,7 +98,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_reader_that_waits_at_the_limit_continues_for_a_member() {
         let limit = PreauthLimit::default();
-        let (mut reader, mut sink) = (limit.wrap(repeat(0).take(1 << 20)), sink());
+        let mut reader = limit.wrap(repeat(0).take(1 << 20));
+        let mut sink = sink();
         let mut reading = Box::pin(copy(&mut reader, &mut sink));
         assert!((&mut reading).now_or_never().is_none());
         limit.lift();

@@ -100,7 +100,8 @@ pub(crate) async fn serve(
                 let Ok((_, accepted)) = ended else { continue };
                 match accepted {
                     Ok(accepted) => {
-                        let (member, address) = (accepted.member, accepted.connection.address);
+                        let member = accepted.member;
+                        let address = accepted.connection.address;
                         let serving = serve_connection(accepted, services.clone(), shutdown.clone());
                         let task = connections.spawn(panics::contain(Operation::Connection, serving));
                         match member {
@@ -160,7 +161,8 @@ async fn accept(
 ) -> io::Result<Accepted> {
     tcp.set_nodelay(true)?;
     let authenticator = services.authenticator();
-    let (preauth_limit, (reader, writer)) = (PreauthLimit::default(), tcp.into_split());
+    let preauth_limit = PreauthLimit::default();
+    let (reader, writer) = tcp.into_split();
     let accepting = async {
         let stream = tls.accept(join(preauth_limit.wrap(reader), writer)).await?;
         let certificate = stream

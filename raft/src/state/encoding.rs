@@ -41,7 +41,8 @@ impl State {
         steps: &mut Vec<Step>,
     ) {
         let object = object_key(kind, name);
-        let (old, stored) = (before.get(kind, name), self.config.get(kind, name));
+        let old = before.get(kind, name);
+        let stored = self.config.get(kind, name);
         self.object_bytes += object_bytes(name, stored.as_ref());
         self.object_bytes = self
             .object_bytes
@@ -119,7 +120,8 @@ impl State {
         match space {
             OBJECT => {
                 let (kind, name) = rest.split_first().ok_or(journal::BadRecord::Short)?;
-                let (kind, name) = (kind_from_byte(*kind)?, read_name(name)?);
+                let kind = kind_from_byte(*kind)?;
+                let name = read_name(name)?;
                 let object = record::decode(payload)?;
                 let doc = self.take_document(rest, &object)?;
                 let stored = stored_object(ObjectRecord { doc, ..object });
@@ -135,7 +137,8 @@ impl State {
                 self.config.canaries = self.cluster.canaries.clone();
             }
             OUTCOME => {
-                let (index, outcome) = (number()?, record::decode::<OutcomeRecord>(payload)?);
+                let index = number()?;
+                let outcome = record::decode::<OutcomeRecord>(payload)?;
                 self.outcomes
                     .insert(index, outcome.try_into().map_err(BadRecord::payload)?);
             }
@@ -230,7 +233,8 @@ pub(super) fn read_name(bytes: &[u8]) -> Result<Name, BadRecord> {
 
 /// Returns the object in a record that has its whole document.
 pub(crate) fn stored_object(record: ObjectRecord) -> StoredObject {
-    let (created, changed) = (Revision(record.created), Revision(record.changed));
+    let created = Revision(record.created);
+    let changed = Revision(record.changed);
     StoredObject {
         created,
         changed,

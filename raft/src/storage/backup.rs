@@ -37,7 +37,8 @@ impl Backup {
         let failed = |error: io::Error| Error::io(snapshot.path(), &error);
         let file = snapshot.open().map_err(failed)?;
         let bytes = file.length().map_err(failed)?;
-        let (config, cluster) = (state.config.clone(), state.cluster.clone());
+        let config = state.config.clone();
+        let cluster = state.cluster.clone();
         Ok(Self {
             revision: config.revision,
             bytes,

@@ -313,7 +313,8 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn other_tasks_run_while_an_operation_hangs() {
-        let (watch, (release, released)) = (DiskWatch::default(), std::sync::mpsc::channel());
+        let watch = DiskWatch::default();
+        let (release, released) = std::sync::mpsc::channel();
         let hanging = tokio::spawn(async move {
             watch.run(Access::Write, Path::new("log"), 0, move || {
                 tokio::spawn(async move { release.send(()) });

@@ -131,14 +131,12 @@ impl RestoreSource {
         node: Node,
         gossip_key: GossipKey,
     ) -> Result<Revision, Error> {
-        let (
-            me,
-            Self {
-                mut state,
-                index,
-                term,
-            },
-        ) = (self.index, self);
+        let me = self.index;
+        let Self {
+            mut state,
+            index,
+            term,
+        } = self;
         state.applied = Some(types::log_id(term, index));
         let peer = BTreeMap::from([(
             me,

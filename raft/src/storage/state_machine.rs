@@ -152,9 +152,12 @@ impl StateMachine {
         // Clients must not see a revision that could be lost in a power failure.
         let applied = state.applied.as_ref().map(|id| id.index);
         self.syncer.wait(MarkUpdate::Applied(applied)).await?;
-        let (config, cluster) = (Arc::new(state.config.clone()), state.cluster.clone());
-        let (usage, purges) = (state.usage.clone(), state.purges.clone());
-        let (unconfirmed, past) = (state.history.unconfirmed().cloned(), state.past());
+        let config = Arc::new(state.config.clone());
+        let cluster = state.cluster.clone();
+        let usage = state.usage.clone();
+        let purges = state.purges.clone();
+        let unconfirmed = state.history.unconfirmed().cloned();
+        let past = state.past();
         *self.state.lock() = state;
         self.waiting.send_if_modified(|old| {
             let differs = old.as_ref().map(|old| &old.change) != unconfirmed.as_ref();
@@ -198,7 +201,8 @@ fn apply_entries(
     entries: Vec<Entry>,
     store: &StoreWriter,
 ) -> Result<(State, Vec<Response>, Vec<Step>), Error> {
-    let (mut steps, mut responses) = (Vec::new(), Vec::with_capacity(entries.len()));
+    let mut steps = Vec::new();
+    let mut responses = Vec::with_capacity(entries.len());
     for entry in entries {
         if store.is_batch_full(&steps) {
             store.write(std::mem::take(&mut steps), &state)?;
@@ -230,7 +234,8 @@ impl RaftSnapshotBuilder<Types> for StateMachine {
         let snapshots = self.snapshots.clone();
         let meta = meta(&state);
         let snapshot = blocking::run(move || snapshots.write(&state)).await??;
-        let (store, snapshot_bytes) = (self.store.clone(), self.snapshots.bytes());
+        let store = self.store.clone();
+        let snapshot_bytes = self.snapshots.bytes();
         blocking::run(move || store.shrink(snapshot_bytes)).await??;
         Ok(Snapshot { meta, snapshot })
     }
@@ -253,7 +258,8 @@ impl RaftStateMachine<Types> for StateMachine {
         while let Some(chunk) = entries.next().await {
             let chunk = chunk.into_iter().collect::<Result<Vec<_>, _>>()?;
             let (batch, responders): (Vec<_>, Vec<_>) = chunk.into_iter().unzip();
-            let (state, store) = (self.state(), self.store.clone());
+            let state = self.state();
+            let store = self.store.clone();
             // On a blocking thread, because a large change takes seconds.
             let (state, responses, steps) =
                 blocking::run(move || apply_entries(state, batch, &store)).await??;

@@ -367,7 +367,8 @@ mod tests {
 
     #[tokio::test]
     async fn after_a_failed_sync_nothing_is_acknowledged_and_the_mark_is_unchanged() {
-        let (dir, disk) = (tempfile::tempdir().unwrap(), FailsOnce::default());
+        let dir = tempfile::tempdir().unwrap();
+        let disk = FailsOnce::default();
         let (journal, syncer) = start(&disk, dir.path());
         let purged = |index| journal.write(&[Record::Purged(last(index))]);
         purged(1).unwrap();

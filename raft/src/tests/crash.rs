@@ -106,7 +106,8 @@ fn form(index: u64) -> Entry {
         id: 1,
         secret: Secret("cd".repeat(32)),
     };
-    let (node_id, admin_token_id) = (NodeId(1), "a".into());
+    let node_id = NodeId(1);
+    let admin_token_id = "a".into();
     let form = ClusterChange::Form {
         founding,
         node_id,
@@ -224,7 +225,8 @@ fn files(dir: &Path) -> Vec<PathBuf> {
 
 #[tokio::test]
 async fn acknowledged_writes_survive_a_crash() {
-    let (dir, crashed) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let crashed = tempfile::tempdir().unwrap();
     let mut storage = Storage::open(dir.path()).unwrap();
     write(&mut storage, history()).await;
     // Copies the files as a crash at this moment leaves them, because nothing is closed.
@@ -314,7 +316,8 @@ fn purge(index: u64, mark: u8) -> Entry {
 
 /// An operation that stores an API description of this size, or deletes it.
 fn schema(bytes: Option<usize>) -> Op {
-    let (kind, name) = (Kind::Schema, Name::new("shop").unwrap());
+    let kind = Kind::Schema;
+    let name = Name::new("shop").unwrap();
     let Some(bytes) = bytes else {
         return Op::Delete { kind, name };
     };
@@ -420,7 +423,8 @@ async fn truncated_and_purged_logs_do_not_count_as_damaged() {
 
 #[tokio::test]
 async fn uncommitted_entries_are_salvaged_into_a_new_epoch() {
-    let (dir, new) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let new = tempfile::tempdir().unwrap();
     let mut storage = Storage::open(dir.path()).unwrap();
     write(&mut storage, history()).await;
     storage
@@ -437,10 +441,8 @@ async fn uncommitted_entries_are_salvaged_into_a_new_epoch() {
     let remains = crate::RestoreSource::from_data_dir(dir.path()).unwrap();
     assert!(contents() == before);
     assert_eq!((remains.revision(), remains.objects()), (Revision(3), 3));
-    let (id, node) = (
-        remains.node_id(),
-        remains.cluster().nodes[&NodeId(1)].clone(),
-    );
+    let id = remains.node_id();
+    let node = remains.cluster().nodes[&NodeId(1)].clone();
     let key = GossipKey {
         id: 9,
         secret: Secret("cd".repeat(32)),
@@ -470,11 +472,10 @@ async fn uncommitted_entries_are_salvaged_into_a_new_epoch() {
 
 #[tokio::test]
 async fn a_restore_keeps_admin_tokens_but_no_logins() {
-    let (dir, new) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let (sso, doc) = (
-        Name::new("corp").unwrap(),
-        r#"{"issuer":"https://idp","grants":[]}"#,
-    );
+    let dir = tempfile::tempdir().unwrap();
+    let new = tempfile::tempdir().unwrap();
+    let sso = Name::new("corp").unwrap();
+    let doc = r#"{"issuer":"https://idp","grants":[]}"#;
     let put_sso = Op::Put {
         kind: Kind::Sso,
         name: sso.clone(),
@@ -644,7 +645,8 @@ async fn damage_each_file(cipher: Option<Cipher>) {
 
 #[tokio::test]
 async fn a_missing_or_outdated_log_is_rejected() {
-    let (dir, older) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let older = tempfile::tempdir().unwrap();
     let mut storage = Storage::open(dir.path()).unwrap();
     write(&mut storage, vec![form(1)]).await;
     drop(storage);
@@ -711,7 +713,8 @@ async fn an_outdated_damaged_or_missing_store_is_rebuilt() {
 
 #[tokio::test]
 async fn an_interrupted_snapshot_install_continues_at_the_next_start() {
-    let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let from = tempfile::tempdir().unwrap();
+    let to = tempfile::tempdir().unwrap();
     let mut sender = Storage::open(from.path()).unwrap();
     write(&mut sender, history()).await;
     let snapshot = sender.state_machine.build_snapshot().await.unwrap();
@@ -728,7 +731,8 @@ async fn an_interrupted_snapshot_install_continues_at_the_next_start() {
 
 #[tokio::test]
 async fn a_snapshot_contains_the_whole_state_and_damage_is_detected() {
-    let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let from = tempfile::tempdir().unwrap();
+    let to = tempfile::tempdir().unwrap();
     let mut sender = Storage::open(from.path()).unwrap();
     write(&mut sender, history()).await;
     let snapshot = sender.state_machine.build_snapshot().await.unwrap();

@@ -206,7 +206,8 @@ impl Machine {
 
     /// The progress of the route `orders`, as the data plane sees it.
     fn progress(&self) -> CanaryProgress {
-        let (config, route) = (&self.state.config, name("orders"));
+        let config = &self.state.config;
+        let route = name("orders");
         config.canaries.progress(
             &route,
             config
@@ -370,7 +371,8 @@ fn the_open_change_stays_revertible_behind_many_changes() {
 #[test]
 fn progress_needs_the_next_version_of_the_current_field() {
     let mut machine = Machine::with_canary();
-    let (revision, next) = (machine.state.config.revision, machine.next_step());
+    let revision = machine.state.config.revision;
+    let next = machine.next_step();
     let mut other_field = next.clone();
     other_field.spec.upstream = name("v3");
     assert!(!machine.set_canary(CanaryProgress {
@@ -393,7 +395,8 @@ fn progress_needs_the_next_version_of_the_current_field() {
 
 #[test]
 fn a_canary_can_only_fail_during_a_freeze_or_an_open_change() {
-    let (mut frozen, mut open) = (Machine::with_canary(), Machine::with_canary());
+    let mut frozen = Machine::with_canary();
+    let mut open = Machine::with_canary();
     assert!(frozen.accepts(
         ClusterChange::Freeze {
             reason: "sale".into(),
@@ -420,7 +423,8 @@ fn a_canary_can_only_fail_during_a_freeze_or_an_open_change() {
 
 #[test]
 fn progress_is_deleted_when_the_field_changes_for_good() {
-    let (mut plain, mut guarded) = (Machine::with_canary(), Machine::with_canary());
+    let mut plain = Machine::with_canary();
+    let mut guarded = Machine::with_canary();
     plain.change(canary_to("v3"));
     let revision = guarded.guard(canary_to("v3"), None, None);
     assert!(guarded.confirm(revision, Some(Verdict::Passed)));

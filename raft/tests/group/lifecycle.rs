@@ -4,7 +4,8 @@ use super::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_nodes_form_write_anywhere_and_survive_their_leader() {
-    let (ca, dirs) = (Ca::new(), [(); 3].map(|()| tempfile::tempdir().unwrap()));
+    let ca = Ca::new();
+    let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
     let first = Running::start(&ca, 1, dirs[0].path(), None, settings()).await;
     form(&first).await;
     let second = join(&ca, &first, dirs[1].path()).await;
@@ -117,7 +118,8 @@ fn first_address(other: &Running) -> SocketAddr {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_a_majority_nothing_is_proposed_and_the_config_stays() {
-    let (ca, dirs) = (Ca::new(), [(); 2].map(|()| tempfile::tempdir().unwrap()));
+    let ca = Ca::new();
+    let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let first = Running::start(&ca, 1, dirs[0].path(), None, settings()).await;
     form(&first).await;
     let second = join(&ca, &first, dirs[1].path()).await;
@@ -178,11 +180,13 @@ async fn without_a_majority_nothing_is_proposed_and_the_config_stays() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failed_leadership_transfer_leaves_the_old_leader() {
-    let (ca, dirs) = (Ca::new(), [(); 2].map(|()| tempfile::tempdir().unwrap()));
+    let ca = Ca::new();
+    let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let first = Running::start(&ca, 1, dirs[0].path(), None, settings()).await;
     form(&first).await;
     let second = join(&ca, &first, dirs[1].path()).await;
-    let (id, address) = (NodeId(second.id), second.address);
+    let id = NodeId(second.id);
+    let address = second.address;
 
     // The other node stops and lacks entries, so it can't become leader. The transfer to it gets
     // lost. On a busy machine, the first node can notice the loss of the majority before it
@@ -222,7 +226,8 @@ async fn a_failed_leadership_transfer_leaves_the_old_leader() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_node_receives_a_snapshot() {
-    let (ca, dirs) = (Ca::new(), [(); 2].map(|()| tempfile::tempdir().unwrap()));
+    let ca = Ca::new();
+    let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let settings = Settings {
         snapshot_after_entries: 50,
         ..settings()
@@ -265,7 +270,8 @@ async fn a_new_node_receives_a_snapshot() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_few_large_changes_are_compacted() {
-    let (ca, dirs) = (Ca::new(), [(); 2].map(|()| tempfile::tempdir().unwrap()));
+    let ca = Ca::new();
+    let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let settings = Settings {
         snapshot_after_bytes: 8 << 20,
         log_kept_bytes: 1 << 20,
@@ -343,11 +349,13 @@ async fn freeze_when_allowed(through: &Running, reason: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_feature_is_used_once_every_member_supports_it() {
-    let (ca, dirs) = (Ca::new(), [(); 2].map(|()| tempfile::tempdir().unwrap()));
+    let ca = Ca::new();
+    let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let first = Running::start(&ca, 1, dirs[0].path(), None, settings()).await;
     form(&first).await;
     let second = join(&ca, &first, dirs[1].path()).await;
-    let (id, address) = (second.id, Some(second.address));
+    let id = second.id;
+    let address = Some(second.address);
     second.stop().await;
 
     let older = Settings {
@@ -408,7 +416,8 @@ async fn a_feature_is_used_once_every_member_supports_it() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_change_without_an_effect_does_not_wait_for_a_confirmation() {
-    let (ca, dir) = (Ca::new(), tempfile::tempdir().unwrap());
+    let ca = Ca::new();
+    let dir = tempfile::tempdir().unwrap();
     let node = Running::start(&ca, 1, dir.path(), None, settings()).await;
     form(&node).await;
     let ops = vec![

@@ -36,10 +36,13 @@ async fn handshake(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_flood_from_many_addresses_does_not_displace_the_handshake_of_a_member() {
-    let (ca, dir) = (Ca::new(), tempfile::tempdir().unwrap());
+    let ca = Ca::new();
+    let dir = tempfile::tempdir().unwrap();
     let node = Running::start(&ca, 1, dir.path(), None, settings()).await;
     form(&node).await;
-    let (tls, last_seen, dialled) = (ca.tls(1, &node.key), [127, 0, 0, 2], [127, 0, 0, 3]);
+    let tls = ca.tls(1, &node.key);
+    let last_seen = [127, 0, 0, 2];
+    let dialled = [127, 0, 0, 3];
     let listener = tokio::net::TcpListener::bind(SocketAddr::from((dialled, 0)))
         .await
         .unwrap();
@@ -82,7 +85,8 @@ async fn a_flood_from_many_addresses_does_not_displace_the_handshake_of_a_member
 /// Returns a call of 100 KB for another cluster. A node refuses it with `FailedPrecondition` if it
 /// has read all of it.
 fn large_call() -> ClusterChangeRequest {
-    let (header, change) = (Some(header("another", 1, 1)), vec![0; 100_000].into());
+    let header = Some(header("another", 1, 1));
+    let change = vec![0; 100_000].into();
     ClusterChangeRequest {
         header,
         change,
@@ -92,7 +96,8 @@ fn large_call() -> ClusterChangeRequest {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_members_can_send_many_bytes_in_a_handshake_or_after_it() {
-    let (ca, dir) = (Ca::new(), tempfile::tempdir().unwrap());
+    let ca = Ca::new();
+    let dir = tempfile::tempdir().unwrap();
     let node = Running::start(&ca, 1, dir.path(), None, settings()).await;
     form(&node).await;
     let member = ca.tls(1, &node.key);
@@ -142,7 +147,8 @@ async fn only_members_can_send_many_bytes_in_a_handshake_or_after_it() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_unauthenticated_caller_cannot_send_many_headers() {
-    let (ca, dir) = (Ca::new(), tempfile::tempdir().unwrap());
+    let ca = Ca::new();
+    let dir = tempfile::tempdir().unwrap();
     let node = Running::start(&ca, 1, dir.path(), None, settings()).await;
     form(&node).await;
     let mut request = tonic::Request::new(ClusterChangeRequest::default());
@@ -163,11 +169,13 @@ async fn an_unauthenticated_caller_cannot_send_many_headers() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_limit_of_a_connection_ends_when_its_caller_becomes_a_member() {
-    let (ca, dir) = (Ca::new(), tempfile::tempdir().unwrap());
+    let ca = Ca::new();
+    let dir = tempfile::tempdir().unwrap();
     let node = Running::start(&ca, 1, dir.path(), None, settings()).await;
     form(&node).await;
     // The id of a node is the index of its log entry, and the leader may write other entries first.
-    let (other_dir, mut early) = (tempfile::tempdir().unwrap(), HashMap::new());
+    let other_dir = tempfile::tempdir().unwrap();
+    let mut early = HashMap::new();
     for id in (node.consensus.status().last_log_index.unwrap()..).take(10) {
         let mut client = ForwardClient::new(dial(
             &ca,
@@ -200,13 +208,12 @@ async fn the_limit_of_a_connection_ends_when_its_caller_becomes_a_member() {
 async fn new_unauthenticated_connections_displace_old_ones_but_not_those_of_members() {
     const PING: &[u8] =
         b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0\0\0\x08\x06\0\0\0\0\0the end.";
-    let (ca, dir) = (Ca::new(), tempfile::tempdir().unwrap());
+    let ca = Ca::new();
+    let dir = tempfile::tempdir().unwrap();
     let node = Running::start(&ca, 1, dir.path(), None, settings()).await;
     form(&node).await;
-    let (member, attacker) = (
-        ca.tls(1, &node.key),
-        ca.tls(1, &KeyPair::generate().unwrap()),
-    );
+    let member = ca.tls(1, &node.key);
+    let attacker = ca.tls(1, &KeyPair::generate().unwrap());
     let mut streams = Vec::new();
     for tls in std::iter::once(&member).chain([&attacker; 40]) {
         streams.push(
@@ -216,7 +223,8 @@ async fn new_unauthenticated_connections_displace_old_ones_but_not_those_of_memb
         );
     }
     for (index, is_open) in [(0, true), (1, false), (40, true)] {
-        let (stream, mut received) = (&mut streams[index], Vec::new());
+        let stream = &mut streams[index];
+        let mut received = Vec::new();
         let pinged = async {
             stream.write_all(PING).await?;
             while !received.ends_with(b"the end.") {
@@ -231,7 +239,8 @@ async fn new_unauthenticated_connections_displace_old_ones_but_not_those_of_memb
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_handshake_with_a_false_certificate_is_reported_without_a_call() {
-    let (ca, dir) = (Ca::new(), tempfile::tempdir().unwrap());
+    let ca = Ca::new();
+    let dir = tempfile::tempdir().unwrap();
     let node = Running::start(&ca, 1, dir.path(), None, settings()).await;
     form(&node).await;
     let forged = KeyPair::generate().unwrap();

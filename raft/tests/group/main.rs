@@ -227,7 +227,8 @@ impl Running {
             address: address.to_string(),
         };
         let key = ca.key(dir);
-        let (storage, tls) = (open_storage(dir).await, ca.tls(id, &key));
+        let storage = open_storage(dir).await;
+        let tls = ca.tls(id, &key);
         let consensus = Consensus::start(
             storage,
             identity,
@@ -239,7 +240,8 @@ impl Running {
         .await
         .unwrap();
         let stop = CancellationToken::new();
-        let (served, stopping) = (consensus.clone(), stop.clone());
+        let served = consensus.clone();
+        let stopping = stop.clone();
         let refused = Arc::new(AtomicUsize::new(0));
         let count = refused.clone();
         let on_refusal: OnRefusal = Arc::new(move |_, _| {
@@ -357,7 +359,8 @@ async fn form(founder: &Running) {
 /// Makes the node with this address and key a member, and returns its id.
 async fn admit(through: &Running, address: SocketAddr, key: &KeyPair) -> NodeId {
     let node = node(address, key);
-    let (token_id, token_digest) = ("j".into(), "d".into());
+    let token_id = "j".into();
+    let token_digest = "d".into();
     let admit = ClusterChange::Admit {
         token_id,
         token_digest,

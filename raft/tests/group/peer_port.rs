@@ -26,11 +26,13 @@ pub(super) fn dial(
         }
     };
     tls.alpn_protocols = vec![b"h2".to_vec()];
-    let (tls, address) = (tokio_rustls::TlsConnector::from(Arc::new(tls)), to.address);
+    let tls = tokio_rustls::TlsConnector::from(Arc::new(tls));
+    let address = to.address;
     let name = rustls_pki_types::ServerName::try_from(server_name(NodeId(to.id), CLUSTER)).unwrap();
     let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{address}")).unwrap();
     endpoint.connect_with_connector_lazy(tower::service_fn(move |_| {
-        let (tls, name) = (tls.clone(), name.clone());
+        let tls = tls.clone();
+        let name = name.clone();
         async move {
             let tcp = tokio::net::TcpStream::connect(address).await?;
             tls.connect(name, tcp)
@@ -110,7 +112,8 @@ async fn refusals(
 async fn a_snapshot_that_the_leader_did_not_send_is_rejected_by_its_header() {
     use cluster_proto::raft::{SnapshotRequest, Vote, raft_client::RaftClient};
 
-    let (ca, dirs) = (Ca::new(), [(); 2].map(|()| tempfile::tempdir().unwrap()));
+    let ca = Ca::new();
+    let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let first = Running::start(&ca, 1, dirs[0].path(), None, settings()).await;
     form(&first).await;
     let second = join(&ca, &first, dirs[1].path()).await;
@@ -160,14 +163,16 @@ async fn a_snapshot_that_the_leader_did_not_send_is_rejected_by_its_header() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_certificate_of_the_ca_gives_no_power_without_a_members_key() {
-    let (ca, dirs) = (Ca::new(), [(); 2].map(|()| tempfile::tempdir().unwrap()));
+    let ca = Ca::new();
+    let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let first = Running::start(&ca, 1, dirs[0].path(), None, settings()).await;
     form(&first).await;
     let second = join(&ca, &first, dirs[1].path()).await;
     let second_id = NodeId(second.id);
     let term = first.consensus.status().term;
 
-    let (member, forged) = (ca.key(dirs[0].path()), KeyPair::generate().unwrap());
+    let member = ca.key(dirs[0].path());
+    let forged = KeyPair::generate().unwrap();
     let another = Ca::new();
     for (who, certificate, header, code) in [
         (
@@ -330,7 +335,8 @@ async fn a_certificate_of_the_ca_gives_no_power_without_a_members_key() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_sends_nothing_to_a_server_with_a_members_id_and_another_key() {
-    let (ca, dir) = (Ca::new(), tempfile::tempdir().unwrap());
+    let ca = Ca::new();
+    let dir = tempfile::tempdir().unwrap();
     let node = Running::start(&ca, 1, dir.path(), None, settings()).await;
     form(&node).await;
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -353,13 +359,15 @@ async fn a_node_sends_nothing_to_a_server_with_a_members_id_and_another_key() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_was_off_does_not_follow_a_node_that_was_removed_meanwhile() {
-    let (ca, dirs) = (Ca::new(), [(); 4].map(|()| tempfile::tempdir().unwrap()));
+    let ca = Ca::new();
+    let dirs = [(); 4].map(|()| tempfile::tempdir().unwrap());
     let first = Running::start(&ca, 1, dirs[0].path(), None, settings()).await;
     form(&first).await;
     let second = join(&ca, &first, dirs[1].path()).await;
     let third = join(&ca, &first, dirs[2].path()).await;
     let fourth = join(&ca, &first, dirs[3].path()).await;
-    let (second_id, address) = (second.id, second.address);
+    let second_id = second.id;
+    let address = second.address;
     second.stop().await;
     let change = ClusterChange::Remove {
         node_id: NodeId(fourth.id),
@@ -400,7 +408,8 @@ async fn a_node_that_was_off_does_not_follow_a_node_that_was_removed_meanwhile()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_open_connections_of_a_removed_node_are_closed() {
-    let (ca, dirs) = (Ca::new(), [(); 2].map(|()| tempfile::tempdir().unwrap()));
+    let ca = Ca::new();
+    let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let first = Running::start(&ca, 1, dirs[0].path(), None, settings()).await;
     form(&first).await;
     let second = join(&ca, &first, dirs[1].path()).await;
@@ -428,7 +437,8 @@ async fn the_open_connections_of_a_removed_node_are_closed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removed_node_never_receives_the_new_secrets() {
-    let (ca, dirs) = (Ca::new(), [(); 2].map(|()| tempfile::tempdir().unwrap()));
+    let ca = Ca::new();
+    let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let first = Running::start(&ca, 1, dirs[0].path(), None, settings()).await;
     form(&first).await;
     let second = join(&ca, &first, dirs[1].path()).await;

@@ -4,7 +4,8 @@ use super::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removed_leader_transfers_the_leadership() {
-    let (ca, dirs) = (Ca::new(), [(); 3].map(|()| tempfile::tempdir().unwrap()));
+    let ca = Ca::new();
+    let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
     let first = Running::start(&ca, 1, dirs[0].path(), None, settings()).await;
     form(&first).await;
     let second = join(&ca, &first, dirs[1].path()).await;
@@ -42,12 +43,14 @@ async fn a_removed_leader_transfers_the_leadership() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removal_that_would_lose_the_quorum_is_refused() {
-    let (ca, dirs) = (Ca::new(), [(); 3].map(|()| tempfile::tempdir().unwrap()));
+    let ca = Ca::new();
+    let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
     let first = Running::start(&ca, 1, dirs[0].path(), None, settings()).await;
     form(&first).await;
     let second = join(&ca, &first, dirs[1].path()).await;
     let third = join(&ca, &first, dirs[2].path()).await;
-    let (running, stopped) = (NodeId(second.id), NodeId(third.id));
+    let running = NodeId(second.id);
+    let stopped = NodeId(third.id);
     let address = third.address;
     third.stop().await;
     let remove = |node_id| {
@@ -71,7 +74,8 @@ async fn a_removal_that_would_lose_the_quorum_is_refused() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_node_stays_if_the_last_two_are_removed_at_once() {
-    let (ca, dirs) = (Ca::new(), [(); 2].map(|()| tempfile::tempdir().unwrap()));
+    let ca = Ca::new();
+    let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let first = Running::start(&ca, 1, dirs[0].path(), None, settings()).await;
     form(&first).await;
     let second = join(&ca, &first, dirs[1].path()).await;
@@ -103,7 +107,8 @@ async fn one_node_stays_if_the_last_two_are_removed_at_once() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_may_stop_as_soon_as_its_removal_is_acknowledged() {
-    let (ca, dirs) = (Ca::new(), [(); 2].map(|()| tempfile::tempdir().unwrap()));
+    let ca = Ca::new();
+    let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let first = Running::start(&ca, 1, dirs[0].path(), None, settings()).await;
     form(&first).await;
     let second = join(&ca, &first, dirs[1].path()).await;
@@ -125,7 +130,8 @@ async fn a_node_may_stop_as_soon_as_its_removal_is_acknowledged() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_may_stop_as_soon_as_it_has_removed_itself() {
-    let (ca, dirs) = (Ca::new(), [(); 2].map(|()| tempfile::tempdir().unwrap()));
+    let ca = Ca::new();
+    let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let first = Running::start(&ca, 1, dirs[0].path(), None, settings()).await;
     form(&first).await;
     let second = join(&ca, &first, dirs[1].path()).await;
@@ -144,7 +150,8 @@ async fn a_leader_may_stop_as_soon_as_it_has_removed_itself() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_removals_keep_the_quorum() {
-    let (ca, dirs) = (Ca::new(), [(); 5].map(|()| tempfile::tempdir().unwrap()));
+    let ca = Ca::new();
+    let dirs = [(); 5].map(|()| tempfile::tempdir().unwrap());
     let first = Running::start(&ca, 1, dirs[0].path(), None, settings()).await;
     form(&first).await;
     let mut others = Vec::new();
@@ -179,7 +186,8 @@ async fn concurrent_removals_keep_the_quorum() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_nodes_that_return_together_accept_a_leader_that_they_do_not_know() {
-    let (ca, dirs) = (Ca::new(), [(); 7].map(|()| tempfile::tempdir().unwrap()));
+    let ca = Ca::new();
+    let dirs = [(); 7].map(|()| tempfile::tempdir().unwrap());
     let first = Running::start(&ca, 1, dirs[0].path(), None, settings()).await;
     form(&first).await;
     let mut old = Vec::new();

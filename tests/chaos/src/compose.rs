@@ -112,7 +112,8 @@ impl Compose {
         }
         project.create();
         let links = (options.network == NetworkMode::Relayed).then(|| Links::new(options.seed));
-        let (network, cuts) = (options.network, network::Cuts::default());
+        let network = options.network;
+        let cuts = network::Cuts::default();
         let mut compose = Self {
             network,
             links,

@@ -22,7 +22,8 @@ impl Disks {
     /// # Errors
     /// Fails if this machine can't mount simulated disks.
     pub fn mount(count: usize) -> io::Result<Self> {
-        let (folders, mut each) = (TempDir::new()?, Vec::new());
+        let folders = TempDir::new()?;
+        let mut each = Vec::new();
         for number in 1..=count {
             let path = folders.path().join(format!("node{number}"));
             fs::create_dir(&path)?;

@@ -99,7 +99,8 @@ impl Experiment {
         let recording = Recording::start(&nodes.members(), PREFIX, seed, &PACE);
         let began = Instant::now() - recording.elapsed();
         let keys = Keys::start(&nodes.members(), began, seed);
-        let (traffic, watch) = (Traffic::new(began), Watch::new(began, PREFIX));
+        let traffic = Traffic::new(began);
+        let watch = Watch::new(began, PREFIX);
         let first_term = nodes.term();
         let mut experiment = Self {
             platform,
@@ -211,7 +212,8 @@ impl Experiment {
 
     /// Marks the end of all impairments of this node.
     pub fn end_impairments(&mut self, index: usize) {
-        let (node, now_us) = (format!("node{}", index + 1), self.recording.now_us());
+        let node = format!("node{}", index + 1);
+        let now_us = self.recording.now_us();
         let open = self
             .impaired_periods
             .iter_mut()

@@ -226,7 +226,8 @@ fn run_seeds(first: u64, count: u64, run: impl Fn(u64) -> bool) -> bool {
 /// Runs the faults whose names contain any of `names`, or all faults. Returns true if all runs
 /// passed.
 fn matrix(names: &[String], cluster: ClusterOptions, runs: u64, first: u64, keep: &Path) -> bool {
-    let (mut rows, mut not_run): (Vec<Row>, Vec<SkippedFault>) = (Vec::new(), Vec::new());
+    let mut rows: Vec<Row> = Vec::new();
+    let mut not_run: Vec<SkippedFault> = Vec::new();
     let is_selected =
         |name: &str| names.is_empty() || names.iter().any(|part| name.contains(part.as_str()));
     for fault in fault::all().filter(|fault| is_selected(fault.name)) {

@@ -72,7 +72,8 @@ pub fn soak(platform: Platform, nodes: usize, minutes: usize, seed: u64) -> Soak
         // Each minute has its own routes and idempotency keys.
         let prefix = format!("m{minute}-");
         let recording = Recording::start(&nodes.members(), &prefix, seed + minute as u64, &PACE);
-        let (from_us, end) = (elapsed_us(began), Instant::now() + MINUTE);
+        let from_us = elapsed_us(began);
+        let end = Instant::now() + MINUTE;
         while Instant::now() < end {
             wait(DURATION);
             inject_fault(&*nodes, &mut rng);

@@ -85,10 +85,12 @@ fn target(host: IpAddr, requests: &Arc<Mutex<Requests>>) -> Target {
     let listener = TcpListener::bind((host, 0)).expect("the address has a free port");
     let address = listener.local_addr().expect("the socket is bound");
     let mode = Arc::new(Mutex::new(TargetMode::Serves));
-    let (requests, current_mode) = (requests.clone(), mode.clone());
+    let requests = requests.clone();
+    let current_mode = mode.clone();
     thread::spawn(move || {
         for stream in listener.incoming().flatten() {
-            let (requests, current_mode) = (requests.clone(), current_mode.clone());
+            let requests = requests.clone();
+            let current_mode = current_mode.clone();
             thread::spawn(move || serve(stream, &requests, &current_mode));
         }
     });

@@ -66,7 +66,8 @@ impl Traffic {
         let index = self.indexes;
         self.indexes += 1;
         for _ in 0..CLIENTS {
-            let (shared, node) = (self.shared.clone(), name.to_owned());
+            let shared = self.shared.clone();
+            let node = name.to_owned();
             self.clients.push(thread::spawn(move || {
                 let mut connection = None;
                 while !shared.stop.load(Ordering::Relaxed) {

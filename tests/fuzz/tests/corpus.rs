@@ -52,10 +52,8 @@ fn list(folder: &Path) -> Vec<PathBuf> {
 
 fn replay(name: &str) {
     let _process = lock_process();
-    let (target, corpus) = (
-        find_target(name).expect("the target exists"),
-        Path::new(CORPUS),
-    );
+    let target = find_target(name).expect("the target exists");
+    let corpus = Path::new(CORPUS);
     assert!(
         !list(&corpus.join(name)).is_empty(),
         "corpus/{name} has no input"

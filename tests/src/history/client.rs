@@ -112,7 +112,8 @@ impl Client {
 
     fn request(&mut self, action: &Action) -> Request {
         let get = |target: String| {
-            let (headers, body) = (Vec::new(), Json::Null);
+            let headers = Vec::new();
+            let body = Json::Null;
             Request {
                 method: "GET",
                 target,
@@ -202,7 +203,8 @@ impl Client {
             outcome = Outcome::Committed(self.newest + 1);
         }
         self.learn(&action, &outcome);
-        let (returned_us, node) = (self.now_us(), self.members[member].name.clone());
+        let returned_us = self.now_us();
+        let node = self.members[member].name.clone();
         Some(Operation {
             client: self.number,
             node,

@@ -78,7 +78,8 @@ fn real_time(history: &History, problems: &mut Vec<String>) {
         .filter(|operation| operation.revision().is_some())
         .collect();
     ended.sort_by_key(|operation| operation.returned_us);
-    let (mut ended, mut newest) = (ended.into_iter().peekable(), None::<&Operation>);
+    let mut ended = ended.into_iter().peekable();
+    let mut newest = None::<&Operation>;
     let mut calls: Vec<&Operation> = history.operations.iter().collect();
     calls.sort_by_key(|operation| operation.called_us);
     for operation in calls {

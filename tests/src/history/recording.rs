@@ -68,11 +68,9 @@ impl Recording {
         seed: u64,
         pace: &Pace,
     ) -> Self {
-        let (began, log, numbers) = (
-            Instant::now(),
-            Arc::<Log>::default(),
-            Arc::<AtomicU64>::default(),
-        );
+        let began = Instant::now();
+        let log = Arc::<Log>::default();
+        let numbers = Arc::<AtomicU64>::default();
         let client = |number| {
             let mut client = Client {
                 number,
@@ -86,7 +84,8 @@ impl Recording {
                 fault,
                 avoided: Default::default(),
             };
-            let (log, rest_ms) = (log.clone(), pace.rest_ms.clone());
+            let log = log.clone();
+            let rest_ms = pace.rest_ms.clone();
             thread::spawn(move || {
                 while !log.stop.load(Ordering::Relaxed) {
                     if let Some(operation) = client.perform() {
@@ -123,7 +122,8 @@ impl Recording {
             values: Values::new(),
             only_if: Condition::Always,
         };
-        let (node, returned_us) = (String::new(), self.now_us());
+        let node = String::new();
+        let returned_us = self.now_us();
         self.log.add(Operation {
             client: u32::MAX,
             node,

@@ -73,7 +73,8 @@ fn step(operation: &Operation, route: &str) -> Option<Step> {
 /// out, and a write that had not ended has an unknown outcome.
 pub(super) fn events(operations: &[Operation], route: &str, until_us: u64) -> Vec<Event<Register>> {
     let event = |operation: &Operation| {
-        let (mut step, mut returned_us) = (step(operation, route)?, operation.returned_us);
+        let mut step = step(operation, route)?;
+        let mut returned_us = operation.returned_us;
         if returned_us > until_us {
             step = match step {
                 Step::Wrote(value, condition) if operation.called_us <= until_us => {

@@ -12,10 +12,8 @@ pub(super) fn check(observed: &Observed) -> Vec<String> {
             .iter()
             .map(|index| format!("node{}", index + 1))
             .collect();
-        let (ip, result) = (
-            state.proxy.ip(),
-            state.failure.as_deref().unwrap_or("status 200"),
-        );
+        let ip = state.proxy.ip();
+        let result = state.failure.as_deref().unwrap_or("status 200");
         format!(
             "at {at_us} µs, {ip} had the holders {holders:?}, and a request to it ended with: {result}"
         )

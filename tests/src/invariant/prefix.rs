@@ -15,7 +15,8 @@ pub(super) fn check(observed: &Observed) -> Vec<String> {
     for sample in &observed.reports.samples {
         let before = newest.entry((&sample.node, sample.id)).or_default();
         if sample.revision < *before {
-            let (node, at) = (&sample.node, sample.at_us / 1_000);
+            let node = &sample.node;
+            let at = sample.at_us / 1_000;
             problems.push(format!(
                 "{node} went back from revision {before} to {}, at {at} ms",
                 sample.revision

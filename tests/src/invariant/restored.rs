@@ -52,7 +52,8 @@ impl Restored {
     /// Returns the differences that a restore must not make, and the missing ones that it must
     /// make.
     pub fn problems(&self) -> Vec<String> {
-        let (before, after) = (&self.before, &self.after);
+        let before = &self.before;
+        let after = &self.after;
         let mut problems = Vec::new();
         if before.config != after.config {
             problems.push(format!(

@@ -79,7 +79,9 @@ pub(super) fn check(observed: &Observed) -> Vec<String> {
                         .is_some_and(|revision| sample.installed >= revision)
             });
             if let Some(knew) = knew {
-                let (node, status, since) = (&check.node, check.status, knew.at_us);
+                let node = &check.node;
+                let status = check.status;
+                let since = knew.at_us;
                 let what = format!(
                     "{node} responded {status} to the key {} at {} µs",
                     revoked.id, check.began_us
@@ -90,7 +92,8 @@ pub(super) fn check(observed: &Observed) -> Vec<String> {
             }
         }
         for check in revoked.last.iter().filter(|check| !check.is_rejected()) {
-            let (node, status) = (&check.node, check.status);
+            let node = &check.node;
+            let status = check.status;
             problems.push(format!(
                 "{node} still responds {status} to the revoked key {}",
                 revoked.id

@@ -40,7 +40,8 @@ pub(super) fn relay(shared: &Arc<Shared>, listener: &TcpListener, index: usize) 
 fn forward(shared: &Arc<Shared>, stream: TcpStream, index: usize) -> Option<()> {
     let nodes = shared.lock().nodes.clone();
     let client = connecting_node(&nodes, &stream)?;
-    let (request_link, response_link) = ([client, index], [index, client]);
+    let request_link = [client, index];
+    let response_link = [index, client];
     // A TCP handshake needs packets in both directions.
     wait_until(Instant::now() + shared.delay(request_link) + shared.delay(response_link));
     if !shared.wait_until_open(&[request_link, response_link], Some(CONNECT_PATIENCE)) {
@@ -50,7 +51,8 @@ fn forward(shared: &Arc<Shared>, stream: TcpStream, index: usize) -> Option<()> 
     for stream in [&stream, &to] {
         stream.set_nodelay(true).ok()?;
     }
-    let (server, client) = (to.try_clone().ok()?, stream.try_clone().ok()?);
+    let server = to.try_clone().ok()?;
+    let client = stream.try_clone().ok()?;
     copy(shared, server, client, response_link).ok()?;
     copy(shared, stream, to, request_link).ok()
 }
@@ -58,7 +60,8 @@ fn forward(shared: &Arc<Shared>, stream: TcpStream, index: usize) -> Option<()> 
 /// Copies one direction of a connection until it ends.
 fn copy(shared: &Arc<Shared>, from: TcpStream, to: TcpStream, link: Link) -> std::io::Result<()> {
     let (sender, receiver) = mpsc::sync_channel(IN_TRANSIT_MAX);
-    let (reads, writes) = (shared.clone(), shared.clone());
+    let reads = shared.clone();
+    let writes = shared.clone();
     let source = from.try_clone()?;
     thread::spawn(move || read(&reads, source, &sender, link));
     thread::spawn(move || {
@@ -71,7 +74,8 @@ fn copy(shared: &Arc<Shared>, from: TcpStream, to: TcpStream, link: Link) -> std
 }
 
 fn read(shared: &Shared, mut from: TcpStream, sender: &SyncSender<Segment>, link: Link) {
-    let (mut buffer, mut due) = (vec![0; SEGMENT_BYTES_MAX], Instant::now());
+    let mut buffer = vec![0; SEGMENT_BYTES_MAX];
+    let mut due = Instant::now();
     loop {
         let length = from.read(&mut buffer).unwrap_or(0);
         let passed = shared.lock().enqueue(link, length);

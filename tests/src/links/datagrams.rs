@@ -51,7 +51,8 @@ fn receive(shared: &Shared, socket: &UdpSocket, index: usize, queue: &SyncSender
         let Some(sender) = state.nodes.iter().position(|end| end.address == from) else {
             continue;
         };
-        let (link, to) = ([sender, index], state.nodes[index].address);
+        let link = [sender, index];
+        let to = state.nodes[index].address;
         if state.cut.contains(&(Protocol::Udp, link)) {
             continue;
         }

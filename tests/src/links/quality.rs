@@ -37,7 +37,8 @@ impl NetworkQuality {
 
     /// Returns the delay of a TCP segment, including its retransmissions.
     pub(super) fn segment_delay(&self, rng: &mut Rng) -> Duration {
-        let (mut delay, mut retransmit) = (self.delay(rng), RETRANSMIT_AFTER);
+        let mut delay = self.delay(rng);
+        let mut retransmit = RETRANSMIT_AFTER;
         while retransmit <= RETRANSMIT_AFTER_MAX && rng.percent(self.loss_percent) {
             delay += retransmit;
             retransmit *= 2;
@@ -52,20 +53,19 @@ mod tests {
 
     #[test]
     fn the_default_neither_loses_nor_delays() {
-        let (quality, mut rng) = (NetworkQuality::default(), Rng::new(1, 0));
+        let quality = NetworkQuality::default();
+        let mut rng = Rng::new(1, 0);
         assert_eq!(quality.datagram_delay(&mut rng), Some(Duration::ZERO));
         assert_eq!(quality.segment_delay(&mut rng), Duration::ZERO);
     }
 
     #[test]
     fn datagrams_are_lost_and_delayed_as_configured() {
-        let (quality, mut rng) = (
-            NetworkQuality {
-                loss_percent: 30,
-                delay_ms: 50..150,
-            },
-            Rng::new(1, 0),
-        );
+        let quality = NetworkQuality {
+            loss_percent: 30,
+            delay_ms: 50..150,
+        };
+        let mut rng = Rng::new(1, 0);
         let arrived: Vec<Duration> = (0..10_000)
             .filter_map(|_| quality.datagram_delay(&mut rng))
             .collect();
@@ -80,13 +80,11 @@ mod tests {
 
     #[test]
     fn lost_segments_are_retransmitted_with_doubling_delays() {
-        let (quality, mut rng) = (
-            NetworkQuality {
-                loss_percent: 30,
-                delay_ms: 0..0,
-            },
-            Rng::new(1, 0),
-        );
+        let quality = NetworkQuality {
+            loss_percent: 30,
+            delay_ms: 0..0,
+        };
+        let mut rng = Rng::new(1, 0);
         let delays: Vec<u128> = (0..10_000)
             .map(|_| quality.segment_delay(&mut rng).as_millis())
             .collect();
@@ -101,13 +99,11 @@ mod tests {
 
     #[test]
     fn a_segment_arrives_even_if_all_packets_are_lost() {
-        let (quality, mut rng) = (
-            NetworkQuality {
-                loss_percent: 100,
-                delay_ms: 0..0,
-            },
-            Rng::new(1, 0),
-        );
+        let quality = NetworkQuality {
+            loss_percent: 100,
+            delay_ms: 0..0,
+        };
+        let mut rng = Rng::new(1, 0);
         assert!(quality.segment_delay(&mut rng) > RETRANSMIT_AFTER_MAX / 2);
     }
 }

@@ -22,7 +22,8 @@ pub(super) struct NodeEnd {
 
 /// Returns the index of the node that opened this connection.
 pub(super) fn connecting_node(nodes: &[NodeEnd], stream: &TcpStream) -> Option<usize> {
-    let (from, to) = (stream.peer_addr().ok()?, stream.local_addr().ok()?);
+    let from = stream.peer_addr().ok()?;
+    let to = stream.local_addr().ok()?;
     let has_own_address = |end: &NodeEnd| end.pid.is_none() && end.address.ip() == from.ip();
     if let Some(index) = nodes.iter().position(has_own_address) {
         return Some(index);
@@ -38,7 +39,8 @@ pub(super) fn connecting_node(nodes: &[NodeEnd], stream: &TcpStream) -> Option<u
 /// sockets (proc_pid_net(5)).
 fn inode(from: SocketAddr, to: SocketAddr) -> Option<String> {
     let port = |address: SocketAddr| format!(":{:04X}", address.port());
-    let (local, remote) = (port(from), port(to));
+    let local = port(from);
+    let remote = port(to);
     // The table can have thousands of lines, such as `7: 0100007F:5DC0 0100007F:A2E4 01 …`.
     let table = BufReader::new(File::open("/proc/net/tcp").ok()?);
     table.lines().map_while(Result::ok).find_map(|line| {

@@ -14,7 +14,9 @@ struct Nodes {
 }
 
 fn nodes() -> Nodes {
-    let (links, mut tcp, mut udp) = (Links::new(1), Vec::new(), Vec::new());
+    let links = Links::new(1);
+    let mut tcp = Vec::new();
+    let mut udp = Vec::new();
     let relays = (1..=3).map(|last| {
         let (listener, socket) = bind_both(SocketAddr::from(([127, 0, 0, last], 0)));
         socket.set_read_timeout(Some(PATIENCE)).unwrap();

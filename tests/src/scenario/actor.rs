@@ -33,10 +33,14 @@ pub(super) fn start(name: &str, behaviour: &Behaviour, log: &Log) -> SocketAddr 
     }
     let listener = TcpListener::bind("127.0.0.1:0").expect("loopback has a free port");
     let address = listener.local_addr().expect("the socket is bound");
-    let (name, behaviour, log) = (name.to_owned(), behaviour.clone(), log.clone());
+    let name = name.to_owned();
+    let behaviour = behaviour.clone();
+    let log = log.clone();
     thread::spawn(move || {
         for stream in listener.incoming().flatten() {
-            let (name, behaviour, log) = (name.clone(), behaviour.clone(), log.clone());
+            let name = name.clone();
+            let behaviour = behaviour.clone();
+            let log = log.clone();
             // Errors end the connection.
             thread::spawn(move || serve(&name, &behaviour, &log, BufReader::new(stream)));
         }

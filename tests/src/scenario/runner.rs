@@ -121,7 +121,8 @@ impl ScenarioRunner {
                     .map(|value| (name.as_str(), value.as_str())),
             );
         }
-        let (mut differences, mut seen) = (Vec::new(), Vec::new());
+        let mut differences = Vec::new();
+        let mut seen = Vec::new();
         for _ in 0..step.times {
             let answer = http::connect(self.cluster.nodes[0].proxy).and_then(|mut stream| {
                 http::exchange(&mut stream, method, target, &headers, step.body.as_bytes())

@@ -52,7 +52,9 @@ impl Authority {
         keys: &[(&str, &str)],
         resolver: Option<SocketAddr>,
     ) -> Self {
-        let (dir, address, dns) = (TempDir::new().unwrap(), free_port(), Dns::start());
+        let dir = TempDir::new().unwrap();
+        let address = free_port();
+        let dns = Dns::start();
         dns.set("a.example", &[Record::Address([127, 0, 0, 1].into())]);
         let ca = write_certificate(dir.path());
         let file = |name: &str| dir.path().join(name).display().to_string();
@@ -105,7 +107,8 @@ impl Authority {
             &Value::Null,
         );
         let mut spec = newest.unwrap().json()["spec"].clone();
-        (spec["hosts"], spec["acme"]) = (json!(hosts), acme);
+        spec["hosts"] = json!(hosts);
+        spec["acme"] = acme;
         cluster
             .admin(0)
             .must("PUT", "/v1/certificates/shop?wait=all", &spec);
@@ -125,10 +128,9 @@ fn write_certificate(dir: &Path) -> String {
     ca.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     let ca_key = rcgen::KeyPair::generate().unwrap();
     let ca_pem = ca.self_signed(&ca_key).unwrap().pem();
-    let (leaf, key) = (
-        rcgen::CertificateParams::new(["127.0.0.1".to_owned(), "ca.invalid".to_owned()]).unwrap(),
-        rcgen::KeyPair::generate().unwrap(),
-    );
+    let leaf =
+        rcgen::CertificateParams::new(["127.0.0.1".to_owned(), "ca.invalid".to_owned()]).unwrap();
+    let key = rcgen::KeyPair::generate().unwrap();
     let signed = leaf
         .signed_by(&key, &rcgen::Issuer::new(ca, ca_key))
         .unwrap();
@@ -211,8 +213,10 @@ fn certificates_are_issued_through_any_node_and_renewed_after_the_loss_of_the_le
 #[test]
 #[ignore = "needs Pebble: run `cargo xtask test`"]
 fn an_authority_for_customers_issues_a_certificate_only_with_their_key() {
-    let (cluster, key) = (Cluster::form(1), format!("{}-_", "key0".repeat(10) + "ab"));
-    let (http_port, tls_port) = (cluster.proxies(&[0])[0].port(), free_port().port());
+    let cluster = Cluster::form(1);
+    let key = format!("{}-_", "key0".repeat(10) + "ab");
+    let http_port = cluster.proxies(&[0])[0].port();
+    let tls_port = free_port().port();
     let authority = Authority::start_for_customers(http_port, tls_port, 86_400, &[("k1", &key)]);
     let order = |secret: &str, value: &str| {
         cluster.admin(0).must(

@@ -59,8 +59,10 @@ fn check(node: &Node, file: &Path, options: &[&str]) -> (bool, String) {
 
 #[test]
 fn a_backup_lists_its_secrets_and_only_its_owner_can_read_it() {
-    let (cluster, dir) = (Cluster::form(1), tempfile::tempdir().unwrap());
-    let (node, file) = (&cluster.nodes[0], dir.path().join("backup"));
+    let cluster = Cluster::form(1);
+    let dir = tempfile::tempdir().unwrap();
+    let node = &cluster.nodes[0];
+    let file = dir.path().join("backup");
     let route = json!({"respond": {"status": 200}, "response": {"headers": {"set": {"authorization": "hush"}}}});
     cluster.admin(0).must("PUT", "/v1/routes/orders", &route);
 
@@ -104,7 +106,8 @@ fn a_backup_lists_its_secrets_and_only_its_owner_can_read_it() {
 
 #[test]
 fn only_its_key_opens_an_encrypted_backup() {
-    let (cluster, dir) = (Cluster::form(1), tempfile::tempdir().unwrap());
+    let cluster = Cluster::form(1);
+    let dir = tempfile::tempdir().unwrap();
     let node = &cluster.nodes[0];
     assert_eq!(cluster.admin(0).put_route("orders", "10s").status, 200);
     let write = |name: &str, text: &str| {
@@ -113,15 +116,11 @@ fn only_its_key_opens_an_encrypted_backup() {
         file.to_str().unwrap().to_owned()
     };
     let [first, second] = [0, 1].map(|at| write(&format!("key-{at}"), KEYS[at].1));
-    let (passphrase, wrong) = (
-        write("passphrase", "correct horse\n"),
-        write("wrong", "battery staple\n"),
-    );
+    let passphrase = write("passphrase", "correct horse\n");
+    let wrong = write("wrong", "battery staple\n");
 
-    let (to_first, by_passphrase) = (
-        dir.path().join("to-first"),
-        dir.path().join("by-passphrase"),
-    );
+    let to_first = dir.path().join("to-first");
+    let by_passphrase = dir.path().join("by-passphrase");
     let to_both = dir.path().join("to-both");
     for (file, options) in [
         (&to_first, &["--encrypt-to", KEYS[0].0][..]),
@@ -182,7 +181,8 @@ fn only_its_key_opens_an_encrypted_backup() {
     }
 
     // Any damage is found, including a missing end.
-    let (original, damaged) = (fs::read(&to_first).unwrap(), dir.path().join("damaged"));
+    let original = fs::read(&to_first).unwrap();
+    let damaged = dir.path().join("damaged");
     for at in [30, original.len() / 2, original.len() - 1] {
         let mut bytes = original.clone();
         bytes[at] ^= 1;
@@ -202,8 +202,10 @@ fn only_its_key_opens_an_encrypted_backup() {
 
 #[test]
 fn a_backup_is_not_written_if_it_cannot_be_encrypted_as_asked() {
-    let (cluster, dir) = (Cluster::form(1), tempfile::tempdir().unwrap());
-    let (file, empty) = (dir.path().join("backup"), dir.path().join("empty"));
+    let cluster = Cluster::form(1);
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("backup");
+    let empty = dir.path().join("empty");
     fs::write(&empty, "\n").unwrap();
     for (options, expected) in [
         (&["--encrypt-to", KEYS[0].1][..], "this is a private key"),
@@ -233,7 +235,8 @@ fn a_backup_is_not_written_if_it_cannot_be_encrypted_as_asked() {
 
 #[test]
 fn a_node_does_not_start_after_an_interrupted_restore() {
-    let (mut cluster, dir) = (Cluster::form(1), tempfile::tempdir().unwrap());
+    let mut cluster = Cluster::form(1);
+    let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("backup");
     assert!(backup(&cluster.nodes[0], &file, &[]).0);
     let node = &mut cluster.nodes[0];
@@ -314,8 +317,10 @@ fn wait_for_backup_with(node: &Node, folder: &Path, key: &Path, text: &str) {
 
 #[test]
 fn the_last_node_writes_backups_that_restore_the_cluster() {
-    let (mut cluster, dir) = (Cluster::form(3), tempfile::tempdir().unwrap());
-    let (folder, key) = (dir.path().join("backups"), dir.path().join("key"));
+    let mut cluster = Cluster::form(3);
+    let dir = tempfile::tempdir().unwrap();
+    let folder = dir.path().join("backups");
+    let key = dir.path().join("key");
     fs::write(&key, KEYS[0].1).unwrap();
     schedule(&mut cluster.nodes[0], &folder, "1s");
     until("the node is ready again", || {
@@ -360,8 +365,10 @@ fn the_last_node_writes_backups_that_restore_the_cluster() {
 
 #[test]
 fn a_change_without_a_revision_is_backed_up_and_a_new_cluster_keeps_the_old_backups() {
-    let (mut old, dir) = (Cluster::form(1), tempfile::tempdir().unwrap());
-    let (folder, key) = (dir.path(), dir.path().join("key"));
+    let mut old = Cluster::form(1);
+    let dir = tempfile::tempdir().unwrap();
+    let folder = dir.path();
+    let key = dir.path().join("key");
     fs::write(&key, KEYS[0].1).unwrap();
     assert_eq!(old.admin(0).put_route("orders", "10s").status, 200);
     schedule(&mut old.nodes[0], folder, "1s");
@@ -396,11 +403,11 @@ fn a_change_without_a_revision_is_backed_up_and_a_new_cluster_keeps_the_old_back
 /// has had the time to write one.
 #[test]
 fn neither_a_restart_nor_a_removed_node_adds_a_backup() {
-    let (mut cluster, dir) = (
-        Cluster::form_named(2, BTreeMap::new(), None),
-        tempfile::tempdir().unwrap(),
-    );
-    let (folder, first, second) = (dir.path(), "node1-", "node2-");
+    let mut cluster = Cluster::form_named(2, BTreeMap::new(), None);
+    let dir = tempfile::tempdir().unwrap();
+    let folder = dir.path();
+    let first = "node1-";
+    let second = "node2-";
     assert_eq!(cluster.admin(0).put_route("orders", "10s").status, 200);
     schedule(&mut cluster.nodes[1], folder, "1s");
     schedule(&mut cluster.nodes[0], folder, "24h");

@@ -58,7 +58,8 @@ fn changed_dns_records_are_used_without_delaying_requests() {
     let port = first.address.port();
     let at =
         |host: &str| Origin::start_on(SocketAddr::new(host.parse().expect("an address"), port));
-    let (second, third) = (at("127.0.0.2"), at("127.0.0.3"));
+    let second = at("127.0.0.2");
+    let third = at("127.0.0.3");
     let origins = [&first, &second, &third];
     let dns = Dns::start();
     let cluster = node_with_dns(&dns);
@@ -103,7 +104,9 @@ fn changed_dns_records_are_used_without_delaying_requests() {
 
 #[test]
 fn srv_records_set_hosts_ports_and_weights() {
-    let (heavy, light, v6) = (Origin::start(), Origin::start(), Origin::start());
+    let heavy = Origin::start();
+    let light = Origin::start();
+    let v6 = Origin::start();
     let dns = Dns::start();
     let cluster = node_with_dns(&dns);
     let service = |weight, origin: &Origin, host: &str| Record::Service {

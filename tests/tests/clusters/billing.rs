@@ -5,7 +5,8 @@ use serde_json::{Value, json};
 
 #[test]
 fn only_admitted_requests_are_billed_and_each_failure_has_its_part() {
-    let (dir, origin) = (tempfile::tempdir().unwrap(), Origin::start());
+    let dir = tempfile::tempdir().unwrap();
+    let origin = Origin::start();
     let (cluster, gwctl) = formed(dir.path());
     let on = |path: &str| json!([{"path": {"prefix": path}}]);
     let document = json!({

@@ -91,7 +91,8 @@ fn find_median_calls(dir: &Path, node: &Node, count: usize) -> Vec<String> {
 
 /// Returns the worker's system calls for a plain request.
 fn trace_request(io_uring: &str) -> Vec<String> {
-    let (dir, origin) = (tempfile::tempdir().unwrap(), Origin::start());
+    let dir = tempfile::tempdir().unwrap();
+    let origin = Origin::start();
     let mut node = create_traced_node(dir.path(), io_uring);
     form_cluster(&mut node);
     node.admin.route_to(&origin);
@@ -146,7 +147,8 @@ fn a_request_makes_few_system_calls_with_io_uring() {
 /// Sends bursts of requests on one HTTP/2 connection. The route responds by itself, so all responses of
 /// a burst are ready in the same round of the worker, however slow the machine is.
 fn assert_bursts_within_budget(io_uring: &str) {
-    let (dir, tls) = (tempfile::tempdir().unwrap(), free_port());
+    let dir = tempfile::tempdir().unwrap();
+    let tls = free_port();
     let mut node = create_traced_node(dir.path(), io_uring);
     node.environment
         .insert("PHALANX_PROXY_TLS".into(), tls.to_string());
@@ -180,10 +182,8 @@ fn assert_bursts_within_budget(io_uring: &str) {
         mark_trace();
     }
     records.sort_unstable();
-    let (records, calls) = (
-        records[BURSTS / 2],
-        find_median_calls(dir.path(), &node, BURSTS),
-    );
+    let records = records[BURSTS / 2];
+    let calls = find_median_calls(dir.path(), &node, BURSTS);
     assert!(
         records <= BURST_RECORDS_MAX && calls.len() <= BURST_SYSTEM_CALLS_MAX,
         "{BURST_REQUESTS} responses need {records} TLS records and the system calls {calls:#?}. Collect the \

@@ -29,7 +29,8 @@ fn resolve(options: &str) -> BTreeSet<String> {
 
 #[test]
 fn dev_dependencies_add_no_feature_to_a_crate_of_the_demo() {
-    let (demo, tests) = (resolve("--edges no-dev"), resolve("--workspace"));
+    let demo = resolve("--edges no-dev");
+    let tests = resolve("--workspace");
     let changed: Vec<_> = demo.difference(&tests).collect();
     assert!(
         changed.is_empty(),

@@ -30,7 +30,8 @@ struct State {
 impl Pages {
     fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let (address, state) = (listener.local_addr().unwrap(), Arc::<State>::default());
+        let address = listener.local_addr().unwrap();
+        let state = Arc::<State>::default();
         let serving = state.clone();
         thread::spawn(move || {
             for stream in listener.incoming().flatten() {
@@ -103,7 +104,8 @@ fn apply(cluster: &Cluster, pages: &Pages) {
 
 #[test]
 fn after_a_purge_no_node_serves_the_old_page_under_load() {
-    let (cluster, pages) = (Cluster::form(3), Pages::start());
+    let cluster = Cluster::form(3);
+    let pages = Pages::start();
     apply(&cluster, &pages);
     let proxies = cluster.proxies(&[0, 1, 2]);
     let is_over = AtomicBool::new(false);
@@ -142,7 +144,8 @@ fn after_a_purge_no_node_serves_the_old_page_under_load() {
 
 #[test]
 fn a_response_that_was_under_way_during_a_purge_does_not_come_back() {
-    let (cluster, pages) = (Cluster::form(1), Pages::start());
+    let cluster = Cluster::form(1);
+    let pages = Pages::start();
     apply(&cluster, &pages);
     let proxy = cluster.nodes[0].proxy;
     let old = pages.change();
@@ -177,12 +180,11 @@ fn a_response_that_was_under_way_during_a_purge_does_not_come_back() {
 
 #[test]
 fn a_node_that_was_cut_off_drops_what_was_purged_meanwhile() {
-    let (cluster, pages) = (Cluster::form_linked(3), Pages::start());
+    let cluster = Cluster::form_linked(3);
+    let pages = Pages::start();
     apply(&cluster, &pages);
-    let (lost, others) = (
-        cluster.others(cluster.leader())[0],
-        cluster.proxies(&[0, 1, 2]),
-    );
+    let lost = cluster.others(cluster.leader())[0];
+    let others = cluster.proxies(&[0, 1, 2]);
     let old = pages.change();
     assert!(others.iter().all(|proxy| page(*proxy, "/") == old));
     let new = pages.change();
@@ -209,7 +211,8 @@ fn a_node_that_was_cut_off_drops_what_was_purged_meanwhile() {
 
 #[test]
 fn a_change_by_a_client_removes_the_page_from_all_nodes() {
-    let (cluster, pages) = (Cluster::form(2), Pages::start());
+    let cluster = Cluster::form(2);
+    let pages = Pages::start();
     apply(&cluster, &pages);
     let old = pages.change();
     let proxies = cluster.proxies(&[0, 1]);

@@ -81,7 +81,8 @@ fn target_health(cluster: &Cluster, index: usize) -> (String, Vec<(u64, bool)>) 
 
 #[test]
 fn another_node_checks_a_target_if_its_checker_dies() {
-    let (mut cluster, origin) = (Cluster::form(3), Origin::start());
+    let mut cluster = Cluster::form(3);
+    let origin = Origin::start();
     let all = [0, 1, 2];
     route_to(&cluster, &origin.address.to_string(), 1);
     let only = until(
@@ -104,7 +105,8 @@ fn another_node_checks_a_target_if_its_checker_dies() {
         .iter()
         .map(|index| checks(&cluster, *index))
         .collect();
-    let (checked, served) = (checks(&cluster, only), origin.served());
+    let checked = checks(&cluster, only);
+    let served = origin.served();
     until("the target is checked 30 times more", || {
         (origin.served() >= served + 30).then_some(())
     });
@@ -114,7 +116,8 @@ fn another_node_checks_a_target_if_its_checker_dies() {
         .iter()
         .zip(&before)
         .map(|(index, before)| checks(&cluster, *index) - before);
-    let (by_others, by_checker) = (after.sum::<f64>(), checks(&cluster, only) - checked);
+    let by_others = after.sum::<f64>();
+    let by_checker = checks(&cluster, only) - checked;
     assert!(
         by_checker >= 20.0 && by_others <= by_checker / 2.0,
         "{by_others} checks by the others, {by_checker} by the checker"
@@ -154,7 +157,8 @@ fn another_node_checks_a_target_if_its_checker_dies() {
 
 #[test]
 fn isolated_nodes_check_targets_themselves_and_trust_their_own_results() {
-    let (cluster, origin) = (Cluster::form_linked(3), Origin::start());
+    let cluster = Cluster::form_linked(3);
+    let origin = Origin::start();
     let all = [0, 1, 2];
     // The relay to the target has the index 3. Its link can be cut for a single node.
     let relay = cluster.links().add_relay(
@@ -229,7 +233,8 @@ fn isolated_nodes_check_targets_themselves_and_trust_their_own_results() {
 
 #[test]
 fn no_node_uses_a_target_that_does_not_respond() {
-    let (cluster, origin) = (Cluster::form(3), Origin::start());
+    let cluster = Cluster::form(3);
+    let origin = Origin::start();
     let all = [0, 1, 2];
     // The target does not respond while the links of all nodes to its relay are cut.
     let links = phalanx_tests::links::Links::new(0);

@@ -5,7 +5,8 @@ use serde_json::{Value, json};
 
 #[test]
 fn all_nodes_serve_a_route_written_through_a_follower() {
-    let (cluster, origin) = (Cluster::form(3), Origin::start());
+    let cluster = Cluster::form(3);
+    let origin = Origin::start();
     let follower = (cluster.leader() + 1) % 3;
     cluster.route_to(&origin, follower);
     for node in &cluster.nodes {
@@ -38,10 +39,8 @@ fn a_key_is_valid_on_all_nodes_until_it_is_revoked() {
     let issued = cluster
         .admin(1)
         .must("POST", "/v1/keys?wait=all", &json!({"consumer": "acme"}));
-    let (id, key) = (
-        issued["id"].as_str().unwrap(),
-        issued["key"].as_str().unwrap(),
-    );
+    let id = issued["id"].as_str().unwrap();
+    let key = issued["key"].as_str().unwrap();
     let status_with = |index: usize, key: &str| {
         http::get(cluster.nodes[index].proxy, "/", &[("x-api-key", key)])
             .unwrap()
@@ -118,7 +117,8 @@ fn a_wiped_node_can_only_join_as_a_new_member() {
 
 #[test]
 fn a_leader_can_leave_without_failed_requests() {
-    let (cluster, origin) = (Cluster::form(3), Origin::start());
+    let cluster = Cluster::form(3);
+    let origin = Origin::start();
     cluster.route_to(&origin, 0);
     let first = cluster.leader();
     cluster
@@ -160,7 +160,8 @@ fn a_leader_can_leave_without_failed_requests() {
 #[test]
 fn a_join_token_works_for_one_node() {
     let mut cluster = Cluster::form(1);
-    let (token, address) = (cluster.token(), cluster.nodes[0].peer.to_string());
+    let token = cluster.token();
+    let address = cluster.nodes[0].peer.to_string();
     cluster.add();
     let join = |cluster: &Cluster, index: usize, token: &str| {
         cluster
@@ -209,9 +210,12 @@ fn a_join_token_works_for_one_node() {
 
 #[test]
 fn a_failed_join_changes_nothing() {
-    let (mut cluster, other) = (Cluster::form(1), Cluster::form(1));
-    let (token, address) = (cluster.token(), cluster.nodes[0].peer.to_string());
-    let (other_program, unused) = (Origin::start().address.to_string(), "127.0.0.1:1");
+    let mut cluster = Cluster::form(1);
+    let other = Cluster::form(1);
+    let token = cluster.token();
+    let address = cluster.nodes[0].peer.to_string();
+    let other_program = Origin::start().address.to_string();
+    let unused = "127.0.0.1:1";
     cluster.add();
     let join = |body: Value| {
         cluster

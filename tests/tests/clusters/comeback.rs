@@ -12,10 +12,8 @@ const MONTH_S: i64 = 35 * 24 * 3600;
 fn wait_until_whole(cluster: &Cluster) {
     let is_listed = |status: &Value, node: &Node| {
         let members = status["members"].as_array()?;
-        let (peer, admin) = (
-            json!(node.peer.to_string()),
-            json!(node.admin_tls.to_string()),
-        );
+        let peer = json!(node.peer.to_string());
+        let admin = json!(node.admin_tls.to_string());
         members
             .iter()
             .find(|member| member["address"] == peer && member["admin"] == admin)
@@ -249,9 +247,11 @@ fn a_copy_of_a_member_stops_and_the_original_stays_healthy() {
 
 #[test]
 fn a_founder_that_lost_its_disk_forms_no_second_cluster() {
-    let (cluster, dir) = (Cluster::form(1), tempfile::tempdir().unwrap());
+    let cluster = Cluster::form(1);
+    let dir = tempfile::tempdir().unwrap();
     let mut founder = Node::new(&cluster.nodes[0].program, dir.path().join("founder"), None);
-    let (join, admin) = (dir.path().join("join"), dir.path().join("admin"));
+    let join = dir.path().join("join");
+    let admin = dir.path().join("admin");
     let set = [
         ("PHALANX_BOOTSTRAP", "init".to_owned()),
         ("PHALANX_JOIN_TOKEN_FILE", join.display().to_string()),
@@ -285,7 +285,8 @@ fn a_founder_that_lost_its_disk_forms_no_second_cluster() {
 
 #[test]
 fn forming_a_cluster_on_a_slow_disk_shows_the_admin_token_to_the_next_call() {
-    let (cluster, dir) = (Cluster::form(1), tempfile::tempdir().unwrap());
+    let cluster = Cluster::form(1);
+    let dir = tempfile::tempdir().unwrap();
     let preload = Preload::build(dir.path());
     let mut node = Node::new(&cluster.nodes[0].program, dir.path().join("slow"), None);
     preload.load(&mut node, 0);

@@ -175,7 +175,8 @@ fn a_backup_can_be_written_to_a_pipe() {
 fn keys_can_be_imported_and_expired_keys_do_not_block_deletion() {
     let dir = tempfile::tempdir().unwrap();
     let (cluster, gwctl) = formed(dir.path());
-    let (origin, proxy) = (Origin::start(), cluster.nodes[0].proxy);
+    let origin = Origin::start();
+    let proxy = cluster.nodes[0].proxy;
     gwctl.must("consumer add acme");
     let issued = gwctl.run("key create --consumer acme");
     assert!(
@@ -257,11 +258,9 @@ fn keys_can_be_imported_and_expired_keys_do_not_block_deletion() {
 fn errors_name_a_wrong_port_and_give_only_useful_hints() {
     let dir = tempfile::tempdir().unwrap();
     let (mut cluster, gwctl) = formed(dir.path());
-    let (proxy, peer, admin) = (
-        cluster.nodes[0].proxy,
-        cluster.nodes[0].peer,
-        cluster.nodes[0].admin_tls,
-    );
+    let proxy = cluster.nodes[0].proxy;
+    let peer = cluster.nodes[0].peer;
+    let admin = cluster.nodes[0].admin_tls;
     for port in [proxy, peer] {
         gwctl.fails(
             &format!("--address {port} cluster status"),
@@ -334,7 +333,8 @@ fn empty_variables_count_as_not_set_and_lost_output_changes_nothing() {
     assert_eq!(nowhere.code(), Some(1));
 
     // A node also runs if its log can't be written.
-    let (data, address) = (dir.path().join("data"), free_port().to_string());
+    let data = dir.path().join("data");
+    let address = free_port().to_string();
     let mut unlogged = Command::new(&node.program)
         .args([
             "run",

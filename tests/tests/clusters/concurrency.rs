@@ -56,7 +56,8 @@ fn status(cluster: &Cluster, index: usize) -> u16 {
 
 #[test]
 fn three_nodes_share_a_limit_of_concurrent_requests() {
-    let (cluster, origin) = (Cluster::form(3), Origin::start());
+    let cluster = Cluster::form(3);
+    let origin = Origin::start();
     apply_limits(&cluster, &origin);
     let limits = |index: usize| cluster.admin(index).ask("GET", "/v1/limits", &Value::Null);
     let clients = (0..LIMIT).map(|at| {
@@ -172,7 +173,8 @@ fn the_last_of_three_nodes_admits_the_whole_limit() {
 
 #[test]
 fn requests_of_a_dead_node_no_longer_count() {
-    let (mut cluster, origin) = (Cluster::form(3), Origin::start());
+    let mut cluster = Cluster::form(3);
+    let origin = Origin::start();
     apply_limits(&cluster, &origin);
     let clients = fill_limit(&cluster, 2, &origin);
     until("another node rejects requests", || {

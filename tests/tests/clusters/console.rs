@@ -144,11 +144,10 @@ fn over_tls(
 #[test]
 fn gwctl_serves_only_its_own_page_and_with_read_only_the_rights_of_a_viewer() {
     let cluster = Cluster::form(1);
-    let (console, safe) = (
-        Console::open(&cluster, &[]),
-        Console::open(&cluster, &["--read-only"]),
-    );
-    let (own, nothing) = ("same-origin", Value::Null);
+    let console = Console::open(&cluster, &[]);
+    let safe = Console::open(&cluster, &["--read-only"]);
+    let own = "same-origin";
+    let nothing = Value::Null;
     assert_eq!(console.ask("GET", "/console/", "cross-site", &nothing), 200);
     assert_eq!(console.ask("GET", "/v1/cluster", own, &nothing), 200);
     assert_eq!(
@@ -157,10 +156,8 @@ fn gwctl_serves_only_its_own_page_and_with_read_only_the_rights_of_a_viewer() {
     );
     assert_eq!(console.ask("POST", "/v1/session", own, &nothing), 403);
     // A web page that lets its own name point to this machine, or that guesses the path.
-    let (page, host) = (
-        format!("{}/console/", console.prefix),
-        console.address.to_string(),
-    );
+    let page = format!("{}/console/", console.prefix);
+    let host = console.address.to_string();
     assert_eq!(
         console.send("GET", &page, &[("host", "evil.example")], &nothing),
         421
@@ -261,7 +258,8 @@ fn a_session_is_valid_on_every_node_until_its_token_is_deleted() {
         )
         .status
     };
-    let (read, own) = (("GET", "/v1/routes"), "same-origin");
+    let read = ("GET", "/v1/routes");
+    let own = "same-origin";
     until("the other node accepts the cookie", || {
         (status(1, read, own) == 200).then_some(())
     });
@@ -293,7 +291,8 @@ fn a_session_is_valid_on_every_node_until_its_token_is_deleted() {
     // Browsers get the newest public certificate for its host. gwctl offers no protocols, and does not.
     for _ in 0..2 {
         let public = rcgen::generate_simple_self_signed(["gw.example".to_owned()]).unwrap();
-        let (chain, key) = (public.cert.pem(), public.signing_key.serialize_pem());
+        let chain = public.cert.pem();
+        let key = public.signing_key.serialize_pem();
         cluster.admin(0).must(
             "PUT",
             "/v1/certificates/public?wait=all",
@@ -430,7 +429,8 @@ fn guards_and_canaries_work_in_a_browser() {
 #[test]
 #[ignore = "needs Chromium, Playwright and oidc-provider-mock: run `cargo xtask test`"]
 fn single_sign_on_works_in_a_browser() {
-    let (cluster, provider) = (Cluster::form(1), IdentityProvider::start());
+    let cluster = Cluster::form(1);
+    let provider = IdentityProvider::start();
     provider.set_user("ana", &json!({"email": "ana@corp.example"}));
     let sso = json!({
         "issuer": provider.issuer,
@@ -449,7 +449,8 @@ fn single_sign_on_works_in_a_browser() {
 
 /// Runs the function `steps` of `tests/browser/console.py` against a new cluster.
 fn run_in_a_browser(steps: &str) {
-    let (cluster, origin) = (Cluster::form(3), Origin::start());
+    let cluster = Cluster::form(3);
+    let origin = Origin::start();
     let operator = cluster.admin(2).must(
         "POST",
         "/v1/tokens",

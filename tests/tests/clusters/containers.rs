@@ -30,7 +30,8 @@ fn route(containers: &Containers) {
 
 /// Adds a route that responds with its own name.
 fn add(containers: &Containers, index: usize, name: &str) -> GwctlOutput {
-    let (path, answer) = (format!("/{name}"), format!("200:{name}"));
+    let path = format!("/{name}");
+    let answer = format!("200:{name}");
     containers.gwctl(
         index,
         &["route", "add", name, "--exact", &path, "--respond", &answer],
@@ -93,7 +94,8 @@ fn while_writing(
     prefix: &str,
     during: impl FnOnce(&Writer<'_>),
 ) -> Vec<String> {
-    let (stop, done) = (AtomicBool::new(false), AtomicUsize::new(0));
+    let stop = AtomicBool::new(false);
+    let done = AtomicUsize::new(0);
     thread::scope(|scope| {
         let writing = scope.spawn(|| {
             let mut acknowledged = Vec::new();
@@ -193,7 +195,8 @@ fn an_isolated_node_serves_clients_rejects_writes_and_catches_up() {
         };
         let others = [(cut + 1) % 3, (cut + 2) % 3];
         acknowledged.extend(while_writing(&containers, others[0], role, |writer| {
-            let (proxy, first) = (containers.proxy(cut), format!("{role}-0"));
+            let proxy = containers.proxy(cut);
+            let first = format!("{role}-0");
             until("the node has the first route", || {
                 serves(proxy, &first).then_some(())
             });
@@ -285,7 +288,8 @@ fn curl_keeps_working_while_the_holder_of_the_floating_ip_is_killed() {
     let ip = containers.floating_ip().to_string();
     let output = containers.gwctl(0, &["floating-ip", "add", "public", "--ip", &ip]);
     assert_eq!(output.code, 0, "{output:?}");
-    let (url, first) = (format!("http://{ip}:8080/"), containers.holder());
+    let url = format!("http://{ip}:8080/");
+    let first = containers.holder();
 
     while_curl_runs(&url, || containers.kill(first));
     assert_ne!(containers.holder(), first);

@@ -59,7 +59,8 @@ fn a_context_learns_all_members_and_works_without_the_first_node() {
 
 #[test]
 fn commands_skip_a_removed_node_that_still_runs() {
-    let (first, second) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let first = tempfile::tempdir().unwrap();
+    let second = tempfile::tempdir().unwrap();
     let (mut cluster, gwctl) = formed(first.path());
     cluster.join();
     let other = Gwctl::new(second.path());
@@ -95,8 +96,10 @@ fn commands_skip_a_removed_node_that_still_runs() {
 
 #[test]
 fn contexts_trust_the_new_ca_after_the_secrets_were_replaced() {
-    let (first, second) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let ((_cluster, gwctl), other) = (formed(first.path()), Gwctl::new(second.path()));
+    let first = tempfile::tempdir().unwrap();
+    let second = tempfile::tempdir().unwrap();
+    let (_cluster, gwctl) = formed(first.path());
+    let other = Gwctl::new(second.path());
     let token = gwctl.json("token create --role viewer --label other");
     assert_eq!(
         other
@@ -127,7 +130,8 @@ fn contexts_trust_the_new_ca_after_the_secrets_were_replaced() {
 
 #[test]
 fn a_second_administrator_needs_one_line() {
-    let (first, second) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let first = tempfile::tempdir().unwrap();
+    let second = tempfile::tempdir().unwrap();
     let (cluster, gwctl) = formed(first.path());
     let printed = gwctl.must("token create --role viewer --label second");
     let command = printed
@@ -254,7 +258,8 @@ fn a_token_is_cleaned_and_checked_wherever_it_comes_from() {
         "{error}"
     );
 
-    let (file, from_windows) = (dir.path().join("token"), format!("\u{feff}{token}\r\n"));
+    let file = dir.path().join("token");
+    let from_windows = format!("\u{feff}{token}\r\n");
     std::fs::write(&file, &from_windows).unwrap();
     gwctl.must(&format!("cluster status --token-file {}", file.display()));
     assert_eq!(

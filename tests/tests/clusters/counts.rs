@@ -87,7 +87,8 @@ fn use_up(cluster: &Cluster, index: usize, client: (&str, &str), count: u64) {
 /// `expected` were admitted. Returns their number.
 #[track_caller]
 fn assert_left(cluster: &Cluster, client: (&str, &str), expected: u64) -> u64 {
-    let (mut admitted, mut refused) = (0, 0);
+    let mut admitted = 0;
+    let mut refused = 0;
     until("all nodes refuse requests", || {
         let now: u64 = (0..cluster.nodes.len())
             .map(|index| admits(cluster, index, client, 1))
@@ -137,7 +138,8 @@ fn wait_until_committed(cluster: &Cluster, used: u64) {
 #[test]
 fn no_wrong_clock_changes_the_usage_and_the_next_period_shows_it() {
     let dir = tempfile::tempdir().unwrap();
-    let (preload, mut cluster) = (Preload::build(dir.path()), Cluster::form(3));
+    let preload = Preload::build(dir.path());
+    let mut cluster = Cluster::form(3);
     // For all nodes it is 16:00 UTC.
     let right_s = (16 * HOUR_S - time_of_day_s()).rem_euclid(DAY_S);
     for node in &mut cluster.nodes {
@@ -147,7 +149,8 @@ fn no_wrong_clock_changes_the_usage_and_the_next_period_shows_it() {
     cluster.nodes.iter_mut().for_each(|node| node.start());
     wait_until_ready(&cluster);
     let [key, _] = apply_limits(&cluster, "UTC");
-    let (clients, leader) = (PATHS.map(|path| (path, key.as_str())), cluster.leader());
+    let clients = PATHS.map(|path| (path, key.as_str()));
+    let leader = cluster.leader();
     let follower = cluster.others(leader)[0];
     clients
         .iter()
@@ -198,7 +201,8 @@ fn no_wrong_clock_changes_the_usage_and_the_next_period_shows_it() {
 #[test]
 fn a_single_node_keeps_its_counts_through_a_wrong_clock() {
     let dir = tempfile::tempdir().unwrap();
-    let (preload, mut cluster) = (Preload::build(dir.path()), Cluster::form(1));
+    let preload = Preload::build(dir.path());
+    let mut cluster = Cluster::form(1);
     cluster.nodes[0].kill();
     preload.load(&mut cluster.nodes[0], 0);
     cluster.nodes[0].start();
@@ -237,7 +241,8 @@ fn long_rate_limits_survive_restarts() {
     let mut cluster = Cluster::form(3);
     let [key, _] = apply_limits(&cluster, zone_far_from_midnight());
     wait_until_ready(&cluster);
-    let (shared, local) = (("/rate", key.as_str()), ("/local", key.as_str()));
+    let shared = ("/rate", key.as_str());
+    let local = ("/local", key.as_str());
     (0..3).for_each(|index| use_up(&cluster, index, shared, 5));
     assert_eq!(admits(&cluster, 0, local, 20), 20);
 

@@ -27,7 +27,8 @@ impl Drop for Demo {
 #[ignore = "needs ip and user namespaces: run `cargo xtask test`"]
 fn the_demo_feeds_its_canary_and_reverts_the_guarded_change_that_it_prints() {
     let dir = tempfile::tempdir().unwrap();
-    let (contexts, printed) = (dir.path().join("contexts.toml"), dir.path().join("printed"));
+    let contexts = dir.path().join("contexts.toml");
+    let printed = dir.path().join("printed");
     let mut start = Command::new("unshare");
     start.args([
         "--map-root-user",

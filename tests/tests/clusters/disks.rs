@@ -32,10 +32,8 @@ fn form_with_preload(folder: &Path) -> (Cluster, Preload) {
 fn a_leader_whose_disk_hangs_is_replaced_and_named_and_not_ready() {
     let dir = tempfile::tempdir().unwrap();
     let (cluster, preload) = form_with_preload(dir.path());
-    let (hung, other) = (
-        cluster.admin(1),
-        cluster.admin(0).within(Duration::from_secs(60)),
-    );
+    let hung = cluster.admin(1);
+    let other = cluster.admin(0).within(Duration::from_secs(60));
     let id = until("the node is a member again", || {
         hung.status()["node_id"].as_u64()
     });
@@ -131,10 +129,8 @@ fn a_node_whose_data_directory_is_rolled_back_says_so_and_catches_up() {
     let mut cluster = Cluster::form(3);
     let leader = cluster.leader();
     let follower = cluster.others(leader)[0];
-    let (data, copy) = (
-        cluster.nodes[follower].data.clone(),
-        dir.path().join("copy"),
-    );
+    let data = cluster.nodes[follower].data.clone();
+    let copy = dir.path().join("copy");
     let copy_tree = |from: &Path, to: &Path| {
         assert!(
             Command::new("cp")

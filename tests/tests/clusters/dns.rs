@@ -49,7 +49,8 @@ fn until_served(cluster: &Cluster) {
 
 #[test]
 fn a_refused_connection_causes_a_lookup() {
-    let ((dns, cluster), origin) = (start(), Origin::start());
+    let (dns, cluster) = start();
+    let origin = Origin::start();
     dns.set_addresses("web.test", &["127.0.0.2"]);
     route_to_name(&cluster, origin.address.port(), json!({}));
     until("the old address refuses", || {
@@ -61,7 +62,8 @@ fn a_refused_connection_causes_a_lookup() {
 
 #[test]
 fn a_failed_health_check_causes_a_lookup() {
-    let ((dns, cluster), origin) = (start(), Origin::start());
+    let (dns, cluster) = start();
+    let origin = Origin::start();
     let old = Origin::start_on(SocketAddr::from(([127, 0, 0, 2], origin.address.port())));
     dns.set_addresses("web.test", &["127.0.0.2"]);
     let active = json!({"http": {"statuses": ["4xx"]}, "interval": "1s", "timeout": "500ms"});
@@ -81,7 +83,8 @@ fn a_failed_health_check_causes_a_lookup() {
 
 #[test]
 fn a_request_does_not_wait_for_a_host_that_is_gone() {
-    let ((dns, cluster), origin) = (start(), Origin::start());
+    let (dns, cluster) = start();
+    let origin = Origin::start();
     let address = SocketAddr::from(([127, 0, 0, 2], origin.address.port()));
     let old = TcpListener::bind(address).unwrap();
     dns.set_addresses("web.test", &["127.0.0.2"]);
@@ -118,7 +121,8 @@ fn a_request_does_not_wait_for_a_host_that_is_gone() {
 
 #[test]
 fn an_added_address_is_found_before_the_ttl_expires() {
-    let ((dns, cluster), origin) = (start(), Origin::start());
+    let (dns, cluster) = start();
+    let origin = Origin::start();
     let added = Origin::start_on(SocketAddr::from(([127, 0, 0, 2], origin.address.port())));
     dns.set_addresses("web.test", &["127.0.0.1"]);
     route_to_name(&cluster, origin.address.port(), json!({}));
@@ -136,7 +140,8 @@ fn an_added_address_is_found_before_the_ttl_expires() {
 
 #[test]
 fn restarted_and_new_nodes_have_addresses_while_the_dns_is_down() {
-    let ((dns, mut cluster), origin) = (start(), Origin::start());
+    let (dns, mut cluster) = start();
+    let origin = Origin::start();
     dns.set_addresses("web.test", &["127.0.0.1"]);
     route_to_name(&cluster, origin.address.port(), json!({}));
     until("the answer is stored", || {
@@ -168,7 +173,8 @@ fn no_name_is_resolved_by_the_c_library() {
     let by_name = |address: SocketAddr| format!("localhost:{}", address.port());
     let environment = BTreeMap::from([("LD_PRELOAD".to_owned(), library.clone())]);
     let mut cluster = Cluster::form_of(gwnode(), environment, 1);
-    let (address, token) = (by_name(cluster.nodes[0].peer), cluster.token());
+    let address = by_name(cluster.nodes[0].peer);
+    let token = cluster.token();
     let node = cluster.add();
     let request = json!({"address": address, "token": token, "advertise": by_name(node.peer)});
     node.admin.must("POST", "/v1/cluster/join", &request);

@@ -58,7 +58,8 @@ impl Reader {
                 reader.replace(&format!("{host}:{port}"), &free_port().to_string());
             }
         }
-        let (proxy, tls_port) = (reader.translate("10.0.0.1:8080"), free_port().port());
+        let proxy = reader.translate("10.0.0.1:8080");
+        let tls_port = free_port().port();
         reader.replace("127.0.0.1:8080", &proxy);
         reader.replace("api.example:8443", &format!("api.example:{tls_port}"));
         reader.replace("0.0.0.0:8443", &format!("127.0.0.1:{tls_port}"));

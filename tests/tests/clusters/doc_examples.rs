@@ -24,7 +24,8 @@ pub(crate) struct Block<'a> {
 
 /// Returns the code blocks of a page.
 pub(crate) fn blocks(page: &str) -> Vec<Block<'_>> {
-    let (mut blocks, mut lines) = (Vec::new(), page.lines().enumerate());
+    let mut blocks = Vec::new();
+    let mut lines = page.lines().enumerate();
     while let Some((index, line)) = lines.next() {
         let Some(language) = line.trim().strip_prefix("```") else {
             continue;
@@ -141,7 +142,8 @@ fn config_examples_in_the_docs_are_accepted() {
     let pages = links
         .filter(|link| !link.starts_with("adr/"))
         .map(|link| format!("docs/{link}"));
-    let (mut count, mut refused) = (0, Vec::new());
+    let mut count = 0;
+    let mut refused = Vec::new();
     for page in pages.chain(["README.md".to_owned()]) {
         for block in blocks(&read(&page)) {
             let Some(result) = check(&gwctl, &block) else {

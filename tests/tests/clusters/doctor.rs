@@ -41,10 +41,8 @@ fn problems_are_found_and_gone_after_the_cure() {
     // As many connections as every system allows.
     let usual = [("PHALANX_CONNECTIONS_MAX", "100")]
         .map(|(name, value)| (name.to_owned(), value.to_owned()));
-    let (mut cluster, origin) = (
-        Cluster::form_of(gwnode(), usual.clone().into(), 3),
-        Origin::start(),
-    );
+    let mut cluster = Cluster::form_of(gwnode(), usual.clone().into(), 3);
+    let origin = Origin::start();
     cluster.route_to(&origin, 0);
     let report = until_found(&cluster, &[]);
     assert_eq!(report["nodes"].as_array().unwrap().len(), 3, "{report}");
@@ -58,7 +56,8 @@ fn problems_are_found_and_gone_after_the_cure() {
     });
     let changed = cluster.admin(0).must("PUT", "/v1/upstreams/origin", &spec);
     let report = until_found(&cluster, &["TargetsOut"]);
-    let (found, revision) = (&report["problems"][0], &changed["revision"]);
+    let found = &report["problems"][0];
+    let revision = &changed["revision"];
     assert!(
         found["what"]
             .as_str()
@@ -184,10 +183,8 @@ fn a_provider_and_a_name_server_that_fail_are_found_with_their_routes() {
 #[test]
 fn a_certificate_that_ends_a_wrong_clock_and_a_lost_majority_are_found() {
     let usual = [("PHALANX_CONNECTIONS_MAX".to_owned(), "100".to_owned())];
-    let (mut cluster, dir) = (
-        Cluster::form_of(gwnode(), usual.clone().into(), 2),
-        tempfile::tempdir().unwrap(),
-    );
+    let mut cluster = Cluster::form_of(gwnode(), usual.clone().into(), 2);
+    let dir = tempfile::tempdir().unwrap();
     let mut params = rcgen::CertificateParams::new(["a.example".to_owned()]).unwrap();
     params.not_after = (SystemTime::now() + Duration::from_secs(7 * 86_400)).into();
     let key = rcgen::KeyPair::generate().unwrap();
@@ -248,7 +245,8 @@ fn a_certificate_that_ends_a_wrong_clock_and_a_lost_majority_are_found() {
 
 #[test]
 fn a_slow_disk_a_lost_node_and_blocked_datagrams_are_found() {
-    let (mut cluster, dir) = (Cluster::form_linked(3), tempfile::tempdir().unwrap());
+    let mut cluster = Cluster::form_linked(3);
+    let dir = tempfile::tempdir().unwrap();
     let preload = Preload::build(dir.path());
     cluster.nodes[0].kill();
     preload.load(&mut cluster.nodes[0], 0);

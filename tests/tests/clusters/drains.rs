@@ -43,7 +43,9 @@ fn line(cluster: &Cluster, words: &str) -> String {
 
 #[test]
 fn a_drain_waits_for_all_nodes_and_survives_changes_restarts_and_backups() {
-    let (mut cluster, old, new) = (Cluster::form(3), Origin::start(), Origin::start());
+    let mut cluster = Cluster::form(3);
+    let old = Origin::start();
+    let new = Origin::start();
     let dir = TempDir::new().unwrap();
     let gwctl = Gwctl::new(dir.path());
     route_to(&cluster, &[old.address], 1);
@@ -128,7 +130,9 @@ fn a_drain_waits_for_all_nodes_and_survives_changes_restarts_and_backups() {
 
 #[test]
 fn a_target_that_one_node_has_ejected_is_shown_with_that_node() {
-    let (cluster, origin, dead) = (Cluster::form(3), Origin::start(), free_port());
+    let cluster = Cluster::form(3);
+    let origin = Origin::start();
+    let dead = free_port();
     route_to(&cluster, &[origin.address, dead], 1);
     let ejected = until("the third node ejects the target", || {
         http::get(cluster.nodes[2].proxy, "/", &[]).unwrap();

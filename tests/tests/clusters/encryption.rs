@@ -90,7 +90,8 @@ fn set_key(node: &mut Node, file: &Path, digits: &[&str]) {
 }
 
 fn assert_refused(node: &mut Node, code: i32, reason: &str) {
-    let (before, logged) = (files(&node.data), node.log_text().len());
+    let before = files(&node.data);
+    let logged = node.log_text().len();
     assert_eq!(
         node.run_until_exit().code(),
         Some(code),
@@ -124,7 +125,8 @@ fn join_encrypted(cluster: &mut Cluster, credentials: &Path) {
 
 #[test]
 fn a_data_key_hides_all_secrets_and_a_wrong_one_changes_nothing() {
-    let (mut first, keys) = (Cluster::form(1), tempfile::tempdir().unwrap());
+    let mut first = Cluster::form(1);
+    let keys = tempfile::tempdir().unwrap();
     let key = keys.path().join("key");
     put_secret(&first.nodes[0], "first");
     assert!(first.nodes[0].stop().success());

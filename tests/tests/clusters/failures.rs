@@ -7,7 +7,8 @@ use serde_json::{Value, json};
 
 #[test]
 fn killing_the_leader_fails_no_requests_and_neither_loses_nor_repeats_writes() {
-    let (mut cluster, origin) = (Cluster::form(3), Origin::start());
+    let mut cluster = Cluster::form(3);
+    let origin = Origin::start();
     cluster.route_to(&origin, 0);
     let leader = cluster.leader();
     let others = cluster.others(leader);
@@ -33,7 +34,8 @@ fn killing_the_leader_fails_no_requests_and_neither_loses_nor_repeats_writes() {
 
 #[test]
 fn a_paused_leader_returns_no_stale_reads_and_follows_the_new_leader() {
-    let (cluster, origin) = (Cluster::form(3), Origin::start());
+    let cluster = Cluster::form(3);
+    let origin = Origin::start();
     cluster.route_to(&origin, 0);
     let leader = cluster.leader();
     let others = cluster.others(leader);
@@ -75,7 +77,8 @@ fn a_paused_leader_returns_no_stale_reads_and_follows_the_new_leader() {
 
 #[test]
 fn a_single_restarted_node_serves_clients_and_rejects_writes() {
-    let (mut cluster, origin) = (Cluster::form(3), Origin::start());
+    let mut cluster = Cluster::form(3);
+    let origin = Origin::start();
     cluster.route_to(&origin, 0);
     cluster.admin(0).must(
         "PUT",
@@ -117,7 +120,8 @@ fn a_single_restarted_node_serves_clients_and_rejects_writes() {
 
 #[test]
 fn a_node_serves_requests_during_the_shutdown_delay() {
-    let (mut cluster, origin) = (Cluster::form(1), Origin::start());
+    let mut cluster = Cluster::form(1);
+    let origin = Origin::start();
     cluster.route_to(&origin, 0);
     let node = &mut cluster.nodes[0];
     assert!(node.stop().success());
@@ -137,7 +141,8 @@ fn a_node_serves_requests_during_the_shutdown_delay() {
 
 #[test]
 fn a_rolling_restart_behind_a_load_balancer_fails_no_requests() {
-    let (mut cluster, origin) = (Cluster::form(3), Origin::start());
+    let mut cluster = Cluster::form(3);
+    let origin = Origin::start();
     cluster.route_to(&origin, 0);
     let load = Load::start_balanced(&cluster.members(), 6, 600, "/load");
     for index in 0..3 {
@@ -158,7 +163,8 @@ fn a_rolling_restart_behind_a_load_balancer_fails_no_requests() {
         origin.release();
         assert_eq!(in_flight.join().unwrap().unwrap().status, 200);
         assert!(cluster.nodes[index].wait_for_exit().success());
-        let (other, name) = ((index + 1) % 3, format!("while-{index}-is-away"));
+        let other = (index + 1) % 3;
+        let name = format!("while-{index}-is-away");
         assert_eq!(cluster.admin(other).put_route(&name, "10s").status, 200);
         load.wait_for_requests(100);
         cluster.nodes[index].start();
@@ -203,15 +209,15 @@ fn a_node_with_a_damaged_log_does_not_start_and_explains_how_to_rejoin() {
         );
     }
     // Follow these steps.
-    let (healthy, data) = (
-        cluster.nodes[0].data.join("admin.sock"),
-        cluster.nodes[2].data.clone(),
-    );
-    let (healthy, here) = (healthy.to_str().unwrap(), data.to_str().unwrap());
+    let healthy = cluster.nodes[0].data.join("admin.sock");
+    let data = cluster.nodes[2].data.clone();
+    let healthy = healthy.to_str().unwrap();
+    let here = data.to_str().unwrap();
     cluster.gwctl(&["--socket", healthy, "cluster", "remove", &id.to_string()]);
     std::fs::rename(&data, data.with_extension("damaged")).unwrap();
     cluster.nodes[2].start();
-    let (address, token) = (cluster.nodes[1].peer.to_string(), cluster.token());
+    let address = cluster.nodes[1].peer.to_string();
+    let token = cluster.token();
     cluster.gwctl(&[
         "cluster", "join", &address, "--token", &token, "--data", here,
     ]);

@@ -101,15 +101,14 @@ fn an_address_is_held_only_while_it_is_free_allowed_and_configured() {
     in_own_network(
         "floating::an_address_is_held_only_while_it_is_free_allowed_and_configured",
         || {
-            let (mut site, other) = (Site::form(), Machine::create(20));
+            let mut site = Site::form();
+            let other = Machine::create(20);
             check_refused_starts(&other);
 
             other.ip("address add 192.0.2.100/32 dev eth0");
             other.ip("address add 2001:db8::100/128 dev eth0 nodad");
-            let (four, six) = (
-                site.add("four", "192.0.2.100"),
-                site.add("six", "2001:db8::100"),
-            );
+            let four = site.add("four", "192.0.2.100");
+            let six = site.add("six", "2001:db8::100");
             let outside = site.add("outside", "192.0.2.200");
             wait_until_down(&site, "four", four, &other.mac());
             wait_until_down(&site, "six", six, &other.mac());

@@ -20,7 +20,8 @@ const REGISTRY: &str = "registries:
       uses: {policies: [staff], upstreams: [legacy]}";
 
 fn check_generated_objects_belong_to_the_controller(world: &World) {
-    let (site, name) = (&world.site, "k8s.prod.shop.orders.http-0");
+    let site = &world.site;
+    let name = "k8s.prod.shop.orders.http-0";
     site.fails(&format!("route delete {name}"), 1, "k8s.");
     site.fails(
         &format!("route set {name} --set upstream=legacy"),
@@ -67,7 +68,8 @@ fn check_controller_waits_during_a_freeze(world: &World) {
 fn check_new_leader_catches_up(world: &mut World) {
     world.put_plain_route("deleted");
     world.wait_for_condition("HTTPRoute shop/deleted", "Programmed=True");
-    let (revision, leader) = (world.site.revision(), world.site.cluster.leader());
+    let revision = world.site.revision();
+    let leader = world.site.cluster.leader();
     world.relay.reset(Mode::Cut);
     let writes = world.api.status_writes("HTTPRoute");
     world.api.delete("HTTPRoute shop/deleted");

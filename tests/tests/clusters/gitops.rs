@@ -29,7 +29,8 @@ fn environments_share_files_and_errors_name_their_lines() {
     let files = |name: &str| {
         format!("-f {root}/common -f {root}/{name} --values {root}/values/{name}.yaml")
     };
-    let (staging, production) = (files("staging"), files("production"));
+    let staging = files("staging");
+    let production = files("production");
 
     let applied = gwctl.run(&format!("apply {staging} --prune"));
     assert!(

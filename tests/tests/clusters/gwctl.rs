@@ -7,7 +7,8 @@ use serde_json::Value;
 fn routes_and_keys_work_as_added() {
     let dir = tempfile::tempdir().unwrap();
     let (cluster, gwctl) = formed(dir.path());
-    let (origin, proxy) = (Origin::start(), cluster.nodes[0].proxy);
+    let origin = Origin::start();
+    let proxy = cluster.nodes[0].proxy;
     gwctl.must(&format!(
         "route add orders --path /orders --to http://{} --wait all",
         origin.address
@@ -32,10 +33,8 @@ fn routes_and_keys_work_as_added() {
         "{output}"
     );
     let issued = gwctl.json("key create --consumer acme --ttl 1h --wait all");
-    let (id, key) = (
-        issued["id"].as_str().unwrap(),
-        issued["key"].as_str().unwrap(),
-    );
+    let id = issued["id"].as_str().unwrap();
+    let key = issued["key"].as_str().unwrap();
     assert_eq!(
         http::get(proxy, "/private", &[("x-api-key", key)])
             .unwrap()
@@ -129,10 +128,8 @@ fn nodes_can_join_and_be_removed_and_errors_have_exit_codes() {
     let dir = tempfile::tempdir().unwrap();
     let (mut cluster, gwctl) = formed(dir.path());
     let made = gwctl.json("cluster token create --ttl 1h --uses 1");
-    let (address, token) = (
-        made["address"].as_str().unwrap(),
-        made["token"].as_str().unwrap(),
-    );
+    let address = made["address"].as_str().unwrap();
+    let token = made["token"].as_str().unwrap();
     let data = cluster.add().data.display().to_string();
     until("the second node responds", || {
         cluster.nodes[1]

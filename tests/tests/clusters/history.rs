@@ -144,7 +144,8 @@ fn an_unconfirmed_change_is_reverted_although_the_leader_is_killed() {
         .must("POST", "/v1/keys", &json!({"consumer": "acme"}));
     let leader = cluster.leader();
     let others = cluster.others(leader);
-    let (one, other) = (others[0], others[1]);
+    let one = others[0];
+    let other = others[1];
     let revision = apply(
         cluster.admin(one),
         "?wait=all&confirm_within=3s",
@@ -216,7 +217,8 @@ fn new_nodes_and_restored_clusters_know_the_history() {
     let history = |admin: &Admin| admin.must("GET", "/v1/history", &Value::Null);
     cluster.join();
     let seen = until("the new node has the newest change", || {
-        let (old, new) = (history(cluster.admin(0)), history(cluster.admin(1)));
+        let old = history(cluster.admin(0));
+        let new = history(cluster.admin(1));
         (old == new).then_some(new)
     });
     assert_eq!(seen["items"].as_array().unwrap().len(), 3, "{seen}");
@@ -239,7 +241,8 @@ fn new_nodes_and_restored_clusters_know_the_history() {
 #[test]
 fn of_two_equally_specific_routes_the_older_one_is_the_older_one_again() {
     let cluster = Cluster::form(1);
-    let (admin, proxy) = (cluster.admin(0), cluster.nodes[0].proxy);
+    let admin = cluster.admin(0);
+    let proxy = cluster.nodes[0].proxy;
     let put = |name: &str, header: &str, status: u16| {
         let spec = json!({"match": [{"headers": {header: {"exact": "1"}}}], "respond": {"status": status}});
         admin.must("PUT", &format!("/v1/routes/{name}?wait=all"), &spec)["revision"].clone()

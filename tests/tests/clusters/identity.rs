@@ -16,7 +16,8 @@ fn apply(cluster: &Cluster, document: &Value) {
 #[test]
 fn secrets_appear_nowhere() {
     const PLANTED: &str = "planted-7f3a9c";
-    let (cluster, origin) = (Cluster::form(1), Origin::start());
+    let cluster = Cluster::form(1);
+    let origin = Origin::start();
     let admin = cluster.admin(0);
     let refused = admin
         .ask("PUT", "/v1/secrets/idp", &json!(PLANTED))
@@ -71,7 +72,8 @@ fn secrets_appear_nowhere() {
         assert_eq!(answer.status, 200, "{path}");
         shown.push(String::from_utf8(answer.body).unwrap());
     }
-    let (node, folder) = (&cluster.nodes[0], tempfile::tempdir().unwrap());
+    let node = &cluster.nodes[0];
+    let folder = tempfile::tempdir().unwrap();
     let backup = folder.path().join("backup");
     let mut write = Command::new(node.program.with_file_name("gwctl"));
     write
@@ -111,10 +113,8 @@ fn tokens_end_on_all_nodes_with_their_key_and_when_the_secrets_are_replaced() {
             cluster
                 .admin(1)
                 .must("POST", "/v1/keys?wait=all", &json!({"consumer": "acme"}));
-        let (id, key) = (
-            issued["id"].as_str().unwrap(),
-            issued["key"].as_str().unwrap(),
-        );
+        let id = issued["id"].as_str().unwrap();
+        let key = issued["key"].as_str().unwrap();
         let form = format!("grant_type=client_credentials&client_id=acme&client_secret={key}");
         // The cluster creates the first signing key right after the policy.
         let token = phalanx_tests::until("the issuer has a key", || {
@@ -140,7 +140,8 @@ fn tokens_end_on_all_nodes_with_their_key_and_when_the_secrets_are_replaced() {
             .map(|node| send(node).unwrap().status)
             .collect()
     };
-    let ((id, revoked), (_, kept)) = (issue(), issue());
+    let (id, revoked) = issue();
+    let (_, kept) = issue();
     assert_eq!(
         (statuses(&revoked), statuses(&kept)),
         (vec![200; 3], vec![200; 3])
@@ -167,7 +168,8 @@ fn tokens_end_on_all_nodes_with_their_key_and_when_the_secrets_are_replaced() {
 
 #[test]
 fn a_revocation_needs_an_issuer_that_a_policy_has() {
-    let (cluster, issuer) = (Cluster::form(1), "http://127.0.0.1:9/shop");
+    let cluster = Cluster::form(1);
+    let issuer = "http://127.0.0.1:9/shop";
     let policy = json!({"type": "jwt", "issuer": issuer, "audience": ["a"]});
     apply(
         &cluster,
@@ -214,7 +216,8 @@ fn every_node_knows_when_a_key_was_last_used() {
             .admin(0)
             .must("POST", "/v1/keys?wait=all", &json!({"consumer": "acme"}))
     };
-    let (used, unused) = (issue(), issue());
+    let used = issue();
+    let unused = issue();
     let key = [("x-api-key", used["key"].as_str().unwrap())];
     assert_eq!(
         http::get(cluster.nodes[1].proxy, "/", &key).unwrap().status,

@@ -71,7 +71,8 @@ fn simultaneous_incidents_each_have_their_own_cause() {
     let (mut cluster, gwctl) = formed(dir.path());
     cluster.join();
     // Once this port is closed, another test could get it on 127.0.0.1.
-    let (web, payments) = (Origin::start(), TcpListener::bind("127.0.48.1:0").unwrap());
+    let web = Origin::start();
+    let payments = TcpListener::bind("127.0.48.1:0").unwrap();
     let broken = TcpListener::bind("127.0.0.1:0").unwrap();
     let broken_address = broken.local_addr().unwrap().to_string();
     thread::spawn(move || {

@@ -231,9 +231,11 @@ fn new_nodes_at_the_addresses_in_join_find_a_cluster_that_has_moved() {
 
 #[test]
 fn another_secret_is_refused() {
-    let (installed, mut cluster) = (Installation::new(1), Cluster::form(1));
+    let installed = Installation::new(1);
+    let mut cluster = Cluster::form(1);
     let mut stranger = installed.nodes.into_iter().next().unwrap();
-    let (other, peer) = (free_port(), cluster.nodes[0].peer);
+    let other = free_port();
+    let peer = cluster.nodes[0].peer;
     stranger
         .environment
         .insert("PHALANX_JOIN".to_owned(), format!("{other},{peer}"));

@@ -46,7 +46,8 @@ fn start_without(system_call: &str) {
 #[test]
 #[ignore = "needs strace and io_uring"]
 fn a_worker_with_io_uring_loses_no_request_if_its_ring_fails() {
-    let (dir, origin) = (tempfile::tempdir().unwrap(), Origin::start());
+    let dir = tempfile::tempdir().unwrap();
+    let origin = Origin::start();
     let mut node = Node::new(&gwnode(), dir.path().join("node"), None);
     // strace counts the calls of each thread. The first one checks the new ring.
     node.use_strace(&[

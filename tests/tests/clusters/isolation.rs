@@ -57,7 +57,8 @@ fn revoke(cluster: &Cluster, index: usize, id: &str) {
 
 #[test]
 fn an_isolated_node_rejects_requests_only_where_configured() {
-    let (mut cluster, origin) = (Cluster::form_linked(3), Origin::start());
+    let mut cluster = Cluster::form_linked(3);
+    let origin = Origin::start();
     let (key, id) = apply_config(&cluster, &origin);
     let isolated = cluster.leader();
     let others = cluster.others(isolated);
@@ -112,7 +113,8 @@ fn an_isolated_node_rejects_requests_only_where_configured() {
 
 #[test]
 fn a_paused_node_checks_its_lease_before_it_responds() {
-    let (cluster, origin) = (Cluster::form(3), Origin::start());
+    let cluster = Cluster::form(3);
+    let origin = Origin::start();
     let (key, id) = apply_config(&cluster, &origin);
     let paused = (cluster.leader() + 1) % 3;
     let proxy = cluster.nodes[paused].proxy;

@@ -19,14 +19,18 @@ fn registrar(cluster: &Cluster, dir: &TempDir) -> String {
     let made = cluster.admin(0).must("POST", "/v1/tokens", &request);
     let ca = dir.path().join("ca.pem");
     std::fs::write(&ca, cluster.formed["ca_certificate"].as_str().unwrap()).unwrap();
-    let (address, token) = (cluster.nodes[0].admin_tls, made["token"].as_str().unwrap());
+    let address = cluster.nodes[0].admin_tls;
+    let token = made["token"].as_str().unwrap();
     format!("--address {address} --ca {} --token {token}", ca.display())
 }
 
 #[test]
 fn a_registrar_adds_and_removes_targets_of_its_upstream_and_can_do_nothing_else() {
-    let (mut cluster, origin, dir) = (Cluster::form(3), Origin::start(), TempDir::new().unwrap());
-    let (gwctl, address) = (Gwctl::new(dir.path()), origin.address);
+    let mut cluster = Cluster::form(3);
+    let origin = Origin::start();
+    let dir = TempDir::new().unwrap();
+    let gwctl = Gwctl::new(dir.path());
+    let address = origin.address;
     let upstream =
         json!({"targets": [{"registered": ["127.0.0.0/8"]}], "timeout": {"response": "5m"}});
     let document = json!({
@@ -121,7 +125,8 @@ fn a_registrar_adds_and_removes_targets_of_its_upstream_and_can_do_nothing_else(
 
 #[test]
 fn register_does_not_try_to_deregister_if_it_has_reached_no_node() {
-    let (cluster, dir) = (Cluster::form(1), TempDir::new().unwrap());
+    let cluster = Cluster::form(1);
+    let dir = TempDir::new().unwrap();
     let host =
         registrar(&cluster, &dir).replace(&cluster.nodes[0].admin_tls.to_string(), "127.0.0.1:1");
     let register = format!("{host} upstream register jobs 127.0.0.1:80");

@@ -187,7 +187,8 @@ impl Browser {
 
 #[test]
 fn a_session_is_refreshed_once_for_all_nodes_and_ends_on_all_nodes() {
-    let (cluster, provider) = (Cluster::form(3), Provider::start());
+    let cluster = Cluster::form(3);
+    let provider = Provider::start();
     let admin = cluster.admin(0);
     admin.must("PUT", "/v1/secrets/idp?wait=all", &json!({"value": "hush"}));
     let document = json!({

@@ -50,7 +50,8 @@ fn request_until_dropped(node: &Node, name: &str) {
 
 #[test]
 fn a_node_with_a_blocked_standard_error_serves_changes_and_stops() {
-    let (mut cluster, origin) = (Cluster::form(1), Origin::start());
+    let mut cluster = Cluster::form(1);
+    let origin = Origin::start();
     cluster.route_to(&origin, 0);
     let node = &mut cluster.nodes[0];
     assert!(node.stop().success());
@@ -82,13 +83,12 @@ fn a_node_with_a_blocked_standard_error_serves_changes_and_stops() {
 
 #[test]
 fn an_access_log_in_a_named_pipe_gets_lines_once_it_has_a_reader() {
-    let (mut cluster, origin, dir) = (
-        Cluster::form(1),
-        Origin::start(),
-        tempfile::tempdir().unwrap(),
-    );
+    let mut cluster = Cluster::form(1);
+    let origin = Origin::start();
+    let dir = tempfile::tempdir().unwrap();
     cluster.route_to(&origin, 0);
-    let (node, path) = (&mut cluster.nodes[0], dir.path().join("access"));
+    let node = &mut cluster.nodes[0];
+    let path = dir.path().join("access");
     node.kill();
     make_pipe(&path);
     node.environment

@@ -176,10 +176,8 @@ fn dashboard_queries() -> BTreeSet<String> {
 
 /// Applies a config in which everything goes wrong that the dashboards can show.
 fn configure(cluster: &Cluster, origin: &Origin, dir: &Path) {
-    let (up, down) = (
-        json!({"address": origin.address.to_string()}),
-        json!({"address": "127.0.0.1:1"}),
-    );
+    let up = json!({"address": origin.address.to_string()});
+    let down = json!({"address": "127.0.0.1:1"});
     let route = |name: &str, upstream: &str, policies: &[&str]| json!({"match": [{"path": {"prefix": format!("/{name}")}}], "upstream": upstream, "policies": policies});
     let marked = json!({"headers": {"set": {"x-second": "1"}}});
     let is_marked = json!({"path": {"prefix": "/down"}, "headers": {"x-second": {"exact": "1"}}});
@@ -219,7 +217,8 @@ fn configure(cluster: &Cluster, origin: &Origin, dir: &Path) {
         &json!({"document": document.to_string()}),
     );
     let made = rcgen::generate_simple_self_signed(["a.example".to_owned()]).unwrap();
-    let (chain, key) = (dir.join("chain.pem"), dir.join("key.pem"));
+    let chain = dir.join("chain.pem");
+    let key = dir.join("key.pem");
     fs::write(&chain, made.cert.pem()).unwrap();
     fs::write(&key, made.signing_key.serialize_pem()).unwrap();
     gwctl(
@@ -258,7 +257,9 @@ fn cause_trouble(cluster: &Cluster, round: usize) {
 #[test]
 #[ignore = "needs Prometheus: run `cargo xtask test`"]
 fn each_query_of_the_dashboards_and_alerts_finds_data() {
-    let (dir, origin, tcp) = (tempfile::tempdir().unwrap(), Origin::start(), free_port());
+    let dir = tempfile::tempdir().unwrap();
+    let origin = Origin::start();
+    let tcp = free_port();
     let mut cluster = Cluster::form(3);
     let node = &mut cluster.nodes[0];
     node.stop();
@@ -280,7 +281,8 @@ fn each_query_of_the_dashboards_and_alerts_finds_data() {
         (origin.held() == 1).then_some(())
     });
 
-    let (queries, mut rounds) = (dashboard_queries(), 0..);
+    let queries = dashboard_queries();
+    let mut rounds = 0..;
     assert!(queries.len() > 50, "{queries:?}");
     for query in queries {
         until(&format!("this query finds data: {query}"), || {

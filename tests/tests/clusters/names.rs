@@ -78,10 +78,8 @@ fn has_pattern(schema: &Value, part: &str) -> bool {
 
 /// Returns the rule that a field breaks. `parent` is the enclosing field or type.
 fn broken_field_rule(parent: &str, name: &str, schema: &Value) -> Option<String> {
-    let (duration, size) = (
-        has_pattern(schema, "ms|s|m|h|d"),
-        has_pattern(schema, "KiB"),
-    );
+    let duration = has_pattern(schema, "ms|s|m|h|d");
+    let size = has_pattern(schema, "KiB");
     let is_object = schema.get("properties").is_some() || schema.to_string().contains("$ref");
     let rule = match name {
         "for" if duration => "an expiry is `ttl`",
@@ -146,7 +144,8 @@ fn check_flags(binary: &Path, command: &str, errors: &mut Vec<String>) -> usize 
         .output()
         .unwrap();
     let help = String::from_utf8(output.stdout).unwrap();
-    let (mut count, mut heading) = (0, "");
+    let mut count = 0;
+    let mut heading = "";
     for line in help.lines() {
         let Some(entry) = line.strip_prefix("  ") else {
             heading = line;
@@ -156,10 +155,8 @@ fn check_flags(binary: &Path, command: &str, errors: &mut Vec<String>) -> usize 
         let mut words = entry
             .split_whitespace()
             .skip_while(|word| word.len() == 3 && word.ends_with(','));
-        let (name, value) = (
-            words.next().unwrap_or_default(),
-            words.next().unwrap_or_default(),
-        );
+        let name = words.next().unwrap_or_default();
+        let value = words.next().unwrap_or_default();
         if heading.to_lowercase().ends_with("commands:")
             && !entry.starts_with(' ')
             && name != "help"

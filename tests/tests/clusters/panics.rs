@@ -45,7 +45,8 @@ fn assert_internal(answer: &http::Answer) {
 #[test]
 fn panics_of_requests_cost_no_other_request_and_no_election() {
     const PANICS: usize = 100;
-    let (cluster, origin) = (Cluster::form(3), Origin::start());
+    let cluster = Cluster::form(3);
+    let origin = Origin::start();
     cluster.route_to(&origin, 0);
     let document = json!({
         "version": 1,
@@ -57,7 +58,8 @@ fn panics_of_requests_cost_no_other_request_and_no_election() {
         "/v1/apply?wait=all",
         &json!({"document": document.to_string()}),
     );
-    let (leader, term) = (cluster.leader(), cluster.term());
+    let leader = cluster.leader();
+    let term = cluster.term();
     let node = &cluster.nodes[leader];
     let load = Load::start(&[node.proxy], 2, 100, "/");
     load.wait_for_requests(10);
@@ -88,9 +90,11 @@ fn panics_of_requests_cost_no_other_request_and_no_election() {
 
 #[test]
 fn a_panic_in_a_check_refuses_the_change_and_one_in_an_installation_keeps_the_config() {
-    let (mut cluster, origin) = (buggy(1), Origin::start());
+    let mut cluster = buggy(1);
+    let origin = Origin::start();
     cluster.route_to(&origin, 0);
-    let (admin, proxy) = (cluster.admin(0), cluster.nodes[0].proxy);
+    let admin = cluster.admin(0);
+    let proxy = cluster.nodes[0].proxy;
     assert_internal(
         &admin
             .ask("PUT", "/v1/policies/panic-in-check", &fault())
@@ -158,8 +162,10 @@ fn a_panic_in_a_check_refuses_the_change_and_one_in_an_installation_keeps_the_co
 
 #[test]
 fn a_change_that_crashes_a_node_reaches_no_second_one() {
-    let (mut cluster, dir) = (buggy(3), tempfile::tempdir().unwrap());
-    let (leader, term) = (cluster.leader(), cluster.term());
+    let mut cluster = buggy(3);
+    let dir = tempfile::tempdir().unwrap();
+    let leader = cluster.leader();
+    let term = cluster.term();
     let follower = cluster.others(leader)[0];
     assert!(
         cluster

@@ -40,7 +40,8 @@ fn test_partition(cluster: &Cluster, index: usize, cut: impl FnOnce()) {
     let origin = Origin::start();
     cluster.route_to(&origin, 0);
     let load = Load::start(&cluster.proxies(&[0, 1, 2]), 2, 600, "/load");
-    let (others, mut written) = (cluster.others(index), Written::default());
+    let others = cluster.others(index);
+    let mut written = Written::default();
     assert!(written.write(cluster.admin(index), "before".to_owned(), "10s"));
     cut();
     let alone = cluster.admin(index).clone();
@@ -93,7 +94,8 @@ fn an_isolated_leader_serves_clients_rejects_writes_and_catches_up() {
 #[test]
 fn an_isolated_follower_serves_clients_and_causes_no_elections() {
     let cluster = Cluster::form_linked(3);
-    let (leader, term) = (cluster.leader(), cluster.term());
+    let leader = cluster.leader();
+    let term = cluster.term();
     let follower = (leader + 1) % 3;
     test_partition(&cluster, follower, || cluster.isolate(follower));
     // A follower asks the others before it starts an election. One election is allowed for other
@@ -104,7 +106,8 @@ fn an_isolated_follower_serves_clients_and_causes_no_elections() {
 #[test]
 fn a_follower_without_a_link_to_the_leader_causes_no_elections() {
     let cluster = Cluster::form_linked(3);
-    let (leader, term) = (cluster.leader(), cluster.term());
+    let leader = cluster.leader();
+    let term = cluster.term();
     let follower = (leader + 1) % 3;
     test_partition(&cluster, follower, || {
         cluster.cut(leader, follower);
@@ -145,7 +148,8 @@ fn a_leader_that_receives_nothing_is_replaced() {
 
 #[test]
 fn isolated_nodes_serve_clients_and_reject_writes() {
-    let (cluster, origin) = (Cluster::form_linked(3), Origin::start());
+    let cluster = Cluster::form_linked(3);
+    let origin = Origin::start();
     cluster.route_to(&origin, 0);
     let load = Load::start(&cluster.proxies(&[0, 1, 2]), 2, 600, "/load");
     (0..3).for_each(|index| cluster.isolate(index));

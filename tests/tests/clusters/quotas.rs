@@ -104,7 +104,8 @@ fn usage_is_shared_and_survives_a_restart_of_all_nodes() {
     (0..3).for_each(|index| cluster.nodes[index].start());
     (0..3).for_each(|index| wait_for_usage(&cluster, index, "a", 40));
     (0..3).for_each(|index| wait_until_connected(&cluster, index));
-    let (mut left, mut refused) = (0, 0);
+    let mut left = 0;
+    let mut refused = 0;
     until("all nodes reject requests", || {
         let now: u64 = (0..3).map(|index| admits(&cluster, index, "a", 1)).sum();
         left += now;

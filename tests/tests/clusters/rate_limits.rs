@@ -47,7 +47,8 @@ fn admits(cluster: &Cluster, index: usize, times: u32) -> u32 {
 /// Sends requests through these nodes in turn until all of them reject 20 in a row. Returns the
 /// number of admitted requests.
 fn use_up_limit(cluster: &Cluster, indexes: &[usize]) -> u32 {
-    let (mut admitted, mut refused) = (0, 0);
+    let mut admitted = 0;
+    let mut refused = 0;
     until("all nodes reject requests", || {
         let now: u32 = indexes.iter().map(|index| admits(cluster, *index, 1)).sum();
         admitted += now;

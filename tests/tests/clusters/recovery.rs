@@ -60,13 +60,15 @@ fn move_node(cluster: &mut Cluster, index: usize, restored: usize) {
 
 #[test]
 fn a_lost_quorum_is_recovered_while_the_other_nodes_serve() {
-    let (mut cluster, origin) = (Cluster::form(5), Origin::start());
+    let mut cluster = Cluster::form(5);
+    let origin = Origin::start();
     cluster.route_to(&origin, 0);
     let status = cluster.admin(0).status();
     let voters: Vec<usize> = (0..5)
         .filter(|at| status["members"][*at]["role"] != "non-voter")
         .collect();
-    let (lost, first) = (&voters[..=voters.len() / 2], voters[voters.len() - 1]);
+    let lost = &voters[..=voters.len() / 2];
+    let first = voters[voters.len() - 1];
     let others: Vec<usize> = (0..5)
         .filter(|at| !lost.contains(at) && *at != first)
         .collect();
@@ -111,7 +113,8 @@ fn a_lost_quorum_is_recovered_while_the_other_nodes_serve() {
     for index in lost {
         cluster.nodes[*index].start();
     }
-    let (returned, (token, address)) = (cluster.admin(lost[0]), invite(&cluster, first));
+    let returned = cluster.admin(lost[0]);
+    let (token, address) = invite(&cluster, first);
     until("the old voters accept a change", || {
         (returned.put_route("old", "10s").status == 200).then_some(())
     });

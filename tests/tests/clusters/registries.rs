@@ -47,7 +47,9 @@ fn endpoint(pod: &Origin, conditions: &Value) -> Value {
 
 fn check_states_of_endpoints(site: &Site, api: &ApiServer) {
     site.assert_status("orders.example", 503);
-    let (ready, leaving, starting) = (start_pod(), start_pod(), start_pod());
+    let ready = start_pod();
+    let leaving = start_pod();
+    let starting = start_pod();
     let endpoints = [
         endpoint(&ready, &json!({})),
         endpoint(
@@ -85,7 +87,8 @@ fn check_states_of_endpoints(site: &Site, api: &ApiServer) {
 }
 
 fn check_slices_and_drains(site: &Site, api: &ApiServer) {
-    let (first, second) = (start_pod(), Origin::start_on(pod_address(8081)));
+    let first = start_pod();
+    let second = Origin::start_on(pod_address(8081));
     api.put_endpoints("shop/orders", &[first.address]);
     api.put_slice(
         "shop/orders",
@@ -136,7 +139,8 @@ fn check_empty_answers_are_held(site: &Site, api: &ApiServer) {
     site.apply(
         "upstreams: {brief: {targets: [{registry: east, service: shop/orders, port: http, hold: 1s}]}}",
     );
-    let (pod, gone) = (start_pod(), pod_address(8080));
+    let pod = start_pod();
+    let gone = pod_address(8080);
     let both = [(pod.address, "in_use"), (gone, "in_use")];
     api.put_endpoints("shop/orders", &[pod.address, gone]);
     site.wait_for_targets("orders", &both);
@@ -165,8 +169,10 @@ fn check_empty_answers_are_held(site: &Site, api: &ApiServer) {
 }
 
 fn check_tags_and_checks_of_consul(site: &Site, consul: &Consul) {
-    let (passing, warning, critical, untagged) =
-        (start_pod(), start_pod(), start_pod(), start_pod());
+    let passing = start_pod();
+    let warning = start_pod();
+    let critical = start_pod();
+    let untagged = start_pod();
     consul.register("billing", untagged.address, &["v2"], "passing");
     consul.register("billing", passing.address, &["eu", "v2", "more"], "passing");
     consul.register("billing", warning.address, &["eu", "v2"], "warning");
@@ -193,7 +199,9 @@ fn targets_follow_their_registry_and_stay_while_it_fails() {
     in_own_network(
         "registries::targets_follow_their_registry_and_stay_while_it_fails",
         || {
-            let (site, api, consul) = (Site::form(1), ApiServer::start(), Consul::start());
+            let site = Site::form(1);
+            let api = ApiServer::start();
+            let consul = Consul::start();
             add_registries(&site, &api, &consul, [api_server::ADDRESS, consul::ADDRESS]);
             check_states_of_endpoints(&site, &api);
             check_slices_and_drains(&site, &api);
@@ -244,7 +252,8 @@ fn check_replacements(site: &Site, api: &ApiServer, consul: &Consul) -> Vec<Orig
     let mut pods = replace_pods(site, api, consul, &[]);
     site.admin()
         .must("PUT", "/v1/cluster/freeze", &json!({"reason": "test"}));
-    let (revision, load) = (site.revision(), start_posts(site));
+    let revision = site.revision();
+    let load = start_posts(site);
     for _ in 0..3 {
         let new = replace_pods(site, api, consul, &pods);
         let served: Vec<usize> = pods.iter().map(Origin::served).collect();
@@ -300,7 +309,9 @@ fn no_request_fails_when_pods_change_or_nodes_start_without_registries() {
     in_own_network(
         "registries::no_request_fails_when_pods_change_or_nodes_start_without_registries",
         || {
-            let (mut site, api, consul) = (Site::form(3), ApiServer::start(), Consul::start());
+            let mut site = Site::form(3);
+            let api = ApiServer::start();
+            let consul = Consul::start();
             let relays = [api_server::ADDRESS, consul::ADDRESS].map(Relay::start);
             add_registries(&site, &api, &consul, [relays[0].address, relays[1].address]);
             let pods = check_replacements(&site, &api, &consul);

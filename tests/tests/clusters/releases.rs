@@ -148,10 +148,8 @@ impl Recorded {
 
     /// Checks that the config is unchanged, and that this build still accepts it as a document.
     fn check_config(&self) {
-        let (exported, recorded) = (
-            self.gwctl.json(&self.on_socket("export")),
-            &self.expected["config"],
-        );
+        let exported = self.gwctl.json(&self.on_socket("export"));
+        let recorded = &self.expected["config"];
         for (kind, objects) in recorded.as_object().unwrap() {
             assert_eq!(exported[kind], *objects, "{kind}");
         }
@@ -183,7 +181,8 @@ impl Recorded {
         }
         let ca = self.dir.path().join("ca.pem");
         fs::write(&ca, text("ca")).unwrap();
-        let (address, token) = (self.node.admin_tls, text("token"));
+        let address = self.node.admin_tls;
+        let token = text("token");
         let line = format!(
             "--address {address} --token {token} --ca {} certificate list",
             ca.display()

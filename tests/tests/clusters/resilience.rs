@@ -109,10 +109,8 @@ fn metric(cluster: &Cluster, name: &str) -> f64 {
 fn a_dead_target_is_ejected_without_failed_requests_and_returns() {
     let cluster = Cluster::form(1);
     let program = cluster.nodes[0].program.clone();
-    let (mut dying, staying) = (
-        Target::start(&program, "dying"),
-        Target::start(&program, "staying"),
-    );
+    let mut dying = Target::start(&program, "dying");
+    let staying = Target::start(&program, "staying");
     let to = format!("--to {} --to {}", dying.address, staying.address);
     gwctl(
         &cluster,
@@ -168,10 +166,8 @@ fn a_dead_target_is_ejected_without_failed_requests_and_returns() {
 fn health_checks_remove_a_dead_target() {
     let cluster = Cluster::form(1);
     let program = cluster.nodes[0].program.clone();
-    let (mut dying, staying) = (
-        Target::start(&program, "dying"),
-        Target::start(&program, "staying"),
-    );
+    let mut dying = Target::start(&program, "dying");
+    let staying = Target::start(&program, "staying");
     let to = format!("--to {} --to {}", dying.address, staying.address);
     gwctl(
         &cluster,
@@ -197,7 +193,8 @@ fn health_checks_remove_a_dead_target() {
 
 #[test]
 fn requests_above_the_limit_of_an_upstream_fail_immediately() {
-    let (cluster, origin) = (Cluster::form(1), Origin::start());
+    let cluster = Cluster::form(1);
+    let origin = Origin::start();
     apply(
         &cluster,
         &serde_json::json!({
@@ -246,7 +243,8 @@ fn requests_above_the_limit_of_an_upstream_fail_immediately() {
 
 #[test]
 fn an_unreachable_mirror_does_not_affect_requests() {
-    let (cluster, origin) = (Cluster::form(1), Origin::start());
+    let cluster = Cluster::form(1);
+    let origin = Origin::start();
     let shadow = free_port();
     apply(
         &cluster,
@@ -299,7 +297,9 @@ fn send_delayed(proxy: SocketAddr, method: &'static str) -> thread::JoinHandle<u
 
 #[test]
 fn slow_requests_are_hedged_only_if_they_can_be_repeated() {
-    let (cluster, slow, fast) = (Cluster::form(1), Origin::start(), Origin::start());
+    let cluster = Cluster::form(1);
+    let slow = Origin::start();
+    let fast = Origin::start();
     fast.hold_none();
     let to = format!("--to http://{} --to http://{}", slow.address, fast.address);
     gwctl(

@@ -12,10 +12,8 @@ use serde_json::{Value, json};
 
 fn backup(cluster: &Cluster, index: usize, file: &Path) {
     let socket = cluster.nodes[index].data.join("admin.sock");
-    let (socket, file) = (
-        socket.to_str().expect("UTF-8"),
-        file.to_str().expect("UTF-8"),
-    );
+    let socket = socket.to_str().expect("UTF-8");
+    let file = file.to_str().expect("UTF-8");
     cluster.gwctl(&["--socket", socket, "cluster", "backup", file]);
 }
 
@@ -34,11 +32,9 @@ fn status_with_key(node: &Node, key: &str) -> u16 {
 
 #[test]
 fn a_backup_is_restored_exactly_with_a_new_epoch_and_a_higher_revision() {
-    let (mut old, origin, dir) = (
-        Cluster::form(3),
-        Origin::start(),
-        tempfile::tempdir().unwrap(),
-    );
+    let mut old = Cluster::form(3);
+    let origin = Origin::start();
+    let dir = tempfile::tempdir().unwrap();
     let document = json!({
         "version": 1,
         "upstreams": {"origin": {"targets": [{"address": origin.address.to_string()}]}},
@@ -59,7 +55,8 @@ fn a_backup_is_restored_exactly_with_a_new_epoch_and_a_higher_revision() {
         .must("POST", "/v1/keys?wait=all", &json!({"consumer": "ann"}))["key"]
         .clone();
     let key = key.as_str().unwrap();
-    let (file, before) = (dir.path().join("backup"), State::read(old.admin(0)));
+    let file = dir.path().join("backup");
+    let before = State::read(old.admin(0));
     backup(&old, 1, &file);
     assert_eq!(
         fs::metadata(&file).unwrap().permissions().mode() & 0o777,
@@ -120,7 +117,8 @@ fn a_backup_is_restored_exactly_with_a_new_epoch_and_a_higher_revision() {
 
 #[test]
 fn a_cluster_without_a_majority_is_restored_from_one_member() {
-    let (mut old, origin) = (Cluster::form(3), Origin::start());
+    let mut old = Cluster::form(3);
+    let origin = Origin::start();
     old.route_to(&origin, 0);
     for n in 0..10 {
         assert_eq!(
@@ -173,7 +171,8 @@ fn a_cluster_without_a_majority_is_restored_from_one_member() {
 
 #[test]
 fn a_node_that_has_run_without_a_cluster_accepts_a_restore() {
-    let (cluster, dir) = (Cluster::form(1), tempfile::tempdir().unwrap());
+    let cluster = Cluster::form(1);
+    let dir = tempfile::tempdir().unwrap();
     assert_eq!(cluster.admin(0).put_route("a", "10s").status, 200);
     let file = dir.path().join("backup");
     backup(&cluster, 0, &file);
@@ -196,7 +195,8 @@ fn a_node_that_has_run_without_a_cluster_accepts_a_restore() {
 
 #[test]
 fn invalid_backups_and_folders_in_use_are_rejected_without_changes() {
-    let (cluster, dir) = (Cluster::form(1), tempfile::tempdir().unwrap());
+    let cluster = Cluster::form(1);
+    let dir = tempfile::tempdir().unwrap();
     assert_eq!(cluster.admin(0).put_route("a", "10s").status, 200);
     let file = dir.path().join("backup");
     backup(&cluster, 0, &file);
@@ -236,11 +236,9 @@ fn invalid_backups_and_folders_in_use_are_rejected_without_changes() {
 
 #[test]
 fn the_traffic_of_all_nodes_survives_restores_and_counts_once() {
-    let (mut old, origin, dir) = (
-        Cluster::form(2),
-        Origin::start(),
-        tempfile::tempdir().unwrap(),
-    );
+    let mut old = Cluster::form(2);
+    let origin = Origin::start();
+    let dir = tempfile::tempdir().unwrap();
     old.route_to(&origin, 0);
     let send = |node: &Node| assert_eq!(http::get(node.proxy, "/", &[]).unwrap().status, 200);
     let until_counted = |cluster: &Cluster, index: usize, requests: u64| {
@@ -290,10 +288,13 @@ fn the_traffic_of_all_nodes_survives_restores_and_counts_once() {
 
 #[test]
 fn a_bill_names_the_members_whose_requests_a_restore_lacks() {
-    let (mut old, dir) = (Cluster::form(3), tempfile::tempdir().unwrap());
+    let mut old = Cluster::form(3);
+    let dir = tempfile::tempdir().unwrap();
     let leader = old.leader_among(&[0, 1, 2]);
-    let (silent, other) = ((leader + 1) % 3, (leader + 2) % 3);
-    let (silent_id, other_id) = (old.admin(silent).id(), old.admin(other).id());
+    let silent = (leader + 1) % 3;
+    let other = (leader + 2) % 3;
+    let silent_id = old.admin(silent).id();
+    let other_id = old.admin(other).id();
     old.nodes[silent].kill();
     backup(&old, leader, &dir.path().join("backup"));
     old.nodes[leader].kill();

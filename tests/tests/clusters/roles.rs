@@ -64,7 +64,8 @@ impl Client<'_> {
 /// (CVE-2020-13945), and the open admin API of Kong (CVE-2020-11710).
 #[test]
 fn there_is_no_default_token_and_no_open_admin() {
-    let (cluster, other) = (Cluster::form(1), Cluster::form(1));
+    let cluster = Cluster::form(1);
+    let other = Cluster::form(1);
     let ca = cluster.formed["ca_certificate"].as_str().unwrap();
     let node = &cluster.nodes[0];
     for token in [
@@ -127,7 +128,8 @@ fn each_role_has_exactly_its_permissions_on_every_node() {
         );
         made.unwrap().json()
     };
-    let (viewer, operator) = (token("viewer"), token("operator"));
+    let viewer = token("viewer");
+    let operator = token("operator");
     let clients = [
         Client { ca, token: None },
         Client {
@@ -310,7 +312,8 @@ fn only_admins_change_the_admin_certificate(
 
 #[test]
 fn certificates_of_other_cas_and_plain_http_are_rejected() {
-    let (cluster, other) = (Cluster::form(1), Cluster::form(1));
+    let cluster = Cluster::form(1);
+    let other = Cluster::form(1);
     let address = cluster.nodes[0].admin_tls;
     let client = Client {
         ca: other.formed["ca_certificate"].as_str().unwrap(),

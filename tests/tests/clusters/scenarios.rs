@@ -8,7 +8,8 @@ use phalanx_tests::scenario::{Scenario, ScenarioRunner};
 #[test]
 fn every_scenario_has_the_expected_responses() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("scenarios");
-    let (runner, mut differences) = (ScenarioRunner::default(), Vec::new());
+    let runner = ScenarioRunner::default();
+    let mut differences = Vec::new();
     let mut scenarios = Scenario::read_all(&folder);
     if let Ok(name) = std::env::var("PHALANX_SCENARIO") {
         scenarios.retain(|(file, _)| file.contains(&name));

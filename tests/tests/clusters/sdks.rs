@@ -8,7 +8,8 @@ use crate::peers::python;
 
 /// Runs a script against a new cluster with `count` nodes.
 fn run_script(script: &str, count: usize) {
-    let (cluster, gwctl) = (Cluster::form(count), gwnode().with_file_name("gwctl"));
+    let cluster = Cluster::form(count);
+    let gwctl = gwnode().with_file_name("gwctl");
     let nodes: Value = cluster
         .nodes
         .iter()

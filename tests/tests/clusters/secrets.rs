@@ -23,7 +23,8 @@ fn wait_until_healthy(cluster: &Cluster) {
 
 #[test]
 fn all_secrets_are_replaced_under_traffic_and_api_keys_stay_valid() {
-    let (mut cluster, origin) = (Cluster::form(3), Origin::start());
+    let mut cluster = Cluster::form(3);
+    let origin = Origin::start();
     cluster.route_to(&origin, 0);
     let document = json!({
         "version": 1,
@@ -47,7 +48,9 @@ fn all_secrets_are_replaced_under_traffic_and_api_keys_stay_valid() {
                 .must("POST", "/v1/keys?wait=all", &json!({"consumer": "acme"}));
         issued["key"].as_str().expect("a key").to_owned()
     };
-    let (old_key, old_ca, old_token) = (issue(1), ca(&cluster, 0), cluster.token());
+    let old_key = issue(1);
+    let old_ca = ca(&cluster, 0);
+    let old_token = cluster.token();
     let load = Load::start(&cluster.proxies(&[0, 1, 2]), 2, 600, "/load");
 
     let replaced = cluster
@@ -131,7 +134,8 @@ fn a_node_shows_a_change_immediately_after_confirming_it() {
 #[test]
 fn secrets_can_be_replaced_during_a_freeze() {
     let cluster = Cluster::form(1);
-    let (admin, old_ca) = (cluster.admin(0), ca(&cluster, 0));
+    let admin = cluster.admin(0);
+    let old_ca = ca(&cluster, 0);
     let issuer = json!({"type": "token-issuer", "host": "api.example", "audience": ["shop"]});
     admin.must("PUT", "/v1/policies/tokens", &issuer);
     let route = json!({"response": {"headers": {"set": {"authorization": "hush"}}}, "respond": {"status": 200}});

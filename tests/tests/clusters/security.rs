@@ -20,7 +20,8 @@ const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// Returns the arguments with which gwctl connects to the admin port of the first node, with this
 /// token. Writes the token and the CA to files in `dir`.
 fn tls_arguments(cluster: &Cluster, dir: &Path, token: &str) -> Vec<String> {
-    let (ca, file) = (dir.join("ca.pem"), dir.join("token"));
+    let ca = dir.join("ca.pem");
+    let file = dir.join("token");
     std::fs::write(
         &ca,
         cluster.formed["ca_certificate"]
@@ -64,7 +65,8 @@ fn open_connections(address: SocketAddr, count: usize) -> Vec<TcpStream> {
 
 #[test]
 fn idle_connections_do_not_block_the_admin_port() {
-    let (cluster, dir) = (Cluster::form(1), tempfile::tempdir().unwrap());
+    let cluster = Cluster::form(1);
+    let dir = tempfile::tempdir().unwrap();
     let token = cluster.formed["admin_token"].as_str().unwrap();
     let connection = tls_arguments(&cluster, dir.path(), token);
     let idle = open_connections(cluster.nodes[0].admin_tls, 600);
@@ -81,7 +83,8 @@ fn the_admin_port_refuses_a_head_of_more_than_16_kib() {
         cluster.formed["ca_certificate"].as_str().unwrap(),
     );
     for (length, status) in [(16_000, 200), (16_400, 431)] {
-        let (mut stream, cookie) = (connect_with_tls(port, true).unwrap(), "a".repeat(length));
+        let mut stream = connect_with_tls(port, true).unwrap();
+        let cookie = "a".repeat(length);
         let answer =
             http::exchange(&mut stream, "GET", "/healthz", &[("cookie", &cookie)], &[]).unwrap();
         assert_eq!(answer.status, status, "{length} bytes");
@@ -114,11 +117,9 @@ fn frames_of_a_stranger_do_not_fill_the_log() {
         cluster.formed["ca_certificate"].as_str().unwrap(),
     );
     let mut stream = connect_with_tls(port, true).unwrap().into_inner();
-    let (settings, ack, ping) = (
-        b"\0\0\0\x04\0\0\0\0\0",
-        b"\0\0\x08\x06\x01\0\0\0\0no ping!",
-        b"\0\0\x08\x06\0\0\0\0\0the end.",
-    );
+    let settings = b"\0\0\0\x04\0\0\0\0\0";
+    let ack = b"\0\0\x08\x06\x01\0\0\0\0no ping!";
+    let ping = b"\0\0\x08\x06\0\0\0\0\0the end.";
     stream
         .write_all(&[PREFACE, settings, &ack.repeat(100), ping].concat())
         .unwrap();
@@ -142,7 +143,8 @@ fn a_request_fails_if_its_token_is_deleted_before_its_body_arrives() {
     );
     let body = json!({"role": "admin", "label": "thief"});
     let stolen = cluster.admin(0).must("POST", "/v1/tokens", &body);
-    let (mut stream, body) = (connect_with_tls(port, false).unwrap(), body.to_string());
+    let mut stream = connect_with_tls(port, false).unwrap();
+    let body = body.to_string();
     let head = format!(
         "POST /v1/tokens HTTP/1.1\r\nauthorization: Bearer {}\r\ncontent-length: {}\r\nexpect: 100-continue\r\n\r\n",
         stolen["token"].as_str().unwrap(),
@@ -169,13 +171,12 @@ fn a_request_fails_if_its_token_is_deleted_before_its_body_arrives() {
 fn a_node_that_has_missed_the_deletion_of_a_token_makes_no_change_with_it() {
     let cluster = Cluster::form_linked(3);
     let leader = cluster.leader();
-    let (admin, lagging) = (cluster.admin(leader), cluster.others(leader)[0]);
+    let admin = cluster.admin(leader);
+    let lagging = cluster.others(leader)[0];
     let body = json!({"role": "admin", "label": "thief"});
     let stolen = cluster.admin(lagging).must("POST", "/v1/tokens", &body);
-    let (id, token) = (
-        stolen["id"].as_str().unwrap(),
-        stolen["token"].as_str().unwrap(),
-    );
+    let id = stolen["id"].as_str().unwrap();
+    let token = stolen["token"].as_str().unwrap();
     let ca = cluster.formed["ca_certificate"].as_str().unwrap();
     let send = |method: &str, path: &str, body: &str| {
         let mut stream =
@@ -219,11 +220,9 @@ fn a_node_that_has_missed_the_deletion_of_a_token_makes_no_change_with_it() {
 
 #[test]
 fn clients_do_not_use_up_all_file_descriptors() {
-    let (mut cluster, dir, origin) = (
-        Cluster::form(1),
-        tempfile::tempdir().unwrap(),
-        Origin::start(),
-    );
+    let mut cluster = Cluster::form(1);
+    let dir = tempfile::tempdir().unwrap();
+    let origin = Origin::start();
     cluster.route_to(&origin, 0);
     let node = &mut cluster.nodes[0];
     node.stop();
@@ -299,7 +298,8 @@ fn an_existing_data_folder_is_closed_to_other_users() {
 
 #[test]
 fn viewers_see_no_credentials_and_failed_logins_are_logged() {
-    let (mut cluster, dir) = (Cluster::form(1), tempfile::tempdir().unwrap());
+    let mut cluster = Cluster::form(1);
+    let dir = tempfile::tempdir().unwrap();
     let admin = cluster.admin(0).clone();
     let spec = json!({
         "match": [{"path": {"prefix": "/"}, "headers": {"x-api-key": {"exact": "hush"}}}],
@@ -429,17 +429,16 @@ fn the_calls_and_the_gossip_of_a_removed_node_are_logged() {
     assert!(!is_counted(&cluster));
     cluster.nodes[2].start();
     until("a refused call is logged", || {
-        let (log, reason) = (
-            cluster.nodes[0].log_text(),
-            format!("node {removed} is not a member"),
-        );
+        let log = cluster.nodes[0].log_text();
+        let reason = format!("node {removed} is not a member");
         log.lines()
             .any(|line| line.contains("a login was refused") && line.contains(&reason))
             .then_some(())
     });
     assert!(is_counted(&cluster));
     until("the gossip is logged", || {
-        let (log, node) = (cluster.nodes[0].log_text(), format!("node={removed} "));
+        let log = cluster.nodes[0].log_text();
+        let node = format!("node={removed} ");
         log.lines()
             .any(|line| line.contains("gossip of a removed node") && line.contains(&node))
             .then_some(())

@@ -30,7 +30,8 @@ fn routes(routes: &[(&str, u16)]) -> String {
 impl Served {
     fn new(text: &str) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let (gwctl, file) = (Gwctl::new(dir.path()), dir.path().join("gateway.yaml"));
+        let gwctl = Gwctl::new(dir.path());
+        let file = dir.path().join("gateway.yaml");
         let mut node = Node::new(&gwnode(), dir.path().join("data"), None);
         node.subcommand = vec![
             "serve".to_owned(),

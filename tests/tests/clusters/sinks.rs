@@ -28,7 +28,8 @@ impl Drop for Receiver {
 
 /// Starts rsyslog with TLS. It writes the fields of each message as a line of JSON into `syslog`.
 fn rsyslog(dir: &Path, address: SocketAddr) -> Receiver {
-    let (dir, port) = (dir.display(), address.port());
+    let dir = dir.display();
+    let port = address.port();
     let config = format!(
         r#"global(workDirectory="{dir}" defaultNetstreamDriverCAFile="{dir}/cert.pem"
                   defaultNetstreamDriverCertFile="{dir}/cert.pem" defaultNetstreamDriverKeyFile="{dir}/key.pem")
@@ -98,7 +99,8 @@ fn apply(cluster: &Cluster, index: usize, document: &Value) {
 
 /// Starts a receiver of syslog that returns the numbers of the audit records.
 fn audit_receiver(address: SocketAddr) -> mpsc::Receiver<u64> {
-    let (listener, (numbers, received)) = (TcpListener::bind(address).unwrap(), mpsc::channel());
+    let listener = TcpListener::bind(address).unwrap();
+    let (numbers, received) = mpsc::channel();
     std::thread::spawn(move || {
         for stream in listener.incoming() {
             let stream = stream.unwrap();
@@ -113,7 +115,8 @@ fn audit_receiver(address: SocketAddr) -> mpsc::Receiver<u64> {
 
 #[test]
 fn the_next_leader_sends_the_audit_records_of_an_outage_and_no_earlier_ones() {
-    let (mut cluster, address) = (Cluster::form(3), free_port());
+    let mut cluster = Cluster::form(3);
+    let address = free_port();
     let document = json!({
         "version": 1,
         "upstreams": {"siem": {"targets": [{"address": address.to_string()}]}},
@@ -136,7 +139,8 @@ fn the_next_leader_sends_the_audit_records_of_an_outage_and_no_earlier_ones() {
     (0..120).for_each(|number| change(&cluster, first, &format!("r{number}")));
     cluster.nodes[first].kill();
     let second = cluster.leader_among(&cluster.others(first));
-    let (received, mut numbers) = (audit_receiver(address), BTreeSet::new());
+    let received = audit_receiver(address);
+    let mut numbers = BTreeSet::new();
     change(&cluster, second, "second");
     let last = newest(&cluster, second);
     until("the receiver has all records", || {
@@ -164,12 +168,11 @@ fn the_next_leader_sends_the_audit_records_of_an_outage_and_no_earlier_ones() {
 #[test]
 #[ignore = "needs rsyslog: run `cargo xtask test`"]
 fn rsyslog_gets_all_lines_and_the_whole_audit_log_although_the_leader_is_killed() {
-    let (mut cluster, origin, dir) = (
-        Cluster::form(3),
-        Origin::start(),
-        tempfile::tempdir().unwrap(),
-    );
-    let (address, syslog) = (free_port(), dir.path().join("syslog"));
+    let mut cluster = Cluster::form(3);
+    let origin = Origin::start();
+    let dir = tempfile::tempdir().unwrap();
+    let address = free_port();
+    let syslog = dir.path().join("syslog");
     let certified = rcgen::generate_simple_self_signed(["siem.test".to_owned()]).unwrap();
     fs::write(dir.path().join("cert.pem"), certified.cert.pem()).unwrap();
     fs::write(
@@ -188,7 +191,8 @@ fn rsyslog_gets_all_lines_and_the_whole_audit_log_although_the_leader_is_killed(
     apply(&cluster, 0, &document);
 
     // The receiver is down, so the line waits on the disk.
-    let (leader, agent) = (cluster.leader(), "\"} 9 <1>1 forged\u{2028}");
+    let leader = cluster.leader();
+    let agent = "\"} 9 <1>1 forged\u{2028}";
     http::get(
         cluster.nodes[leader].proxy,
         "/spooled",
@@ -237,17 +241,17 @@ fn rsyslog_gets_all_lines_and_the_whole_audit_log_although_the_leader_is_killed(
 #[ignore = "needs Python with OpenTelemetry: run `cargo xtask test`"]
 fn opentelemetry_reads_traces_and_logs_and_a_rotated_log_continues() {
     let dir = tempfile::tempdir().unwrap();
-    let (received, access_log) = (dir.path().join("otlp"), dir.path().join("access.log"));
+    let received = dir.path().join("otlp");
+    let access_log = dir.path().join("access.log");
     let environment = [
         ("PHALANX_ACCESS_LOG", access_log.to_str().unwrap()),
         ("PHALANX_LOG_FORMAT", "json"),
     ];
     let environment = environment.map(|(name, value)| (name.to_owned(), value.to_owned()));
-    let (cluster, origin) = (
-        Cluster::form_of(gwnode(), environment.into(), 1),
-        Origin::start(),
-    );
-    let ((_receiver, address), node) = (otlp_receiver(&received), &cluster.nodes[0]);
+    let cluster = Cluster::form_of(gwnode(), environment.into(), 1);
+    let origin = Origin::start();
+    let (_receiver, address) = otlp_receiver(&received);
+    let node = &cluster.nodes[0];
     cluster.route_to(&origin, 0);
     let logs = json!({"headers": ["user-agent"], "omit": ["client"]});
     let document = json!({

@@ -73,10 +73,8 @@ impl Login {
             .stdout(Stdio::piped())
             .stderr(Stdio::piped());
         let mut process = command.spawn().unwrap();
-        let (mut errors, mut printed) = (
-            BufReader::new(process.stderr.take().unwrap()),
-            String::new(),
-        );
+        let mut errors = BufReader::new(process.stderr.take().unwrap());
+        let mut printed = String::new();
         while !printed.contains("http://") {
             assert_ne!(errors.read_line(&mut printed).unwrap(), 0, "{printed}");
         }
@@ -98,7 +96,8 @@ impl Login {
     }
 
     fn finish(mut self) -> GwctlOutput {
-        let (mut out, mut err) = (String::new(), String::new());
+        let mut out = String::new();
+        let mut err = String::new();
         self.errors.read_to_string(&mut err).unwrap();
         self.process
             .stdout
@@ -138,7 +137,8 @@ fn visit(url: &str) -> u16 {
 #[test]
 #[ignore = "needs Python with oidc-provider-mock: run `cargo xtask test`"]
 fn people_log_in_and_keep_their_access_while_the_provider_is_down() {
-    let (dir, provider) = (tempfile::tempdir().unwrap(), IdentityProvider::start());
+    let dir = tempfile::tempdir().unwrap();
+    let provider = IdentityProvider::start();
     let (cluster, admin) = formed(dir.path());
     let [(ana, options), (bob, _)] =
         ["ana", "bob"].map(|name| newcomer(dir.path(), name, &cluster));
@@ -252,11 +252,9 @@ fn job(provider: &Provider, changes: &Value) -> Value {
 
 #[test]
 fn pipelines_log_in_with_their_jwt_and_log_out() {
-    let (dir, github, gitlab) = (
-        tempfile::tempdir().unwrap(),
-        Provider::start(),
-        Provider::start(),
-    );
+    let dir = tempfile::tempdir().unwrap();
+    let github = Provider::start();
+    let gitlab = Provider::start();
     let (cluster, admin) = formed(dir.path());
     set_from_recipe(
         &admin,
@@ -272,10 +270,8 @@ fn pipelines_log_in_with_their_jwt_and_log_out() {
             &format!("{jwt}\n"),
         )
     };
-    let (valid, label) = (
-        job(&github, &json!({})),
-        "github:repo:corp/gateway:ref:refs/heads/main",
-    );
+    let valid = job(&github, &json!({}));
+    let label = "github:repo:corp/gateway:ref:refs/heads/main";
 
     // The first login takes the cluster from the environment.
     let file = dir.path().join("jwt");

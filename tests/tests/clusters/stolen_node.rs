@@ -30,10 +30,8 @@ fn start_stub(status: &'static str, answer: &Value) -> (SocketAddr, String) {
             .with_single_cert(vec![made.cert.der().clone()], key)
             .unwrap(),
     );
-    let (listener, body) = (
-        TcpListener::bind("127.0.0.1:0").unwrap(),
-        answer.to_string(),
-    );
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let body = answer.to_string();
     let address = listener.local_addr().unwrap();
     std::thread::spawn(move || {
         for tcp in listener.incoming().flatten() {
@@ -74,7 +72,8 @@ fn a_stolen_node_cannot_change_the_context_of_another_cluster() {
     answer["members"][0]["admin"] = json!("thief.example:9000");
     answer["pem"] = cluster.formed["ca_certificate"].clone();
     answer["ca_certificate"] = json!(start_liar(&Value::Null).1);
-    (answer["waiting"], answer["remaining"]) = (json!([]), json!([]));
+    answer["waiting"] = json!([]);
+    answer["remaining"] = json!([]);
     for (name, command, members) in [
         ("one", "status", answer["members"].clone()),
         ("two", "rotate-secrets", json!({})),

@@ -33,7 +33,8 @@ fn start(gwctl: &Gwctl, options: &str, when: &str) -> (Child, Lines<BufReader<Ch
 
 #[test]
 fn a_tap_shows_all_nodes_and_is_limited_by_roles_and_numbers() {
-    let (dir, origin) = (tempfile::tempdir().unwrap(), Origin::start());
+    let dir = tempfile::tempdir().unwrap();
+    let origin = Origin::start();
     let (mut cluster, gwctl) = formed(dir.path());
     let second = cluster.join();
     cluster.route_to(&origin, 0);
@@ -139,10 +140,8 @@ fn a_tap_ends_with_its_token() {
 
 #[test]
 fn a_node_that_has_missed_the_deletion_of_a_token_cannot_tap_the_others() {
-    let (cluster, dir) = (
-        phalanx_tests::Cluster::form_linked(3),
-        tempfile::tempdir().unwrap(),
-    );
+    let cluster = phalanx_tests::Cluster::form_linked(3);
+    let dir = tempfile::tempdir().unwrap();
     let leader = cluster.leader();
     let [lagging, other] = cluster.others(leader)[..] else {
         panic!("there are two followers")
@@ -170,10 +169,8 @@ fn a_node_that_has_missed_the_deletion_of_a_token_cannot_tap_the_others() {
 
     let ca = dir.path().join("ca.pem");
     std::fs::write(&ca, cluster.formed["ca_certificate"].as_str().unwrap()).unwrap();
-    let (address, token) = (
-        cluster.nodes[lagging].admin_tls,
-        made["token"].as_str().unwrap(),
-    );
+    let address = cluster.nodes[lagging].admin_tls;
+    let token = made["token"].as_str().unwrap();
     let tap = Gwctl::new(dir.path()).run(&format!(
         "--address {address} --ca {} --token {token} tap --for 1s",
         ca.display()

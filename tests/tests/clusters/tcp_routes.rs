@@ -42,10 +42,8 @@ fn greeter() -> SocketAddr {
 /// that the client requested.
 fn tls_target(host: &str) -> (SocketAddr, CertificateDer<'static>) {
     let generated = rcgen::generate_simple_self_signed([host.to_owned()]).unwrap();
-    let (certificate, key) = (
-        generated.cert.der().clone(),
-        PrivateKeyDer::Pkcs8(generated.signing_key.serialize_der().into()),
-    );
+    let certificate = generated.cert.der().clone();
+    let key = PrivateKeyDer::Pkcs8(generated.signing_key.serialize_der().into());
     let config = ServerConfig::builder_with_provider(Arc::new(default_provider()));
     let config = config
         .with_safe_default_protocol_versions()
@@ -125,7 +123,8 @@ impl TestCluster {
     fn form(count: usize) -> Self {
         let mut cluster = Cluster::form(count);
         let ports = || (0..count).map(|_| free_port()).collect();
-        let (tls, tcp): (Vec<SocketAddr>, Vec<SocketAddr>) = (ports(), ports());
+        let tls: Vec<SocketAddr> = ports();
+        let tcp: Vec<SocketAddr> = ports();
         for (index, node) in cluster.nodes.iter_mut().enumerate() {
             node.environment
                 .insert("PHALANX_PROXY_TLS".to_owned(), tls[index].to_string());
@@ -167,7 +166,8 @@ impl TestCluster {
 #[test]
 fn all_nodes_use_a_tcp_route_and_still_terminate_tls_for_other_hosts() {
     let served = TestCluster::form(3);
-    let (target, (vault, certificate)) = (greeter(), tls_target("vault.example"));
+    let target = greeter();
+    let (vault, certificate) = tls_target("vault.example");
     let output = served.gwctl(
         1,
         &format!("tcp-route add greet --listener greet --to {target} --wait all"),
@@ -192,10 +192,8 @@ fn all_nodes_use_a_tcp_route_and_still_terminate_tls_for_other_hosts() {
     // A certificate for one host takes precedence over a TCP route with a wildcard, so the gateway
     // terminates TLS for that host.
     let own = rcgen::generate_simple_self_signed(["www.example".to_owned()]).unwrap();
-    let (chain, key) = (
-        served.file("c.pem", &own.cert.pem()),
-        served.file("k.pem", &own.signing_key.serialize_pem()),
-    );
+    let chain = served.file("c.pem", &own.cert.pem());
+    let key = served.file("k.pem", &own.signing_key.serialize_pem());
     served.gwctl(0, "route add all --respond 200:ended");
     served.gwctl(
         0,

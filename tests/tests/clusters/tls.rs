@@ -62,10 +62,8 @@ impl TestCluster {
 
     fn create_certificate(&self, name: &str) -> TestCertificate {
         let made = rcgen::generate_simple_self_signed(["a.example".to_owned()]).unwrap();
-        let (chain_file, key_file) = (
-            self.dir.path().join(name),
-            self.dir.path().join(format!("{name}.key")),
-        );
+        let chain_file = self.dir.path().join(name);
+        let key_file = self.dir.path().join(format!("{name}.key"));
         let key = made.signing_key.serialize_pem();
         std::fs::write(&chain_file, made.cert.pem()).unwrap();
         std::fs::write(&key_file, &key).unwrap();
@@ -120,7 +118,8 @@ impl TestCluster {
     }
 
     fn put(&self, index: usize, made: &TestCertificate) -> String {
-        let (chain, key) = (made.chain_file.display(), made.key_file.display());
+        let chain = made.chain_file.display();
+        let key = made.key_file.display();
         self.gwctl(
             index,
             &format!("certificate set shop --chain {chain} --key {key} --wait all"),
@@ -159,10 +158,8 @@ fn get(stream: &mut Stream) -> std::io::Result<Answer> {
 fn all_nodes_use_a_certificate_and_none_reveals_its_key() {
     let served = TestCluster::form(3);
     served.cluster.route_to(&Origin::start(), 0);
-    let (old, new) = (
-        served.create_certificate("old"),
-        served.create_certificate("new"),
-    );
+    let old = served.create_certificate("old");
+    let new = served.create_certificate("new");
     let output = served.put(1, &old);
     assert!(
         output.contains("create certificate shop") || output.contains("certificate shop"),
@@ -338,16 +335,15 @@ fn session_tickets_end_with_the_removal_of_a_node_and_the_replacement_of_secrets
 #[test]
 #[ignore = "needs curl and openssl: run `cargo xtask test`"]
 fn a_revoked_client_certificate_fails_on_all_nodes() {
-    let (mut served, origin) = (TestCluster::form(2), Origin::start());
+    let mut served = TestCluster::form(2);
+    let origin = Origin::start();
     served.cluster.route_to(&origin, 0);
     let (is_made, output) = served.shell(include_str!("revocation_lists.sh"));
     assert!(is_made, "{output}");
     let made = served.create_certificate("a");
     served.put(0, &made);
-    let (dir, gwctl) = (
-        served.dir.path().display().to_string(),
-        Gwctl::new(served.dir.path()),
-    );
+    let dir = served.dir.path().display().to_string();
+    let gwctl = Gwctl::new(served.dir.path());
     let socket = served.cluster.admin(0).socket().display().to_string();
     let set = |options: &str| {
         format!("--socket {socket} certificate set shop {options} --wait all --timeout 60s")

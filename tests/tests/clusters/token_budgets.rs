@@ -65,7 +65,8 @@ fn by_header() -> Value {
 fn send(proxy: SocketAddr, tenant: &str, cost: u64) -> bool {
     // The body itself counts as 4 tokens.
     let body = format!("{{\"max_tokens\":{}}}\n", RESERVED - 4);
-    let (path, headers) = (format!("/{cost}/messages"), [("x-tenant", tenant)]);
+    let path = format!("/{cost}/messages");
+    let headers = [("x-tenant", tenant)];
     let answer = http::exchange(
         &mut http::connect(proxy).unwrap(),
         "POST",
@@ -81,7 +82,8 @@ fn send(proxy: SocketAddr, tenant: &str, cost: u64) -> bool {
 impl Budget {
     fn start(fields: &Value) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let (address, gate) = (listener.local_addr().unwrap(), Arc::new(RwLock::new(())));
+        let address = listener.local_addr().unwrap();
+        let gate = Arc::new(RwLock::new(()));
         let shared = gate.clone();
         thread::spawn(move || {
             for stream in listener.incoming().flatten() {
@@ -91,7 +93,8 @@ impl Budget {
         });
         let cluster = Cluster::form(3);
         let mut policy = fields.clone();
-        (policy["type"], policy["by"]) = (json!("quota"), json!({"header": "x-tenant"}));
+        policy["type"] = json!("quota");
+        policy["by"] = json!({"header": "x-tenant"});
         let document = json!({
             "version": 1,
             "policies": {"tokens": policy},
@@ -199,7 +202,8 @@ fn refunds_reach_all_nodes_and_survive_a_restart(fields: &Value) {
     budget.wait_for_usage("a", 30);
 
     // An open reservation counts, but is not in the Raft log.
-    let (closed, proxy) = (budget.gate.write().unwrap(), budget.proxy(1));
+    let closed = budget.gate.write().unwrap();
+    let proxy = budget.proxy(1);
     let client = thread::spawn(move || send(proxy, "a", 5));
     let open = until("the node counts the reservation", || {
         budget

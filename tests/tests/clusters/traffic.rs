@@ -37,7 +37,8 @@ fn complete(cluster: &Cluster, index: usize, query: &str) -> Value {
 
 #[test]
 fn every_request_is_counted_once_and_any_node_knows_it() {
-    let (mut cluster, origin) = (Cluster::form(3), Origin::start());
+    let mut cluster = Cluster::form(3);
+    let origin = Origin::start();
     let document = json!({
         "version": 1,
         "upstreams": {"u": {"targets": [{"address": origin.address.to_string()}]}, "down": {"targets": [{"address": "127.0.0.1:1"}]}},
@@ -153,7 +154,8 @@ fn every_request_is_counted_once_and_any_node_knows_it() {
 
 #[test]
 fn the_numbers_outlive_the_nodes_that_have_counted_them() {
-    let (mut cluster, origin) = (Cluster::form(3), Origin::start());
+    let mut cluster = Cluster::form(3);
+    let origin = Origin::start();
     cluster.route_to(&origin, 0);
     let ids: Vec<u64> = (0..3).map(|index| cluster.admin(index).id()).collect();
     for (at, proxy) in cluster.proxies(&[0, 1, 2]).into_iter().enumerate() {
@@ -220,7 +222,8 @@ fn a_plan_names_recent_requests_that_would_get_another_route() {
     let (mut cluster, gwctl) = formed(dir.path());
     cluster.join();
     let route = |matcher: Value| json!({"match": [matcher], "respond": {"status": 200}});
-    let (orders, old) = (json!({"prefix": "/orders"}), json!({"prefix": "/old"}));
+    let orders = json!({"prefix": "/orders"});
+    let old = json!({"prefix": "/old"});
     let first =
         json!({"orders": route(json!({"path": orders})), "old": route(json!({"path": old}))});
     let document = json!({"version": 1, "routes": first}).to_string();

@@ -74,7 +74,8 @@ fn the_audit_log_has_a_trial_before_its_first_request_is_sent() {
 
 #[test]
 fn during_a_freeze_and_without_a_quorum_only_trials_that_affect_no_secret_run() {
-    let (mut cluster, server) = (Cluster::form(3), Origin::start());
+    let mut cluster = Cluster::form(3);
+    let server = Origin::start();
     let admin = cluster.admin(0).clone();
     admin.must("PUT", "/v1/secrets/idp?wait=all", &json!({"value": "hush"}));
     let sign =

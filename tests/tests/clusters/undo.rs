@@ -36,7 +36,9 @@ fn behaviour(cluster: &Cluster) -> (Value, Vec<u16>) {
 #[test]
 fn a_rollback_brings_back_the_config_and_the_choice_of_routes() {
     let cluster = Cluster::form(1);
-    let (admin, mut rng, mut seen) = (cluster.admin(0), Rng::new(26, 0), Vec::new());
+    let admin = cluster.admin(0);
+    let mut rng = Rng::new(26, 0);
+    let mut seen = Vec::new();
     for number in 0..80 {
         let header = *rng.choose(&HEADERS);
         let path = format!("/v1/routes/{header}?wait=all");
@@ -92,7 +94,8 @@ fn every_change_has_its_event_and_every_event_its_change_although_leaders_are_ki
     let made = AtomicUsize::new(0);
     thread::scope(|scope| {
         for writer in 0..8 {
-            let (admins, made) = (&admins, &made);
+            let admins = &admins;
+            let made = &made;
             scope.spawn(move || write_routes(admins, writer, made, CHANGES));
         }
         for goal in [50, 150] {

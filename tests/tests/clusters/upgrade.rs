@@ -68,7 +68,8 @@ fn names_node(reason: &str, id: u64) -> bool {
 
 #[test]
 fn a_new_feature_waits_for_the_last_node_and_until_then_all_can_go_back() {
-    let (mut cluster, origin) = (Cluster::form(3), Origin::start());
+    let mut cluster = Cluster::form(3);
+    let origin = Origin::start();
     cluster.route_to(&origin, 0);
     let load = Load::start_balanced(&cluster.members(), 6, 600, "/load");
     for build in [Build::Newer, Build::Older] {

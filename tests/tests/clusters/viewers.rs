@@ -75,10 +75,8 @@ fn send_requests(cluster: &Cluster) -> String {
     let form = ("content-type", "application/x-www-form-urlencoded");
     headers.extend([("cookie", "a=hush"), ("authorization", "Bearer hush"), form]);
     http::get(proxy, "/guarded?q=hush", &headers).unwrap();
-    let (mut connection, body) = (
-        http::connect(proxy).unwrap(),
-        b"comment=hush<script>&hush<script>=1",
-    );
+    let mut connection = http::connect(proxy).unwrap();
+    let body = b"comment=hush<script>&hush<script>=1";
     let refused =
         http::exchange(&mut connection, "POST", "/shielded?q=hush", &headers, body).unwrap();
     refused.json()["request_id"].as_str().unwrap().to_owned()
@@ -134,8 +132,10 @@ fn requests(method: &str, path: &str, document: &Value, attack: &str) -> Vec<(St
 
 #[test]
 fn no_operation_shows_a_viewer_a_credential_or_the_content_of_a_client() {
-    let (cluster, origin) = (Cluster::form(1), Origin::start());
-    let (admin, document) = (cluster.admin(0), document(&origin));
+    let cluster = Cluster::form(1);
+    let origin = Origin::start();
+    let admin = cluster.admin(0);
+    let document = document(&origin);
     admin.must("PUT", "/v1/secrets/stored", &json!({"value": MARKER}));
     admin.must(
         "POST",

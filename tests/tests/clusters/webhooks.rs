@@ -48,7 +48,8 @@ impl Receiver {
 }
 
 fn respond(mut stream: &TcpStream, notifications: &Mutex<Vec<Value>>) -> io::Result<()> {
-    let (mut reader, mut head) = (BufReader::new(stream), String::new());
+    let mut reader = BufReader::new(stream);
+    let mut head = String::new();
     while reader.read_line(&mut head)? > 2 {}
     let Some(length) = head
         .lines()
@@ -86,7 +87,8 @@ fn put(cluster: &Cluster, path: &str, spec: Value) -> Value {
 
 #[test]
 fn each_problem_arrives_once_while_the_leader_and_the_quorum_are_lost() {
-    let (mut cluster, receiver) = (Cluster::form(3), Receiver::start());
+    let mut cluster = Cluster::form(3);
+    let receiver = Receiver::start();
     let active =
         json!({"http": {"path": "/"}, "interval": "250ms", "timeout": "250ms", "unhealthy": 2});
     let targets = json!([{"address": free_port().to_string()}]);
@@ -166,7 +168,9 @@ fn each_problem_arrives_once_while_the_leader_and_the_quorum_are_lost() {
 
 #[test]
 fn a_receiver_that_asks_for_a_pause_gets_one_request() {
-    let (cluster, busy, other) = (Cluster::form(2), Receiver::start(), Receiver::start());
+    let cluster = Cluster::form(2);
+    let busy = Receiver::start();
+    let other = Receiver::start();
     for (name, receiver) in [("busy", &busy), ("alerts", &other)] {
         let targets = json!([{"address": receiver.address.to_string()}]);
         put(
@@ -211,7 +215,8 @@ fn a_test_notification_is_relayed_uses_the_secret_path_and_reports_the_status() 
         dns.set_addresses("pager.test", &[address]);
         BTreeMap::from([("PHALANX_DNS_SERVERS".to_owned(), dns.address.to_string())])
     });
-    let (mut cluster, receiver) = (Cluster::form_of(gwnode(), wrong, 3), Receiver::start());
+    let mut cluster = Cluster::form_of(gwnode(), wrong, 3);
+    let receiver = Receiver::start();
     cluster.nodes[2].stop();
     cluster.nodes[2].environment = right;
     cluster.nodes[2].start();

@@ -96,7 +96,8 @@ impl<'a> Writer<'a> {
             }
             ("array", ..) => format!("Array<{}>", self.write(&schema["items"], indent)),
             ("object", _, Some(fields)) => {
-                let (inner, mut text) = (format!("{indent}  "), "{\n".to_owned());
+                let inner = format!("{indent}  ");
+                let mut text = "{\n".to_owned();
                 for (name, field) in fields {
                     let is_required = schema["required"]
                         .as_array()

@@ -17,7 +17,8 @@ fn root() -> PathBuf {
 
 /// Tells the unpacked programs where their libraries, modules and fonts are.
 pub(super) fn set_environment(sh: &Shell) -> Result<()> {
-    let (root, multiarch) = (root(), format!("{}-linux-gnu", std::env::consts::ARCH));
+    let root = root();
+    let multiarch = format!("{}-linux-gnu", std::env::consts::ARCH);
     let libraries = root.join("usr/lib").join(&multiarch);
     let folders = [
         libraries.clone(),
@@ -30,7 +31,8 @@ pub(super) fn set_environment(sh: &Shell) -> Result<()> {
     sh.set_var("LUA_PATH", root.join("usr/share/lua/5.1/?.lua;;"));
     sh.set_var("LUA_CPATH", libraries.join("lua/5.1/?.so;;"));
     let fonts = tools_dir().join("fonts.conf");
-    let (unpacked, cache) = (root.join("usr/share/fonts"), tools_dir().join("font-cache"));
+    let unpacked = root.join("usr/share/fonts");
+    let cache = tools_dir().join("font-cache");
     let folders = format!(
         "<dir>/usr/share/fonts</dir><dir>{}</dir>",
         unpacked.display()
@@ -96,7 +98,8 @@ fn download(sh: &Shell, packages: &[&str], dependencies: &[&str]) -> Result<()> 
         " (with dependencies)"
     };
     announce(&(packages.join(", ") + more), "Debian");
-    let (root, downloads) = (root(), tools_dir().join("apt/downloads"));
+    let root = root();
+    let downloads = tools_dir().join("apt/downloads");
     sh.remove_path(&downloads)?;
     let _inside = sh.push_dir(sh.create_dir(&downloads)?);
     apt(sh, packages)?

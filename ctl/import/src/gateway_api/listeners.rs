@@ -68,7 +68,8 @@ fn addresses(gateway: &Node, listener: &Node) -> Vec<Listener> {
     if all.is_empty() {
         let mut any = Listener::parse(&port.to_string());
         if is_private(gateway) {
-            (any.host, any.reach) = (name(gateway).to_owned(), Reach::Private);
+            any.host = name(gateway).to_owned();
+            any.reach = Reach::Private;
         }
         all.push(any);
     }

@@ -101,7 +101,8 @@ impl References for Translator<'_> {
 
 /// Sets the treatment of a rule from the fields of a route. The rule already has its policies.
 fn treat(rule: &mut Rule, action: &Value) {
-    let (treatment, request) = (&mut rule.treatment, &action["request"]);
+    let treatment = &mut rule.treatment;
+    let request = &action["request"];
     treatment.request = from_value(request["headers"].clone()).unwrap_or_default();
     treatment.response = from_value(action["response"]["headers"].clone()).unwrap_or_default();
     treatment.host = request["host"].as_str().map(str::to_ascii_lowercase);

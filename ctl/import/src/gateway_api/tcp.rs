@@ -27,7 +27,8 @@ impl<'m> Manifests<'m> {
         let backends: Value = backends
             .map(|backend| to_json("backendRefs", backend))
             .collect();
-        let (node, mut rule) = (spec.list("rules").first().unwrap_or(spec), Rule::default());
+        let node = spec.list("rules").first().unwrap_or(spec);
+        let mut rule = Rule::default();
         let mut translator = Translator {
             output: &mut self.output,
             route,
@@ -59,10 +60,8 @@ impl<'m> Manifests<'m> {
         if !is_on_https && !names.is_empty() {
             object["listeners"] = json!(names);
             let ports = listeners.iter().filter_map(|listener| {
-                let (name, port) = (
-                    crate::text::name(listener.text("name")?),
-                    listener.number("port")?,
-                );
+                let name = crate::text::name(listener.text("name")?);
+                let port = listener.number("port")?;
                 Some(format!("{name}=0.0.0.0:{port}"))
             });
             let ports = ports.collect::<Vec<_>>().join(",");

@@ -225,8 +225,8 @@ impl Kong<'_> {
                 let policies: Value = policies
                     .map(|policy| (policy.clone(), limits.clone()))
                     .collect();
-                let (preferred_name, group) =
-                    (format!("{name}-limits"), json!({"policies": policies}));
+                let preferred_name = format!("{name}-limits");
+                let group = json!({"policies": policies});
                 let group = self.output.add(
                     Kind::Group,
                     &preferred_name,

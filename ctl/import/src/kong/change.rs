@@ -46,10 +46,13 @@ fn change_headers(config: &Node, message: &str, headers: &mut Headers) -> BTreeS
         }
         values
     };
-    let (added, replaced, appended) = (values("add"), values("replace"), values("append"));
+    let added = values("add");
+    let replaced = values("replace");
+    let appended = values("append");
     // Kong adds a header only if it is missing, and replaces it only if it is there.
     for name in added.keys().chain(replaced.keys()) {
-        let (all, key) = (format!("{message}.headers"), literal(name));
+        let all = format!("{message}.headers");
+        let key = literal(name);
         let expression = match (replaced.get(name), added.get(name)) {
             (_, Some(new)) if headers.remove.contains(name) => new.clone(),
             (Some(other), Some(new)) if other == new => new.clone(),

@@ -126,7 +126,8 @@ impl Kong<'_> {
             }
         };
         let mut policy = self.token_policy(issuer, config, &credential.position);
-        (policy["keys"], policy["consumer"]) = (keys, json!(literal(consumer)));
+        policy["keys"] = keys;
+        policy["consumer"] = json!(literal(consumer));
         Ok(policy)
     }
 

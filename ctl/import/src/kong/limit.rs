@@ -70,7 +70,8 @@ impl Kong<'_> {
         let mut names = Vec::new();
         for (kind, end, fields) in kinds {
             let Some(mut policy) = fields else { continue };
-            (policy["type"], policy["by"]) = (json!(kind), by.clone());
+            policy["type"] = json!(kind);
+            policy["by"] = by.clone();
             if config.is_on("hide_client_headers") {
                 policy["headers"] = json!(false);
             }

@@ -262,7 +262,8 @@ fn regex(found: &str, is_stripped: bool, base: &str, rule: &mut Rule) -> (Path, 
     };
     // Kong strips the matched part, which is the whole path for such expressions.
     let covers_all = found.ends_with('$') || found.ends_with(".*") || found.ends_with(".+");
-    let (found, rest) = (found.trim_start_matches('^'), text::group("rest"));
+    let found = found.trim_start_matches('^');
+    let rest = text::group("rest");
     let parts = |regex: String, new: String| {
         (
             Path::Regex(regex),

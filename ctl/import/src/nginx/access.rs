@@ -90,7 +90,9 @@ impl<'n> Nginx<'n> {
         let Some(list) = lists.into_iter().find(|list| !list.is_empty()) else {
             return;
         };
-        let (mut allowed, mut denied, mut ends_with_deny) = (Vec::new(), Vec::new(), false);
+        let mut allowed = Vec::new();
+        let mut denied = Vec::new();
+        let mut ends_with_deny = false;
         for directive in &list {
             match (directive.name.as_str(), directive.first()) {
                 (name, "all") => {
@@ -300,7 +302,8 @@ impl<'n> Nginx<'n> {
                     "`limit_req` without `nodelay` delays a burst. Here the target gets it at once";
                 self.report(Effect::Changed, limit, text, rule);
             }
-            let (requests, per_ms) = (requests.parse::<u64>().ok()?, time(&format!("1{unit}"))?);
+            let requests = requests.parse::<u64>().ok()?;
+            let per_ms = time(&format!("1{unit}"))?;
             let burst = text::burst(burst.saturating_add(1), requests, per_ms);
             let limit = json!({"requests": requests, "per": format!("1{unit}"), "burst": burst});
             json!({"type": "rate-limit", "limit": limit})

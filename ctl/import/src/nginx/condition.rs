@@ -29,7 +29,8 @@ impl<'n> Nginx<'n> {
         path: &Path,
         scope: &Scope<'n>,
     ) -> (Vec<Rule>, Vec<Rule>) {
-        let (mut rules, mut other_hosts) = (Vec::new(), Vec::new());
+        let mut rules = Vec::new();
+        let mut other_hosts = Vec::new();
         for block in scope
             .own()
             .iter()
@@ -179,7 +180,8 @@ fn compare_hosts(text: &str, rule: &Rule) -> Option<(bool, Vec<String>)> {
 /// Parses a condition such as `$request_method = POST`.
 pub(super) fn parse(text: &str, path: &Path) -> Option<Branch> {
     let mut words = text.splitn(3, ' ');
-    let (variable, operator) = (words.next()?.strip_prefix('$')?, words.next()?);
+    let variable = words.next()?.strip_prefix('$')?;
+    let operator = words.next()?;
     // `$https` and `$ssl_protocol` are empty for plain HTTP.
     let (variable, value) = match (variable, words.next().unwrap_or_default()) {
         ("https" | "ssl_protocol", "") => ("scheme", "http"),

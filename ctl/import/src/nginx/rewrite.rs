@@ -138,7 +138,8 @@ impl<'r> PrefixRewrite<'r> {
                 && !text.contains(['$', '(', '[', '*', '+', '{'])
         };
         ENDS.iter().find_map(|(end, new_end)| {
-            let (old, new) = (found.strip_suffix(end)?, to.strip_suffix(new_end)?);
+            let old = found.strip_suffix(end)?;
+            let new = to.strip_suffix(new_end)?;
             let needs_slash = matches!(*end, "/(.*)" | "(/.*)");
             (is_plain(old) && is_plain(new)).then_some(Self {
                 old,

@@ -69,7 +69,8 @@ pub(super) fn replace_own_name(server: &mut Directive) {
     let is_only_host =
         names.len() == 1 && names[0] == first && first != "localhost" && !is_marked_default(server);
     let name = if is_only_host { "$host" } else { first };
-    let (name, first) = (name.to_owned(), first.to_owned());
+    let name = name.to_owned();
+    let first = first.to_owned();
     replace(&mut server.block, &name, &first);
 }
 
@@ -122,7 +123,8 @@ impl<'n> Server<'n> {
         }));
         let mut servers: Vec<Self> = Vec::new();
         for mut server in candidates {
-            let (node, name) = (server.node, server.name());
+            let node = server.node;
+            let name = server.name();
             // Closed routes must not take the requests of a public server.
             if server.is_internal
                 && (server.hosts.is_empty() || servers.iter().any(|one| one.serves(&server)))
@@ -147,7 +149,8 @@ impl<'n> Server<'n> {
                 skip(node, &name, text, output);
                 continue;
             }
-            let (plain, tls) = (server.accepts_plain, server.accepts_tls);
+            let plain = server.accepts_plain;
+            let tls = server.accepts_tls;
             let rivals = || {
                 servers
                     .iter()

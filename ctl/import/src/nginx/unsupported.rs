@@ -153,7 +153,8 @@ impl Nginx<'_> {
             .iter()
             .filter(|directive| !directive.is_read.get() && !is_neutral(directive))
         {
-            let (name, first) = (directive.name.as_str(), directive.first());
+            let name = directive.name.as_str();
+            let first = directive.first();
             let what = match name {
                 // Other variables are expanded or reported where they are used.
                 "set" if first != "$limit_rate" && value::translate(first).is_none() => continue,

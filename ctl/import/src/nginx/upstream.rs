@@ -98,7 +98,8 @@ impl Nginx<'_> {
                 .filter(|limit| *limit > 0)
                 .unwrap_or(60_000)
         };
-        let (connect, read) = (limit("connect"), limit("read"));
+        let connect = limit("connect");
+        let read = limit("read");
         let capped = |time: u64| milliseconds(time.min(TIMEOUT_MS_MAX));
         let mut timeout = json!({"connect": capped(connect), "response": capped(read)});
         if read > IDLE_MS {

@@ -55,7 +55,8 @@ impl<'n> Nginx<'n> {
         if set.name != "set" {
             return false;
         }
-        let (mut found, mut next) = (vec![set.first()], 0);
+        let mut found = vec![set.first()];
+        let mut next = 0;
         while let Some(&variable) = found.get(next) {
             // Setting a built-in variable such as `$args` changes the request.
             if value::translate(variable).is_some() || !follow(self.http, variable, &mut found) {

@@ -89,7 +89,8 @@ fn preserve_exact_path(rules: &mut Vec<Rule>, at: usize, exact: &Condition, outp
         .filter(|other| rule.shares_host(other))
         .collect();
     others.sort_by_key(|other| other.rank);
-    let (mut copies, mut is_taken) = (Vec::new(), false);
+    let mut copies = Vec::new();
+    let mut is_taken = false;
     let candidates = others
         .iter()
         .flat_map(|other| other.conditions.iter().map(move |one| (*other, one)));

@@ -76,8 +76,9 @@ impl Output {
         let is_acme = chain
             .split('/')
             .any(|folder| ACME_FOLDERS.contains(&folder.trim_start_matches('.')));
-        let (preferred_name, hosts, position) =
-            (preferred_name.to_owned(), hosts.to_vec(), position.clone());
+        let preferred_name = preferred_name.to_owned();
+        let hosts = hosts.to_vec();
+        let position = position.clone();
         self.certificates.push(Certificate {
             preferred_name,
             chain: chain.to_owned(),
@@ -103,7 +104,8 @@ impl Output {
                 .any(|known| known.files.is_empty() && known.hosts == hosts)
             {
                 let preferred_name = hosts.first().cloned().unwrap_or_default();
-                let (files, position) = (String::new(), position.clone());
+                let files = String::new();
+                let position = position.clone();
                 self.certificates.push(Certificate {
                     preferred_name,
                     chain: String::new(),
@@ -180,10 +182,8 @@ impl Output {
                 .iter()
                 .map(|host| format!(" --host {}", text::shell(host)))
                 .collect();
-            let (add, set) = (
-                format!("gwctl certificate add {name}"),
-                format!("gwctl certificate set {name}"),
-            );
+            let add = format!("gwctl certificate add {name}");
+            let set = format!("gwctl certificate set {name}");
             let mut commands = Vec::from_iter((!files.is_empty()).then(|| format!("{set}{files}")));
             if !is_acme || hosts.is_empty() || hosts.len() > ACME_HOSTS_MAX {
                 self.report_no_renewal(&position);

@@ -189,7 +189,8 @@ fn find_route_with_slash<'r>(
 /// True if `rule` is open, and sets or removes a request header that `than` leaves to the client,
 /// or copies from the request.
 fn scrubs_more_headers(rule: &Rule, than: &Rule) -> bool {
-    let (own, other) = (&rule.treatment.request, &than.treatment.request);
+    let own = &rule.treatment.request;
+    let other = &than.treatment.request;
     let mut names = own.set.keys().chain(&own.remove);
     let is_left = |name: &String| match other.set.get(name) {
         Some(value) => {

@@ -106,7 +106,8 @@ pub(super) fn read(
             .map(|(name, _)| name.to_owned())
             .collect()
     };
-    let (mut routers, mut services) = (names("routers"), names("services"));
+    let mut routers = names("routers");
+    let mut services = names("services");
     if routers.is_empty() && is_enabled == Some(true) && http.get("middlewares").is_none() {
         let text =
             "the container has no router for HTTP. If it relies on `defaultRule`, give it a `rule`";

@@ -11,7 +11,8 @@ const PROBES: [&str; 2] = ["/", "/a/b?c=d"];
 /// Applies the middleware to a rule with one condition. Returns `None` if its requests would need
 /// different redirects.
 pub(super) fn by_regex(config: &Node, rule: &mut Rule) -> Option<()> {
-    let (pattern, replacement) = (config.text("regex")?, config.text("replacement")?);
+    let pattern = config.text("regex")?;
+    let replacement = config.text("replacement")?;
     let is_exact = !rule.hosts.is_empty() && rule.hosts.iter().all(|host| !host.contains('*'));
     if !is_exact || !ignores_path(pattern) {
         return None;

@@ -41,7 +41,8 @@ impl Alternative {
         } else if !other.hosts.is_empty() {
             return Err("a second condition for the host".to_owned());
         }
-        let (one, two) = (&mut both.condition, &other.condition);
+        let one = &mut both.condition;
+        let two = &other.condition;
         if one.path == Path::ANY {
             one.path = two.path.clone();
         } else if two.path != Path::ANY {

@@ -15,7 +15,8 @@ pub(super) fn is_same_user(server: SocketAddr, client: SocketAddr) -> bool {
 }
 
 fn is_same_user_in(table: &str, server: SocketAddr, client: SocketAddr) -> bool {
-    let (server, client) = (format(server), format(client));
+    let server = format(server);
+    let client = format(client);
     let listener = find_socket_owner(table, &server, "00000000:0000");
     find_socket_owner(table, &client, &server)
         .is_some_and(|user| user == ROOT || Some(user) == listener)

@@ -119,7 +119,8 @@ impl Init {
         let name = contexts
             .save(&path)
             .map_or_else(|error| format!("not saved: {error}"), |()| name);
-        let (data, names) = (self.local.data(), client.node_names().await);
+        let data = self.local.data();
+        let names = client.node_names().await;
         output::print(global.output, &formed, |formed| {
             format!(
                 "Cluster {} was created with node {}.\nAdmin token (only shown once): {}\nContext: {}\n\n{}",

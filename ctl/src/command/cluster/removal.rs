@@ -29,7 +29,8 @@ pub(super) async fn remove(global: &Global, node: &str) -> Result<(), Failure> {
         .iter()
         .position(|member| member.id == id)
         .map(|at| status.members.remove(at));
-    let (client, removal) = (global.client()?, RemoveMember { id });
+    let client = global.client()?;
+    let removal = RemoveMember { id };
     if let Some(member) = &member {
         client.addresses.avoid(&member.admin);
     }

@@ -71,7 +71,8 @@ pub(crate) async fn wait(global: &Global, timeout: Duration) -> Result<(), Failu
         ));
     }
     let until = Instant::now() + timeout;
-    let (mut healthy_since, mut revision) = (None, None);
+    let mut healthy_since = None;
+    let mut revision = None;
     loop {
         let result = fetch_and_update_contexts(global).await;
         if result
@@ -197,7 +198,8 @@ fn print(global: &Global, status: &ClusterStatus) -> Result<(), Failure> {
 
 /// Formats notes on zones, a freeze, an unconfirmed change, unfinished removals and pending features.
 fn format_notes(status: &ClusterStatus) -> String {
-    let (mut notes, names) = (String::new(), NodeNames::from(status));
+    let mut notes = String::new();
+    let names = NodeNames::from(status);
     notes += match status.tolerates_zone {
         Some(true) => "The cluster tolerates the loss of any one zone.\n",
         Some(false) => {
@@ -230,7 +232,8 @@ fn format_notes(status: &ClusterStatus) -> String {
         } else {
             "changes"
         };
-        let (done, total) = (size(transfer.done_bytes), size(transfer.total_bytes));
+        let done = size(transfer.done_bytes);
+        let total = size(transfer.total_bytes);
         notes += &format!(
             "Node {} is receiving {what}: {done} of {total}\n",
             names.name(*id)
@@ -246,7 +249,8 @@ fn format_notes(status: &ClusterStatus) -> String {
 
 /// Lists the problems of unhealthy members after an empty line.
 fn format_problems(status: &ClusterStatus) -> String {
-    let (mut lines, names) = (String::new(), NodeNames::from(status));
+    let mut lines = String::new();
+    let names = NodeNames::from(status);
     for MemberStatus {
         id,
         health,

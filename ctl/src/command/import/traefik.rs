@@ -57,7 +57,8 @@ mod tests {
 
     #[test]
     fn links_are_followed_and_a_dangling_one_fails() {
-        let (folder, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let folder = tempfile::tempdir().unwrap();
+        let other = tempfile::tempdir().unwrap();
         fs::write(other.path().join("D.YML"), "").unwrap();
         symlink(other.path(), folder.path().join("linked")).unwrap();
         let arguments = [folder.path().display().to_string()];

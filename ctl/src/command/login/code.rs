@@ -44,8 +44,11 @@ pub(super) async fn authorize(
     })?;
     let (listener, port) = browser::listen().await?;
     let redirect_uri = format!("http://127.0.0.1:{port}/callback");
-    let (state, nonce, verifier) = (random_hex()?, random_hex()?, random_hex()? + &random_hex()?);
-    let (scope, challenge) = (provider.scopes.join(" "), challenge(&verifier));
+    let state = random_hex()?;
+    let nonce = random_hex()?;
+    let verifier = random_hex()? + &random_hex()?;
+    let scope = provider.scopes.join(" ");
+    let challenge = challenge(&verifier);
     let parameters = [
         ("response_type", "code"),
         ("client_id", provider.client_id.as_str()),

@@ -164,7 +164,8 @@ fn save_edits(mut failure: Failure, file: TempPath, set: &str, revision: u64) ->
         }
     };
     let apply = format!("gwctl {set} -f {path}");
-    let (exit, is_collision) = (failure.exit, failure.is_collision());
+    let exit = failure.exit;
+    let is_collision = failure.is_collision();
     failure.hint(match exit {
         // The text is based on an old revision.
         CONFLICT if is_collision => format!(

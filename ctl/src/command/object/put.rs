@@ -414,7 +414,8 @@ fn from_file(source: &Source, kind: Kind, name: &str) -> Result<PreviousObject, 
     let object: Object =
         serde_json::from_value(value).map_err(|error| refused(error.to_string()))?;
     if object.kind != kind {
-        let (found, wanted) = (command_name(object.kind), command_name(kind));
+        let found = command_name(object.kind);
+        let wanted = command_name(kind);
         return Err(refused(format!("this is a {found}, not a {wanted}")));
     }
     // A revision from the file only applies if the file describes the same object.
@@ -465,7 +466,8 @@ mod tests {
             add: vec![text.to_owned()],
             remove: Vec::new(),
         };
-        let (mut route, mut registry) = (json!({}), json!({"type": "kubernetes"}));
+        let mut route = json!({});
+        let mut registry = json!({"type": "kubernetes"});
         add("upstreams=legacy")
             .change::<RouteSpec>(&mut route)
             .unwrap();

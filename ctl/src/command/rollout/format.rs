@@ -51,7 +51,8 @@ fn open_change(change: &OpenChange) -> String {
         note,
         ..
     } = change;
-    let (place, left) = (place(change), format_time(change.left_ms));
+    let place = place(change);
+    let left = format_time(change.left_ms);
     let state = match change.guard_ms {
         Some(_) => format!("is guarded on {place}: {left} left"),
         None => format!("is reverted in {left}, unless somebody confirms it"),
@@ -91,7 +92,8 @@ pub(super) fn progress(change: &OpenChange) -> String {
     if let Some(row @ GuardRow { after, .. }) =
         change.rows.first().filter(|row| row.after.requests > 0)
     {
-        let (requests, errors) = (count(after.requests), part(after.errors, after.requests));
+        let requests = count(after.requests);
+        let errors = part(after.errors, after.requests);
         let client_errors = part(after.client_errors, after.requests);
         line.push_str(&format!(
             "; {}: {errors} errors, {client_errors} 4xx of {requests}",
@@ -259,8 +261,11 @@ Default guard: 5m on one node, then 5m on all nodes
     fn a_running_canary_says_what_its_step_waits_for() {
         let mut rollouts = example();
         let canary = &mut rollouts.canaries[0];
-        (canary.state, canary.percent, canary.reason) = (CanaryState::Running, 100, None);
-        (canary.left_ms, canary.note) = (Some(90_000), Some("too few requests".to_owned()));
+        canary.state = CanaryState::Running;
+        canary.percent = 100;
+        canary.reason = None;
+        canary.left_ms = Some(90_000);
+        canary.note = Some("too few requests".to_owned());
         let text = status(&rollouts);
         assert!(
             text.contains("running  100 %    shop-v2  1m30s  -\n  shop: too few requests\n"),

@@ -112,7 +112,8 @@ async fn wait(global: &Global, revision: Revision) -> Result<GuardReport, Failur
         is_terminal: std::io::stderr().is_terminal(),
         shown: String::new(),
     };
-    let (mut polls, mut misses) = (0_u64, 0);
+    let mut polls = 0_u64;
+    let mut misses = 0;
     loop {
         polls += 1;
         match poll(&client, revision, polls.is_multiple_of(POLLS_PER_READ)).await {

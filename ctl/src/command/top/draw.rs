@@ -173,7 +173,8 @@ fn warnings(state: &State, width: usize) -> Vec<Line<'static>> {
 
 /// Formats the table for `--once`.
 pub(super) fn as_text(snapshot: &Snapshot, scope: &Scope) -> String {
-    let (columns, name) = (columns(scope), scope.view.singular().to_uppercase());
+    let columns = columns(scope);
+    let name = scope.view.singular().to_uppercase();
     let note = Some(note_heading(scope)).filter(|heading| !heading.is_empty());
     let numbers = columns.iter().map(|column| column.heading);
     let mut table = Table::new(
@@ -295,7 +296,8 @@ impl Widths {
     fn fit(scope: &Scope, rows: &[&Row], width: usize) -> Self {
         let longest =
             |text: fn(&Row) -> &str| rows.iter().map(|row| text(row).chars().count()).max();
-        let (name_heading, heading) = (scope.view.singular().len() + 1, note_heading(scope).len());
+        let name_heading = scope.view.singular().len() + 1;
+        let heading = note_heading(scope).len();
         let name = longest(|row| row.name.as_str())
             .unwrap_or(0)
             .max(name_heading);
@@ -365,7 +367,8 @@ fn table(frame: &mut Frame<'_>, area: Rect, state: &mut State) {
         &state.scope.view.singular().to_uppercase(),
         Some(Sort::Name),
     );
-    let (mut head, mut widths) = (vec![Line::default(), Line::raw(name)], vec![1, fitted.name]);
+    let mut head = vec![Line::default(), Line::raw(name)];
+    let mut widths = vec![1, fitted.name];
     head.extend(
         fitted
             .numbers

@@ -128,7 +128,8 @@ impl State {
 
     fn show_snapshot(&mut self, snapshot: Snapshot, now: Instant) {
         let old = std::mem::replace(&mut self.snapshot, snapshot);
-        (self.has_rows, self.failure) = (true, None);
+        self.has_rows = true;
+        self.failure = None;
         let mut old_trends = std::mem::take(&mut self.trends);
         for row in &self.snapshot.rows {
             let mut trend = old_trends.remove(&row.name).unwrap_or_default();
@@ -264,7 +265,10 @@ impl State {
 
     fn type_filter(&mut self, key: Key) {
         match key {
-            Key::Esc => (self.filter, self.is_typing) = (String::new(), false),
+            Key::Esc => {
+                self.filter = String::new();
+                self.is_typing = false;
+            }
             Key::Char('\n') => self.is_typing = false,
             Key::Backspace => drop(self.filter.pop()),
             Key::Char(letter) if !letter.is_control() && self.filter.len() < FILTER_BYTES_MAX => {
@@ -306,7 +310,10 @@ impl State {
     }
 
     fn open(&mut self, scope: Scope) -> Reaction {
-        (self.scope, self.has_rows, self.sorted_at, self.selected) = (scope, false, None, None);
+        self.scope = scope;
+        self.has_rows = false;
+        self.sorted_at = None;
+        self.selected = None;
         self.snapshot.rows.clear();
         self.trends.clear();
         self.filter.clear();

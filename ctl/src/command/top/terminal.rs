@@ -44,15 +44,14 @@ pub(super) struct Screen {
 impl Screen {
     /// Switches to the alternate screen, and begins to read keys.
     pub(super) fn open() -> io::Result<Self> {
-        let (resized, terminated) = (
-            signal(SignalKind::window_change())?,
-            signal(SignalKind::terminate())?,
-        );
+        let resized = signal(SignalKind::window_change())?;
+        let terminated = signal(SignalKind::terminate())?;
         let terminal = Terminal::new(TermionBackend::new(io::stdout()))?;
         let raw = Arc::new(io::stdout().into_raw_mode()?);
         // Restore in a panic hook: by `drop`, the panic message would be lost with the alternate
         // screen.
-        let (report, raw_of_hook) = (std::panic::take_hook(), raw.clone());
+        let report = std::panic::take_hook();
+        let raw_of_hook = raw.clone();
         std::panic::set_hook(Box::new(move |panic| {
             restore(&raw_of_hook);
             report(panic);

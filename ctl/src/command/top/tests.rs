@@ -43,7 +43,8 @@ fn snapshot(view: View, rows: &[(&str, u64, u64)]) -> Snapshot {
         {"upstream": "orders", "target": "10.0.1.12:8080", "state": "ejected", "summary": "ejected", "why": "refused", "failures": 5, "checked": false},
     ]);
     let targets: Vec<_> = from_value(targets).unwrap();
-    let (routes, revision) = (vec!["orders".parse().unwrap()], Some(Revision(41)));
+    let routes = vec!["orders".parse().unwrap()];
+    let revision = Some(Revision(41));
     let problems = vec![FoundProblem {
         routes,
         revision,
@@ -186,7 +187,8 @@ fn problems_keep_the_order_of_the_nodes_and_long_ones_wrap() {
 
 #[test]
 fn rows_keep_their_order_for_five_seconds_and_the_selection_follows_its_row() {
-    let (mut state, begun) = (State::new(None, View::Routes), Instant::now());
+    let mut state = State::new(None, View::Routes);
+    let begun = Instant::now();
     let show = |state: &mut State, after_s, rows: &[(&str, u64, u64)]| {
         state.show(
             Ok(Loaded::Snapshot(snapshot(View::Routes, rows))),

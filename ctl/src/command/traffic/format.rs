@@ -72,10 +72,8 @@ pub(crate) fn time(at_s: u64) -> String {
         .ok()
         .and_then(|at| Timestamp::from_second(at).ok());
     let Some(at) = at else { return String::new() };
-    let (at, now) = (
-        at.to_zoned(TimeZone::system()),
-        Timestamp::now().to_zoned(TimeZone::system()),
-    );
+    let at = at.to_zoned(TimeZone::system());
+    let now = Timestamp::now().to_zoned(TimeZone::system());
     let pattern = if at.date() == now.date() {
         "%H:%M"
     } else {
@@ -427,7 +425,8 @@ mod tests {
         let csv = crate::command::traffic::csv::report;
         let mut shown = example();
         assert!(!text(&shown).to_lowercase().contains("cost") && !csv(&shown).contains("cost"));
-        (shown.total.cost, shown.rows[0].cost) = (52_000, 41_000);
+        shown.total.cost = 52_000;
+        shown.rows[0].cost = 41_000;
         for part in [", cost 52,000 (", " COST ", " 41,000 "] {
             assert!(text(&shown).contains(part), "{}", text(&shown));
         }

@@ -48,7 +48,8 @@ pub(crate) struct Drain {
 impl Drain {
     /// Drains the target, and waits until it is idle.
     pub(super) async fn begin(self, global: &Global) -> Result<(), Failure> {
-        let (client, (body, common)) = (global.client()?, self.request());
+        let client = global.client()?;
+        let (body, common) = self.request();
         client
             .send(Call::new(
                 &DrainTarget {
@@ -81,7 +82,8 @@ impl Drain {
 
     /// Ends the drain, and waits until the nodes know that.
     pub(super) async fn end(self, global: &Global) -> Result<(), Failure> {
-        let (client, (body, common)) = (global.client()?, self.request());
+        let client = global.client()?;
+        let (body, common) = self.request();
         let result = client
             .send(Call::new(
                 &UndrainTarget {
@@ -189,7 +191,8 @@ fn pending_drain(report: &TargetHealthReport, names: &NodeNames) -> Vec<String> 
     let mut lines = Vec::new();
     for item in &report.items {
         for node in &item.nodes {
-            let (name, target) = (names.name(node.node_id), &item.target);
+            let name = names.name(node.node_id);
+            let target = &item.target;
             match (node.has_drain, node.open_requests) {
                 (false, _) => lines.push(format!("{name} does not have the drain of {target} yet")),
                 (true, 0) => {}

@@ -118,7 +118,9 @@ impl Register {
             },
             &self.host.common(),
         );
-        let (mut may_have_arrived, mut has_registered, mut is_failing) = (false, false, false);
+        let mut may_have_arrived = false;
+        let mut has_registered = false;
+        let mut is_failing = false;
         loop {
             let began = Instant::now();
             let result = client.send(call.clone()).await;
@@ -130,7 +132,8 @@ impl Register {
                             "{target} is registered in upstream {upstream}"
                         )));
                     }
-                    (has_registered, is_failing) = (true, false);
+                    has_registered = true;
+                    is_failing = false;
                     began + self.ttl / 3
                 }
                 // A wrong change of the upstream may be undone, and must not end all its registrars.
@@ -239,7 +242,8 @@ impl Host {
     }
 
     fn deregistration(&self, is_dry_run: bool) -> Call<DeregisterResult> {
-        let (name, address) = (self.upstream.clone(), self.target.clone());
+        let name = self.upstream.clone();
+        let address = self.target.clone();
         let operation = DeregisterTarget {
             name,
             address,

@@ -41,7 +41,8 @@ impl Month {
             u64::try_from(day.to_zoned(TimeZone::UTC).ok()?.timestamp().as_second()).ok()
         };
         let month = first_day.ok().and_then(|day| {
-            let (from_s, to_s) = (start_s(day)?, start_s(day.checked_add(1.month()).ok()?)?);
+            let from_s = start_s(day)?;
+            let to_s = start_s(day.checked_add(1.month()).ok()?)?;
             Some(Self {
                 name: day.strftime("%Y-%m").to_string(),
                 from_s,

@@ -94,9 +94,11 @@ where
             .and_then(|word| word.parse::<A>().ok())
             .ok_or(Malformed)
     };
-    let (source, _destination) = (address()?, address()?);
+    let source = address()?;
+    let _destination = address()?;
     let mut port = || words.next().and_then(port).ok_or(Malformed);
-    let (source_port, _destination_port) = (port()?, port()?);
+    let source_port = port()?;
+    let _destination_port = port()?;
     Ok(SocketAddr::new(source.into(), source_port))
 }
 

@@ -166,7 +166,9 @@ impl Source {
 
     fn drop_copy(&mut self, memory: &Cell<usize>) {
         memory.set(memory.get() - self.bytes - self.frames.len() * size_of::<Part>());
-        (self.bytes, self.is_kept, self.frames) = (0, false, Vec::new());
+        self.bytes = 0;
+        self.is_kept = false;
+        self.frames = Vec::new();
     }
 }
 

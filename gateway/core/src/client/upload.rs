@@ -253,7 +253,8 @@ impl Upload {
             let _ = progress.unread.set(body.unread());
         }
         let body = Some(RequestBody::Incoming(body, progress.clone()));
-        let (content, beginning) = (Content::Unread, Bytes::new());
+        let content = Content::Unread;
+        let beginning = Bytes::new();
         Some(Self {
             body,
             progress,
@@ -319,7 +320,8 @@ impl Upload {
         }
         if !F::KEEPS_LENGTH {
             // Later policies must read the changed body.
-            (self.content, self.beginning) = (Content::Unread, Bytes::new());
+            self.content = Content::Unread;
+            self.beginning = Bytes::new();
         }
     }
 

@@ -144,7 +144,8 @@ impl Wire {
     pub fn begin(self: &Rc<Self>, decoder: Decoder, expects: bool) -> Option<RequestBytes> {
         let incoming = &mut *self.incoming.borrow_mut();
         incoming.unsent_100 = expects.then_some(CONTINUE);
-        (incoming.is_unwanted, incoming.is_body_dropped) = (false, false);
+        incoming.is_unwanted = false;
+        incoming.is_body_dropped = false;
         incoming.decoder = decoder;
         incoming.number += 1;
         (!incoming.decoder.is_done()).then(|| RequestBytes {

@@ -65,10 +65,8 @@ mod tests {
     #[test]
     fn a_copy_ends_at_its_limit_or_without_memory_and_has_no_gaps() {
         let memory = Memory::new(8);
-        let (first, second) = (
-            BodyCopy::new(5, memory.reserve(None)),
-            BodyCopy::new(5, memory.reserve(None)),
-        );
+        let first = BodyCopy::new(5, memory.reserve(None));
+        let second = BodyCopy::new(5, memory.reserve(None));
         first.add(b"abcde");
         assert_eq!(
             (first.beginning(9), first.beginning(2)),

@@ -52,14 +52,18 @@ where
     B: Body<Data = Bytes, Error = BodyError> + Unpin,
 {
     // Most bodies arrive in one chunk, which needs no copy.
-    let (mut first, mut joined) = (Bytes::new(), Vec::new());
-    let (mut trailers, mut error, mut missing) = (None, None, None);
+    let mut first = Bytes::new();
+    let mut joined = Vec::new();
+    let mut trailers = None;
+    let mut error = None;
+    let mut missing = None;
     while missing.is_none() {
         let frame = match std::future::poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {
             Some(Ok(frame)) => frame,
             None => break,
             Some(Err(broken)) => {
-                (error, missing) = (Some(broken), Some(Missing::Broken));
+                error = Some(broken);
+                missing = Some(Missing::Broken);
                 break;
             }
         };

@@ -230,10 +230,8 @@ pub fn restore_if_match(request: &mut HeaderMap) {
 /// `;w` before a [`version`] marks a tag that was strong or weak.
 fn original_tag(tag: &str) -> Option<String> {
     let is_version = |digits: &[u8]| digits.len() == 8 && digits.iter().all(u8::is_ascii_hexdigit);
-    let (mut rest, mut prefix) = (
-        tag.strip_prefix("W/").unwrap_or(tag).strip_suffix('"')?,
-        None,
-    );
+    let mut rest = tag.strip_prefix("W/").unwrap_or(tag).strip_suffix('"')?;
+    let mut prefix = None;
     while let Some((start, mark)) = rest.rsplit_once(';') {
         prefix = Some(match mark.as_bytes() {
             b"compressed" => "",

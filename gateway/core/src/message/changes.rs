@@ -105,7 +105,8 @@ impl CompiledHeaders {
             }
             to.into_boxed_slice()
         };
-        let (set, add) = (pairs("set", &spec.set), pairs("add", &spec.add));
+        let set = pairs("set", &spec.set);
+        let add = pairs("add", &spec.add);
         let has_expressions = set
             .iter()
             .chain(&add)

@@ -155,10 +155,8 @@ pub(super) fn without_charset(content_type: &str) -> Option<String> {
 /// zero bytes reveal the encoding, because JSON and most other text begin with ASCII (RFC 4627,
 /// section 3).
 fn detect(bytes: &[u8]) -> Option<(TextEncoding, usize)> {
-    let (little, big) = (
-        TextEncoding::Utf32(u32::from_le_bytes),
-        TextEncoding::Utf32(u32::from_be_bytes),
-    );
+    let little = TextEncoding::Utf32(u32::from_le_bytes);
+    let big = TextEncoding::Utf32(u32::from_be_bytes);
     Some(match bytes {
         [0xef, 0xbb, 0xbf, ..] => (TextEncoding::Other(UTF_8), 3),
         [0xff, 0xfe, 0, 0, ..] => (little, 4),

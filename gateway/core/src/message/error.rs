@@ -318,7 +318,8 @@ impl ErrorResponse {
         }
         if let Some(form) = &self.form {
             if let Some((kind, title)) = form.problem {
-                (document["type"], document["title"]) = (kind.into(), title.into());
+                document["type"] = kind.into();
+                document["title"] = title.into();
             }
             for (member, value) in &form.members {
                 document[member] = value.clone();

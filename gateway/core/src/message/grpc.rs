@@ -106,7 +106,8 @@ impl Call {
             500.. => Code::Unavailable,
             _ => return,
         };
-        (*response.status_mut(), *response.body_mut()) = (StatusCode::OK, ResponseBody::empty());
+        *response.status_mut() = StatusCode::OK;
+        *response.body_mut() = ResponseBody::empty();
         let headers = response.headers_mut();
         headers.remove(header::CONTENT_LENGTH);
         headers.remove(header::CONTENT_ENCODING);

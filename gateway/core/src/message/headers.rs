@@ -227,7 +227,8 @@ pub fn clean_response_trailers(trailers: &mut HeaderMap) {
 /// Removes hop-by-hop response headers, and headers that some parsers could mistake for framing
 /// headers. If `upgrade` is true, `Upgrade` stays.
 pub fn clean_response(headers: &mut HeaderMap, upgrade: bool) {
-    let (mut hop, mut alias) = (false, false);
+    let mut hop = false;
+    let mut alias = false;
     for name in headers.keys() {
         // Fast path for the most common headers.
         if !matches!(
@@ -331,7 +332,8 @@ pub fn replace(headers: &mut HeaderMap, new: impl IntoIterator<Item = (HeaderNam
 
 /// True if the framing headers of a response are invalid or ambiguous (RFC 9112, section 6.3).
 pub fn has_ambiguous_framing(headers: &HeaderMap) -> bool {
-    let (mut has_encoding, mut has_length) = (false, false);
+    let mut has_encoding = false;
+    let mut has_length = false;
     // One pass over all headers is faster than a look-up for each name.
     for (name, value) in headers {
         if name == header::TRANSFER_ENCODING {

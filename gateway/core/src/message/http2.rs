@@ -97,7 +97,8 @@ pub fn to_http1(head: &mut Parts) -> Result<(), ErrorResponse> {
         ));
     }
     let mut parts = std::mem::take(&mut head.uri).into_parts();
-    (parts.scheme, parts.authority) = (None, None);
+    parts.scheme = None;
+    parts.authority = None;
     let has_path = |target: &PathAndQuery| target.as_str().starts_with(['/', '*']);
     let uri = Uri::from_parts(parts)
         .ok()

@@ -146,12 +146,14 @@ impl CompiledMatch {
         if violations.len() > before {
             return None;
         }
-        let (listener, port) = (spec.listener, spec.port);
+        let listener = spec.listener;
+        let port = spec.port;
         let has_connection = scheme.is_some() || listener.is_some() || port.is_some();
         let has_more =
             has_connection || !(methods.is_empty() && headers.is_empty() && query.is_empty());
         let others = has_more.then(|| {
-            let (headers, query) = (headers.into(), query.into());
+            let headers = headers.into();
+            let query = query.into();
             Box::new(OtherConditions {
                 scheme,
                 listener,
@@ -181,7 +183,8 @@ impl CompiledMatch {
                 .into_iter()
                 .filter(|has| *has && counts_connection)
                 .count();
-            let (headers, query) = (others.headers.len(), others.query.len());
+            let headers = others.headers.len();
+            let query = others.query.len();
             (
                 Reverse(connection),
                 others.methods.is_empty(),
@@ -294,7 +297,8 @@ impl OtherConditions {
     }
 
     fn explain_mismatch(&self, head: &Head<'_>, role: Role) -> Option<String> {
-        let (scheme, listener) = (head.arrival.scheme(head.headers), head.arrival.listener);
+        let scheme = head.arrival.scheme(head.headers);
+        let listener = head.arrival.listener;
         if let Some(want) = self.scheme.filter(|want| *want != scheme) {
             return Some(format!(
                 "scheme: want {}, have {}",

@@ -101,7 +101,8 @@ pub fn resolve_url(
 /// Returns `url` with the origin of `to`, or `None` if it does not have the origin of `from`.
 pub fn replace_origin(url: &str, from: &str, to: &str) -> Option<String> {
     let (own, rest) = split_origin(url)?;
-    let (from, to) = (split_origin(from)?.0, split_origin(to)?.0);
+    let from = split_origin(from)?.0;
+    let to = split_origin(to)?.0;
     own.eq_ignore_ascii_case(from)
         .then(|| format!("{to}{rest}"))
 }

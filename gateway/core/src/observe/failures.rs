@@ -133,7 +133,8 @@ mod tests {
                 .into_iter()
                 .collect(),
         );
-        let (status, reason) = (StatusCode::from_u16(result.0).unwrap(), result.1);
+        let status = StatusCode::from_u16(result.0).unwrap();
+        let reason = result.1;
         let outcome = Outcome {
             status,
             reason,

@@ -98,7 +98,8 @@ impl Chunk {
         let content = all.find(|known| *known as u8 == *content)?;
         let (count, rest) = rest.split_first_chunk::<8>()?;
         let (at_ms, bytes) = rest.split_first_chunk::<8>()?;
-        let (count, at_ms) = (u64::from_le_bytes(*count), u64::from_le_bytes(*at_ms));
+        let count = u64::from_le_bytes(*count);
+        let at_ms = u64::from_le_bytes(*at_ms);
         Some(Self::without_budget(content, count, at_ms, bytes.to_vec()))
     }
 }

@@ -135,7 +135,8 @@ impl ExchangeRecord {
     /// Creates a record with details for tests.
     #[cfg(test)]
     pub(crate) fn example() -> Self {
-        let (mut trail, id) = (Trail::default(), http::HeaderValue::from_static("id"));
+        let mut trail = Trail::default();
+        let id = http::HeaderValue::from_static("id");
         TrailBuffers::default().begin(&mut trail, &id, [192, 0, 2, 1].into(), model::Revision(7));
         Self {
             trail,

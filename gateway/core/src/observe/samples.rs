@@ -133,7 +133,8 @@ impl Sampler {
 
     /// Moves the samples to the shared collection, and adjusts the rates once a second.
     pub fn flush(&self) {
-        let (taken, mut groups) = (self.taken.take(), self.groups.borrow_mut());
+        let taken = self.taken.take();
+        let mut groups = self.groups.borrow_mut();
         if !taken.is_empty() || !groups.is_empty() {
             let SampleStore { counts, recent } = &mut *self.to.store.lock();
             for Sample {
@@ -186,11 +187,13 @@ mod tests {
     fn shares(requests: [u32; 3]) -> Vec<f64> {
         let samples = Arc::new(Samples::default());
         let sampler = Sampler::new(samples.clone());
-        let (route, headers) = (Name::new("shop").unwrap(), HeaderMap::new());
+        let route = Name::new("shop").unwrap();
+        let headers = HeaderMap::new();
         let starts = ["/a", "/b", "/c"];
         for (start, count) in starts.into_iter().zip(requests) {
             for number in 0..count {
-                let (path, arrival) = (format!("{start}/{number}"), Arrival::PLAIN);
+                let path = format!("{start}/{number}");
+                let arrival = Arrival::PLAIN;
                 let head = Head {
                     method: &Method::GET,
                     host: "h",

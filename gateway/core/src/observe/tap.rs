@@ -333,7 +333,8 @@ impl Tap {
     /// Takes the queued requests. `credentials` are headers to redact besides the well-known ones.
     /// This can take several milliseconds.
     pub fn read(&self, credentials: &[HeaderName]) -> TapBatch {
-        let (mut requests, mut bytes) = (Vec::new(), 0);
+        let mut requests = Vec::new();
+        let mut bytes = 0;
         while bytes < READ_BYTES_MAX
             && let Some(QueuedRequest { line, messages, .. }) = self.seen.pop()
         {
@@ -386,7 +387,8 @@ mod tests {
         let mut record = ExchangeRecord::example();
         record.details_mut().capture = taps.capture(&HeaderMap::new(), true);
         record.send(&vec![b'a'; 1 << 20]);
-        let (status, duration) = (StatusCode::OK, Duration::ZERO);
+        let status = StatusCode::OK;
+        let duration = Duration::ZERO;
         let outcome = Outcome {
             status,
             reason: None,
@@ -415,7 +417,8 @@ mod tests {
 
     #[test]
     fn a_node_has_few_taps_and_each_takes_100_requests_a_second() {
-        let (taps, filter) = (Taps::new(false, Vec::new()), TapFilter::default());
+        let taps = Taps::new(false, Vec::new());
+        let filter = TapFilter::default();
         let all = ["a", "b", "c", "d", "a"].map(|id| taps.begin(id, &filter).unwrap());
         assert_eq!(taps.begin("e", &filter).unwrap_err(), TapError::TooMany);
         // The clock of another worker can be a little behind.

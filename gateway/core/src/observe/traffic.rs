@@ -331,7 +331,8 @@ mod tests {
 
     #[test]
     fn a_success_names_the_policy_that_has_waited_for_most_of_its_latency() {
-        let (mut trail, ms) = (Trail::default(), Duration::from_millis);
+        let mut trail = Trail::default();
+        let ms = Duration::from_millis;
         for (policy, wait) in [("quota", 5), ("auth", 30), ("auth", 30), ("waf", 10)] {
             trail.add_wait(&Name::new(policy).unwrap(), ms(wait));
         }
@@ -367,7 +368,8 @@ mod tests {
 
     #[test]
     fn names_of_earlier_configs_keep_their_ids_and_are_released() {
-        let (mut ids, mut recorder) = (NameIds::default(), Recorder::new(&[]));
+        let mut ids = NameIds::default();
+        let mut recorder = Recorder::new(&[]);
         for _ in 0..1_000 {
             for route in ["orders", "search"] {
                 let id = ids.get(

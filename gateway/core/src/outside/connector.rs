@@ -80,7 +80,8 @@ impl HttpProxy {
             value.set_sensitive(true);
             authorization = Some(value);
         }
-        let (host, address) = (authority.host(), authority.as_str().rsplit('@').next()?);
+        let host = authority.host();
+        let address = authority.as_str().rsplit('@').next()?;
         let port = if address == host {
             80
         } else {

@@ -22,12 +22,14 @@ const OK: &str = "HTTP/1.1 200 OK\r\nContent-Length: 4\r\n\r\nfour";
 /// request, with the number of its connection.
 async fn start_server(response: &str) -> (SocketAddr, mpsc::UnboundedReceiver<(usize, String)>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (address, response) = (listener.local_addr().unwrap(), response.to_owned());
+    let address = listener.local_addr().unwrap();
+    let response = response.to_owned();
     let (sender, heads) = mpsc::unbounded_channel();
     tokio::spawn(async move {
         for number in 0..usize::MAX {
             let mut stream = BufReader::new(listener.accept().await.unwrap().0);
-            let (sender, response) = (sender.clone(), response.clone());
+            let sender = sender.clone();
+            let response = response.clone();
             tokio::spawn(async move {
                 let mut head = String::new();
                 while stream
@@ -173,7 +175,8 @@ async fn an_invalid_response_of_a_proxy_is_an_error() {
 
 #[tokio::test]
 async fn the_size_of_a_response_is_limited() {
-    let ((server, mut heads), client) = (start_server(OK).await, HttpClient::default());
+    let (server, mut heads) = start_server(OK).await;
+    let client = HttpClient::default();
     let url = format!("http://bob:hush@{server}/a?b");
     assert_eq!(
         get(&client, &url, OPTIONS).await.unwrap().into_body(),
@@ -199,7 +202,8 @@ async fn the_size_of_a_response_is_limited() {
 
 #[tokio::test]
 async fn only_repeatable_requests_share_a_connection() {
-    let ((server, mut heads), client) = (start_server(OK).await, HttpClient::default());
+    let (server, mut heads) = start_server(OK).await;
+    let client = HttpClient::default();
     for (is_repeatable, connection) in [(true, 0), (false, 1), (false, 2), (true, 0)] {
         get(
             &client,

@@ -155,7 +155,8 @@ mod tests {
     #[test]
     fn an_address_is_busy_until_its_counts_are_forgotten() {
         let counts = CancellationsByAddress::new(200);
-        let (one, other) = ("192.0.2.1".parse().unwrap(), "192.0.2.2".parse().unwrap());
+        let one = "192.0.2.1".parse().unwrap();
+        let other = "192.0.2.2".parse().unwrap();
         assert!((0..1_000).all(|_| !counts.add(one, 1, 5_000)));
         assert!(counts.add(one, 1, 5_000));
         assert!(!counts.add(other, 1, 5_000));

@@ -25,7 +25,8 @@ impl ClientLag {
     /// Records bytes that the client has sent or read. `rate_min` is the lowest allowed rate in
     /// bytes per second. If it is 0, any progress resets the lag.
     pub(crate) fn record_bytes(&self, now_ms: u64, bytes: usize, rate_min: u64) {
-        let (since, behind) = (self.since_ms.get(), self.behind_ms.get());
+        let since = self.since_ms.get();
+        let behind = self.behind_ms.get();
         if since == 0 && behind == 0 {
             return;
         }

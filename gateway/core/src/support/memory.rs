@@ -54,7 +54,8 @@ mod tests {
     fn a_network_gets_at_most_a_quarter() {
         let memory = Memory::new(40);
         let reserve = |client: &str| memory.reserve(Some(client.parse().unwrap()));
-        let (mut one, mut same) = (reserve("2001:db8::1"), reserve("2001:db8::2"));
+        let mut one = reserve("2001:db8::1");
+        let mut same = reserve("2001:db8::2");
         assert!(one.grow(6) && !same.grow(5) && same.grow(4) && !one.grow(1));
         drop(same);
         assert!(one.grow(4));

@@ -15,7 +15,8 @@ const LEVEL: i32 = 15;
 pub fn pack(files: &BTreeMap<String, String>) -> Result<FileSet, String> {
     let json = serde_json::to_vec(files).map_err(|error| error.to_string())?;
     if json.len() > UNPACKED_BYTES_MAX {
-        let (bytes, bytes_max) = (json.len() >> 20, UNPACKED_BYTES_MAX >> 20);
+        let bytes = json.len() >> 20;
+        let bytes_max = UNPACKED_BYTES_MAX >> 20;
         return Err(format!(
             "the files have {bytes} MiB, but may have at most {bytes_max} MiB"
         ));

@@ -224,7 +224,9 @@ pub fn compile(
     let key = Arc::new(certified);
     let config = server_config(key.clone(), spec.min_version, client, tickets);
     let config = Arc::new(config.map_err(|error| vec![at("chain", error.to_string())])?);
-    let (name, default, not_after_s) = (name.clone(), spec.default, info.not_after_s);
+    let name = name.clone();
+    let default = spec.default;
+    let not_after_s = info.not_after_s;
     Ok(ServerCertificate {
         name,
         hosts,
@@ -291,8 +293,10 @@ pub(crate) mod tests {
     pub(crate) fn self_signed(hosts: &[&str], default: bool) -> model::Certificate {
         let hosts: Vec<String> = hosts.iter().map(|&host| host.to_owned()).collect();
         let made = rcgen::generate_simple_self_signed(hosts).unwrap();
-        let (chain, key) = (made.cert.pem(), Secret(made.signing_key.serialize_pem()));
-        let (hosts, min_version) = (Vec::new(), TlsVersion::default());
+        let chain = made.cert.pem();
+        let key = Secret(made.signing_key.serialize_pem());
+        let hosts = Vec::new();
+        let min_version = TlsVersion::default();
         model::Certificate {
             chain,
             key,

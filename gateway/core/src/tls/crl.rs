@@ -180,7 +180,8 @@ impl AllLists {
 impl Issued {
     fn read(der: &[u8]) -> Option<Self> {
         let (_, parsed) = X509Certificate::from_der(der).ok()?;
-        let (issuer, serial) = (parsed.issuer().as_raw().into(), parsed.raw_serial().into());
+        let issuer = parsed.issuer().as_raw().into();
+        let serial = parsed.raw_serial().into();
         Some(Self {
             issuer,
             serial,
@@ -291,10 +292,8 @@ impl RevocationLists {
 
     /// Returns the CA that is the subject of this certificate.
     fn authority_of(&mut self, certificate: &X509Certificate<'_>) -> Option<&mut Authority> {
-        let (name, key) = (
-            certificate.subject().as_raw(),
-            &certificate.public_key().subject_public_key.data,
-        );
+        let name = certificate.subject().as_raw();
+        let key = &certificate.public_key().subject_public_key.data;
         self.authorities
             .iter_mut()
             .find(|authority| *authority.name == *name && *authority.key == **key)

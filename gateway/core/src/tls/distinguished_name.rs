@@ -42,7 +42,8 @@ pub(super) fn to_text(name: &X509Name<'_>) -> String {
 /// escapes and the case of attribute types are ignored. Returns `None` for an invalid name.
 pub fn canonical(text: &str) -> Option<String> {
     let mut rest = text;
-    let (mut parts, mut attributes) = (Vec::new(), Vec::new());
+    let mut parts = Vec::new();
+    let mut attributes = Vec::new();
     loop {
         let (attribute, end, tail) = read_attribute(rest)?;
         attributes.push(attribute);

@@ -10,7 +10,8 @@ use super::{certificate::PROVIDER, verify::Trusted};
 /// Reads trusted certificates of authorities or of single servers from PEM. The error
 /// completes the sentence "This field …".
 pub fn read_trusted(pem: &str) -> Result<Trusted, String> {
-    let (mut roots, mut single) = (RootCertStore::empty(), Vec::new());
+    let mut roots = RootCertStore::empty();
+    let mut single = Vec::new();
     for certificate in CertificateDer::pem_slice_iter(pem.as_bytes()) {
         let certificate = certificate.map_err(|error| format!("is not valid PEM: {error}"))?;
         single.push(certificate.clone());

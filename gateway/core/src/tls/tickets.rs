@@ -184,7 +184,9 @@ mod tests {
 
     #[test]
     fn only_nodes_of_the_same_cluster_can_read_a_ticket() {
-        let (one, other, stranger) = (ticketer(1), ticketer(1), ticketer(2));
+        let one = ticketer(1);
+        let other = ticketer(1);
+        let stranger = ticketer(2);
         let ticket = one.encrypt(b"session").unwrap();
         assert_eq!(other.decrypt(&ticket).as_deref(), Some(&b"session"[..]));
         assert_eq!(stranger.decrypt(&ticket), None);

@@ -293,7 +293,8 @@ mod tests {
 
     #[test]
     fn a_certificate_can_be_trusted_by_itself() {
-        let (own, other) = (self_signed("a.example"), self_signed("a.example"));
+        let own = self_signed("a.example");
+        let other = self_signed("a.example");
         let verifier = ServerVerifier::new(read_trusted(&own.pem()).unwrap(), Vec::new());
         assert_eq!(verify(&verifier, own.der(), UnixTime::now()), Ok(()));
         assert!(verify(&verifier, other.der(), UnixTime::now()).is_err());

@@ -160,11 +160,9 @@ impl CompiledPolicy {
         reason: Reason,
         refusal: Option<&Refusal>,
     ) {
-        let (policy, reason, detail) = (
-            &self.name,
-            reason.as_str(),
-            refusal.map(|refusal| &*refusal.detail),
-        );
+        let policy = &self.name;
+        let reason = reason.as_str();
+        let detail = refusal.map(|refusal| &*refusal.detail);
         tracing::debug!(target: DIAGNOSTIC, %policy, reason, detail, "a request would be refused");
         exchange.hooks.notes.remove::<RefusalCause>();
         exchange.remove_headers(&self.declaration.identity_headers);

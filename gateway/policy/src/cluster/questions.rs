@@ -29,7 +29,8 @@ pub struct Answers<T> {
 
 impl<T, E: fmt::Display> FromIterator<(NodeId, Result<T, E>)> for Answers<T> {
     fn from_iter<I: IntoIterator<Item = (NodeId, Result<T, E>)>>(results: I) -> Self {
-        let (mut answers, mut silent) = (BTreeMap::new(), Vec::new());
+        let mut answers = BTreeMap::new();
+        let mut silent = Vec::new();
         for (node, result) in results {
             match result {
                 Ok(answer) => drop(answers.insert(node, answer)),

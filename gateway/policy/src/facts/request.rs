@@ -192,7 +192,10 @@ impl FactSet {
         for name in names {
             match fact(name) {
                 // The query and the headers can override the method.
-                Some(Fact::Method) => (facts.query, facts.headers) = (true, true),
+                Some(Fact::Method) => {
+                    facts.query = true;
+                    facts.headers = true;
+                }
                 Some(Fact::Host) => facts.host = true,
                 Some(Fact::Path) => facts.path = true,
                 Some(Fact::Port | Fact::Authority) => facts.authority = true,

@@ -126,7 +126,8 @@ mod tests {
 
     #[test]
     fn targets_get_their_own_etags_back() {
-        let (version, other) = (ChangeVersion::new(b"1"), ChangeVersion::new(b"2"));
+        let version = ChangeVersion::new(b"1");
+        let other = ChangeVersion::new(b"2");
         assert_ne!(version, other);
         for tag in ["\"a\"", "W/\"a,b;c\"", "\"\""] {
             let changed = version.changed_tag(tag).unwrap();

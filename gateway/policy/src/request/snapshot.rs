@@ -75,7 +75,8 @@ impl Snapshot {
     /// True if nobody has written this header between the snapshots. Copies of a value share its bytes, so
     /// the addresses also reveal an identity that a policy sets and the client has sent too.
     fn has_same_lines(&self, after: &Self, name: &HeaderName) -> bool {
-        let (old, new) = (self.headers.get_all(name), after.headers.get_all(name));
+        let old = self.headers.get_all(name);
+        let new = after.headers.get_all(name);
         // The removal of private cookies writes `Cookie` anew.
         if *name == header::COOKIE {
             return old == new;

@@ -160,10 +160,8 @@ impl PolicyDryRun<'_> {
         );
         let proxies = self.settings.options.trusted_proxies.iter().cloned();
         let proxies: Vec<Cidr> = proxies.chain("127.0.0.0/8".parse().ok()).collect();
-        let (id, memory) = (
-            HeaderValue::from_static("explain"),
-            Memory::new(self.settings.limits.body_memory),
-        );
+        let id = HeaderValue::from_static("explain");
+        let memory = Memory::new(self.settings.limits.body_memory);
         let mut body =
             (!self.body.is_empty()).then(|| Upload::from_bytes(self.body.to_owned().into()));
         let mut hooks = HookQueue::default();

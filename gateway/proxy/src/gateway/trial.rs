@@ -103,7 +103,8 @@ async fn run_untimed(
             .map_err(TrialError::Request)?;
     }
     let route = {
-        let (config, limits) = (config.clone(), Arc::new(settings.limits.clone()));
+        let config = config.clone();
+        let limits = Arc::new(settings.limits.clone());
         let empty = Plan::new(catalog.clone());
         let compiling = panics::spawn_blocking(move || {
             let mut plan = empty
@@ -116,7 +117,8 @@ async fn run_untimed(
     };
     let mut config = config_with_only_route(&config, route.as_ref());
     let secrets = SecretValues::new(&config, &catalog, route.as_ref());
-    let (log, mut recorders) = (Log::default(), JoinSet::new());
+    let log = Log::default();
+    let mut recorders = JoinSet::new();
     let start_relay = |config: Config| start(&settings, &catalog, config, true);
     let relay = match &route {
         Some(route) => {
@@ -185,7 +187,8 @@ fn read(request: &ExplainRequest, limits: &Limits) -> Result<(Request<Full<Bytes
     *message.uri_mut() = target
         .parse()
         .map_err(|_| format!("{:?} is not a valid URL", request.url))?;
-    (*message.method_mut(), *message.headers_mut()) = (method, headers);
+    *message.method_mut() = method;
+    *message.headers_mut() = headers;
     Ok((message, arrival.listener == Listener::ProxyTls))
 }
 
@@ -215,11 +218,9 @@ fn start(
     let loopback = "127.0.0.0/8"
         .parse()
         .map_err(|_| failed("127.0.0.0/8 is a network"))?;
-    (
-        settings.listen,
-        settings.listen_tls,
-        settings.options.workers,
-    ) = (listen, None, 1);
+    settings.listen = listen;
+    settings.listen_tls = None;
+    settings.options.workers = 1;
     settings.listen_tcp.clear();
     settings.options.proxy_protocol = None;
     settings.access_log = None;

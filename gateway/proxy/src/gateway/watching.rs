@@ -57,7 +57,8 @@ impl Gateway {
             .taps
             .clone()
             .open(id.to_owned(), filter.clone());
-        let (plan, has_headers) = (self.plan.load_full(), filter.headers);
+        let plan = self.plan.load_full();
+        let has_headers = filter.headers;
         let read = move |tap: &Tap| {
             let credentials = if has_headers {
                 plan.credential_headers()

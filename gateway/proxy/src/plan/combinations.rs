@@ -61,14 +61,16 @@ impl Affected<'_> {
                 .filter(|name| self.kinds.get(name).is_some_and(|kind| kind.stage == stage))
                 .collect()
         };
-        let (authenticating, at_edge) = (in_stage(Stage::Authenticate), in_stage(Stage::Edge));
+        let authenticating = in_stage(Stage::Authenticate);
+        let at_edge = in_stage(Stage::Edge);
         for (at, first) in authenticating.iter().enumerate() {
             for second in authenticating[at + 1..]
                 .iter()
                 .filter(|second| policies.can_meet(first, second))
             {
                 if let Some(problem) = self.compete_for_credential(first, second) {
-                    let (first, second) = (policies.describe(first), policies.describe(second));
+                    let first = policies.describe(first);
+                    let second = policies.describe(second);
                     let message = format!(
                         "{first} and {second} would refuse every request: {problem}. To accept either \
                          credential, combine them with a policy of type any-of"
@@ -103,7 +105,8 @@ impl Affected<'_> {
 
     /// Says why no request can pass both policies. `first` runs before `second`.
     fn compete_for_credential(&self, first: &Name, second: &Name) -> Option<String> {
-        let (one, other) = (self.declaration(first), self.declaration(second));
+        let one = self.declaration(first);
+        let other = self.declaration(second);
         let source = other
             .credentials
             .first()
@@ -169,7 +172,8 @@ mod tests {
     #[test]
     fn policies_that_need_the_same_credential_are_refused_with_the_reason() {
         let jwt = |issuer: &str, hide: bool| json!({"type": "jwt", "issuer": issuer, "audience": ["a"], "hide": hide});
-        let (one, other) = ("https://one.example", "https://other.example");
+        let one = "https://one.example";
+        let other = "https://other.example";
         for (a, b, expected) in [
             (
                 json!({"type": "basic"}),

@@ -98,7 +98,8 @@ impl Composition {
     ) -> Option<Self> {
         let before = violations.len();
         if spec.steps.len() > StepSet::STEPS_MAX {
-            let (have, most) = (spec.steps.len(), StepSet::STEPS_MAX);
+            let have = spec.steps.len();
+            let most = StepSet::STEPS_MAX;
             violations.add(
                 format!("{path}.steps"),
                 format!("has {have} items, but at most {most} are allowed"),
@@ -108,7 +109,8 @@ impl Composition {
         let variables = Variables::new(route);
         let names = Names::new(spec, &variables);
         let mut reader = Reader::new(&names, &variables, spec, kinds, violations);
-        let (mut steps, mut facts) = (Vec::with_capacity(spec.steps.len()), Vec::new());
+        let mut steps = Vec::with_capacity(spec.steps.len());
+        let mut facts = Vec::new();
         for (at, (name, step)) in spec.steps.iter().enumerate() {
             reader.begin(Some(at));
             steps.extend(PlannedStep::compile(
@@ -245,7 +247,8 @@ fn order(
             None
         }
         Err(OrderError::Writes(first, second)) => {
-            let (first, second) = (names[first], names[second]);
+            let first = names[first];
+            let second = names[second];
             let message = format!(
                 "writes, as {first} does, but nothing says which is first: write after: [{first}], or safe: true if it \
                  changes nothing"

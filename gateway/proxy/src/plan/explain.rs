@@ -62,7 +62,8 @@ impl Plan {
         let parsed = match ParsedRequest::read(request, &self.limits) {
             Ok(parsed) => parsed,
             Err((why, refused)) => {
-                (explanation.refused, explanation.reason) = (Some(refused), reason(why));
+                explanation.refused = Some(refused);
+                explanation.reason = reason(why);
                 return explanation;
             }
         };
@@ -184,7 +185,8 @@ impl Plan {
         for one in &mut examined {
             one.failed = one.route.matches[one.index].explain_mismatch(head, role);
             if !one.route.is_attached(head) {
-                let (listener, host) = (head.arrival.listener.as_str(), head.host);
+                let listener = head.arrival.listener.as_str();
+                let host = head.host;
                 one.failed = Some(format!(
                     "not attached to a Gateway's listener that owns {host} on {listener}"
                 ));

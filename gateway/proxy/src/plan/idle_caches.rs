@@ -7,7 +7,8 @@ use crate::plan::{CompiledRoute, affected::Affected};
 
 /// Returns a warning for each affected route whose messages depend on more than its cache tells apart.
 pub(super) fn warnings(affected: &Affected<'_>) -> Vec<String> {
-    let (kinds, after) = (&affected.kinds, affected.kinds.config);
+    let kinds = &affected.kinds;
+    let after = affected.kinds.config;
     let is_cache = |policy: &Name| {
         kinds
             .get(policy)

@@ -168,11 +168,10 @@ impl Plan {
                 .map(|pepper| derive_secret(pepper, of))
                 .unwrap_or_default()
         };
-        let (rates, choice) = (
-            derived(b"phalanx rate limits 1"),
-            derived(b"phalanx choice of targets 1"),
-        );
-        (self.rate_secret, self.compile_context.secret) = (rates, choice);
+        let rates = derived(b"phalanx rate limits 1");
+        let choice = derived(b"phalanx choice of targets 1");
+        self.rate_secret = rates;
+        self.compile_context.secret = choice;
         let secret = config
             .cluster_secrets
             .as_ref()

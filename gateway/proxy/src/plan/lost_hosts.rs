@@ -16,7 +16,8 @@ impl Plan {
             let has_host = |route: &Route| route.hosts.is_empty() || route.hosts.iter().any(is_affected);
             let routes = self.config.routes.iter().filter(|(_, route)| has_host(&route.spec));
             let routes: Vec<Name> = routes.map(|(name, _)| name.clone()).collect();
-            let (route, former) = (routes.first()?, &lost.certificate);
+            let route = routes.first()?;
+            let former = &lost.certificate;
             let what =
                 format!("host {host} of route {route} has lost certificate {former}, and no other covers it");
             Some((former, what, routes))
@@ -83,13 +84,11 @@ mod tests {
             (certificate(&["a.example"]), vec![]),
             (certificate(&["*.example"]), vec![]),
         ] {
-            let (mut after, change) = (
-                before.clone(),
-                Change {
-                    base: before.revision,
-                    ops: vec![op],
-                },
-            );
+            let mut after = before.clone();
+            let change = Change {
+                base: before.revision,
+                ops: vec![op],
+            };
             after.apply(&change);
             assert_eq!(plan.warnings(&after, &change.ops), expected);
             // The node may have installed the change before it looks for warnings.

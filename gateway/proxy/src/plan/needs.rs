@@ -49,7 +49,8 @@ pub(super) fn check(
 /// Returns a warning for each policy or route that needs a fact about the caller in vain. Routes
 /// are compiled only if `plan` has not installed the change yet.
 pub(super) fn missing_facts(affected: &Affected<'_>, plan: &Plan) -> Vec<String> {
-    let (config, mut warnings) = (affected.kinds.config, Vec::new());
+    let config = affected.kinds.config;
+    let mut warnings = Vec::new();
     let is_installed = plan.config.routes.ptr_eq(&config.routes)
         && plan.config.policies.ptr_eq(&config.policies)
         && plan.config.requirements.ptr_eq(&config.requirements);

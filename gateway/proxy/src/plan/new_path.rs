@@ -43,7 +43,8 @@ impl NewPathTemplate {
                 |problems: Vec<_>| violations.add_problems(&format!("{location}.full"), &problems);
             Template::compile(text, scope).map_err(problems).ok()
         };
-        let (path, query) = (compile(path), query.map(&mut compile));
+        let path = compile(path);
+        let query = query.map(&mut compile);
         Some(Self {
             path: path?,
             query: query.map_or(Some(None), |query| query.map(Some))?,

@@ -36,7 +36,8 @@ impl OwnRoutes {
                 continue;
             };
             for PolicyRoute { route, is_limited } in (kind.routes)(name, &policy.spec, config) {
-                let (created, changed) = (policy.created, policy.changed);
+                let created = policy.created;
+                let changed = policy.changed;
                 let entry = Entry {
                     created,
                     changed,

@@ -374,7 +374,8 @@ mod tests {
                 r#"{"match":[{"path":{"prefix":"/plain"}}],"upstream":"u"}"#,
             ),
         ] {
-            let (created, changed) = (Revision(1), Revision(1));
+            let created = Revision(1);
+            let changed = Revision(1);
             config.insert(
                 kind,
                 Name::new(name).unwrap(),

@@ -111,7 +111,8 @@ mod tests {
     #[test]
     fn two_revocations_of_one_subject_end_independently() {
         let mut revocations = Revocations::new(RandomState::new());
-        let (one, other) = (Name::new("v1").unwrap(), Name::new("v2").unwrap());
+        let one = Name::new("v1").unwrap();
+        let other = Name::new("v2").unwrap();
         let [early, late] = [10, 100].map(|at| revocation(RevokedTokens::Subject("7f".into()), at));
         revocations.insert(&one, &late);
         revocations.insert(&other, &early);

@@ -149,7 +149,8 @@ impl CompiledRoute {
         let mut matches = SmallVec::<[CompiledMatch; 1]>::with_capacity(spec.matches.len().max(1));
         for (index, one) in spec.matches_or_any().enumerate() {
             let location = format!("{path}.match[{index}]");
-            let (scheme, is_raw) = (spec.scheme(one), spec.raw_path);
+            let scheme = spec.scheme(one);
+            let is_raw = spec.raw_path;
             matches.extend(CompiledMatch::compile(
                 one,
                 scheme,

@@ -150,9 +150,11 @@ pub(crate) fn precedence(
     (a, a_index): (&CompiledRoute, usize),
     (b, b_index): (&CompiledRoute, usize),
 ) -> Ordering {
-    let (a_match, b_match) = (&a.matches[a_index], &b.matches[b_index]);
+    let a_match = &a.matches[a_index];
+    let b_match = &b.matches[b_index];
     let by_path = a_match.path.rank().cmp(&b_match.path.rank());
-    let (a_origin, b_origin) = (a.kubernetes(), b.kubernetes());
+    let a_origin = a.kubernetes();
+    let b_origin = b.kubernetes();
     by_path
         // In the Gateway API, the scheme that a redirect implies makes no rule more specific.
         .then_with(|| {

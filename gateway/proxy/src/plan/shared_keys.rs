@@ -85,10 +85,8 @@ mod tests {
 
     #[test]
     fn a_second_policy_for_keys_causes_a_warning_unless_the_callers_are_limited() {
-        let (open, named) = (
-            r#"{"type":"api-key"}"#,
-            r#"{"type":"api-key","allow":{"groups":["g"]}}"#,
-        );
+        let open = r#"{"type":"api-key"}"#;
+        let named = r#"{"type":"api-key","allow":{"groups":["g"]}}"#;
         let staff = r#"{"type":"basic","allow":{"groups":["staff"]}}"#;
         for (keys, site, route, count) in [
             (open, r#"{"type":"basic"}"#, r#"["keys"]"#, 2),

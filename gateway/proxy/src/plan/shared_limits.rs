@@ -12,7 +12,8 @@ pub(super) fn warnings(
     affected: &Affected<'_>,
     changed: &BTreeSet<(Kind, &Name)>,
 ) -> BTreeSet<String> {
-    let (config, mut warnings) = (affected.kinds.config, BTreeSet::new());
+    let config = affected.kinds.config;
+    let mut warnings = BTreeSet::new();
     let is_shared = |name: &Name| {
         affected
             .policy(name)

@@ -344,7 +344,8 @@ fn compile_lines(
     let when = spec.when.as_ref().and_then(|when| {
         Condition::compile(when, policy_fields, &format!("{path}.when"), violations)
     });
-    let (mut fields, mut omitted) = (Fields::ALL, Vec::new());
+    let mut fields = Fields::ALL;
+    let mut omitted = Vec::new();
     let added = || policy_fields.iter().map(|field| field.name());
     for (at, name) in spec.omit.iter().enumerate() {
         if let Some(field) = Field::from_name(name) {
@@ -426,7 +427,8 @@ mod tests {
             "spool": "1GiB", "ignore": ["FewFiles", "Reverted", "FewFile"],
         });
         let spec: Arc<Sink> = Arc::new(serde_json::from_value(spec).unwrap());
-        let (name, mut violations) = (Name::new("s").unwrap(), Violations::default());
+        let name = Name::new("s").unwrap();
+        let mut violations = Violations::default();
         assert!(
             compile_webhook(
                 &name,
@@ -450,7 +452,8 @@ mod tests {
     fn every_violation_is_reported_with_its_path() {
         let logs = json!({"omit": ["client", "ip"], "headers": ["user-agent", "Cookie", "a b"]});
         let spec = json!({"type": "syslog", "upstream": "u", "logs": logs,  "spool": 1});
-        let (spec, mut violations) = (serde_json::from_value(spec).unwrap(), Violations::default());
+        let spec = serde_json::from_value(spec).unwrap();
+        let mut violations = Violations::default();
         assert!(
             compile(
                 &Name::new("s").unwrap(),

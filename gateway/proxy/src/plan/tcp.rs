@@ -367,11 +367,9 @@ mod tests {
             serde_json::json!({"hosts": ["*.example"], "upstream": "u", "kubernetes": origin})
                 .to_string()
         };
-        let (new, old, own) = (
-            generated(9),
-            generated(5),
-            r#"{"hosts":["*.example"],"upstream":"u"}"#,
-        );
+        let new = generated(9);
+        let old = generated(5);
+        let own = r#"{"hosts":["*.example"],"upstream":"u"}"#;
         let mut all = routes(&[
             ("k8s.p.old", old.as_str()),
             ("own", own),

@@ -254,7 +254,8 @@ impl Plan {
         let mut pairs = offering.flat_map(|weak| routes.iter().map(move |strong| (weak, strong)));
         pairs.find_map(|((weak_at, weak), (strong_at, strong))| {
             let missing = strong.policies().find(|name| !runs(*weak, name))?;
-            let (weak, strong) = (weak.route, strong.route);
+            let weak = weak.route;
+            let strong = strong.route;
             (is_new(&weak.name) || is_new(&strong.name)).then(|| {
                 format!(
                     "has policy {missing} at {} (route {}), but not at {} (route {}): clients \
@@ -300,8 +301,8 @@ impl Plan {
                     || (required_at(own, operation).is_some() && required_at(own, "/").is_none())
             };
             let is_guard = |own: &&Name| kinds.enforcing_stage(own).is_some_and(Stage::controls_access);
-            let (calls, requests) =
-                (format!("gRPC calls (route {other})"), format!("JSON requests (route {name})"));
+            let calls = format!("gRPC calls (route {other})");
+            let requests = format!("JSON requests (route {name})");
             let describe = |missing: &Name, [guarded, open]: [&String; 2], by: Option<Name>, path: &str| {
                 let cause = by.map(|by| format!(", because requirement {by} does not cover {path}"));
                 format!(

@@ -76,7 +76,9 @@ impl<'a> Flow<'a> {
         sent: &'h str,
         query: Option<&str>,
     ) -> Result<(Matched<'a>, Cow<'h, str>), Rejection> {
-        let (method, headers, arrival) = (&head.method, &head.headers, self.connection.arrival());
+        let method = &head.method;
+        let headers = &head.headers;
+        let arrival = self.connection.arrival();
         let wanted = Head {
             method,
             host,
@@ -100,7 +102,8 @@ impl<'a> Flow<'a> {
         if self.services.sampler.grouped.is_due() {
             self.services.sampler.count(&wanted, Some(&route.name));
         }
-        let (services, record) = (self.services, &mut self.ending.record);
+        let services = self.services;
+        let record = &mut self.ending.record;
         match route.access_log {
             LogRule::Off if !self.plan.sinks.wants_requests && !services.taps.is_active() => {
                 record.details = None;

@@ -91,7 +91,8 @@ impl Flow<'_> {
             request,
             &mut self.hooks,
         );
-        (exchange.remaining, exchange.caller) = (&remaining, start.caller.map(|caller| *caller));
+        exchange.remaining = &remaining;
+        exchange.caller = start.caller.map(|caller| *caller);
         exchange.received = remaining.received.as_deref();
         let policies = policies_to_run(self.plan, matched, start.after.as_ref(), &exchange);
         let outcome = run_policies(
@@ -128,7 +129,8 @@ impl Flow<'_> {
             .unwrap_or_default();
         self.caller = exchange.caller.take().map(CallerId::from);
         let changed_query = changed_query(exchange.query.take(), target.query);
-        let (new_method, new_path) = (exchange.new_method.take(), exchange.new_path.take());
+        let new_method = exchange.new_method.take();
+        let new_path = exchange.new_path.take();
         if let Some(method) = new_method {
             head.extensions
                 .insert(ClientMethod(std::mem::replace(&mut head.method, method)));
@@ -145,7 +147,8 @@ impl Flow<'_> {
     /// Records that the policy that has run last, or its hook, has refused or failed the request.
     #[cold]
     pub(super) fn blame_running_policy(&mut self) {
-        let (plan, running) = (self.plan, self.hooks.running);
+        let plan = self.plan;
+        let running = self.hooks.running;
         let mut names = self.matched.into_iter().flat_map(Matched::policies);
         if let Some(name) = names.find(|name| {
             plan.policies

@@ -64,7 +64,8 @@ impl RouteChain<'_> {
 
 impl RemainingChain for RouteChain<'_> {
     fn effect(&self, after: &Name, exchange: &Exchange<'_>) -> Effect {
-        let (route, groups) = (self.matched.route, exchange.groups());
+        let route = self.matched.route;
+        let groups = exchange.groups();
         let later = self
             .matched
             .policies()
@@ -169,11 +170,12 @@ impl Detached {
             return;
         };
         let (mut head, ()) = Request::new(()).into_parts();
-        (head.method, head.uri, head.version, head.headers) = (Method::GET, uri, version, headers);
-        let (id, ending) = (
-            services.ids.create(),
-            Ending::without_client(&services, &connection),
-        );
+        head.method = Method::GET;
+        head.uri = uri;
+        head.version = version;
+        head.headers = headers;
+        let id = services.ids.create();
+        let ending = Ending::without_client(&services, &connection);
         let mut flow = Flow::new(&services, &connection, &plan, &id, ending);
         flow.side = side;
         flow.hooks.share_response();

@@ -168,7 +168,8 @@ impl Drop for Ending {
         }
         if std::thread::panicking() {
             // The task of the connection or stream reports the panic.
-            (self.status, self.reason) = (StatusCode::INTERNAL_SERVER_ERROR, Some(Reason::Panic));
+            self.status = StatusCode::INTERNAL_SERVER_ERROR;
+            self.reason = Some(Reason::Panic);
             self.record.trail.verdict = Verdict::Failed;
         }
         let duration = timer::refresh().saturating_duration_since(self.began);
@@ -252,7 +253,8 @@ impl ClientBody {
 
     /// Records that the client gets this status instead, for this reason.
     pub(crate) fn replace_status(&mut self, status: StatusCode, reason: Reason) {
-        (self.exchange.status, self.exchange.reason) = (status, Some(reason));
+        self.exchange.status = status;
+        self.exchange.reason = Some(reason);
         self.exchange.replace_verdict(status, reason);
     }
 

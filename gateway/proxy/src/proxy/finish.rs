@@ -47,7 +47,8 @@ impl Flow<'_> {
                 is_failure,
                 ..self.services.facts(self.id, problem)
             };
-            let (name, client) = (hook.type_name(), (self.client, self.caller.is_some()));
+            let name = hook.type_name();
+            let client = (self.client, self.caller.is_some());
             let caught = {
                 let changing =
                     pin!(
@@ -68,7 +69,8 @@ impl Flow<'_> {
             } else if facts.has_recovered.get() {
                 (response, reason, problem) = self.outcome_to_response(Ok(response), form);
                 self.hooks.add_headers_again(&mut response);
-                (self.is_from_policy, is_failure) = (true, false);
+                self.is_from_policy = true;
+                is_failure = false;
                 self.ending.record.trail.verdict = Verdict::Admitted;
             }
             self.hooks
@@ -128,7 +130,8 @@ impl Flow<'_> {
         if let Some(upload) = upload.filter(|_| ending.stream.is_none()) {
             upload.discard(response.headers_mut());
         }
-        (ending.status, counted.status) = (response.status(), response.status());
+        ending.status = response.status();
+        counted.status = response.status();
         response.map(|body| ClientBody::new(body, tunnel, ending))
     }
 

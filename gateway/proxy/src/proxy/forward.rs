@@ -242,7 +242,8 @@ impl Flow<'_> {
             if !is_part || !self.hooks.needs_whole_body(partial) {
                 return Ok(response);
             }
-            (self.caller, to.is_repeat) = (caller, true);
+            self.caller = caller;
+            to.is_repeat = true;
         }
         self.forward(whole, target, query, to).await
     }
@@ -349,7 +350,8 @@ impl Flow<'_> {
                 .for_each(|added| added.remove_from_urls(&mut head.headers));
         }
         if public_urls::may_need_rewrite(head.status, public_urls) {
-            let (headers, is_complete) = (&mut head.headers, public_urls == Some(true));
+            let headers = &mut head.headers;
+            let is_complete = public_urls == Some(true);
             self.rewrite_public_urls(
                 headers,
                 (&to, answered_by),

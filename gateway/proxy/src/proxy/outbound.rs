@@ -45,7 +45,8 @@ impl Services {
     ) -> Pin<Box<dyn Future<Output = Outcome>>> {
         // Policies may forward client headers, which can contain private cookies.
         self.plan().remove_private_cookies(request.headers_mut());
-        let (services, upstream) = (self.this.upgrade(), upstream.clone());
+        let services = self.this.upgrade();
+        let upstream = upstream.clone();
         Box::pin(async move {
             let services = services.ok_or(Reason::NoTarget)?;
             let found = services

@@ -62,7 +62,8 @@ pub(super) fn describe<B>(
     changes: Option<&PersonalChanges>,
     response: &mut Response<B>,
 ) {
-    let (route, headers) = (matched.route, response.headers_mut());
+    let route = matched.route;
+    let headers = response.headers_mut();
     let audience = Audience::from_headers(headers);
     let is_public = audience == Audience::Public;
     // Also without a lifetime, because many caches have a default.

@@ -109,10 +109,8 @@ impl PublicUrls<'_> {
     fn is_own(&self, scheme: &str, authority: &str, target: &Endpoint) -> bool {
         let (host, port) = split_port(authority, scheme);
         let is = |(name, at): (&str, u16)| host.eq_ignore_ascii_case(name) && port == at;
-        let (public, sent) = (
-            split_port(self.authority, self.scheme),
-            split_port(self.sent_host, scheme),
-        );
+        let public = split_port(self.authority, self.scheme);
+        let sent = split_port(self.sent_host, scheme);
         let own_port = target.address.port();
         is(split_port(&target.authority, scheme))
             || is((&target.address.ip().to_string(), own_port))
@@ -145,7 +143,8 @@ impl PublicUrls<'_> {
     /// Replaces the URLs in a `Link` header (RFC 8288, section 3).
     fn links(&self, value: &str, target: &Endpoint) -> Option<String> {
         let mut links = String::with_capacity(value.len());
-        let (mut rest, mut is_changed) = (value, false);
+        let mut rest = value;
+        let mut is_changed = false;
         while let Some((before, (url, after))) = rest
             .split_once('<')
             .and_then(|(before, link)| Some((before, link.split_once('>')?)))

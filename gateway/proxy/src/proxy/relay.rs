@@ -89,11 +89,13 @@ impl Direction {
                     _ => return Poll::Ready(Err(FailedSide::Receiver)),
                 }
             }
-            (self.pending, self.written) = (Vec::new(), 0);
+            self.pending = Vec::new();
+            self.written = 0;
             if self.sender_closed {
                 // The receiver may already be gone, which does not matter here.
                 let _ = ready!(Pin::new(&mut *to).poll_shutdown(cx));
-                (self.is_closed, self.is_blocked) = (true, false);
+                self.is_closed = true;
+                self.is_blocked = false;
                 return Poll::Ready(Ok(()));
             }
             // TLS may still hold a part of the last write.

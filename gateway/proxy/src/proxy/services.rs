@@ -138,7 +138,8 @@ impl Services {
             exchanges: metrics,
             client: client_counts,
         } = counts;
-        let (limits, workers) = (&settings.limits, settings.worker_count());
+        let limits = &settings.limits;
+        let workers = settings.worker_count();
         // The sink thread counts its requests as if it were an additional worker.
         let mut client = upstream::Client::new(
             (number, workers + 1),
@@ -211,7 +212,8 @@ impl Services {
 
     /// Returns the environment in which the policies of this Plan run.
     pub(super) fn environment<'a>(&'a self, plan: &'a Plan) -> Environment<'a> {
-        let (lease, rates) = (&self.settings.lease, &self.settings.rate_limits);
+        let lease = &self.settings.lease;
+        let rates = &self.settings.rate_limits;
         Environment {
             directory: plan,
             outbound: self,

@@ -89,7 +89,8 @@ impl Buffers {
             let new = |sink: &Arc<CompiledSink>| {
                 [Content::Spans, Content::for_lines(sink.rules.kind)].map(Buffer::new)
             };
-            (self.sinks, self.buffers) = (sinks.all.clone(), sinks.all.iter().map(new).collect());
+            self.sinks = sinks.all.clone();
+            self.buffers = sinks.all.iter().map(new).collect();
         }
     }
 }

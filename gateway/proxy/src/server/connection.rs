@@ -85,11 +85,9 @@ pub(super) fn refuse_head(
     let error = ErrorResponse::from_head(error);
     services.metrics.count_invalid_head(error.status);
     services.metrics.count_refusal(error.reason);
-    let (id, plan, mut record) = (
-        services.ids.create(),
-        services.plan(),
-        ExchangeRecord::default(),
-    );
+    let id = services.ids.create();
+    let plan = services.plan();
+    let mut record = ExchangeRecord::default();
     services.trails.begin(
         &mut record.trail,
         &id,

@@ -44,10 +44,8 @@ pub(crate) async fn serve(services: &Rc<Services>, io: Io, connection: &Rc<Conne
     services.metrics.http2_connections_total.add(1);
     connection.watch.linger.enable(Linger::SHORT_MS);
     let limits = &services.settings.limits;
-    let (allowance, is_busy) = (
-        &connection.streams.allowance,
-        services.count_for_address(connection, 1),
-    );
+    let allowance = &connection.streams.allowance;
+    let is_busy = services.count_for_address(connection, 1);
     allowance.reset(limits.http2.resets_max.into(), is_busy, timer::now_ms());
     let transport = Transport::for_client(io);
     let mut handshake = builder(limits).handshake(transport.clone());

@@ -50,7 +50,8 @@ pub(crate) async fn serve(
 
 /// Finds the route for a connection, by its server name if the routes of the listener need it.
 async fn find_route(session: &mut TcpSession, stream: &mut TcpStream) -> Option<Routed> {
-    let (services, connection) = (session.services.clone(), session.connection.clone());
+    let services = session.services.clone();
+    let connection = session.connection.clone();
     match services.plan().tcp.on(session.listener.as_str()) {
         None => {
             session.end = End::NoRoute;
@@ -220,7 +221,8 @@ async fn forward(
     route: Arc<CompiledTcpRoute>,
     read: Vec<u8>,
 ) {
-    let (services, connection) = (session.services.clone(), session.connection.clone());
+    let services = session.services.clone();
+    let connection = session.connection.clone();
     // The limits for HTTP requests do not apply.
     connection.watch.become_tunnel();
     session.set_route(&route);

@@ -175,7 +175,8 @@ impl Worker {
         {
             None => self.serve(guard, stream, peer, listener),
             Some(version) => {
-                let (worker, listener) = (self.clone(), listener.clone());
+                let worker = self.clone();
+                let listener = listener.clone();
                 task::spawn(Operation::Connection, async move {
                     worker
                         .serve_behind_proxy(version, guard, stream, peer, &listener)
@@ -266,7 +267,8 @@ impl Worker {
         {
             self.changed.notify_waiters();
         }
-        let (services, number) = (self.services.clone(), guard.number);
+        let services = self.services.clone();
+        let number = guard.number;
         let local = self
             .local_connections
             .as_ref()
@@ -293,7 +295,8 @@ impl Worker {
     /// while there are no connections.
     async fn run_periodic_work(&self, number: usize) {
         let due_ms = &self.shared.ticks_due_ms[number];
-        let (mut ticks, mut shortages) = (0_u32, 0);
+        let mut ticks = 0_u32;
+        let mut shortages = 0;
         loop {
             if self.is_empty() && self.services.deadlines.is_empty() {
                 // The next connection wakes this task. The pools still need a check from time to
@@ -475,7 +478,8 @@ pub(crate) fn run(
     runtime.block_on(async move {
         timer::refresh();
         tokio::task::spawn_local(socket::batch_writes(shared.has_io_uring));
-        let (mut phase, announced) = (shared.phase.clone(), shared.phase.clone());
+        let mut phase = shared.phase.clone();
+        let announced = shared.phase.clone();
         let worker = Rc::new(Worker::new(number, shared, counts));
         let accepting = listeners.into_iter().map(|(listener, kind)| {
             let accepting = worker.clone().accept(TcpListener::from_std(listener)?, kind, phase.clone());

@@ -83,10 +83,8 @@ async fn a_route_overrides_the_setting_of_the_node_at_runtime() {
 #[tokio::test]
 async fn a_renamed_file_is_used_until_the_log_can_be_opened_again() {
     let dir = tempfile::tempdir().unwrap();
-    let (path, old) = (
-        dir.path().join("access.log"),
-        dir.path().join("access.log.1"),
-    );
+    let path = dir.path().join("access.log");
+    let old = dir.path().join("access.log.1");
     let mut settings = settings();
     settings.access_log = Some(AccessLog {
         to: Destination::File(path.clone()),

@@ -66,10 +66,8 @@ impl World {
     /// `callers` are further fields of the `any-of` policy.
     async fn start(callers: Value) -> Self {
         let target = Origin::with_body("hello").await;
-        let (staff, partners) = (
-            Issuer("https://staff", new_key()),
-            Issuer("https://partners", new_key()),
-        );
+        let staff = Issuer("https://staff", new_key());
+        let partners = Issuer("https://partners", new_key());
         let list = json!(["keys", "bearer-keys", "logins", "staff", "partners"]);
         let mut any_of = json!({"type": "any-of", "policies": list});
         any_of
@@ -181,13 +179,13 @@ fn seen(headers: &[(&str, &str)]) -> BTreeMap<String, String> {
 #[tokio::test]
 async fn the_policy_to_which_a_credential_belongs_decides_alone() {
     let world = World::start(json!({})).await;
-    let (key, ann, bob) = (
-        issued_key(1),
-        world.staff.token("ann"),
-        world.partners.token("bob"),
-    );
+    let key = issued_key(1);
+    let ann = world.staff.token("ann");
+    let bob = world.partners.token("bob");
     let bearer = |token: &str| format!("Bearer {token}");
-    let (staff, partner, bearer_key) = (bearer(&ann), bearer(&bob), bearer(&key));
+    let staff = bearer(&ann);
+    let partner = bearer(&bob);
+    let bearer_key = bearer(&key);
     let stranger = bearer(&Issuer("https://eve", new_key()).token("eve"));
     let forged = bearer(&Issuer("https://partners", new_key()).token("root"));
     let acme = seen(&[("x-consumer", "acme")]);
@@ -349,7 +347,8 @@ async fn clients_learn_which_credentials_are_accepted() {
 
 #[tokio::test]
 async fn a_changed_policy_counts_at_once_and_the_others_keep_their_keys_and_counts() {
-    let (provider, target) = (Provider::start().await, Origin::with_body("hello").await);
+    let provider = Provider::start().await;
+    let target = Origin::with_body("hello").await;
     let staff = json!({"type": "jwt", "issuer": provider.issuer(), "audience": ["shop-api"]});
     let objects = [
         (
@@ -375,7 +374,8 @@ async fn a_changed_policy_counts_at_once_and_the_others_keep_their_keys_and_coun
     let mut config = with(&Config::default(), &objects);
     config.cluster_secrets = Some(Arc::new(Secrets::single(PEPPER)));
     let gateway = start_config(settings(), config);
-    let (token, key) = (provider.token("k1", "ann"), issued_key(1));
+    let token = provider.token("k1", "ann");
+    let key = issued_key(1);
     let send = async |line: String| {
         let response = gateway
             .send(format!(

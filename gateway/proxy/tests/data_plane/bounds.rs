@@ -224,7 +224,8 @@ async fn a_target_that_causes_total_timeouts_is_ejected() {
 #[tokio::test]
 async fn requests_above_the_limit_are_refused_at_once() {
     let (listener, gateway) = gateway_and_listener(json!({"limits": {"requests": 1}})).await;
-    let (mut first, mut second) = (gateway.client().await, gateway.client().await);
+    let mut first = gateway.client().await;
+    let mut second = gateway.client().await;
     first.write(GET).await;
     let mut target = request(&listener).await;
     second.write(GET).await;
@@ -255,7 +256,8 @@ async fn requests_wait_for_a_free_connection() {
     let (listener, gateway) =
         gateway_and_listener(json!({"limits": {"connections": 1}, "timeout": {"connect": "20s"}}))
             .await;
-    let (mut first, mut second) = (gateway.client().await, gateway.client().await);
+    let mut first = gateway.client().await;
+    let mut second = gateway.client().await;
     first.write(GET).await;
     let mut target = request(&listener).await;
     second.write(GET).await;
@@ -275,11 +277,9 @@ async fn the_number_and_time_of_waiting_requests_are_limited() {
     let limits = json!({"connections": 1, "pending": 1});
     let (listener, gateway) =
         gateway_and_listener(json!({"limits": limits, "timeout": {"connect": "300ms"}})).await;
-    let (mut first, mut second, mut third) = (
-        gateway.client().await,
-        gateway.client().await,
-        gateway.client().await,
-    );
+    let mut first = gateway.client().await;
+    let mut second = gateway.client().await;
+    let mut third = gateway.client().await;
     first.write(GET).await;
     let _silent = request(&listener).await;
     second.write(GET).await;

@@ -86,7 +86,8 @@ async fn ask(client: &mut Client, host: &str, user: usize) -> ReceivedResponse {
 
 /// Returns those of 400 users who get the new version from this host.
 async fn users_of_canary(gateway: &TestGateway, host: &str) -> BTreeSet<usize> {
-    let (mut client, mut users) = (gateway.client().await, BTreeSet::new());
+    let mut client = gateway.client().await;
+    let mut users = BTreeSet::new();
     for user in 0..400 {
         if ask(&mut client, host, user).await.body == "new" {
             users.insert(user);
@@ -97,10 +98,8 @@ async fn users_of_canary(gateway: &TestGateway, host: &str) -> BTreeSet<usize> {
 
 #[tokio::test]
 async fn clients_move_in_steps_and_none_returns() {
-    let (old, new) = (
-        Origin::with_body("old").await,
-        Origin::with_body("new").await,
-    );
+    let old = Origin::with_body("old").await;
+    let new = Origin::with_body("new").await;
     let gateway = start_canaries(&old, &new);
     let mut before = BTreeSet::new();
     for (step, percent) in [5, 25, 50, 100].into_iter().enumerate() {
@@ -121,10 +120,8 @@ async fn clients_move_in_steps_and_none_returns() {
 
 #[tokio::test]
 async fn routes_choose_alike_and_a_cache_keeps_the_versions_apart() {
-    let (old, new) = (
-        cacheable("old", "max-age=3600").await,
-        cacheable("new", "max-age=3600").await,
-    );
+    let old = cacheable("old", "max-age=3600").await;
+    let new = cacheable("new", "max-age=3600").await;
     let gateway = start_canaries(&old, &new);
     set_progress(&gateway, 2, None).await;
     let cached = users_of_canary(&gateway, "b").await;
@@ -137,7 +134,8 @@ async fn routes_choose_alike_and_a_cache_keeps_the_versions_apart() {
 #[tokio::test]
 async fn a_background_refresh_asks_the_same_version() {
     let stale = "max-age=1, stale-while-revalidate=3600\r\nAge: 2";
-    let (old, new) = (cacheable("old", stale).await, cacheable("new", stale).await);
+    let old = cacheable("old", stale).await;
+    let new = cacheable("new", stale).await;
     let gateway = start_canaries(&old, &new);
     set_progress(&gateway, 3, None).await;
     let mut client = gateway.client().await;
@@ -161,10 +159,8 @@ async fn retries_stay_in_their_upstream() {
 
 #[tokio::test]
 async fn explain_names_the_version_that_a_request_gets() {
-    let (old, new) = (
-        Origin::with_body("old").await,
-        Origin::with_body("new").await,
-    );
+    let old = Origin::with_body("old").await;
+    let new = Origin::with_body("new").await;
     let gateway = start_canaries(&old, &new);
     set_progress(&gateway, 2, None).await;
     let mut client = gateway.client().await;

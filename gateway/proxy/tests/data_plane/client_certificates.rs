@@ -27,10 +27,8 @@ fn gateway_with_client_certificates(
     mode: &str,
     origin: &Origin,
 ) -> (TestGateway, TestCertificate) {
-    let (secure, open) = (
-        self_signed(&["secure.example"]),
-        self_signed(&["open.example"]),
-    );
+    let secure = self_signed(&["secure.example"]);
+    let open = self_signed(&["open.example"]);
     let mut asks = secure.spec();
     asks["client"] = json!({"ca": ca.pem, "mode": mode, "forward_certificate": true});
     let mut objects = vec![
@@ -92,7 +90,9 @@ async fn ask(
 
 #[tokio::test]
 async fn a_required_certificate_is_forwarded_to_the_target() {
-    let (ca, stranger, origin) = (Ca::new(), Ca::new(), Origin::with_body("hello").await);
+    let ca = Ca::new();
+    let stranger = Ca::new();
+    let origin = Origin::with_body("hello").await;
     let (gateway, secure) = gateway_with_client_certificates(&ca, "required", &origin);
     installed(&gateway).await;
     assert!(
@@ -143,7 +143,8 @@ async fn a_required_certificate_is_forwarded_to_the_target() {
 
 #[tokio::test]
 async fn an_optional_certificate_can_be_required_by_a_route() {
-    let (ca, origin) = (Ca::new(), Origin::with_body("hello").await);
+    let ca = Ca::new();
+    let origin = Origin::with_body("hello").await;
     let (gateway, secure) = gateway_with_client_certificates(&ca, "optional", &origin);
     installed(&gateway).await;
     let without = || client_config(&[&secure], &[], &[&TLS13]);
@@ -196,7 +197,8 @@ async fn an_optional_certificate_can_be_required_by_a_route() {
 
 #[tokio::test]
 async fn a_common_name_can_not_imitate_another_subject() {
-    let (ca, origin) = (Ca::new(), Origin::with_body("hello").await);
+    let ca = Ca::new();
+    let origin = Origin::with_body("hello").await;
     let (gateway, secure) = gateway_with_client_certificates(&ca, "required", &origin);
     let policy = json!({"type": "client-certificate", "allow": {"subjects": ["CN=api, O=Acme"]}});
     let config = with(
@@ -205,7 +207,8 @@ async fn a_common_name_can_not_imitate_another_subject() {
     );
     gateway.config.send_replace(Arc::new(config));
     installed(&gateway).await;
-    let (name, organisation) = (DnType::CommonName, DnType::OrganizationName);
+    let name = DnType::CommonName;
+    let organisation = DnType::OrganizationName;
     let ask = async |subject: &[(DnType, &str)], path: &str| {
         let response = ask(
             &gateway,
@@ -235,7 +238,8 @@ async fn a_common_name_can_not_imitate_another_subject() {
 
 #[tokio::test]
 async fn requests_for_another_host_than_in_the_handshake_are_rejected() {
-    let (ca, origin) = (Ca::new(), Origin::with_body("hello").await);
+    let ca = Ca::new();
+    let origin = Origin::with_body("hello").await;
     let (gateway, _) = gateway_with_client_certificates(&ca, "required", &origin);
     installed(&gateway).await;
     let open: Vec<_> = gateway
@@ -291,7 +295,9 @@ async fn requests_for_another_host_than_in_the_handshake_are_rejected() {
 
 #[tokio::test]
 async fn resumed_sessions_keep_the_client_certificate_until_the_ca_changes() {
-    let (ca, other, origin) = (Ca::new(), Ca::new(), Origin::with_body("hello").await);
+    let ca = Ca::new();
+    let other = Ca::new();
+    let origin = Origin::with_body("hello").await;
     let (gateway, secure) = gateway_with_client_certificates(&ca, "required", &origin);
     installed(&gateway).await;
     let config = Arc::new(client_config_with_certificate(

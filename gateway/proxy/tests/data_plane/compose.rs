@@ -53,10 +53,8 @@ fn compose(upstreams: &[(&str, std::net::SocketAddr)], compose: Value) -> TestGa
 /// are open.
 async fn target_that_sends(bytes: &'static [u8]) -> (std::net::SocketAddr, Arc<AtomicUsize>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (address, open) = (
-        listener.local_addr().unwrap(),
-        Arc::<AtomicUsize>::default(),
-    );
+    let address = listener.local_addr().unwrap();
+    let open = Arc::<AtomicUsize>::default();
     let counted = open.clone();
     tokio::spawn(async move {
         while let Ok((mut stream, _)) = listener.accept().await {
@@ -128,7 +126,8 @@ async fn a_write_starts_only_if_the_client_is_still_there() {
         "Content-Length: 2\r\n\r\n{}",
         long.as_str(),
     ];
-    let (mut left, mut written) = (0.0, 0);
+    let mut left = 0.0;
+    let mut written = 0;
     for (ending, has_left) in endings
         .into_iter()
         .flat_map(|ending| [(ending, true), (ending, false)])
@@ -381,11 +380,9 @@ async fn members_are_picked_and_added_in_large_lists() {
 async fn equal_elements_cause_one_request_and_only_some_run_at_a_time() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let (requests, waiting, gate) = (
-        Arc::<AtomicUsize>::default(),
-        Arc::<AtomicUsize>::default(),
-        Arc::new(Semaphore::new(0)),
-    );
+    let requests = Arc::<AtomicUsize>::default();
+    let waiting = Arc::<AtomicUsize>::default();
+    let gate = Arc::new(Semaphore::new(0));
     let counts = (requests.clone(), waiting.clone(), gate.clone());
     tokio::spawn(async move {
         while let Ok((mut stream, _)) = listener.accept().await {

@@ -68,7 +68,8 @@ async fn each_event_arrives_without_waiting_for_the_next() {
     let head = client.head().await;
     assert_eq!(header(&head, "content-encoding"), Some("gzip"));
     assert_eq!(header(&head, "vary"), Some("accept-encoding"));
-    let (mut seen, mut sent) = (Vec::new(), String::new());
+    let mut seen = Vec::new();
+    let mut sent = String::new();
     for number in 0..3 {
         let event = format!("data: {number}\n\n");
         target

@@ -143,7 +143,8 @@ async fn check(
         let origin = Origin::with_response(move |_| response.to_owned()).await;
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("access.log");
-        let ((sender, batches), mut settings) = (sync_channel(8), settings());
+        let (sender, batches) = sync_channel(8);
+        let mut settings = settings();
         settings.traffic = Some(sender);
         settings.access_log = Some(AccessLog {
             to: Destination::File(path.clone()),
@@ -166,10 +167,8 @@ async fn check(
             ),
         ];
         let (_config, receiver) = watch::channel(Arc::new(with(&Config::default(), &objects)));
-        let (catalog, registry) = (
-            Catalog::default().with::<Metered>(),
-            gateway_proxy::Registry::new(),
-        );
+        let catalog = Catalog::default().with::<Metered>();
+        let registry = gateway_proxy::Registry::new();
         let gateway = Gateway::start(settings, catalog, receiver, &registry).unwrap();
         let _client = send(&gateway, &origin, is_http2, leaves).await;
 

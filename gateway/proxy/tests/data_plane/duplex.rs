@@ -119,9 +119,11 @@ async fn an_upload_resets_the_idle_timeout() {
 async fn an_upload_to_an_http2_target_resets_the_idle_timeout() {
     let test =
         Test::with_upstream(json!({"protocol": "http2", "timeout": {"idle": LIMIT_TEXT}})).await;
-    let (mut client, mut silent) = (test.gateway.client().await, test.gateway.client().await);
+    let mut client = test.gateway.client().await;
+    let mut silent = test.gateway.client().await;
     // END_HEADERS, and `:status: 200` from the static table of HPACK.
-    let (flags, ok) = (4, [0x88]);
+    let flags = 4;
+    let ok = [0x88];
     client.write(ENDLESS_POST).await;
     let mut target = with_timeout(Frames::accept(&test.listener)).await;
     let stream = with_timeout(target.request()).await.unwrap();
@@ -193,7 +195,8 @@ async fn a_half_closed_tunnel_ends_unless_data_flows() {
     let (mut client, mut target) = test.tunnel().await;
     client.0.shutdown().await.unwrap();
     assert_eq!(target.rest().await, "");
-    let (mut first, mut second) = (test.tunnel().await, test.tunnel().await);
+    let mut first = test.tunnel().await;
+    let mut second = test.tunnel().await;
     first.0.0.shutdown().await.unwrap();
     second.1.0.shutdown().await.unwrap();
     repeat_until(test.wait_for_stalls(2.0), async || {

@@ -674,7 +674,8 @@ async fn forwarding_loops_are_detected() {
 
 #[tokio::test]
 async fn invalid_responses_result_in_502_and_do_not_affect_later_requests() {
-    let (large, many) = ("x".repeat(70_000), "X: y\r\n".repeat(300));
+    let large = "x".repeat(70_000);
+    let many = "X: y\r\n".repeat(300);
     for response in [
         "HTTP/1.0 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n".to_owned(),
         "HTTP/2.0 200 OK\r\nContent-Length: 0\r\n\r\n".to_owned(),

@@ -112,7 +112,8 @@ impl Drop for InCall {
 impl Server {
     async fn start(&self) -> SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (address, server) = (listener.local_addr().unwrap(), self.clone());
+        let address = listener.local_addr().unwrap();
+        let server = self.clone();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let server = server.clone();
@@ -255,7 +256,8 @@ async fn call_method(
     let response = with_timeout(sender.send_request(request)).await.unwrap();
     assert_eq!(response.status(), 200);
     let (head, body) = response.into_parts();
-    let (mut messages, mut all) = (Messages::of(body), Vec::new());
+    let mut messages = Messages::of(body);
+    let mut all = Vec::new();
     while let Some(message) = messages.next().await {
         all.push(message);
     }

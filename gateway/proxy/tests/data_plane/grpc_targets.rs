@@ -78,10 +78,8 @@ fn fields(name: &'static str, value: &'static str) -> HeaderMap {
 /// Starts a target. Returns it as in the config, and the number of its calls.
 async fn target(answer: Answer) -> (Value, Arc<AtomicUsize>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (address, calls) = (
-        listener.local_addr().unwrap(),
-        Arc::new(AtomicUsize::new(0)),
-    );
+    let address = listener.local_addr().unwrap();
+    let calls = Arc::new(AtomicUsize::new(0));
     let counted = calls.clone();
     let serve = move |request: Request<Incoming>| {
         counted.fetch_add(1, SeqCst);
@@ -186,7 +184,8 @@ async fn succeeds(gateway: &TestGateway, call: Call) -> bool {
 #[tokio::test]
 async fn unavailable_before_the_first_message_is_retried_for_all_clients() {
     for answer in [Answer::Headers("14"), Answer::Trailers("14")] {
-        let ((bad, calls), (good, _)) = (target(answer).await, target(Answer::Echo("0")).await);
+        let (bad, calls) = target(answer).await;
+        let (good, _) = target(Answer::Echo("0")).await;
         let retry = json!({"on": ["gateway_error"], "budget": {"min_per_s": 100}});
         let health = json!({"passive": {"failures": 0}});
         let gateway = gateway(json!({"targets": [bad, good], "retry": retry, "health": health}));
@@ -234,7 +233,8 @@ async fn a_call_is_only_repeated_if_that_is_safe() {
 #[tokio::test]
 async fn a_status_in_the_trailers_counts_for_the_route_and_the_target() {
     for call in [GRPC, WEB] {
-        let ((sender, batches), mut settings) = (std::sync::mpsc::sync_channel(8), settings());
+        let (sender, batches) = std::sync::mpsc::sync_channel(8);
+        let mut settings = settings();
         settings.traffic = Some(sender);
         let gateway = gateway_with(
             settings,
@@ -294,7 +294,8 @@ async fn a_status_in_the_headers_or_the_trailers_ejects_a_target() {
         (Answer::Echo("14"), POST, true),
         (Answer::Trailers("5"), GRPC, false),
     ] {
-        let ((bad, calls), (good, _)) = (target(answer).await, target(Answer::Echo("0")).await);
+        let (bad, calls) = target(answer).await;
+        let (good, _) = target(Answer::Echo("0")).await;
         let health = json!({"passive": {"failures": 2, "eject": "5m"}});
         let gateway = gateway(json!({"targets": [bad, good], "health": health}));
         for _ in 0..10 {

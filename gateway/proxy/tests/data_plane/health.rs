@@ -82,7 +82,8 @@ async fn bodies(gateway: &TestGateway, times: usize) -> Vec<String> {
 
 #[tokio::test]
 async fn a_target_gets_no_requests_while_its_health_checks_fail() {
-    let ((sick, status), (well, _)) = (origin("sick").await, origin("well").await);
+    let (sick, status) = origin("sick").await;
+    let (well, _) = origin("well").await;
     let check = fast_check(json!({"http": {"path": "/healthz", "host": "shop.example"}}));
     let gateway = start_with_upstream(settings(), targets(&[sick.address, well.address], check));
     wait_until(|| sick.count() > 2 && well.count() > 2).await;
@@ -115,7 +116,8 @@ async fn a_target_gets_no_requests_while_its_health_checks_fail() {
 
 #[tokio::test]
 async fn health_checks_of_one_worker_apply_to_all_workers() {
-    let ((sick, status), (well, _)) = (origin("sick").await, origin("well").await);
+    let (sick, status) = origin("sick").await;
+    let (well, _) = origin("well").await;
     status.store(500, SeqCst);
     let mut two = settings();
     two.options.workers = 2;
@@ -151,7 +153,8 @@ async fn unreachable_and_silent_targets_fail_their_checks() {
 
 #[tokio::test]
 async fn removing_the_health_checks_brings_the_target_back() {
-    let ((sick, status), (well, _)) = (origin("sick").await, origin("well").await);
+    let (sick, status) = origin("sick").await;
+    let (well, _) = origin("well").await;
     status.store(503, SeqCst);
     let check = fast_check(json!({"http": {"path": "/healthz"}}));
     let gateway = start_with_upstream(settings(), targets(&[sick.address, well.address], check));
@@ -282,7 +285,8 @@ async fn a_high_failure_rate_ejects_a_target() {
         0 => "HTTP/1.1 503 X\r\nContent-Length: 3\r\n\r\nbad".into(),
         _ => ok("good"),
     });
-    let (flaky, (well, _)) = (flaky.await, origin("well").await);
+    let flaky = flaky.await;
+    let (well, _) = origin("well").await;
     let rate = json!({"percent": 50, "requests": 10, "window": "1h"});
     let health = json!({"passive": {"failures": 2, "eject": "1h", "rate": rate}});
     let gateway = start_with_upstream(settings(), targets(&[flaky.address, well.address], health));
@@ -319,7 +323,8 @@ fn checks(gateway: &TestGateway) -> f64 {
 /// each shares.
 fn sharing_gateways(targets: &Value) -> [(TestGateway, Arc<Checks>); 2] {
     [1, 2].map(|me| {
-        let (mut settings, shared) = (settings(), Arc::<Checks>::default());
+        let mut settings = settings();
+        let shared = Arc::<Checks>::default();
         shared.share(me, &[1, 2]);
         settings.checks = shared.clone();
         (start_with_upstream(settings, targets.clone()), shared)
@@ -359,7 +364,8 @@ fn found(gateway: &TestGateway) -> Vec<(u64, bool)> {
 
 #[tokio::test]
 async fn nodes_share_health_checks_and_confirm_each_others_results() {
-    let ((sick, status), (well, _)) = (origin("sick").await, origin("well").await);
+    let (sick, status) = origin("sick").await;
+    let (well, _) = origin("well").await;
     let [(one, left), (other, right)] =
         sharing_gateways(&checked_once(&[sick.address, well.address]));
     let is_open = AtomicBool::new(true);
@@ -417,7 +423,8 @@ async fn a_node_without_results_of_others_checks_itself() {
 #[tokio::test]
 async fn a_bad_result_of_one_node_does_not_affect_others() {
     let (well, _) = origin("well").await;
-    let (mut settings, shared) = (settings(), Arc::<Checks>::default());
+    let mut settings = settings();
+    let shared = Arc::<Checks>::default();
     shared.share(1, &[2, 3]);
     settings.checks = shared.clone();
     let mut spec = checked_once(&[well.address]);

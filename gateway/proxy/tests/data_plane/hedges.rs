@@ -64,7 +64,8 @@ fn count(gateway: &TestGateway, what: &str) -> f64 {
 
 #[tokio::test]
 async fn the_faster_hedge_wins_and_the_first_target_is_not_blamed() {
-    let (slow, fast) = (ManualTarget::start().await, Origin::with_body("fast").await);
+    let slow = ManualTarget::start().await;
+    let fast = Origin::with_body("fast").await;
     let gateway = start_with_targets(&[slow.address(), fast.address], json!({}));
     for requests in 1..=3 {
         let response = send_request(&gateway, GET).await;
@@ -88,7 +89,8 @@ async fn the_faster_hedge_wins_and_the_first_target_is_not_blamed() {
 
 #[tokio::test]
 async fn the_first_attempt_can_still_win() {
-    let (first, second) = (ManualTarget::start().await, ManualTarget::start().await);
+    let first = ManualTarget::start().await;
+    let second = ManualTarget::start().await;
     let gateway = start_with_targets(&[first.address(), second.address()], json!({}));
     let response = send_request(&gateway, GET).await;
     let mut winning = first.next_request().await;
@@ -108,7 +110,8 @@ async fn the_first_attempt_can_still_win() {
 
 #[tokio::test]
 async fn requests_that_are_unsafe_to_repeat_are_not_hedged() {
-    let (slow, fast) = (ManualTarget::start().await, Origin::with_body("fast").await);
+    let slow = ManualTarget::start().await;
+    let fast = Origin::with_body("fast").await;
     let gateway = start_with_targets(&[slow.address(), fast.address], json!({}));
     let upgrade = "GET / HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n";
     let mut unsafe_ones = Vec::new();
@@ -132,7 +135,8 @@ async fn requests_that_are_unsafe_to_repeat_are_not_hedged() {
 
 #[tokio::test]
 async fn requests_with_a_sticky_cookie_are_not_hedged() {
-    let (slow, fast) = (ManualTarget::start().await, Origin::with_body("fast").await);
+    let slow = ManualTarget::start().await;
+    let fast = Origin::with_body("fast").await;
     let gateway = start_with_targets(
         &[slow.address(), fast.address],
         json!({"sticky": {"cookie": "at"}}),
@@ -155,7 +159,8 @@ async fn requests_with_a_sticky_cookie_are_not_hedged() {
 
 #[tokio::test]
 async fn the_retry_budget_limits_hedges() {
-    let (slow, fast) = (ManualTarget::start().await, Origin::with_body("fast").await);
+    let slow = ManualTarget::start().await;
+    let fast = Origin::with_body("fast").await;
     let budget = json!({"percent": 0, "min_per_s": 0});
     let gateway = start_with_targets(
         &[slow.address(), fast.address],
@@ -173,7 +178,8 @@ async fn the_retry_budget_limits_hedges() {
 #[tokio::test]
 async fn a_retryable_response_does_not_win_against_a_running_attempt() {
     for failing in ["HTTP/1.1 503 X\r\nContent-Length: 4\r\n\r\nbusy", ""] {
-        let (first, second) = (ManualTarget::start().await, ManualTarget::start().await);
+        let first = ManualTarget::start().await;
+        let second = ManualTarget::start().await;
         let spec = json!({"retry": {"on": ["connect", "reset", "503"]}});
         let gateway = start_with_targets(&[first.address(), second.address()], spec);
         let response = send_request(&gateway, GET).await;
@@ -196,7 +202,8 @@ async fn a_retryable_response_does_not_win_against_a_running_attempt() {
 
 #[tokio::test]
 async fn remaining_retries_follow_when_all_hedges_fail() {
-    let (first, second) = (ManualTarget::start().await, ManualTarget::start().await);
+    let first = ManualTarget::start().await;
+    let second = ManualTarget::start().await;
     let gateway = start_with_targets(
         &[first.address(), second.address()],
         json!({"retry": {"attempts": 2}}),
@@ -224,7 +231,8 @@ async fn remaining_retries_follow_when_all_hedges_fail() {
 
 #[tokio::test]
 async fn a_saved_body_is_sent_completely_to_both_targets() {
-    let (slow, fast) = (ManualTarget::start().await, Origin::with_body("fast").await);
+    let slow = ManualTarget::start().await;
+    let fast = Origin::with_body("fast").await;
     let gateway = start_with_targets(
         &[slow.address(), fast.address],
         json!({"retry": {"body_bytes_max": 64}}),
@@ -283,11 +291,13 @@ async fn several_hedges_are_sent_one_after_another() {
 
 #[tokio::test]
 async fn a_total_timeout_only_counts_against_the_first_target() {
-    let (first, second) = (ManualTarget::start().await, ManualTarget::start().await);
+    let first = ManualTarget::start().await;
+    let second = ManualTarget::start().await;
     let spec = json!({"timeout": {"request": "1s"}});
     let gateway = start_with_targets(&[first.address(), second.address()], spec);
     let response = send_request(&gateway, GET).await;
-    let (mut first, mut second) = (first.next_request().await, second.next_request().await);
+    let mut first = first.next_request().await;
+    let mut second = second.next_request().await;
     assert_eq!(response.await.unwrap().status, 504);
     assert_eq!(
         (first.rest().await, second.rest().await),
@@ -298,11 +308,13 @@ async fn a_total_timeout_only_counts_against_the_first_target() {
 
 #[tokio::test]
 async fn only_interim_responses_of_the_first_target_are_forwarded() {
-    let (first, second) = (ManualTarget::start().await, ManualTarget::start().await);
+    let first = ManualTarget::start().await;
+    let second = ManualTarget::start().await;
     let gateway = start_with_targets(&[first.address(), second.address()], json!({}));
     let mut client = gateway.client().await;
     client.write(GET).await;
-    let (mut losing, mut winning) = (first.next_request().await, second.next_request().await);
+    let mut losing = first.next_request().await;
+    let mut winning = second.next_request().await;
     losing
         .write("HTTP/1.1 103 Early Hints\r\nLink: </first>\r\n\r\n")
         .await;

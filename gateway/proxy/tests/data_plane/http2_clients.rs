@@ -172,7 +172,8 @@ async fn a_client_that_reads_slowly_but_steadily_outlasts_the_stall_timeout() {
             client.set_windows(0).await;
             // Each page is one chunk. The reset of the second stream shows that the timeout has passed.
             let streams = client.open_many(2, "GET", "/page", &[]).await;
-            let (steady, stalled) = (streams[0], streams[1]);
+            let steady = streams[0];
+            let stalled = streams[1];
             read_slowly(&mut client, steady, stalled).await;
             client.enlarge_window(steady, 1 << 20).await;
             if client.ended(steady).await.is_complete {

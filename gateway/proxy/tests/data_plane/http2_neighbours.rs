@@ -94,7 +94,9 @@ impl Rig {
 
     /// Opens this many requests, whose clients then disconnect together. Returns the reset streams.
     async fn disconnect(&mut self, count: usize, phase: Phase) -> Vec<Stream> {
-        let (mut exchanges, mut bodies, mut streams) = (Vec::new(), Vec::new(), Vec::new());
+        let mut exchanges = Vec::new();
+        let mut bodies = Vec::new();
+        let mut streams = Vec::new();
         for _ in 0..count {
             let exchange = match phase {
                 Phase::Uploading => Exchange::post(&self.gateway, Version::HTTP_11, "half").await,
@@ -136,7 +138,8 @@ impl Rig {
         version: Version,
         count: usize,
     ) -> (Vec<Exchange>, Stream) {
-        let (mut exchanges, mut streams) = (Vec::new(), Vec::new());
+        let mut exchanges = Vec::new();
+        let mut streams = Vec::new();
         for _ in 0..count {
             let (exchange, stream) = self.post(version, "first").await;
             exchanges.push(exchange);

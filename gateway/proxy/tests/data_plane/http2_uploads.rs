@@ -105,7 +105,8 @@ async fn blocked_uploads_block_no_other_upload_of_their_connection() {
             blocked.push((stream, request, fill_window(&mut client, stream).await));
         }
 
-        let (stream, body) = (client.open("POST", "/").await, vec![b'y'; 1 << 20]);
+        let stream = client.open("POST", "/").await;
+        let body = vec![b'y'; 1 << 20];
         let mut request = origin.request().await;
         let sending = async {
             client.upload(stream, &body, FRAME_BYTES).await;

@@ -170,7 +170,8 @@ async fn upgrades_use_http1_or_are_refused() {
 async fn requests_after_a_goaway_are_resent() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let gateway = start_with_upstream(settings(), upstream(listener.local_addr().unwrap()));
-    let (mut first, mut second) = (gateway.client().await, gateway.client().await);
+    let mut first = gateway.client().await;
+    let mut second = gateway.client().await;
     first.write(GET).await;
     let mut going = Frames::accept(&listener).await;
     assert_eq!(going.request().await, Some(1));

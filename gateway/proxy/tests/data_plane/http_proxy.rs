@@ -51,7 +51,8 @@ impl Proxy {
         let tunnels = proxy.tunnels.clone();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let (mut stream, mut head) = (BufReader::new(stream), String::new());
+                let mut stream = BufReader::new(stream);
+                let mut head = String::new();
                 while stream.read_line(&mut head).await.unwrap() > "\r\n".len() {}
                 tunnels.lock().unwrap().push(head);
                 stream.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.unwrap();
@@ -79,7 +80,8 @@ impl Proxy {
 
 #[tokio::test]
 async fn the_keys_of_an_identity_provider_come_through_the_proxy() {
-    let (key, issuer) = (new_key(), format!("https://{HOST}"));
+    let key = new_key();
+    let issuer = format!("https://{HOST}");
     // It serves as the discovery document and as the key set.
     let document =
         json!({"issuer": issuer, "jwks_uri": format!("{issuer}/keys"), "keys": [jwk("k", &key)]});

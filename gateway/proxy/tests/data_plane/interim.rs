@@ -159,10 +159,8 @@ async fn expect_over_http2(gateway: &TestGateway, path: &str) -> (Option<u16>, u
 
 #[tokio::test]
 async fn http2_clients_get_100_continue_only_if_their_body_is_needed() {
-    let (http1, http2) = (
-        Origin::with_body("done").await,
-        Http2Origin::start(10).await,
-    );
+    let http1 = Origin::with_body("done").await;
+    let http2 = Http2Origin::start(10).await;
     for upstream in [
         json!({"targets": [{"address": http1.address.to_string()}]}),
         json!({"targets": [{"address": http2.address.to_string()}], "protocol": "http2"}),
@@ -278,10 +276,8 @@ async fn the_number_and_size_of_interim_responses_are_limited() {
 
 #[tokio::test]
 async fn interim_responses_of_mirrors_are_ignored() {
-    let (target, copied) = (
-        Origin::with_body("final").await,
-        Origin::with_response(|_| format!("{HINT}{}", ok(""))).await,
-    );
+    let target = Origin::with_body("final").await;
+    let copied = Origin::with_response(|_| format!("{HINT}{}", ok(""))).await;
     let to = |origin: &Origin| json!({"targets": [{"address": origin.address.to_string()}]});
     let gateway = start(
         settings(),

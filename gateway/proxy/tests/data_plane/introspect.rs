@@ -26,7 +26,8 @@ struct Provider {
 
 impl Provider {
     async fn start() -> Self {
-        let (is_down, issued) = (Arc::new(AtomicBool::new(false)), AtomicUsize::new(0));
+        let is_down = Arc::new(AtomicBool::new(false));
+        let issued = AtomicUsize::new(0);
         let down = is_down.clone();
         let server = Origin::with_response(move |request| {
             let issuer = format!("http://{}", header(&request.head, "host").unwrap());
@@ -127,7 +128,8 @@ fn to(target: &Origin) -> Value {
 
 #[tokio::test]
 async fn the_provider_is_asked_once_about_each_token() {
-    let (provider, target) = (Provider::start().await, Origin::with_body("hello").await);
+    let provider = Provider::start().await;
+    let target = Origin::with_body("hello").await;
     let gateway = gateway(&provider, to(&target), json!({}));
     // The first request waits for the discovery document.
     assert_eq!(get(&gateway, "/", "good").await, 200);
@@ -177,7 +179,8 @@ async fn the_provider_is_asked_once_about_each_token() {
 
 #[tokio::test]
 async fn old_answers_count_while_the_provider_is_down() {
-    let (provider, target) = (Provider::start().await, Origin::with_body("hello").await);
+    let provider = Provider::start().await;
+    let target = Origin::with_body("hello").await;
     let gateway = gateway(
         &provider,
         to(&target),
@@ -193,7 +196,8 @@ async fn old_answers_count_while_the_provider_is_down() {
 
 #[tokio::test]
 async fn an_explanation_says_what_the_provider_says_now() {
-    let (provider, target) = (Provider::start().await, Origin::with_body("hello").await);
+    let provider = Provider::start().await;
+    let target = Origin::with_body("hello").await;
     let gateway = gateway(&provider, to(&target), json!({}));
     assert_eq!(get(&gateway, "/", "good").await, 200);
     for (token, why) in [
@@ -227,7 +231,8 @@ async fn an_explanation_says_what_the_provider_says_now() {
 
 #[tokio::test]
 async fn targets_get_a_token_of_the_gateway_instead_of_that_of_the_client() {
-    let (provider, target) = (Provider::start().await, Origin::with_body("hello").await);
+    let provider = Provider::start().await;
+    let target = Origin::with_body("hello").await;
     let mut upstream = to(&target);
     upstream["token"] = json!({"issuer": provider.issuer(), "client": client(), "scopes": ["bill", "read"],
         "parameters": {"resource": "urn:bills"}});

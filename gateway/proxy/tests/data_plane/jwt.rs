@@ -44,7 +44,8 @@ impl Provider {
     pub(crate) async fn start() -> Self {
         let keys = Arc::new(Mutex::new(HashMap::from([("k1".to_owned(), new_key())])));
         let is_down = Arc::new(AtomicBool::new(false));
-        let (published, down) = (keys.clone(), is_down.clone());
+        let published = keys.clone();
+        let down = is_down.clone();
         let server = Origin::with_response(move |request| {
             if down.load(Relaxed) {
                 return String::new();
@@ -176,7 +177,8 @@ pub(crate) async fn send(gateway: &TestGateway, token: &str) -> u16 {
 
 #[tokio::test]
 async fn tokens_of_a_provider_with_discovery_are_accepted_and_rules_see_their_claims() {
-    let (provider, target) = (Provider::start().await, Origin::with_body("hello").await);
+    let provider = Provider::start().await;
+    let target = Origin::with_body("hello").await;
     let rules = json!({
         "type": "authorize",
         "allow": [{"groups": ["ops"], "scopes": ["orders.read"], "when": "caller.claims.sub == 'ann'"}]
@@ -203,7 +205,8 @@ async fn tokens_of_a_provider_with_discovery_are_accepted_and_rules_see_their_cl
 
 #[tokio::test]
 async fn a_provider_can_replace_its_key_without_notice_while_requests_run() {
-    let (provider, target) = (Provider::start().await, Origin::with_body("hello").await);
+    let provider = Provider::start().await;
+    let target = Origin::with_body("hello").await;
     let gateway = gateway(settings(), &target, &provider.issuer(), &[]);
     assert_eq!(send(&gateway, &provider.token("k1", "ann")).await, 200);
     provider.rotate("k2");
@@ -219,7 +222,8 @@ async fn a_provider_can_replace_its_key_without_notice_while_requests_run() {
 
 #[tokio::test]
 async fn a_provider_can_replace_its_key_and_keep_the_id() {
-    let (provider, target) = (Provider::start().await, Origin::with_body("hello").await);
+    let provider = Provider::start().await;
+    let target = Origin::with_body("hello").await;
     let gateway = gateway(settings(), &target, &provider.issuer(), &[]);
     let old = provider.token("k1", "ann");
     assert_eq!(send(&gateway, &old).await, 200);
@@ -230,7 +234,8 @@ async fn a_provider_can_replace_its_key_and_keep_the_id() {
 
 #[tokio::test]
 async fn a_provider_can_come_back_with_a_new_key() {
-    let (provider, target) = (Provider::start().await, Origin::with_body("hello").await);
+    let provider = Provider::start().await;
+    let target = Origin::with_body("hello").await;
     let gateway = gateway(settings(), &target, &provider.issuer(), &[]);
     let old = provider.token("k1", "ann");
     assert_eq!(send(&gateway, &old).await, 200);
@@ -247,7 +252,8 @@ async fn a_provider_can_come_back_with_a_new_key() {
 
 #[tokio::test]
 async fn invented_keys_cause_one_fetch() {
-    let (provider, target) = (Provider::start().await, Origin::with_body("hello").await);
+    let provider = Provider::start().await;
+    let target = Origin::with_body("hello").await;
     let gateway = gateway(settings(), &target, &provider.issuer(), &[]);
     let good = provider.token("k1", "ann");
     assert_eq!(send(&gateway, &good).await, 200);
@@ -273,7 +279,8 @@ async fn invented_keys_cause_one_fetch() {
 
 #[tokio::test]
 async fn without_the_provider_stored_keys_serve_after_a_restart() {
-    let (provider, target) = (Provider::start().await, Origin::with_body("hello").await);
+    let provider = Provider::start().await;
+    let target = Origin::with_body("hello").await;
     let folder = tempfile::tempdir().unwrap();
     let with_folder = || Settings {
         data: Some(folder.path().to_owned()),
@@ -302,7 +309,9 @@ async fn without_the_provider_stored_keys_serve_after_a_restart() {
 
 #[tokio::test]
 async fn a_provider_with_a_private_authority_needs_its_certificate_in_the_policy() {
-    let (key, ca, target) = (new_key(), Ca::new(), Origin::with_body("hello").await);
+    let key = new_key();
+    let ca = Ca::new();
+    let target = Origin::with_body("hello").await;
     let mut with_tls = settings();
     with_tls.listen_tls = Some("127.0.0.1:0".parse().unwrap());
     let set = json!({"keys": [jwk("k1", &key)]}).to_string();
@@ -347,7 +356,8 @@ async fn a_provider_with_a_private_authority_needs_its_certificate_in_the_policy
 
 #[tokio::test]
 async fn without_any_keys_the_answer_is_503() {
-    let (provider, target) = (Provider::start().await, Origin::with_body("hello").await);
+    let provider = Provider::start().await;
+    let target = Origin::with_body("hello").await;
     let issuer = format!("http://{}", unused_address());
     let gateway = gateway(settings(), &target, &issuer, &[]);
     let failures =
@@ -361,7 +371,8 @@ async fn without_any_keys_the_answer_is_503() {
 
 #[tokio::test]
 async fn an_explanation_names_the_real_problem_of_a_token() {
-    let (provider, target) = (Provider::start().await, Origin::with_body("hello").await);
+    let provider = Provider::start().await;
+    let target = Origin::with_body("hello").await;
     let gateway = gateway(settings(), &target, &provider.issuer(), &[]);
     assert_eq!(send(&gateway, &provider.token("k1", "ann")).await, 200);
     let far = 99_999_999_999_u64;
@@ -400,7 +411,8 @@ async fn an_explanation_names_the_real_problem_of_a_token() {
 
 #[tokio::test]
 async fn the_access_log_names_the_policy_that_found_the_caller() {
-    let (provider, target) = (Provider::start().await, Origin::with_body("hello").await);
+    let provider = Provider::start().await;
+    let target = Origin::with_body("hello").await;
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("access.log");
     let access_log = Some(AccessLog {

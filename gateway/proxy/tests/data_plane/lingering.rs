@@ -36,7 +36,8 @@ async fn upload(client: &mut (impl AsyncWrite + Unpin)) {
 
 #[tokio::test]
 async fn a_large_upload_gets_the_refusal_of_the_gateway() {
-    let (certificate, mut settings) = (self_signed(&["a.example"]), settings());
+    let certificate = self_signed(&["a.example"]);
+    let mut settings = settings();
     settings.listen_tls = Some("127.0.0.1:0".parse().unwrap());
     let route = json!({"respond": {"status": 403}});
     let gateway = start(

@@ -51,7 +51,8 @@ fn parameter(text: &str, name: &str) -> Option<String> {
     let value = text
         .split('&')
         .find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))?;
-    let (mut decoded, mut rest) = (Vec::new(), value.as_bytes());
+    let mut decoded = Vec::new();
+    let mut rest = value.as_bytes();
     while let Some((byte, tail)) = rest.split_first() {
         rest = tail;
         if *byte == b'%' {
@@ -94,7 +95,8 @@ impl Provider {
     async fn start_at(path: &'static str) -> Self {
         let key = Arc::new(EcdsaKeyPair::generate(&ECDSA_P256_SHA256_FIXED_SIGNING).unwrap());
         let behaviour = Arc::new(Mutex::new(Behaviour::default()));
-        let (signer, now) = (key.clone(), behaviour.clone());
+        let signer = key.clone();
+        let now = behaviour.clone();
         let used = Mutex::new(Vec::new());
         let server = Origin::with_response(move |request| {
             let scheme = header(&request.head, "x-forwarded-proto").unwrap_or("http");
@@ -176,7 +178,8 @@ impl Provider {
         assert!(
             field("scope").starts_with("openid email") && field("code_challenge_method") == "S256"
         );
-        let (back, state) = (field("redirect_uri"), field("state"));
+        let back = field("redirect_uri");
+        let state = field("state");
         let code = format!("{}.{}", field("nonce"), field("code_challenge"));
         format!("{back}?code={code}&state={state}&iss={}", self.issuer())
     }
@@ -830,7 +833,8 @@ async fn a_logout_ends_the_session_everywhere_and_at_the_provider() {
 
 #[tokio::test]
 async fn a_logout_that_is_not_stored_does_not_look_like_a_success() {
-    let (provider, target) = (Provider::start().await, Origin::with_body("hello").await);
+    let provider = Provider::start().await;
+    let target = Origin::with_body("hello").await;
     let gateway = start(settings(), &objects(&provider, &target, &json!({})));
     let mut logouts = gateway
         .inner

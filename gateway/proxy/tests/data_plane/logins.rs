@@ -50,7 +50,8 @@ impl LoginTarget {
             let mut number = 0;
             while let Ok((stream, _)) = listener.accept().await {
                 number += 1;
-                let (challenge, open) = (format!("c{number}"), open.clone());
+                let challenge = format!("c{number}");
+                let open = open.clone();
                 open.fetch_add(1, SeqCst);
                 tokio::spawn(async move {
                     serve(Client(BufReader::new(stream)), &challenge).await;
@@ -168,12 +169,10 @@ async fn a_login_serves_only_its_own_client_until_it_disconnects() {
 
 #[tokio::test]
 async fn a_login_stays_at_its_target_and_upstream() {
-    let [one, two, three, four] = [
-        LoginTarget::start().await,
-        LoginTarget::start().await,
-        LoginTarget::start().await,
-        LoginTarget::start().await,
-    ];
+    let one = LoginTarget::start().await;
+    let two = LoginTarget::start().await;
+    let three = LoginTarget::start().await;
+    let four = LoginTarget::start().await;
     let upstream = |one: &LoginTarget, two: &LoginTarget| {
         let hedge = json!({"after": "1ms"});
         json!({"targets": [one.spec(), two.spec()], "hedge": hedge, "retry": {"attempts": 2}})
@@ -257,10 +256,8 @@ async fn a_login_serves_one_client_of_a_proxy_that_shares_its_connections() {
     settings.options.trusted_proxies = vec!["127.0.0.0/8".parse().unwrap()];
     let gateway = start_with_upstream(settings, target.upstream());
     let mut proxy = gateway.client().await;
-    let [alice, bob] = [
-        "X-Forwarded-For: 192.0.2.1\r\n",
-        "X-Forwarded-For: 192.0.2.2\r\n",
-    ];
+    let alice = "X-Forwarded-For: 192.0.2.1\r\n";
+    let bob = "X-Forwarded-For: 192.0.2.2\r\n";
     let challenged = ask(&mut proxy, &format!("{alice}Authorization: NTLM hello\r\n")).await;
     let challenge = header(&challenged.head, "www-authenticate")
         .unwrap()
@@ -312,11 +309,9 @@ async fn a_login_over_http2_has_a_connection_of_its_own() {
     let upstream =
         json!({"targets": [{"address": target.address.to_string()}], "protocol": "http2"});
     let gateway = start_with_upstream(settings(), upstream);
-    let (mut alice, mut bob, mut stranger) = (
-        gateway.client().await,
-        gateway.client().await,
-        gateway.client().await,
-    );
+    let mut alice = gateway.client().await;
+    let mut bob = gateway.client().await;
+    let mut stranger = gateway.client().await;
     let login = "Authorization: Negotiate YII=\r\n";
     for (client, more, connections) in [
         (&mut stranger, "", 1),

@@ -29,10 +29,8 @@ fn with_mirror(origin: &Origin, mirror: std::net::SocketAddr, fields: Value) -> 
 
 #[tokio::test]
 async fn the_mirror_gets_a_copy_and_its_response_is_ignored() {
-    let (origin, copies) = (
-        Origin::with_body("hello").await,
-        Origin::with_body("copied").await,
-    );
+    let origin = Origin::with_body("hello").await;
+    let copies = Origin::with_body("copied").await;
     let gateway = with_mirror(&origin, copies.address, json!({}));
     let mut client = gateway.client().await;
     client
@@ -40,7 +38,8 @@ async fn the_mirror_gets_a_copy_and_its_response_is_ignored() {
         .await;
     assert_eq!(client.response().await.body, "hello");
     wait_until(|| copies.count() == 1).await;
-    let (got, wanted) = (copies.last().head, origin.last().head);
+    let got = copies.last().head;
+    let wanted = origin.last().head;
     assert!(
         got.starts_with("GET /a?b HTTP/1.1\r\n") && header(&got, "x-mine") == Some("1"),
         "{got}"
@@ -80,7 +79,8 @@ async fn a_hanging_mirror_delays_no_request() {
             .metric(&format!("phalanx_upstream_{name}{{upstream=\"copies\"}}"))
             .unwrap()
     };
-    let (sent, dropped) = (count("mirrors_total"), count("mirrors_dropped_total"));
+    let sent = count("mirrors_total");
+    let dropped = count("mirrors_dropped_total");
     assert!(
         sent >= 256.0 && dropped > 0.0 && sent + dropped == 400.0,
         "{sent} {dropped}"
@@ -89,10 +89,8 @@ async fn a_hanging_mirror_delays_no_request() {
 
 #[tokio::test]
 async fn a_body_that_is_too_large_is_not_copied() {
-    let (origin, copies) = (
-        Origin::with_body("hello").await,
-        Origin::with_body("copied").await,
-    );
+    let origin = Origin::with_body("hello").await;
+    let copies = Origin::with_body("copied").await;
     let gateway = with_mirror(&origin, copies.address, json!({}));
     let mut client = gateway.client().await;
     let long = "x".repeat(65_537);
@@ -112,10 +110,8 @@ async fn a_body_that_is_too_large_is_not_copied() {
 
 #[tokio::test]
 async fn the_percentage_decides_how_many_requests_are_mirrored() {
-    let (origin, copies) = (
-        Origin::with_body("hello").await,
-        Origin::with_body("copied").await,
-    );
+    let origin = Origin::with_body("hello").await;
+    let copies = Origin::with_body("copied").await;
     let gateway = with_mirror(&origin, copies.address, json!({"percent": 30}));
     let mut client = gateway.client().await;
     for _ in 0..200 {

@@ -79,11 +79,10 @@ fn request(method: &str, phase: &str) -> String {
 
 #[tokio::test]
 async fn a_panic_in_any_phase_ends_only_its_request() {
-    let (origin, dir) = (
-        Origin::with_body("hello").await,
-        tempfile::tempdir().unwrap(),
-    );
-    let (path, mut settings) = (dir.path().join("access.log"), settings());
+    let origin = Origin::with_body("hello").await;
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("access.log");
+    let mut settings = settings();
     settings.access_log = Some(AccessLog {
         to: Destination::File(path.clone()),
         json: true,

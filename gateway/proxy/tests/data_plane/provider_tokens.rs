@@ -130,7 +130,8 @@ async fn provider(form: &Form, pair: &KeyPair) -> Origin {
         key.clone(),
         &json!({"kid": "other", "use": "enc", "alg": "RSA-OAEP"}),
     );
-    let (keys, path) = (json!({"keys": [other, merged(key, &form.key)]}), form.path);
+    let keys = json!({"keys": [other, merged(key, &form.key)]});
+    let path = form.path;
     let discovery = format!(
         "GET {}/.well-known/openid-configuration ",
         path.trim_end_matches('/')
@@ -176,10 +177,8 @@ fn token(form: &Form, issuer: &str, pair: &KeyPair) -> String {
 
 #[tokio::test]
 async fn tokens_of_well_known_providers_are_understood_and_can_be_revoked() {
-    let (pair, target) = (
-        KeyPair::generate(KeySize::Rsa2048).unwrap(),
-        Origin::with_body("hello").await,
-    );
+    let pair = KeyPair::generate(KeySize::Rsa2048).unwrap();
+    let target = Origin::with_body("hello").await;
     for form in forms() {
         let provider = provider(&form, &pair).await;
         let issuer = format!("http://{}{}", provider.address, form.path);
@@ -210,7 +209,8 @@ async fn tokens_of_well_known_providers_are_understood_and_can_be_revoked() {
                 json!({"upstream": "u", "policies": ["staff", "may"]}),
             ),
         ];
-        let (gateway, token) = (start(settings(), &objects), token(&form, &issuer, &pair));
+        let gateway = start(settings(), &objects);
+        let token = token(&form, &issuer, &pair);
         assert_eq!(send(&gateway, &token).await, 200, "{}", form.name);
         let revocation = json!({"issuer": issuer, "tokens": form.revoked, "issued_before_s": u64::MAX, "ends_at_s": u64::MAX});
         put(&gateway, &[(Kind::Revocation, "v1", revocation)]).await;

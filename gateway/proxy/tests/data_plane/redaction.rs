@@ -11,7 +11,8 @@ use crate::{
 
 #[tokio::test]
 async fn no_output_shows_the_credentials_of_a_request() {
-    let (collector, syslog) = (Origin::with_body("").await, Syslog::start().await);
+    let collector = Origin::with_body("").await;
+    let syslog = Syslog::start().await;
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("access.log");
     let mut settings = settings();

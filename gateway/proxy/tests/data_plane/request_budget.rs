@@ -142,7 +142,8 @@ async fn large_heads_count_with_their_size() {
 #[tokio::test]
 async fn many_networks_that_read_nothing_leave_room_for_others() {
     let (gateway, _origin) = gateway_and_origin().await;
-    let (mut clients, mut codes) = (Vec::new(), Vec::new());
+    let mut clients = Vec::new();
+    let mut codes = Vec::new();
     for address in MANY {
         let mut client = FrameClient::connect_from(&gateway, address).await;
         client.set_windows(0).await;
@@ -171,7 +172,8 @@ async fn many_networks_that_read_nothing_leave_room_for_others() {
 async fn unread_responses_of_an_http2_target_are_charged_and_never_shortened() {
     let mut origin = ManualOrigin::start().await;
     let gateway = start_gateway(origin.upstream());
-    let (mut clients, mut requests) = (Vec::new(), Vec::new());
+    let mut clients = Vec::new();
+    let mut requests = Vec::new();
     for address in MANY {
         let mut client = FrameClient::connect_from(&gateway, address).await;
         client.set_windows(0).await;

@@ -47,7 +47,8 @@ fn bodies(origin: &Origin) -> Vec<String> {
 
 #[tokio::test]
 async fn a_status_is_retried_if_configured() {
-    let (busy, good) = (with_body("503 X").await, Origin::with_body("hello").await);
+    let busy = with_body("503 X").await;
+    let good = Origin::with_body("hello").await;
     let by_default = start_with_targets(&[&busy, &good], json!({}));
     let mut statuses = [
         ask(&by_default, GET).await.status,

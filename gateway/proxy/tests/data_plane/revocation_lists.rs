@@ -39,7 +39,8 @@ struct Rig {
 
 impl Rig {
     async fn start() -> Self {
-        let (mut params, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
+        let mut params = CertificateParams::default();
+        let key = KeyPair::generate().unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let ca = params.self_signed(&key).unwrap().pem();
         let target = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -90,7 +91,8 @@ impl Rig {
     }
 
     fn client(&self, serial: u64, protocol: &str) -> Arc<ClientConfig> {
-        let (mut params, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
+        let mut params = CertificateParams::default();
+        let key = KeyPair::generate().unwrap();
         params.serial_number = Some(serial.into());
         let own = params.signed_by(&key, &self.issuer).unwrap().der().clone();
         let key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
@@ -141,7 +143,8 @@ async fn ask(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), host: &str) -> 
 async fn only_the_revoked_client_loses_its_connections_and_sessions() {
     for (serial, open_status, new_status) in [(SERIALS[0], 421_u16, ""), (SERIALS[1], 204, "204")] {
         let rig = Rig::start().await;
-        let (http1, http2) = (rig.client(serial, "http/1.1"), rig.client(serial, "h2"));
+        let http1 = rig.client(serial, "http/1.1");
+        let http2 = rig.client(serial, "h2");
         let connect = |host: &'static str| connect_with(rig.gateway.tls(), host, http1.clone());
         let mut full = connect("shop.example").await.unwrap();
         assert_eq!(ask(&mut full, "shop.example").await, "204");

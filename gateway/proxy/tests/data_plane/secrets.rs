@@ -35,10 +35,8 @@ fn start_with(upstream: Value, route: Value, more: &[(Kind, &str, Value)]) -> Te
 
 /// Returns routes that send the secret in a header and in the query, each with the name of the parameter.
 fn routes_with_secrets() -> [(Value, &'static str); 4] {
-    let (headers, query) = (
-        json!({"x-a": {"secret": "s"}}),
-        json!({"a": {"secret": "s"}}),
-    );
+    let headers = json!({"x-a": {"secret": "s"}});
+    let query = json!({"a": {"secret": "s"}});
     let request = json!({"headers": {"set": headers}, "query": {"set": query}});
     [
         (json!({"upstream": "u", "request": request}), "a"),
@@ -167,7 +165,8 @@ async fn no_expression_reads_a_secret_that_was_added_to_the_request() {
         ),
     ];
     let compose = |mut step: Value, shown: &str| {
-        (step["upstream"], step["query"]["c"]) = (json!("u"), json!("1"));
+        step["upstream"] = json!("u");
+        step["query"]["c"] = json!("1");
         json!({"steps": {"one": step}, "respond": {"headers": {"x-read": shown}, "body": "one"}})
     };
     let of_step = |step: Value| compose(step, "{steps.one.headers['x-read']}");
@@ -182,7 +181,8 @@ async fn no_expression_reads_a_secret_that_was_added_to_the_request() {
         json!({"compose": of_step(json!({"policies": ["add", "show"]}))}),
     ] {
         let gateway = start_with(upstream(&origin), route.clone(), &more);
-        let (response, sent) = (send(&gateway, "GET /?c=1", "").await, origin.last().head);
+        let response = send(&gateway, "GET /?c=1", "").await;
+        let sent = origin.last().head;
         assert_eq!(header(&sent, "x-b"), Some("hush/1"), "{route}");
         assert_eq!(
             header(&response, "x-read").or(header(&sent, "x-read")),
@@ -237,10 +237,8 @@ async fn trace_is_refused_wherever_a_secret_is_added() {
 
 #[tokio::test]
 async fn a_mirror_gets_its_own_changes_but_no_secrets_and_no_replaced_headers() {
-    let (origin, copies) = (
-        Origin::with_body("hello").await,
-        Origin::with_body("copied").await,
-    );
+    let origin = Origin::with_body("hello").await;
+    let copies = Origin::with_body("copied").await;
     let [(mut route, _), ..] = routes_with_secrets();
     let changes = json!({"remove": ["cookie"], "set": {"x-copy": "{request.method}"}});
     route["mirror"] = json!([{"upstream": "copies", "request": {"headers": changes}}]);
@@ -257,7 +255,8 @@ async fn a_mirror_gets_its_own_changes_but_no_secrets_and_no_replaced_headers() 
     )
     .await;
     wait_until(|| copies.count() == 1).await;
-    let (copy, real) = (copies.last().head, origin.last().head);
+    let copy = copies.last().head;
+    let real = origin.last().head;
     assert!(
         copy.starts_with("GET /?c=1 ") && !copy.contains("hush") && !copy.contains("personal"),
         "{copy}"
@@ -288,7 +287,8 @@ async fn a_trial_sends_secrets_but_never_shows_them() {
             .unwrap();
         assert_eq!(origin.last().head.matches("hush").count(), 3);
         assert!(!json!(trial).to_string().contains("hush"), "{trial:?}");
-        let (shown, real) = (&trial.calls[0].sent.headers, origin.last().head);
+        let shown = &trial.calls[0].sent.headers;
+        let real = origin.last().head;
         for name in ["host", "x-team", "x-key"] {
             let (_, value) = shown.iter().find(|(own, _)| own == name).unwrap();
             assert!(

@@ -20,10 +20,8 @@ const TESTED_ELSEWHERE: [&str; 2] = ["concurrency", "ext-proc"];
 
 /// Returns a policy of each type that refuses the second [`request`] at the latest.
 fn refusing_policies() -> Vec<Value> {
-    let (issuer, client) = (
-        format!("http://{}", unused_address()),
-        json!({"id": "a", "secret": "s"}),
-    );
+    let issuer = format!("http://{}", unused_address());
+    let client = json!({"id": "a", "secret": "s"});
     let headers = json!({"x-user": "{claims.sub}"});
     vec![
         json!({"type": "any-of", "policies": ["member"]}),
@@ -82,7 +80,8 @@ async fn a_refused_request_passes_and_is_counted_only_in_shadow_mode() {
             (Kind::Policy, "member", json!({"type": "api-key"})),
         ];
         for policy in &policies {
-            let (name, mut policy) = (kind(policy), policy.clone());
+            let name = kind(policy);
+            let mut policy = policy.clone();
             policy["shadow"] = is_shadow.into();
             let route =
                 json!({"hosts": [format!("{name}.example")], "policies": [name], "upstream": "u"});
@@ -117,14 +116,16 @@ async fn a_refused_request_passes_and_is_counted_only_in_shadow_mode() {
 
 #[test]
 fn only_the_types_that_refuse_have_the_field() {
-    let (catalog, config) = (policies_standard::standard(), model::Config::default());
+    let catalog = policies_standard::standard();
+    let config = model::Config::default();
     let refusing = refusing_policies();
     let schema = model::schema::document(&catalog.schemas());
     for snippet in schema["$defs"]["Policy"]["defaultSnippets"]
         .as_array()
         .unwrap()
     {
-        let (name, mut policy) = (kind(&snippet["body"]), snippet["body"].clone());
+        let name = kind(&snippet["body"]);
+        let mut policy = snippet["body"].clone();
         policy["shadow"] = true.into();
         let policy = serde_json::from_value(policy).unwrap();
         let built = Compiler::check(&catalog, &config).build(&Name::new("p").unwrap(), &policy);

@@ -49,7 +49,8 @@ impl Syslog {
     /// Returns the JSON of all messages.
     pub(crate) fn messages(&self) -> Vec<Value> {
         let received = self.received.lock().unwrap();
-        let (mut rest, mut messages) = (received.as_str(), Vec::new());
+        let mut rest = received.as_str();
+        let mut messages = Vec::new();
         while let Some((length, after)) = rest.split_once(' ') {
             let message;
             (message, rest) = after.split_at(length.parse().unwrap());
@@ -95,10 +96,8 @@ fn with_sink(origin: &Origin, sink: SocketAddr, fields: &Value) -> TestGateway {
 
 #[tokio::test]
 async fn a_sink_gets_traces_that_targets_continue() {
-    let (origin, receiver) = (
-        Origin::with_body("hello").await,
-        Origin::with_body("").await,
-    );
+    let origin = Origin::with_body("hello").await;
+    let receiver = Origin::with_body("").await;
     let fields = json!({"traces": {"percent": 100}, "headers": {"x-key": {"secret": "key"}}});
     let gateway = with_sink(&origin, receiver.address, &fields);
     let mut client = gateway.client().await;
@@ -234,10 +233,8 @@ async fn refused_data_is_counted_and_not_sent_again() {
 
 #[tokio::test]
 async fn data_for_syslog_does_not_count_as_sent_if_the_receiver_responds() {
-    let (origin, listener) = (
-        Origin::with_body("hello").await,
-        TcpListener::bind("127.0.0.1:0").await.unwrap(),
-    );
+    let origin = Origin::with_body("hello").await;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let fields = json!({"type": "syslog", "path": "", "logs": {}});
     let gateway = with_sink(&origin, listener.local_addr().unwrap(), &fields);
     get(&gateway, "/").await;
@@ -259,7 +256,8 @@ async fn data_for_syslog_does_not_count_as_sent_if_the_receiver_responds() {
 
 #[tokio::test]
 async fn a_syslog_server_gets_the_chosen_fields_of_all_requests() {
-    let (origin, server) = (Origin::with_body("hello").await, Syslog::start().await);
+    let origin = Origin::with_body("hello").await;
+    let server = Syslog::start().await;
     let logs = json!({"headers": ["User-Agent", "x-missing"], "omit": ["client"]});
     let gateway = with_sink(
         &origin,
@@ -294,7 +292,8 @@ async fn a_syslog_server_gets_the_chosen_fields_of_all_requests() {
 
 #[tokio::test]
 async fn a_receiver_that_never_reads_harms_neither_requests_nor_other_sinks() {
-    let (origin, healthy) = (Origin::with_body("hello").await, Syslog::start().await);
+    let origin = Origin::with_body("hello").await;
+    let healthy = Syslog::start().await;
     // The kernel accepts connections for it.
     let hanging = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let fields = json!({"type": "syslog", "path": "", "logs": {}, "buffer": "1MiB"});
@@ -306,7 +305,8 @@ async fn a_receiver_that_never_reads_harms_neither_requests_nor_other_sinks() {
             (Kind::Sink, "t", other),
         ])
         .await;
-    let (mut client, path) = (gateway.client().await, "a".repeat(2_000));
+    let mut client = gateway.client().await;
+    let path = "a".repeat(2_000);
     for _ in 0..600 {
         client
             .write(format!("GET /{path} HTTP/1.1\r\nHost: a\r\n\r\n"))
@@ -325,7 +325,8 @@ async fn a_receiver_that_never_reads_harms_neither_requests_nor_other_sinks() {
 
 #[tokio::test]
 async fn a_spool_keeps_data_until_a_repaired_sink_has_it_and_is_deleted_with_the_sink() {
-    let (dir, server) = (tempfile::tempdir().unwrap(), Syslog::start().await);
+    let dir = tempfile::tempdir().unwrap();
+    let server = Syslog::start().await;
     let spool = dir.path().join("spools/s");
     let sink = |upstream: &str| json!({"type": "syslog", "upstream": upstream, "logs": {}, "spool": "1MiB"});
     let begin = |upstream: &str| {
@@ -402,11 +403,10 @@ fn audit_numbers(server: &Syslog) -> Vec<u64> {
 
 #[tokio::test]
 async fn the_audit_log_continues_after_the_last_delivered_record_and_gaps_are_counted() {
-    let (server, mut settings) = (Syslog::start().await, settings());
-    let (leader, delivered) = (
-        watch::Sender::new(audit_log(1..=330, 30)),
-        settings.audit_delivered.subscribe(),
-    );
+    let server = Syslog::start().await;
+    let mut settings = settings();
+    let leader = watch::Sender::new(audit_log(1..=330, 30));
+    let delivered = settings.audit_delivered.subscribe();
     settings.audit_log = leader.subscribe();
     let sink = json!({"type": "syslog", "upstream": "up", "audit": true});
     let gateway = start(
@@ -431,16 +431,13 @@ async fn the_audit_log_continues_after_the_last_delivered_record_and_gaps_are_co
 
 #[tokio::test]
 async fn only_audit_records_that_the_history_may_soon_drop_move_to_the_spool() {
-    let (server, mut settings, dir) = (
-        Syslog::start().await,
-        settings(),
-        tempfile::tempdir().unwrap(),
-    );
-    let (leader, delivered) = (
-        watch::Sender::new(audit_log(1..=5_010, 0)),
-        settings.audit_delivered.subscribe(),
-    );
-    (settings.audit_log, settings.data) = (leader.subscribe(), Some(dir.path().to_owned()));
+    let server = Syslog::start().await;
+    let mut settings = settings();
+    let dir = tempfile::tempdir().unwrap();
+    let leader = watch::Sender::new(audit_log(1..=5_010, 0));
+    let delivered = settings.audit_delivered.subscribe();
+    settings.audit_log = leader.subscribe();
+    settings.data = Some(dir.path().to_owned());
     let sink = json!({"type": "syslog", "upstream": "up", "audit": true, "spool": "8MiB"});
     let gateway = start(
         settings,

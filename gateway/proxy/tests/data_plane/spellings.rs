@@ -191,10 +191,8 @@ async fn transform_leaves_no_other_spelling_of_a_changed_name() {
         json!({"type": "transform", "request": request}),
     )];
     let rig = Rig::new(false, json!({"policies": ["p"]}), &policy).await;
-    let (target, kind) = (
-        "/?tenant%5B%5D=b&Tenant=b&c=1;tenant=b",
-        "Content-Type: application/json\r\n",
-    );
+    let target = "/?tenant%5B%5D=b&Tenant=b&c=1;tenant=b";
+    let kind = "Content-Type: application/json\r\n";
     let got = rig
         .post(
             target,

@@ -73,7 +73,8 @@ async fn each_tap_gets_only_the_requests_and_the_parts_that_it_wants() {
         "{seen}"
     );
     let seen = next(&gateway, "content", &content).await;
-    let (request, response) = (&seen["request"], &seen["response"]);
+    let request = &seen["request"];
+    let response = &seen["response"];
     assert!(
         request["body"] == "abcdef" && request["body_cut"] == true,
         "{seen}"

@@ -26,10 +26,8 @@ async fn get(address: SocketAddr, host: &str, pem: &[String]) -> std::io::Result
 
 #[tokio::test]
 async fn the_tls_listener_forwards_some_hosts_and_terminates_tls_for_the_rest() {
-    let (ca, own) = (
-        tls::Ca::new(),
-        self_signed(&["www.example", "db.example", "x.www.example"]),
-    );
+    let ca = tls::Ca::new();
+    let own = self_signed(&["www.example", "db.example", "x.www.example"]);
     let behind = tls::TlsOrigin::start(tls::server(
         &ca,
         &["db.example", "a.b.pool"],
@@ -108,7 +106,8 @@ async fn a_tls_listener_without_certificates_closes_the_connections_that_no_rout
 
 #[tokio::test]
 async fn hosts_without_a_certificate_use_the_catch_all_route() {
-    let (ca, own) = (tls::Ca::new(), self_signed(&["www.example"]));
+    let ca = tls::Ca::new();
+    let own = self_signed(&["www.example"]);
     let behind = tls::TlsOrigin::start(tls::server(&ca, &["any.org"], &[&TLS13])).await;
     let gateway = start(
         with_listener(|_| {}),
@@ -144,10 +143,8 @@ async fn hosts_without_a_certificate_use_the_catch_all_route() {
 
 #[tokio::test]
 async fn the_client_hello_is_forwarded_unchanged() {
-    let (named, any) = (
-        Target::start("", false).await,
-        Target::start("", false).await,
-    );
+    let named = Target::start("", false).await;
+    let any = Target::start("", false).await;
     let gateway = start(
         with_listener(|_| {}),
         &[
@@ -368,10 +365,8 @@ async fn targets_get_the_client_address_and_each_client_keeps_its_target() {
     let mut wanted = Vec::new();
     for _ in 0..6 {
         let mut stream = open(gateway.tcp("one")).await;
-        let (from, to) = (
-            stream.local_addr().unwrap().port(),
-            gateway.tcp("one").port(),
-        );
+        let from = stream.local_addr().unwrap().port();
+        let to = gateway.tcp("one").port();
         stream.write_all(&client_hello).await.unwrap();
         stream.shutdown().await.unwrap();
         assert_eq!(rest(&mut stream).await.0, b"bye");

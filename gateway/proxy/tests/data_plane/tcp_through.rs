@@ -166,10 +166,8 @@ async fn a_slow_receiver_slows_down_the_sender_without_data_loss() {
 
 #[tokio::test]
 async fn connections_survive_the_deletion_of_their_route_and_upstream() {
-    let (old, new) = (
-        Target::start("old", true).await,
-        Target::start("new", true).await,
-    );
+    let old = Target::start("old", true).await;
+    let new = Target::start("new", true).await;
     let route = json!({"listeners": ["one"], "upstream": "u"});
     let gateway = start(
         with_listener(|_| {}),
@@ -221,7 +219,8 @@ async fn a_drain_waits_for_connections_and_cuts_off_the_remaining_ones() {
         ],
     );
     let address = gateway.tcp("one");
-    let (mut ending, mut staying) = (open(address).await, open(address).await);
+    let mut ending = open(address).await;
+    let mut staying = open(address).await;
     exact(&mut ending, "hi").await;
     exact(&mut staying, "hi").await;
     let draining = tokio::spawn(gateway.inner.drain(Duration::from_secs(2)));

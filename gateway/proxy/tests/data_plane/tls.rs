@@ -115,11 +115,9 @@ async fn a_client_that_has_closed_its_sending_side_gets_its_response_unless_it_l
 #[tokio::test]
 async fn the_certificate_is_selected_by_server_name() {
     let origin = Origin::with_body("hello").await;
-    let (exact, wild, default) = (
-        self_signed(&["a.shop.example"]),
-        self_signed(&["*.shop.example"]),
-        self_signed(&["d.example"]),
-    );
+    let exact = self_signed(&["a.shop.example"]);
+    let wild = self_signed(&["*.shop.example"]);
+    let default = self_signed(&["d.example"]);
     let certificates = [
         ("exact", exact.spec()),
         ("wild", wild.spec()),
@@ -210,7 +208,8 @@ async fn without_a_certificate_there_is_an_alert_and_a_metric() {
 #[tokio::test]
 async fn certificates_change_while_connections_stay() {
     let origin = Origin::with_body("hello").await;
-    let (old, new) = (self_signed(&["a.example"]), self_signed(&["a.example"]));
+    let old = self_signed(&["a.example"]);
+    let new = self_signed(&["a.example"]);
     let gateway = start_with_upstream(over_tls(), &origin, &[("a", old.spec())]);
     let mut before = connect(
         gateway.tls(),
@@ -337,7 +336,8 @@ async fn a_handshake_that_spans_a_rotation_gets_no_ticket_of_the_new_secret() {
         let mut config = (**gateway.config.borrow()).clone();
         config.cluster_secrets = Some(Arc::new(model::config::Secrets::single([secret; 32])));
         config.revision = config.revision.next();
-        let (revision, mut installed) = (config.revision, gateway.inner.installed());
+        let revision = config.revision;
+        let mut installed = gateway.inner.installed();
         gateway.config.send_replace(Arc::new(config));
         with_timeout(installed.wait_for(|installed| installed.revision == revision))
             .await

@@ -219,7 +219,8 @@ async fn a_token_that_does_not_name_its_signing_key_is_refused() {
 async fn a_request_for_a_token_with_mistakes_gets_an_error_of_oauth() {
     let target = Origin::with_body("hello").await;
     let gateway = gateway(&target).await;
-    let (own, other) = (credential(1), credential(2));
+    let own = credential(1);
+    let other = credential(2);
     for (credentials, form, status, error) in [
         (None, GRANT, 401, "invalid_client"),
         (Some(("acme", "guess")), GRANT, 401, "invalid_client"),

@@ -533,7 +533,8 @@ fn a_change_warns_of_rules_that_clients_can_bypass() {
         ),
     ] {
         let spec = json!({"for": shares, "except": except, "policies": ["gold"]});
-        let (kind, doc) = (Kind::Requirement, model::document::canonical(&spec));
+        let kind = Kind::Requirement;
+        let doc = model::document::canonical(&spec);
         let op = Op::Put {
             kind,
             name: Name::new("k").unwrap(),
@@ -564,7 +565,8 @@ fn a_change_warns_of_rules_that_clients_can_bypass() {
         ),
     ] {
         let spec = json!({"for": [share], "policies": ["gold"]});
-        let (kind, doc) = (Kind::Requirement, model::document::canonical(&spec));
+        let kind = Kind::Requirement;
+        let doc = model::document::canonical(&spec);
         let op = Op::Put {
             kind,
             name: Name::new("k").unwrap(),

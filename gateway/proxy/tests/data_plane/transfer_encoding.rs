@@ -34,7 +34,11 @@ fn disguises() -> Vec<Vec<u8>> {
                     one
                 }
             };
-            let (before, within, colon, space, end) = (at(0), at(1), at(2), at(3), at(4));
+            let before = at(0);
+            let within = at(1);
+            let colon = at(2);
+            let space = at(3);
+            let end = at(4);
             all.push(
                 [
                     before,

@@ -194,10 +194,8 @@ async fn a_tls_handshake_with_a_target_can_time_out() {
 async fn target_with_proxy_protocol() -> (std::net::SocketAddr, Arc<std::sync::Mutex<Vec<Vec<u8>>>>)
 {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (address, proxy_headers) = (
-        listener.local_addr().unwrap(),
-        Arc::<std::sync::Mutex<Vec<Vec<u8>>>>::default(),
-    );
+    let address = listener.local_addr().unwrap();
+    let proxy_headers = Arc::<std::sync::Mutex<Vec<Vec<u8>>>>::default();
     let recording = proxy_headers.clone();
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
@@ -225,12 +223,11 @@ async fn targets_can_get_a_proxy_header() {
     let (address, proxy_headers) = target_with_proxy_protocol().await;
     let spec = json!({"targets": [{"address": address.to_string()}], "proxy_protocol": "v1"});
     let gateway = start_with_upstream(settings(), spec);
-    let (mut first, mut second) = (gateway.client().await, gateway.client().await);
+    let mut first = gateway.client().await;
+    let mut second = gateway.client().await;
     let header = |client: &crate::support::Client| {
-        let (from, to) = (
-            client.0.get_ref().local_addr().unwrap(),
-            client.0.get_ref().peer_addr().unwrap(),
-        );
+        let from = client.0.get_ref().local_addr().unwrap();
+        let to = client.0.get_ref().peer_addr().unwrap();
         format!(
             "PROXY TCP4 127.0.0.1 127.0.0.1 {} {}\r\n",
             from.port(),
@@ -272,7 +269,8 @@ async fn targets_can_get_a_proxy_header() {
 
 #[tokio::test]
 async fn targets_can_request_a_client_certificate() {
-    let (ca, clients) = (Ca::new(), Ca::new());
+    let ca = Ca::new();
+    let clients = Ca::new();
     let origin = TlsOrigin::start(tls::server_for(&ca, &["orders.internal"], &clients)).await;
     let mut spec = json!({"ca": ca.pem, "sni": "orders.internal", "certificate": "us"});
     let upstream = |spec: &Value| (Kind::Upstream, "u", upstream(origin.address, spec.clone()));

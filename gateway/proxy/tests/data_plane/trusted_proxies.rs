@@ -65,10 +65,8 @@ async fn ip_rules_apply_to_every_form_of_an_address() {
         ("203.0.113.7, 203.0.113.8", false),
     ] {
         let headers = format!("X-Forwarded-For: {forwarded_for}\r\n");
-        let (allowed, denied) = (
-            ask(&allowing, PROXY, &headers).await,
-            ask(&denying, PROXY, &headers).await,
-        );
+        let allowed = ask(&allowing, PROXY, &headers).await;
+        let denied = ask(&denying, PROXY, &headers).await;
         let want = if is_client {
             ("200", "403")
         } else {

@@ -196,7 +196,8 @@ async fn the_unread_body_of_a_half_closed_client_is_forwarded_after_a_wait() {
         origin.address,
         json!({"type": "fault", "delay": {"duration": "200ms"}}),
     );
-    let (mut client, body) = (gateway.client().await, "x".repeat(20_000));
+    let mut client = gateway.client().await;
+    let body = "x".repeat(20_000);
     let head = "POST / HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 20000";
     client.write(format!("{head}\r\n\r\n{body}")).await;
     client.0.get_mut().shutdown().await.unwrap();
@@ -413,7 +414,8 @@ async fn the_time_of_an_upload_is_no_latency() {
     client
         .write("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 9\r\n\r\nhalf")
         .await;
-    let (mut target, mut received) = (listener.accept().await.unwrap().0, Vec::new());
+    let mut target = listener.accept().await.unwrap().0;
+    let mut received = Vec::new();
     while !received.ends_with(b"half") {
         received.push(target.read_u8().await.unwrap());
     }

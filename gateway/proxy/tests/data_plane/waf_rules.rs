@@ -537,7 +537,8 @@ async fn the_transformations_of_a_body_count_towards_body_memory() {
             let mut settings = settings();
             settings.limits.body_memory = memory;
             let gateway = start(settings, &objects);
-            let (mut client, body) = (gateway.client().await, json!([request]).to_string());
+            let mut client = gateway.client().await;
+            let body = json!([request]).to_string();
             assert_eq!(
                 post(&mut client, "application/json", &body).await,
                 status,

@@ -201,10 +201,8 @@ async fn the_service_must_accept_each_method_and_path_that_a_target_can_read() {
 
 #[tokio::test]
 async fn a_service_that_is_too_slow_counts_as_unavailable() {
-    let (origin, silent) = (
-        Origin::with_body("hello").await,
-        TcpListener::bind("127.0.0.1:0").await.unwrap(),
-    );
+    let origin = Origin::with_body("hello").await;
+    let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let policy = json!({"type": "forward-auth", "upstream": "auth", "timeout": "20ms"});
     let gateway = with_policy(&origin, silent.local_addr().unwrap(), policy);
     let response = gateway

@@ -253,7 +253,8 @@ async fn invalid_responses_open_no_tunnel() {
 
 #[tokio::test]
 async fn a_token_in_a_subprotocol_is_hidden_and_the_client_gets_a_subprotocol_that_it_offered() {
-    let (test, secret) = (start_test().await, "0123456789abcdef0123456789abcdef");
+    let test = start_test().await;
+    let secret = "0123456789abcdef0123456789abcdef";
     let sources = json!([
         {"subprotocol": {"prefix": "bearer."}},
         {"subprotocol": {"base64url": "k8s."}},
@@ -282,10 +283,8 @@ async fn a_token_in_a_subprotocol_is_hidden_and_the_client_gets_a_subprotocol_th
         message.as_bytes(),
     );
     let token = format!("{message}.{}", URL_SAFE_NO_PAD.encode(signature));
-    let (plain, encoded) = (
-        format!("bearer.{token}"),
-        format!("k8s.{}", URL_SAFE_NO_PAD.encode(&token)),
-    );
+    let plain = format!("bearer.{token}");
+    let encoded = format!("k8s.{}", URL_SAFE_NO_PAD.encode(&token));
     // The target selects `chat` if it is offered.
     for (offered, forwarded, selected) in [
         (format!("old, {plain}, chat"), Some("old, chat"), "chat"),

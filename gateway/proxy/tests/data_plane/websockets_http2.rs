@@ -325,10 +325,8 @@ async fn invalid_websocket_requests_are_not_forwarded() {
         problem(&gateway, other).await,
         (502, "no_upgrade".to_owned())
     );
-    let (key, second) = (
-        format!("Sec-WebSocket-Key: {KEY}\r\n"),
-        format!("Sec-WebSocket-Key: {KEY}\r\nSec-WebSocket-Key: x\r\n"),
-    );
+    let key = format!("Sec-WebSocket-Key: {KEY}\r\n");
+    let second = format!("Sec-WebSocket-Key: {KEY}\r\nSec-WebSocket-Key: x\r\n");
     for (why, request) in [
         ("no key", websocket_request("/").replace(&key, "")),
         ("two keys", websocket_request("/").replace(&key, &second)),

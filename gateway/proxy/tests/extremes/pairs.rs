@@ -25,10 +25,8 @@ fn apply(config: &mut Config, document: &Value) -> bool {
     let Ok(document) = Document::read(&document.to_string()) else {
         return false;
     };
-    let (change, catalog) = (
-        document.change(config, false),
-        policies_standard::standard(),
-    );
+    let change = document.change(config, false);
+    let catalog = policies_standard::standard();
     let is_valid = model::check::check(config, &change, &catalog).is_empty()
         && gateway_proxy::check(&catalog, config, &change).is_empty();
     if is_valid {
@@ -152,7 +150,8 @@ async fn all_pairs_of_policies_keep_the_rules_of_http() {
     assert_eq!(gateway.installed().borrow().error, None);
     let tokens = ["alice", "bob"].map(|person| format!("Bearer {}", rig::token(person)));
     let passwords = [(); 2].map(|()| format!("Basic {}", STANDARD.encode(format!("{NAME}:{key}"))));
-    let (mut failures, mut passing) = (Vec::new(), BTreeSet::new());
+    let mut failures = Vec::new();
+    let mut passing = BTreeSet::new();
     for (host, names) in routes {
         let people = if names.iter().any(|name| name.starts_with("basic")) {
             &passwords

@@ -87,7 +87,8 @@ impl Rig {
         let gateway =
             Gateway::start(settings, policies_standard::standard(), receiver, &registry).unwrap();
         assert_eq!(gateway.installed().borrow().error, None);
-        let (examples, requests) = (file["examples"].clone(), requests(&key));
+        let examples = file["examples"].clone();
+        let requests = requests(&key);
         Self {
             gateway,
             registry,
@@ -293,7 +294,8 @@ fn shared_objects(file: &Value, key: &str) -> Config {
         json!({"policy": "x", "algorithm": "ES256", "value": value, "used_from_s": 1}),
     );
     let served = rcgen::generate_simple_self_signed([NAME.to_owned()]).unwrap();
-    let (chain, private) = (served.cert.pem(), served.signing_key.serialize_pem());
+    let chain = served.cert.pem();
+    let private = served.signing_key.serialize_pem();
     put(
         Kind::Certificate,
         NAME,

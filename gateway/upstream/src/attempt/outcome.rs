@@ -36,7 +36,8 @@ impl OpenCall {
 
 impl Drop for OpenCall {
     fn drop(&mut self) {
-        let (client, upstream) = (&self.client, &*self.upstream);
+        let client = &self.client;
+        let upstream = &*self.upstream;
         let Some(target) = upstream
             .endpoints
             .all()

@@ -134,7 +134,8 @@ fn hedges_go_to_available_endpoints_that_were_not_tried() {
 #[test]
 fn an_upstream_may_have_no_endpoint_or_a_single_one() {
     for balance in STRATEGIES {
-        let (none, one) = (upstream(balance, &[0]), upstream(balance, &[1]));
+        let none = upstream(balance, &[0]);
+        let one = upstream(balance, &[1]);
         assert!(
             Choice::with_affinity(&none, Affinity::default())
                 .pick()
@@ -164,7 +165,8 @@ fn least_requests_balances_the_requests_in_flight_by_weight() {
             let picked = Choice::with_affinity(&upstream, Affinity::default())
                 .pick()
                 .unwrap();
-            let (endpoint, mut others) = (picked.endpoint, in_flight());
+            let endpoint = picked.endpoint;
+            let mut others = in_flight();
             let own = others.remove(index_of(&upstream, picked));
             assert!(
                 others.iter().any(|other| *other >= own),
@@ -287,7 +289,8 @@ fn keys_stay_at_their_endpoint_while_others_change_or_fail() {
     let maglev = |addresses| {
         compiled(json!({"balance": {"maglev": {"by": "address"}}, "targets": targets(addresses)}))
     };
-    let (ten, nine) = (maglev(0..10), maglev(0..9));
+    let ten = maglev(0..10);
+    let nine = maglev(0..9);
     let keys = || (0..2_000).map(hashed);
     let before: Vec<&str> = keys().map(|key| label(&ten, key)).collect();
     let same = maglev(0..10);
@@ -393,10 +396,8 @@ fn a_sticky_cookie_leads_to_the_same_target_on_every_node() {
         targets.push(more);
         compiled(json!({"sticky": {"cookie": "to"}, "targets": targets}))
     };
-    let (here, there) = (
-        sticky(json!({"address": "10.0.0.4:80"})),
-        sticky(json!({"address": "10.0.0.5:80", "weight": 9})),
-    );
+    let here = sticky(json!({"address": "10.0.0.4:80"}));
+    let there = sticky(json!({"address": "10.0.0.5:80", "weight": 9}));
     let choice = Choice::with_affinity(&here, Affinity::default());
     let endpoint = &here.endpoints.all()[2];
     let set = choice

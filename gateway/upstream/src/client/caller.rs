@@ -52,7 +52,8 @@ impl<'a> Caller<'a> {
 
     /// The gateway itself, which sends a request because of this client connection.
     pub fn gateway(connection: &'a Connection) -> Self {
-        let (address, route) = (connection.peer.ip(), RouteLabel::default());
+        let address = connection.peer.ip();
+        let route = RouteLabel::default();
         Self {
             connection,
             address,

@@ -246,10 +246,8 @@ async fn with_connect_timeout<T>(
     pool: &Pool,
     mut connecting: impl Future<Output = Result<T, ConnectError>> + Unpin,
 ) -> Result<T, Reason> {
-    let (deadlines, end_ms) = (
-        &to.client.deadlines,
-        timer::after(to.upstream.spec.timeout.connect),
-    );
+    let deadlines = &to.client.deadlines;
+    let end_ms = timer::after(to.upstream.spec.timeout.connect);
     let mut connected = deadlines
         .until(Some(to.upstream.silent_at_ms(end_ms)), &mut connecting)
         .await;
@@ -283,7 +281,8 @@ pub(crate) fn report(to: Destination<'_>, pool: &Pool, error: &ConnectError) {
             .connect_failure
             .store(Some(Arc::new(error.to_failure())));
     }
-    let (upstream, target) = (&upstream.name, &target.label);
+    let upstream = &upstream.name;
+    let target = &target.label;
     let needs_operator = !matches!(error, ConnectError::Refused(_) | ConnectError::Timeout);
     if needs_operator && pool.warnings.admit() {
         tracing::warn!(%upstream, %target, %error, "can't connect to a target");
@@ -432,7 +431,8 @@ async fn begin_http2(
         reservation,
         keep_alive,
     );
-    let (streams, ping_timeout) = (connection.streams(), spec.ping_timeout);
+    let streams = connection.streams();
+    let ping_timeout = spec.ping_timeout;
     let pings = (!spec.ping_interval.is_zero())
         .then(|| Some((h2.ping_pong()?, spec.ping_interval)))
         .flatten();

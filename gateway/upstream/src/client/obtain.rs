@@ -55,10 +55,8 @@ pub(crate) async fn http2(
     fresh: bool,
     end_ms: Option<u64>,
 ) -> Result<(TargetConnection, bool), Reason> {
-    let (connections, limit) = (
-        &pool.http2,
-        to.upstream.transport.http2.streams_max as usize,
-    );
+    let connections = &pool.http2;
+    let limit = to.upstream.transport.http2.streams_max as usize;
     loop {
         let has_permit = to
             .upstream

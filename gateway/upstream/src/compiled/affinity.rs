@@ -146,7 +146,8 @@ impl AffinityRules {
                 .map(|(at, endpoint)| (value(secret, name, &endpoint.label), at))
                 .collect();
             values.sort_unstable();
-            let (cookie, attributes) = (sticky.cookie.as_str().into(), attributes(sticky).into());
+            let cookie = sticky.cookie.as_str().into();
+            let attributes = attributes(sticky).into();
             Cookie {
                 name: cookie,
                 attributes,

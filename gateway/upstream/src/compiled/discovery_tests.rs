@@ -242,7 +242,8 @@ fn the_downtime_of_a_node_counts_towards_the_hold_until_the_registry_lists_insta
         (120, false, Vec::new()),
         (120, true, vec![1]),
     ] {
-        let (mut before, mut after) = (Fixture::with_hold("2m"), Fixture::with_hold("2m"));
+        let mut before = Fixture::with_hold("2m");
+        let mut after = Fixture::with_hold("2m");
         before.publish(&[(1, Ready)]);
         let mut stored = before.context.sources.take_unstored();
         let Resolution::Listed(listing) = &mut stored[0].1 else {
@@ -260,7 +261,8 @@ fn the_downtime_of_a_node_counts_towards_the_hold_until_the_registry_lists_insta
 
 #[test]
 fn the_addresses_of_host_names_are_stored() {
-    let (before, after) = (Fixture::with_hold("2m"), Fixture::with_hold("2m"));
+    let before = Fixture::with_hold("2m");
+    let after = Fixture::with_hold("2m");
     let named = Instance {
         host: Some("a.test".to_owned()),
         ..instance(2, Ready)

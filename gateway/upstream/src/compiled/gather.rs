@@ -92,7 +92,8 @@ pub(crate) fn gather(
         spec.panic_percent > 0,
         old.map(|old| &old.endpoints),
     );
-    let (names, services) = (names.into(), services.into());
+    let names = names.into();
+    let services = services.into();
     Ok(GatheredEndpoints {
         endpoints,
         drained,
@@ -208,7 +209,8 @@ impl Collector<'_> {
         let zone = target.zone.clone().or_else(|| instance.zone.clone());
         endpoint.rank.is_other_zone = self.is_other_zone(zone.as_ref());
         endpoint.weight *= u32::from(instance.weight);
-        let (source, readiness) = (source_name(target), instance.readiness);
+        let source = source_name(target);
+        let readiness = instance.readiness;
         endpoint.discovery = Some(Box::new(Discovery {
             source,
             readiness,

@@ -95,7 +95,8 @@ fn an_address_keeps_its_state_when_the_config_changes() {
     let new = upstream(text, Some(&old), &context);
     assert!(Arc::ptr_eq(&old.state, &new.state));
     assert_eq!(endpoints(&new), [("10.0.0.2:1", 3), ("10.0.0.3:1", 1)]);
-    let (old, new) = (old.endpoints.all(), new.endpoints.all());
+    let old = old.endpoints.all();
+    let new = new.endpoints.all();
     assert!(Arc::ptr_eq(&old[1].state, &new[0].state));
     assert!(old.iter().all(|known| known.state.id != new[1].state.id));
 }
@@ -209,7 +210,8 @@ fn levels_are_sorted_by_priority_then_by_zone() {
         let context = CompileContext::new(Sources::new().0, zone.map(String::from));
         upstream(text, None, &context)
     };
-    let (anywhere, in_a) = (at(None), at(Some("a")));
+    let anywhere = at(None);
+    let in_a = at(Some("a"));
     assert_eq!(
         levels(&anywhere),
         [

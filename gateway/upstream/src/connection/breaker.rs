@@ -45,7 +45,8 @@ impl Connections {
                 usize::try_from(count).unwrap_or(Semaphore::MAX_PERMITS),
             ))
         };
-        let (free, unprotected) = (permits(limit), permits(limit / 2));
+        let free = permits(limit);
+        let unprotected = permits(limit / 2);
         Some(Arc::new(Self {
             limit,
             free,

@@ -503,7 +503,8 @@ impl Body for ResponseBytes {
             frame = Poll::Ready(Some(Err(BodyError::Gateway(Box::new(error)))));
         }
         if matches!(frame, Poll::Ready(Some(Err(_)))) {
-            (this.exchange, this.is_broken) = (None, true);
+            this.exchange = None;
+            this.is_broken = true;
         }
         frame
     }

@@ -161,7 +161,8 @@ impl Pool {
     /// Takes the most recently used idle connection with this reservation, if it has not expired
     /// and the target has not closed it.
     pub(crate) fn take(&self, reservation: Option<&Reservation>) -> Option<Http1Connection> {
-        let (now, mut idle) = (timer::now_ms(), self.idle.borrow_mut());
+        let now = timer::now_ms();
+        let mut idle = self.idle.borrow_mut();
         loop {
             let at = idle
                 .iter()
@@ -221,10 +222,8 @@ impl Pool {
 
     /// Returns a connection to the pool after its request has ended.
     pub(crate) fn put(&self, connection: Http1Connection) {
-        let (waiting, returned_count) = (
-            self.waiting.get(),
-            self.returned_count.get().wrapping_add(1),
-        );
+        let waiting = self.waiting.get();
+        let returned_count = self.returned_count.get().wrapping_add(1);
         self.returned_count.set(returned_count);
         if connection
             .reservation
@@ -291,7 +290,8 @@ mod tests {
 
     fn connection(reservation: Option<Reservation>) -> (Http1Connection, tokio::io::DuplexStream) {
         let (client_end, target_end) = tokio::io::duplex(64);
-        let (io, keep_alive) = (Io::Layered(Box::new(client_end)), Duration::from_secs(30));
+        let io = Io::Layered(Box::new(client_end));
+        let keep_alive = Duration::from_secs(30);
         (
             Http1Connection::new(io, reservation.map(Box::new), None, keep_alive),
             target_end,

@@ -14,7 +14,8 @@ const TCP6: u8 = 0x21;
 
 /// Encodes the header for a client connection from address `from` to address `to`.
 pub(crate) fn header(version: ProxyProtocol, from: SocketAddr, to: SocketAddr) -> Vec<u8> {
-    let (from_host, to_host) = (from.ip().to_canonical(), to.ip().to_canonical());
+    let from_host = from.ip().to_canonical();
+    let to_host = to.ip().to_canonical();
     match version {
         ProxyProtocol::V1 => {
             let (family, from_host, to_host) = match (from_host, to_host) {

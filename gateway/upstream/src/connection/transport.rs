@@ -159,10 +159,8 @@ impl Transport {
             (Protocol::Http2, _) => Protocols::Http2,
             (Protocol::Auto, Some(_)) => Protocols::Both,
         };
-        let (proxy_protocol, http2) = (
-            spec.proxy_protocol,
-            spec.http2.as_deref().cloned().unwrap_or_default(),
-        );
+        let proxy_protocol = spec.proxy_protocol;
+        let http2 = spec.http2.as_deref().cloned().unwrap_or_default();
         static NEXT: AtomicU64 = AtomicU64::new(1);
         let Some(tls) = &spec.tls else {
             let is_plain = protocols == Protocols::Http1 && proxy_protocol.is_none();

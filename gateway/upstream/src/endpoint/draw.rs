@@ -19,7 +19,8 @@ impl WeightedChoice {
     /// Items with weight 0 are never chosen, unless all weights are 0.
     pub(crate) fn new(weights: impl Iterator<Item = u32> + Clone) -> Self {
         let first = weights.clone().next().unwrap_or(0);
-        let (mut sums, mut total) = (Vec::new(), 0_u64);
+        let mut sums = Vec::new();
+        let mut total = 0_u64;
         for weight in weights.clone() {
             total += u64::from(weight);
             sums.push(total);

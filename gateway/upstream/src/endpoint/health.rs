@@ -104,10 +104,8 @@ fn count_in_window(target: &TargetState, rule: &FailureRate, failed: bool) -> bo
         } else {
             (0, 0)
         };
-        let (failures, requests) = (
-            (failures + u64::from(failed)).min(COUNT_MAX),
-            (requests + 1).min(COUNT_MAX),
-        );
+        let failures = (failures + u64::from(failed)).min(COUNT_MAX);
+        let requests = (requests + 1).min(COUNT_MAX);
         Some((window << (2 * COUNT_BITS)) | (failures << COUNT_BITS) | requests)
     };
     let before = target
@@ -115,7 +113,8 @@ fn count_in_window(target: &TargetState, rule: &FailureRate, failed: bool) -> bo
         .fetch_update(Relaxed, Relaxed, add)
         .unwrap_or_default();
     let now = add(before).unwrap_or_default();
-    let (failures, requests) = ((now >> COUNT_BITS) & COUNT_MAX, now & COUNT_MAX);
+    let failures = (now >> COUNT_BITS) & COUNT_MAX;
+    let requests = now & COUNT_MAX;
     requests >= u64::from(rule.requests) && failures * 100 >= requests * u64::from(rule.percent)
 }
 

@@ -170,7 +170,8 @@ mod tests {
 
     #[test]
     fn the_same_endpoints_reuse_the_table() {
-        let (some, others) = (endpoints(&[1, 2]), endpoints(&[2, 1]));
+        let some = endpoints(&[1, 2]);
+        let others = endpoints(&[2, 1]);
         let first = table(&some);
         let build = |endpoints: &[(String, u32)]| {
             Table::build(
@@ -210,7 +211,8 @@ mod tests {
             let before = endpoints(&vec![1; count]);
             let mut after = before.clone();
             let (label, _) = after.remove(removed);
-            let (old, new) = (table(&before), table(&after));
+            let old = table(&before);
+            let new = table(&after);
             let moved = labels(&old, &before).into_iter().zip(labels(&new, &after));
             // Keys of the removed endpoint must move. Only few others do.
             let moved = moved.filter(|(old, new)| *old != label && old != new).count();

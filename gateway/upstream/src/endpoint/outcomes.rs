@@ -32,7 +32,8 @@ pub(crate) struct ConnectFailure {
 impl Outcomes {
     /// Records a successful request.
     pub(crate) fn record_success(&self) {
-        let (last_ms, now_ms) = (self.request_succeeded_ms.load(Relaxed), timer::now_ms());
+        let last_ms = self.request_succeeded_ms.load(Relaxed);
+        let now_ms = timer::now_ms();
         if last_ms == 0 || now_ms.saturating_sub(last_ms) >= PRECISION_MS {
             self.request_succeeded_ms.store(now_ms, Relaxed);
             self.failing_since_ms.store(0, Relaxed);

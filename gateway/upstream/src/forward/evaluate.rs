@@ -56,7 +56,8 @@ impl Drop for CountedAttempt<'_, '_> {
             ..
         } = self.forwarding;
         if self.is_counted {
-            let (target, latency) = (&self.target.label, self.measure_latency());
+            let target = &self.target.label;
+            let latency = self.measure_latency();
             client.traffic.count_attempt(
                 caller.route,
                 &upstream.name,
@@ -88,10 +89,8 @@ impl<'a> Forwarding<'a> {
         let mut load = Load::begin(&upstream.spec.balance, target);
         let began = (!upstream.spec.health.passive.slow.is_zero()).then(Instant::now);
         // A hedged request abandons its slower attempts on purpose.
-        let (status, is_counted) = (
-            Some(StatusCode::REQUEST_TIMEOUT),
-            upstream.spec.hedge.is_none(),
-        );
+        let status = Some(StatusCode::REQUEST_TIMEOUT);
+        let is_counted = upstream.spec.hedge.is_none();
         let mut counted = CountedAttempt {
             forwarding: self,
             target,
@@ -105,8 +104,8 @@ impl<'a> Forwarding<'a> {
         if self.call.is_some() {
             attempted = Box::pin(self.read_call_status(attempted)).await;
         }
-        (counted.status, counted.is_counted) =
-            (attempted.as_ref().ok().map(|answer| answer.status), true);
+        counted.status = attempted.as_ref().ok().map(|answer| answer.status);
+        counted.is_counted = true;
         match attempted {
             Ok(mut answer) => {
                 match self.failure_reason(answer.status, took) {
@@ -124,7 +123,8 @@ impl<'a> Forwarding<'a> {
                 {
                     answer.request = None;
                 }
-                (answer.lease.load, answer.target) = (load, target.state.id);
+                answer.lease.load = load;
+                answer.target = target.state.id;
                 Ok(answer)
             }
             Err(mut failed) => {

@@ -138,15 +138,16 @@ impl Copies {
             };
             *request.body_mut() = body;
             client.stats(&upstream).mirrors.add(1);
-            let (client, connection) = (client.clone(), connection.clone());
+            let client = client.clone();
+            let connection = connection.clone();
             task::spawn(Operation::Background, async move {
                 let _counted = permit;
                 let Ok(_in_flight) = admit(&client, &upstream) else {
                     return;
                 };
                 let times = Timeouts::new(&upstream.spec.timeout, &RouteTimeout::default());
-                let (caller, mut record) =
-                    (Caller::gateway(&connection), ExchangeRecord::default());
+                let caller = Caller::gateway(&connection);
+                let mut record = ExchangeRecord::default();
                 let forwarding = Box::pin(forward(
                     &client,
                     &upstream,

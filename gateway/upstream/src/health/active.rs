@@ -72,8 +72,10 @@ pub async fn run(
                 continue;
             }
             running.set(running.get() + 1);
-            let (client, checked) = (client.clone(), checked.clone());
-            let (checks, running) = (checks.clone(), running.clone());
+            let client = client.clone();
+            let checked = checked.clone();
+            let checks = checks.clone();
+            let running = running.clone();
             tokio::task::spawn_local(async move {
                 if let Ok(Some(result)) = panics::catch_future(check(&client, &checked)).await {
                     checked.apply(&checks, result);

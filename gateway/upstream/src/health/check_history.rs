@@ -145,7 +145,8 @@ mod tests {
 
     #[test]
     fn several_equal_results_in_a_row_change_the_health() {
-        let (active, mut history) = (active(), CheckHistory::default());
+        let active = active();
+        let mut history = CheckHistory::default();
         let mut unhealthy = false;
         let mut after = |good: bool| {
             unhealthy = history.record_own(&active, unhealthy, good);
@@ -162,7 +163,8 @@ mod tests {
 
     #[test]
     fn a_result_of_another_node_needs_one_own_check_to_confirm_it() {
-        let (active, mut history) = (active(), CheckHistory::default());
+        let active = active();
+        let mut history = CheckHistory::default();
         assert!(
             !history.receive(&active, false, result(2, true, 1)),
             "it changes nothing"
@@ -181,7 +183,8 @@ mod tests {
 
     #[test]
     fn a_node_that_alone_can_t_reach_a_target_does_not_make_it_unavailable_for_others() {
-        let (active, mut history) = (active(), CheckHistory::default());
+        let active = active();
+        let mut history = CheckHistory::default();
         assert!(history.receive(&active, false, result(2, false, 1)));
         assert!(
             !history.record_own(&active, false, true),
@@ -198,14 +201,16 @@ mod tests {
 
     #[test]
     fn a_repeated_result_counts_again_after_the_old_one_has_expired() {
-        let (active, mut history) = (active(), CheckHistory::default());
+        let active = active();
+        let mut history = CheckHistory::default();
         assert!(history.receive(&active, false, result(2, false, 1)));
         assert!(history.receive(&active, false, result(2, false, 2 + result_ttl_ms(&active))));
     }
 
     #[test]
     fn results_expire_and_one_bad_result_outweighs_good_ones() {
-        let (active, mut history) = (active(), CheckHistory::default());
+        let active = active();
+        let mut history = CheckHistory::default();
         assert_eq!(history.others(&active, 1), OtherNodes::Unknown);
         history.receive(&active, false, result(2, true, 100));
         history.receive(&active, false, result(3, false, 200));
@@ -224,7 +229,8 @@ mod tests {
 
     #[test]
     fn the_number_of_results_is_limited_and_expired_ones_make_room() {
-        let (active, mut history) = (active(), CheckHistory::default());
+        let active = active();
+        let mut history = CheckHistory::default();
         for by in 0..100 {
             history.receive(&active, false, result(by, true, 1));
         }

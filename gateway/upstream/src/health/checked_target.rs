@@ -54,7 +54,8 @@ impl CheckedTarget {
         active: &Active,
         is_shared: bool,
     ) -> Self {
-        let (interval_ms, now_ms) = (timer::millis(active.interval), timer::now_ms());
+        let interval_ms = timer::millis(active.interval);
+        let now_ms = timer::now_ms();
         let new = Self {
             upstream: RefCell::new(upstream.clone()),
             at: Cell::new(at),

@@ -152,7 +152,8 @@ fn elapsed(at_ms: &AtomicU64) -> Option<Duration> {
 }
 
 fn diagnose(label: &str, state: &TargetState, is_last_resort: bool) -> Option<FailingTarget> {
-    let (outcomes, failures) = (&state.outcomes, state.failures.load(Relaxed));
+    let outcomes = &state.outcomes;
+    let failures = state.failures.load(Relaxed);
     let has_failed_within =
         |limit| elapsed(&outcomes.request_failed_ms).is_some_and(|ago| ago <= limit);
     let is_unhealthy = state.unhealthy.load(Relaxed);
@@ -164,10 +165,8 @@ fn diagnose(label: &str, state: &TargetState, is_last_resort: bool) -> Option<Fa
         return None;
     }
     let (fault, error) = find_fault(state);
-    let (served, passed) = (
-        elapsed(&outcomes.request_succeeded_ms),
-        elapsed(&outcomes.check_passed_ms),
-    );
+    let served = elapsed(&outcomes.request_succeeded_ms);
+    let passed = elapsed(&outcomes.check_passed_ms);
     let worked_ago = match (fault, is_unhealthy) {
         (TargetFault::Response, true) => passed,
         (TargetFault::Response, false) => served,
@@ -221,7 +220,8 @@ mod tests {
 
     #[test]
     fn a_target_that_may_not_be_ejected_fails_until_a_request_succeeds() {
-        let (state, rule) = (TargetState::new(), Passive::default());
+        let state = TargetState::new();
+        let rule = Passive::default();
         for _ in 0..FAILURES_MIN {
             assert!(diagnose("a:1", &state, false).is_none());
             record_failure(&state, &rule, "status 503", || false);

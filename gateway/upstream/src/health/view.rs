@@ -42,10 +42,8 @@ pub fn targets_health<'u>(
     let rows = rows.filter(|row| only.as_deref().is_none_or(|address| row.matches(address)));
     // Each state is read once, because it may change during the sort.
     let mut rows: Vec<_> = rows.map(|row| (row.state(), row)).collect();
-    let (targets, out) = (
-        rows.len(),
-        rows.iter().filter(|(state, _)| *state != "in_use").count(),
-    );
+    let targets = rows.len();
+    let out = rows.iter().filter(|(state, _)| *state != "in_use").count();
     rows.sort_by(|(state, row), (other_state, other)| {
         (*state == "in_use", row.key()).cmp(&(*other_state == "in_use", other.key()))
     });
@@ -194,7 +192,8 @@ impl<'u> Row<'u> {
     }
 
     fn describe(&self, state: &str) -> TargetHealth {
-        let (health, drain) = (self.endpoint.map(|endpoint| &*endpoint.state), self.drain());
+        let health = self.endpoint.map(|endpoint| &*endpoint.state);
+        let drain = self.drain();
         let why = match state {
             "drained" if drain.is_none() && self.has_departed() => {
                 Some("it has left the upstream".to_owned())
@@ -286,7 +285,8 @@ fn check_results(upstream: &CompiledUpstream, endpoint: &Endpoint) -> Vec<Target
     let Some(active) = &upstream.spec.health.active else {
         return Vec::new();
     };
-    let (result_ttl_ms, now_ms) = (result_ttl_ms(active), timer::now_ms());
+    let result_ttl_ms = result_ttl_ms(active);
+    let now_ms = timer::now_ms();
     let results = endpoint.state.check_results.load();
     let results = results.iter().flat_map(|results| results.iter());
     let found = results.map(|result| TargetCheckResult {

@@ -36,7 +36,8 @@ impl Budget {
         let now = now_ms & LOW_32_BITS;
         let mut is_taken = false;
         let update = |packed: u64| {
-            let (old_balance, at) = (packed >> 32, packed & LOW_32_BITS);
+            let old_balance = packed >> 32;
+            let at = packed & LOW_32_BITS;
             let passed = match now.wrapping_sub(at) & LOW_32_BITS {
                 _ if packed == 0 => TOKEN_TTL_MS,
                 // The clocks of threads differ by some milliseconds.
@@ -70,13 +71,11 @@ mod tests {
 
     #[test]
     fn the_budget_is_a_minimum_plus_a_share_of_the_requests() {
-        let (budget, config) = (
-            Budget::default(),
-            BudgetConfig {
-                percent: 20,
-                min_per_s: 1,
-            },
-        );
+        let budget = Budget::default();
+        let config = BudgetConfig {
+            percent: 20,
+            min_per_s: 1,
+        };
         let free = (0..100).filter(|_| budget.take(&config, 0, 5)).count();
         assert_eq!(free, 10, "ten seconds' worth");
         let of_requests = (1..=1_000)
@@ -92,13 +91,11 @@ mod tests {
 
     #[test]
     fn unused_tokens_expire() {
-        let (budget, config) = (
-            Budget::default(),
-            BudgetConfig {
-                percent: 100,
-                min_per_s: 0,
-            },
-        );
+        let budget = Budget::default();
+        let config = BudgetConfig {
+            percent: 100,
+            min_per_s: 0,
+        };
         assert!(!budget.take(&config, 0, 1));
         assert!(
             budget.take(&config, 100, 1),
@@ -118,13 +115,11 @@ mod tests {
 
     #[test]
     fn without_a_minimum_and_a_share_no_retry_is_allowed() {
-        let (budget, config) = (
-            Budget::default(),
-            BudgetConfig {
-                percent: 0,
-                min_per_s: 0,
-            },
-        );
+        let budget = Budget::default();
+        let config = BudgetConfig {
+            percent: 0,
+            min_per_s: 0,
+        };
         assert!((0..100).all(|turn| !budget.take(&config, turn * 100, turn * 1_000)));
     }
 
@@ -135,8 +130,11 @@ mod tests {
             min_per_s in 0..100_u32,
             steps in prop::collection::vec((0..50_u64, 0..400_u64, 0..20_usize), 1..100),
         ) {
-            let (budget, config) = (Budget::default(), BudgetConfig { percent, min_per_s });
-            let (mut requests, mut now, mut is_taken) = (0, 1, 0);
+            let budget = Budget::default();
+            let config = BudgetConfig { percent, min_per_s };
+            let mut requests = 0;
+            let mut now = 1;
+            let mut is_taken = 0;
             for (more, passed, tries) in steps {
                 (requests, now) = (requests + more, now + passed);
                 is_taken += (0..tries).filter(|_| budget.take(&config, requests, now)).count() as u64;

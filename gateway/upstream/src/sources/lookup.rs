@@ -124,7 +124,9 @@ async fn keep_resolved(resolving: Rc<LookupContext>, watched: Weak<WatchedSource
     let mut failures: u32 = 0;
     let mut urgent_queries: u32 = 0;
     while let Some(name) = watched.upgrade() {
-        let (began, version, schedule) = (Instant::now(), name.version(), name.schedule.clone());
+        let began = Instant::now();
+        let version = name.version();
+        let schedule = name.schedule.clone();
         if schedule.take_failure() {
             urgent_queries = QUERIES_AFTER_FAILURE;
         }

@@ -58,7 +58,8 @@ impl Sources {
 
     /// Returns the upstreams that have become outdated since the last call.
     pub fn take_outdated(&self) -> BTreeSet<Name> {
-        let (mut outdated, now_ms) = (self.outdated.lock(), clock::unix_ms());
+        let mut outdated = self.outdated.lock();
+        let now_ms = clock::unix_ms();
         let mut upstreams = BTreeSet::new();
         while outdated.first().is_some_and(|(at_ms, _)| *at_ms <= now_ms) {
             upstreams.extend(outdated.pop_first().map(|(_, upstream)| upstream));

@@ -354,7 +354,8 @@ impl<'d> Entry<'d> {
     }
 
     fn write(&self, is_first: bool, json: &mut Vec<u8>) {
-        let (from, to) = (self.name.0 as usize, self.name.1 as usize);
+        let from = self.name.0 as usize;
+        let to = self.name.1 as usize;
         // Elements have no name, and only white space and a comma before them.
         let is_element = from == to && self.new_name.is_none();
         let space = if is_element {

@@ -52,19 +52,19 @@ fn sign(
     values: &[Value],
     cost: &mut Cost<'_>,
 ) -> Result<Value, Failure> {
-    let (key, data) = (binary(&values[0], cost)?, binary(&values[1], cost)?);
+    let key = binary(&values[0], cost)?;
+    let data = binary(&values[1], cost)?;
     charge(4, key.len() + data.len(), cost)?;
     Ok(Bytes::copy_from_slice(hmac::sign(&hmac::Key::new(algorithm, &key), &data).as_ref()).into())
 }
 
 /// Compares digests, because a direct comparison would end early if the lengths differ.
 fn secure_equals(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
-    let (a, b) = (binary(&values[0], cost)?, binary(&values[1], cost)?);
+    let a = binary(&values[0], cost)?;
+    let b = binary(&values[1], cost)?;
     charge(2, a.len() + b.len(), cost)?;
-    let (a, b) = (
-        digest::digest(&digest::SHA256, &a),
-        digest::digest(&digest::SHA256, &b),
-    );
+    let a = digest::digest(&digest::SHA256, &a);
+    let b = digest::digest(&digest::SHA256, &b);
     Ok(verify_slices_are_equal(a.as_ref(), b.as_ref())
         .is_ok()
         .into())

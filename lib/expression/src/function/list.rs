@@ -89,10 +89,8 @@ fn slice(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
     let elements = list(&values[0])?;
     let size = elements.size();
     cost.spend_search(size)?;
-    let (start, end) = (
-        position(&values[1], size, cost)?,
-        position(&values[2], size, cost)?,
-    );
+    let start = position(&values[1], size, cost)?;
+    let end = position(&values[2], size, cost)?;
     let Some(count) = end.checked_sub(start) else {
         return Err(Failure::invalid("the start of the slice is after its end"));
     };

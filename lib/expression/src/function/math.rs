@@ -116,7 +116,8 @@ fn bits(
     if let (Value(Kind::Uint(a)), Value(Kind::Uint(b))) = (&values[0], &values[1]) {
         return Ok(Number::Uint(operation(*a, *b)).into());
     }
-    let (a, b) = (to_integer(&values[0], cost)?, to_integer(&values[1], cost)?);
+    let a = to_integer(&values[0], cost)?;
+    let b = to_integer(&values[1], cost)?;
     Ok(operation(a.cast_unsigned(), b.cast_unsigned())
         .cast_signed()
         .into())

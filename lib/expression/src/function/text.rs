@@ -47,7 +47,8 @@ fn search(
     cost: &mut Cost<'_>,
     search: fn(&str, &str) -> bool,
 ) -> Result<Value, Failure> {
-    let (own, part) = (text(&values[0], cost)?, pattern(&values[1], cost)?);
+    let own = text(&values[0], cost)?;
+    let part = pattern(&values[1], cost)?;
     cost.spend_reading(own.len())?;
     Ok(search(&own, &part).into())
 }
@@ -94,7 +95,8 @@ fn char_at(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
 
 /// Returns the position of a substring, or -1.
 fn index_of(values: &[Value], cost: &mut Cost<'_>, is_last: bool) -> Result<Value, Failure> {
-    let (own, part) = (text(&values[0], cost)?, pattern(&values[1], cost)?);
+    let own = text(&values[0], cost)?;
+    let part = pattern(&values[1], cost)?;
     cost.spend_reading(own.len() * 8)?;
     let found = match (values.get(2), is_last) {
         (None, false) => own.find(&*part),
@@ -145,11 +147,9 @@ fn limit(value: Option<&Value>, cost: &mut Cost<'_>) -> Result<usize, Failure> {
 }
 
 fn replace(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
-    let (own, old, new) = (
-        text(&values[0], cost)?,
-        pattern(&values[1], cost)?,
-        text(&values[2], cost)?,
-    );
+    let own = text(&values[0], cost)?;
+    let old = pattern(&values[1], cost)?;
+    let new = text(&values[2], cost)?;
     let limit = limit(values.get(3), cost)?;
     cost.spend_reading(own.len() * 8)?;
     let count = own.matches(&*old).take(limit).count();
@@ -158,7 +158,8 @@ fn replace(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
 }
 
 fn split(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
-    let (own, separator) = (text(&values[0], cost)?, pattern(&values[1], cost)?);
+    let own = text(&values[0], cost)?;
+    let separator = pattern(&values[1], cost)?;
     let limit = limit(values.get(2), cost)?;
     cost.spend_reading(own.len() * 8)?;
     if separator.is_empty() {

@@ -158,7 +158,9 @@ impl<'d> View<'d> {
     /// bytes of names that were compared.
     pub(crate) fn member(self, name: RawText<'_>) -> (Option<Self>, usize, usize) {
         let mut children = self.children();
-        let (mut found, mut count, mut compared) = (None, 0, 0);
+        let mut found = None;
+        let mut count = 0;
+        let mut compared = 0;
         let quoted_size = position(name.size() + 2);
         while let Some(key) = children.next() {
             let value = children.next();

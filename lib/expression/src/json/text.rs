@@ -45,7 +45,8 @@ impl<'t> RawText<'t> {
     /// Returns false if the lengths already show that the strings differ.
     #[inline]
     pub(super) fn can_equal(self, other: Self) -> bool {
-        let (own, others) = (self.bytes.len(), other.bytes.len());
+        let own = self.bytes.len();
+        let others = other.bytes.len();
         if !self.has_escapes && !other.has_escapes {
             return own == others;
         }

@@ -174,7 +174,8 @@ impl<'t> Parser<'t> {
         left: Tree,
         right: Tree,
     ) -> Result<Tree, SourceError> {
-        let (left_levels, right_levels) = (left.levels, right.levels);
+        let left_levels = left.levels;
+        let right_levels = right.levels;
         let both = left_levels.max(right_levels);
         let chain = (left_levels - 1).max(right_levels);
         let (below, form) = match (operator, left.form) {

@@ -71,7 +71,8 @@ impl Value {
         self.check_against(other, cost)?;
         other.check_against(self, cost)?;
         // The replacement values, by the index of their name. Each is taken when used.
-        let (mut names, mut values) = (Index::default(), Vec::new());
+        let mut names = Index::default();
+        let mut values = Vec::new();
         for (key, value) in others {
             match names.find(&key, cost)? {
                 Some(position) => values[position] = Some(value),

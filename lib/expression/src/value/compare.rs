@@ -30,7 +30,8 @@ impl Value {
             return Ok(is_equal);
         }
         if self.is_number() && other.is_number() {
-            let (a, b) = (self.read_number(cost)?, other.read_number(cost)?);
+            let a = self.read_number(cost)?;
+            let b = other.read_number(cost)?;
             return Ok(a.zip(b).and_then(|(a, b)| a.compare(b)) == Some(Ordering::Equal));
         }
         if let (Some(mut a), Some(mut b)) = (self.list(), other.list()) {
@@ -69,7 +70,8 @@ impl Value {
         };
         self.check_against(other, cost)?;
         other.check_against(self, cost)?;
-        let (own_size, other_size) = (own.size(), others.size());
+        let own_size = own.size();
+        let other_size = others.size();
         cost.spend_search(own_size + other_size)?;
         if own_size != other_size {
             return Ok(false);

@@ -118,7 +118,8 @@ impl Number {
             }
             .map(Self::Int),
             (Self::Double(_), _) | (_, Self::Double(_)) => {
-                let (a, b) = (self.to_double(), other.to_double());
+                let a = self.to_double();
+                let b = other.to_double();
                 Some(Self::Double(match operation {
                     Operation::Add => a + b,
                     Operation::Subtract => a - b,
@@ -129,10 +130,8 @@ impl Number {
             }
             (a, b) => {
                 let are_unsigned = matches!((a, b), (Self::Uint(_), Self::Uint(_)));
-                let (a, b) = (
-                    a.as_whole().unwrap_or_default(),
-                    b.as_whole().unwrap_or_default(),
-                );
+                let a = a.as_whole().unwrap_or_default();
+                let b = b.as_whole().unwrap_or_default();
                 let result = match operation {
                     Operation::Add => a.checked_add(b),
                     Operation::Subtract => a.checked_sub(b),
@@ -200,7 +199,9 @@ fn parse_long_number(raw: &[u8]) -> f64 {
         .parse()
         .unwrap_or(limit)
         .clamp(i64::MIN / 4, i64::MAX / 4);
-    let (mut first_digits, mut count, mut is_fraction) = (0_u64, 0, false);
+    let mut first_digits = 0_u64;
+    let mut count = 0;
+    let mut is_fraction = false;
     for byte in digits {
         match byte {
             b'.' => is_fraction = true,

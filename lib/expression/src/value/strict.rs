@@ -241,7 +241,8 @@ mod tests {
 
     #[test]
     fn a_search_in_an_empty_object_has_a_cost() {
-        let (items, names) = (["{}"; 500].join(","), [r#""a""#; 200].join(","));
+        let items = ["{}"; 500].join(",");
+        let names = [r#""a""#; 200].join(",");
         let body = Value::from_strict_json(
             format!(r#"{{"items": [{items}], "names": [{names}]}}"#).into(),
         );

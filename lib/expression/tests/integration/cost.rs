@@ -273,7 +273,8 @@ fn names_count_as_memory_and_an_edit_of_usual_items_needs_little() {
         "[{}]",
         vec![r#"{"id":7,"name":"product number 7","price":7.5,"n":1}"#; 2_000].join(",")
     );
-    let (facts, mut edit) = (limited(&items, 12 * items.len()), Edit::default());
+    let facts = limited(&items, 12 * items.len());
+    let mut edit = Edit::default();
     edit.set("x[].tax", compile("1")).unwrap();
     assert!(edit.apply(&facts.0.0, &facts, COST_ON_HELPER).is_ok());
 }

@@ -55,7 +55,8 @@ fn every_example_of_a_function_gives_the_result_on_the_page() {
         let [_, example, result] = &*row else {
             panic!("{row:?} has not three cells")
         };
-        let (example, result) = (code(example).unwrap(), code(result).unwrap());
+        let example = code(example).unwrap();
+        let result = code(result).unwrap();
         let program = Program::compile(example, &scope)
             .unwrap_or_else(|problems| panic!("{example}: {problems:?}"));
         let json = program

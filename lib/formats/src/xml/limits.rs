@@ -50,8 +50,13 @@ impl<'x> OpenElement<'x> {
 /// Checks a document against the limits, and returns the memory for its tree and its conversion, in
 /// bytes. This covers only the part before the first syntax error, which `roxmltree` reports.
 pub(super) fn check(xml: &[u8]) -> Result<usize, InvalidXml> {
-    let (mut current, mut outer) = (OpenElement::default(), Vec::<OpenElement<'_>>::new());
-    let (mut at, mut copies, mut markups, mut nodes, mut attributes) = (0, 0, 0, 0, 0);
+    let mut current = OpenElement::default();
+    let mut outer = Vec::<OpenElement<'_>>::new();
+    let mut at = 0;
+    let mut copies = 0;
+    let mut markups = 0;
+    let mut nodes = 0;
+    let mut attributes = 0;
     while let Some(found) = memchr(b'<', &xml[at..]) {
         let markup = &xml[at + found..];
         markups += 1;

@@ -103,7 +103,8 @@ impl<'w> Writer<'w> {
         let Some(members) = value.iter_members() else {
             return Ok(());
         };
-        let (mut attributes, mut left) = (Members::new(), ATTRIBUTES_MAX);
+        let mut attributes = Members::new();
+        let mut left = ATTRIBUTES_MAX;
         for (name, value) in members {
             let name = name.to_text().unwrap_or_default();
             if let Some(name) = attribute_name(&name, &value) {

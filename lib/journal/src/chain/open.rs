@@ -122,7 +122,8 @@ impl Chain {
                     Err(damaged(segment, &reason))
                 }
                 (Stop::Torn(reason), None) => {
-                    let (file, at) = (segment.path.clone(), segment.end);
+                    let file = segment.path.clone();
+                    let at = segment.end;
                     self.torn.get_or_insert(Torn { file, at, reason });
                     Ok(())
                 }

@@ -48,7 +48,8 @@ pub(super) struct Extent {
 
 impl Extent {
     fn head(&self) -> Vec<u8> {
-        let (length, message_bytes) = (self.length.to_be_bytes(), self.message_bytes.to_be_bytes());
+        let length = self.length.to_be_bytes();
+        let message_bytes = self.message_bytes.to_be_bytes();
         [
             MAGIC,
             &self.at.to_be_bytes()[..],
@@ -93,7 +94,8 @@ impl Tail {
         mut bytes: &[u8],
         mut at: u64,
     ) -> io::Result<(Vec<u8>, Vec<Extent>)> {
-        let (mut stored, mut extents) = (Vec::new(), Vec::new());
+        let mut stored = Vec::new();
+        let mut extents = Vec::new();
         while !bytes.is_empty() {
             let room = BLOCK_BYTES - at % BLOCK_BYTES;
             let length = u16::try_from(room.min(bytes.len() as u64)).map_err(io::Error::other)?;
@@ -114,7 +116,8 @@ impl Tail {
             stored.extend_from_slice(&message);
             self.advance(&message);
             extents.push(extent);
-            (bytes, at) = (rest, extent.end());
+            bytes = rest;
+            at = extent.end();
         }
         Ok((stored, extents))
     }
@@ -189,7 +192,8 @@ pub(super) struct EncryptedFile {
 impl EncryptedFile {
     /// Reads and verifies the whole stored file.
     pub(super) fn open(stored: Arc<dyn OpenFile>, cipher: Cipher) -> io::Result<Self> {
-        let (mut tail, mut index) = (Tail::default(), Index::default());
+        let mut tail = Tail::default();
+        let mut index = Index::default();
         let mut input = BufReader::with_capacity(SCAN_BYTES, Sequential::new(stored.clone()));
         loop {
             match tail.decode(&cipher, &mut input) {
@@ -231,7 +235,8 @@ impl OpenFile for EncryptedFile {
         bytes.fill(0);
         let extents = self.index.lock().overlapping(at, end);
         for extent in extents {
-            let (from, to) = (extent.at.max(at), extent.end().min(end));
+            let from = extent.at.max(at);
+            let to = extent.end().min(end);
             let plain = self.read_extent(&extent)?;
             let part = &plain[offset(from - extent.at)?..offset(to - extent.at)?];
             bytes[offset(from - at)?..offset(to - at)?].copy_from_slice(part);

@@ -26,7 +26,8 @@ proptest! {
     ) {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("encrypted");
-        let (plain, encrypted) = (SystemFiles.create(&dir.path().join("plain")).unwrap(), files().create(&path).unwrap());
+        let plain = SystemFiles.create(&dir.path().join("plain")).unwrap();
+        let encrypted = files().create(&path).unwrap();
         for (at, length, step) in writes {
             let bytes: Vec<u8> = (0..=u8::MAX).cycle().take(length).map(|byte| byte.wrapping_mul(step)).collect();
             plain.write_at(&bytes, at).unwrap();
@@ -77,7 +78,8 @@ fn a_torn_write_ends_the_file_and_later_writes_never_return() {
 #[test]
 fn small_files_are_encrypted_only_below_a_mount() {
     let dir = tempfile::tempdir().unwrap();
-    let (old, new) = (dir.path().join("old"), dir.path().join("new"));
+    let old = dir.path().join("old");
+    let new = dir.path().join("new");
     fs::write(&old, encode(&old, b"a secret").unwrap()).unwrap();
     assert_eq!(fs::read(&old).unwrap(), b"a secret");
     cipher().mount(dir.path());

@@ -64,7 +64,8 @@ proptest! {
     fn records_stay_in_their_order_until_they_are_confirmed(steps in prop::collection::vec((0..4_u8, 1..6_u32), 0..80)) {
         let files = Arc::default();
         let mut spool = open(&files);
-        let (mut confirmed, mut stored) = (0, 0);
+        let mut confirmed = 0;
+        let mut stored = 0;
         for (step, count) in steps {
             match step {
                 0 => {

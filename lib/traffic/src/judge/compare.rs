@@ -276,7 +276,8 @@ impl<'r> Comparison<'r> {
         } else {
             periods
         };
-        let (before, after) = (sums(baseline, &always), sums(candidate, &always));
+        let before = sums(baseline, &always);
+        let after = sums(candidate, &always);
         let periods = periods.iter().map(period).collect();
         Self {
             baseline,
@@ -317,10 +318,8 @@ impl<'r> Comparison<'r> {
             } else {
                 0
             };
-            let (own, others) = (
-                successes(&self.before, bit, 0),
-                successes(&self.before, 0, bit | unknown),
-            );
+            let own = successes(&self.before, bit, 0);
+            let others = successes(&self.before, 0, bit | unknown);
             let was_alone =
                 self.relation == Baseline::Earlier && own > 0 && others < BASELINE_REQUESTS_MIN;
             // Rare other clients, such as a monitor, prove nothing unless they are served now.
@@ -335,7 +334,8 @@ impl<'r> Comparison<'r> {
         if self.after.sum(Scope::default()).bad(symptom) == 0 {
             return None;
         }
-        let (suspects, all) = (self.suspects(), Scope::default());
+        let suspects = self.suspects();
+        let all = Scope::default();
         let is_worse = |ignored, suspect| {
             self.is_worse(
                 symptom,
@@ -397,7 +397,8 @@ impl<'r> Comparison<'r> {
     }
 
     fn is_worse(&self, symptom: Symptom, scope: Scope) -> bool {
-        let (before, all) = (self.before.sum(scope), self.before.sum(Scope::default()));
+        let before = self.before.sum(scope);
+        let all = self.before.sum(Scope::default());
         let is_new =
             all.requests() < BASELINE_REQUESTS_MIN && all.good(Symptom::Errors) == all.requests();
         // Without a client there are fewer requests, and the harm is already known.
@@ -425,7 +426,8 @@ impl<'r> Comparison<'r> {
 
     /// True if the rate of successes has fallen, and not just because their clients pause.
     fn has_replaced(&self, symptom: Symptom, scope: Scope, z_score_min: f64) -> bool {
-        let (before, after) = (self.before.sum(scope), self.after.sum(scope));
+        let before = self.before.sum(scope);
+        let after = self.after.sum(scope);
         let [before_s, after_s] =
             [self.baseline, self.candidate].map(|side| side.seconds.max(1) as f64);
         // The change of a rate, or 0 if chance can explain it.
@@ -439,16 +441,12 @@ impl<'r> Comparison<'r> {
         };
         // A burst of errors also lowers the successes.
         let others = |sum: Outcomes| sum.good(symptom) + sum.bad(Symptom::Errors);
-        let (usual, fall) = (
-            others(before) as f64 / before_s,
-            -change(others(before), others(after)),
-        );
+        let usual = others(before) as f64 / before_s;
+        let fall = -change(others(before), others(after));
         let rise = change(before.bad(symptom), after.bad(symptom));
         let has_turned = |only| {
-            let (before, after) = (
-                self.before.sum(Scope { only, ..scope }),
-                self.after.sum(Scope { only, ..scope }),
-            );
+            let before = self.before.sum(Scope { only, ..scope });
+            let after = self.after.sum(Scope { only, ..scope });
             before.good(symptom) >= BASELINE_REQUESTS_MIN
                 && after.bad(symptom) > 2 * (after.good(symptom) + 1)
         };

@@ -277,10 +277,8 @@ impl RouteHistory {
             upstream: name(&batch.names.keys, record.upstream),
             is_unreachable: record.fault == Some(Fault::Unreachable),
         });
-        let (address, consumer) = (
-            record.address,
-            name(&batch.names.consumers, record.consumer),
-        );
+        let address = record.address;
+        let consumer = name(&batch.names.consumers, record.consumer);
         let Record { side, revision, .. } = *record;
         let key = Key {
             at_s,
@@ -329,10 +327,8 @@ pub(super) fn slow_bucket(usual: &Histogram) -> Option<usize> {
 impl UsualLatency {
     /// Counts the duration of a success. A slow canary must not raise its own limit.
     fn is_slow(&mut self, record: &Record) -> bool {
-        let (bucket, is_forwarded) = (
-            histogram::bucket(record.duration_us),
-            record.upstream != NONE_ID,
-        );
+        let bucket = histogram::bucket(record.duration_us);
+        let is_forwarded = record.upstream != NONE_ID;
         self.has_upstream |= is_forwarded;
         if is_forwarded == self.has_upstream && record.side != Variant::Canary {
             self.durations[0].add(bucket, 1);

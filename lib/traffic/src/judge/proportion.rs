@@ -20,7 +20,8 @@ fn g_test_term(seen: f64, expected: f64) -> f64 {
 
 /// Returns by how many standard deviations `count` differs from the `expected` share of `all` events.
 pub(super) fn z_score_of_count(count: u64, all: u64, expected: f64) -> f64 {
-    let (count, all) = (count as f64, all as f64);
+    let count = count as f64;
+    let all = all as f64;
     (2.0 * (g_test_term(count, expected * all) + g_test_term(all - count, (1.0 - expected) * all)))
         .max(0.0)
         .sqrt()
@@ -53,8 +54,10 @@ impl Proportion {
         if self.all == 0 || earlier.all == 0 {
             return 0.0;
         }
-        let (bad, all) = (self.bad as f64 - 0.5, self.all as f64);
-        let (earlier_bad, earlier_all) = (earlier.bad as f64, earlier.all as f64);
+        let bad = self.bad as f64 - 0.5;
+        let all = self.all as f64;
+        let earlier_bad = earlier.bad as f64;
+        let earlier_all = earlier.all as f64;
         if bad * earlier_all <= earlier_bad * all {
             return 0.0;
         }

@@ -46,13 +46,12 @@ impl Regression {
 
     fn find_in(series: &Responses, periods: &[Range<u64>]) -> Option<Self> {
         let from_s = periods.first()?.start;
-        let (before, window) = (
-            series.during(&(0..from_s)),
-            series.during(&(from_s..u64::MAX)),
-        );
+        let before = series.during(&(0..from_s));
+        let window = series.during(&(from_s..u64::MAX));
         let harms = compare((&before, Baseline::Earlier), &window, periods, Z_SCORE_MIN);
         let harm = harms.into_iter().find(|harm| harm.doubt.is_none())?;
-        let (series, window) = (harm.select(series), harm.select(&window));
+        let series = harm.select(series);
+        let window = harm.select(&window);
         let find_start = || find_start(&series.slices(), harm.symptom, harm.slice_limit());
         let since_s = is_lasting(&harm.find_in_slices(&window)).then(find_start)?;
         // The regression may have begun before the window.
@@ -60,10 +59,8 @@ impl Regression {
             .during(&(0..since_s.min(from_s)))
             .sum()
             .part(harm.symptom);
-        let (worst, has_baseline) = (
-            window.sum().part(harm.symptom),
-            usual.all >= BASELINE_REQUESTS_MIN,
-        );
+        let worst = window.sum().part(harm.symptom);
+        let has_baseline = usual.all >= BASELINE_REQUESTS_MIN;
         let harm = Harm {
             usual: if has_baseline { usual.share() } else { 0.0 },
             ..harm
@@ -88,7 +85,8 @@ impl Regression {
     pub fn update(&mut self, series: &Responses, now_s: u64) {
         /// Fewer requests give no useful share.
         const REQUESTS_MIN: u64 = 10;
-        let (series, symptom) = (self.harm.select(series), self.harm.symptom);
+        let series = self.harm.select(series);
+        let symptom = self.harm.symptom;
         let since = series.during(&(self.since_s..now_s / SLICE_S * SLICE_S));
         let last = |count| since.last(count).sum().part(symptom);
         if let Some(now) = [3, 4, 6, 9, 27]
@@ -150,7 +148,8 @@ fn is_lasting(slices: &[bool]) -> bool {
 
 /// Returns the start of the slice from which most requests exceed the share `limit` (Page's CUSUM).
 fn find_start(slices: &[(u64, Outcomes)], symptom: Symptom, limit: f64) -> u64 {
-    let (mut excess, mut best) = (0.0, (f64::MIN, 0));
+    let mut excess = 0.0;
+    let mut best = (f64::MIN, 0);
     for (at_s, sum) in slices.iter().rev() {
         let Proportion { bad, all } = sum.part(symptom);
         excess += bad as f64 - limit * all as f64;

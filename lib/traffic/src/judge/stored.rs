@@ -43,7 +43,8 @@ pub(super) fn responses<'c>(
                 .count_from(bucket)
                 .saturating_sub(stats.tally.errors)
         });
-        let (redirects, slow) = (own_part(redirects.sum()), own_part(slow));
+        let redirects = own_part(redirects.sum());
+        let slow = own_part(slow);
         let Tally {
             errors,
             client_errors,

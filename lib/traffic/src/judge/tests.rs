@@ -69,7 +69,8 @@ impl Load {
             revision,
             ..
         } = self;
-        let (duration_us, address) = (self.ms * 1_000, Some(address(self.address)));
+        let duration_us = self.ms * 1_000;
+        let address = Some(address(self.address));
         Record {
             route,
             consumer,

@@ -48,10 +48,8 @@ impl View {
         candidate: &Responses,
     ) -> Vec<Harm> {
         let concurrent = (relation == Baseline::Concurrent).then(|| baseline.during(&self.times_s));
-        let (baseline, candidate) = (
-            concurrent.as_ref().unwrap_or(baseline),
-            candidate.during(&self.times_s),
-        );
+        let baseline = concurrent.as_ref().unwrap_or(baseline);
+        let candidate = candidate.during(&self.times_s);
         if !self.periods.is_empty() {
             let mut harms = compare((baseline, relation), &candidate, &self.periods, Z_SCORE_MIN);
             harms.retain(|harm| is_in_most_slices(harm, &candidate));
@@ -152,10 +150,8 @@ impl Trial {
     /// the last step that side has no requests, so its responses in the step before count.
     #[must_use]
     pub fn judge_canary(&self, is_last_step: bool, now_s: Option<u64>) -> Vec<Harm> {
-        let (stable, canary) = (
-            self.after.of_side(Variant::Stable),
-            self.after.of_side(Variant::Canary),
-        );
+        let stable = self.after.of_side(Variant::Stable);
+        let canary = self.after.of_side(Variant::Canary);
         if is_last_step {
             // If there was no step before, the earlier requests have no side.
             let mut sides = [Variant::Stable, Variant::None]
@@ -236,10 +232,8 @@ impl Trial {
 
     /// True if this trial has the harm too, and `other` does not have clearly more of it.
     fn fails_alike(&self, other: &Responses, view: &View, harm: &Harm) -> bool {
-        let (own, other) = (
-            self.after.during(&view.times_s),
-            other.during(&view.times_s),
-        );
+        let own = self.after.during(&view.times_s);
+        let other = other.during(&view.times_s);
         let found = compare(
             (&self.before, Baseline::Shares),
             &own,

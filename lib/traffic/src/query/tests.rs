@@ -140,7 +140,8 @@ fn filters_and_the_number_of_rows_apply() {
 #[test]
 fn the_total_has_only_the_requests_that_pass_the_filters() {
     let total = |route: Option<&str>, consumer: Option<&str>| {
-        let (route, consumer) = (route.map(str::to_owned), consumer.map(str::to_owned));
+        let route = route.map(str::to_owned);
+        let consumer = consumer.map(str::to_owned);
         let (tally, durations) = Query {
             route,
             consumer,
@@ -228,7 +229,8 @@ fn split() -> Sum {
         ("one", "orders", "acme", NONE, 429, 5),
     ] {
         let mut counts = Counts::new(&["rate_limited"]);
-        let (route, consumer) = (counts.route_id(route), counts.consumer_id(consumer));
+        let route = counts.route_id(route);
+        let consumer = counts.consumer_id(consumer);
         let mut record = Record {
             route,
             consumer,
@@ -237,8 +239,9 @@ fn split() -> Sum {
             ..Record::default()
         };
         if status == 429 {
-            (record.code, record.policy, record.verdict) =
-                (1, counts.key_id("plan"), Verdict::Refused);
+            record.code = 1;
+            record.policy = counts.key_id("plan");
+            record.verdict = Verdict::Refused;
         }
         for _ in 0..requests {
             counts.count(&record);

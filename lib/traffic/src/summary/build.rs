@@ -127,7 +127,8 @@ impl Counts {
     }
 
     fn routes_part(&self) -> Routes {
-        let (mut names, mut stats) = (StringColumn::default(), StatsWriter::new(&self.codes));
+        let mut names = StringColumn::default();
+        let mut stats = StatsWriter::new(&self.codes);
         for (name, row) in busiest(self.routes.iter(), |_| OTHERS) {
             names.push(name);
             stats.push(&row);
@@ -183,7 +184,8 @@ impl Counts {
             key[N - 1] = OTHERS;
             key
         });
-        let (mut columns, mut positions) = (GridColumns::default(), BTreeMap::<&str, u32>::new());
+        let mut columns = GridColumns::default();
+        let mut positions = BTreeMap::<&str, u32>::new();
         for (key, row) in rows {
             for name in key {
                 let next = u32::try_from(positions.len()).unwrap_or(u32::MAX);

@@ -85,10 +85,8 @@ impl Histograms {
 impl HistogramRow<'_> {
     /// Adds the counts to `histogram`. A varint that is too long ends the row.
     pub(super) fn add_to(&self, histogram: &mut Histogram) {
-        let (mut rest, mut counts) = (
-            self.varints,
-            Vec::with_capacity(self.varints.len().min(BUCKETS)),
-        );
+        let mut rest = self.varints;
+        let mut counts = Vec::with_capacity(self.varints.len().min(BUCKETS));
         while !rest.is_empty()
             && let Ok(count) = decode_varint(&mut rest)
         {

@@ -5,7 +5,8 @@ use crate::{By, Counts, Query, Record, Sum};
 
 fn counts() -> Counts {
     let mut counts = Counts::new(&["timeout"]);
-    let (route, consumer) = (counts.route_id("orders"), counts.consumer_id("acme"));
+    let route = counts.route_id("orders");
+    let consumer = counts.consumer_id("acme");
     let upstream = counts.key_id("shop");
     for number in 0..100_u64 {
         counts.count(&Record {

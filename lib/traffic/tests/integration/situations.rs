@@ -126,7 +126,8 @@ impl Response {
             }
             _ => (Verdict::Admitted, None),
         };
-        let (duration_us, is_preflight) = ((duration_s * 1e6) as u64, self == Self::Preflight);
+        let duration_us = (duration_s * 1e6) as u64;
+        let is_preflight = self == Self::Preflight;
         Record {
             status,
             code,
@@ -219,10 +220,8 @@ impl Situation {
     /// Creates ordinary traffic with a harmless change.
     fn new(mut random: Random, rates: Range<f64>, change_s: u64) -> Self {
         let rate = random.log_uniform(rates);
-        let (clients, exponent) = (
-            random.log_uniform(3.0..31.0) as u8,
-            random.log_uniform(0.7..1.3),
-        );
+        let clients = random.log_uniform(3.0..31.0) as u8;
+        let exponent = random.log_uniform(0.7..1.3);
         let weight = |rank: u8| f64::from(rank).powf(-exponent);
         let total: f64 = (1..=clients).map(weight).sum();
         let consumers = random.pick(&[0.0, 0.5, 0.5, 1.0]);
@@ -362,10 +361,8 @@ impl Situation {
     fn requests(&mut self, nodes: &mut [Node], start_s: u64) -> Vec<Vec<(usize, Record)>> {
         let end_s = self.change_s + self.guard_s;
         let mut ended = vec![Vec::new(); end_s as usize];
-        let (phase, first_node) = (
-            self.random.unit(),
-            self.random.integer(0..NODES as u64) as usize,
-        );
+        let phase = self.random.unit();
+        let first_node = self.random.integer(0..NODES as u64) as usize;
         let waves: Vec<f64> = (0..end_s)
             .map(|at_s| 1.0 + 0.2 * (TAU * (at_s as f64 / 170.0 + phase)).sin())
             .collect();
@@ -552,7 +549,8 @@ fn the_repair_of_an_outage_is_kept() {
         |mut random, seed| {
             let outage_s = random.integer(30..150);
             let mut it = Situation::new(random, 2.0..60.0, BEFORE_S + outage_s);
-            let (mut times_s, mut share) = (BEFORE_S..it.change_s, 1.0);
+            let mut times_s = BEFORE_S..it.change_s;
+            let mut share = 1.0;
             let mut failure = it
                 .random
                 .pick(&[Unavailable, Status(500), Timeout, Unreachable]);
@@ -583,7 +581,8 @@ fn the_repair_of_an_outage_is_kept() {
                     "the repair is incomplete"
                 }
                 _ => {
-                    (it.rollout, times_s.end) = (Rollout::Canary, u64::MAX);
+                    it.rollout = Rollout::Canary;
+                    times_s.end = u64::MAX;
                     "a canary replaces a dead version"
                 }
             };
@@ -603,7 +602,8 @@ fn a_change_is_kept_during_an_outage_with_another_visible_cause() {
         1.5,
         |random, seed| {
             let mut it = Situation::new(random, 2.0..60.0, BEFORE_S);
-            let (mut times_s, mut victims) = (it.after_change(40), Victims::All);
+            let mut times_s = it.after_change(40);
+            let mut victims = Victims::All;
             let mut failure =
                 it.random
                     .pick(&[Unavailable, Status(500), Timeout, Slow, Status(404)]);
@@ -627,7 +627,8 @@ fn a_change_is_kept_during_an_outage_with_another_visible_cause() {
                     "the stable side fails alike"
                 }
                 _ => {
-                    (it.rollout, victims) = (Rollout::Canary, Victims::Stable);
+                    it.rollout = Rollout::Canary;
+                    victims = Victims::Stable;
                     failure = it.random.pick(&[Unavailable, Timeout, Unreachable]);
                     "only the stable side fails"
                 }
@@ -709,7 +710,8 @@ fn a_hostile_address_does_not_hide_a_lockout() {
         2.0,
         |random, seed| {
             let mut it = Situation::new(random, 2.0..60.0, BEFORE_S);
-            let (before, after) = (0..it.change_s, it.after_change(0));
+            let before = 0..it.change_s;
+            let after = it.after_change(0);
             let lockout = it.random.pick(&[NoKey, NoKey, Forbidden, Redirect]);
             it.add_incident(after.clone(), Victims::All, 1.0, lockout);
             let failure = it.random.pick(&[lockout, Status(500)]);

@@ -125,7 +125,8 @@ proptest! {
     ) {
         let mut together = Counts::new(CODES);
         requests.iter().for_each(|request| count(&mut together, request));
-        let (mut workers, mut sum) = ([Recorder::new(CODES), Recorder::new(CODES)], Counts::default());
+        let mut workers = [Recorder::new(CODES), Recorder::new(CODES)];
+        let mut sum = Counts::default();
         for (number, part) in requests.chunks(every).enumerate() {
             let worker = &mut workers[number % 2];
             part.iter().for_each(|request| record(worker, request));
@@ -191,14 +192,13 @@ fn beyond_the_limit_the_quietest_consumers_count_as_others_of_their_route() {
 
 #[test]
 fn ids_of_an_earlier_epoch_count_as_others() {
-    let (mut recorder, mut counts) = (Recorder::new(CODES), Counts::default());
-    let (epoch, orders) = (
-        recorder.epoch(),
-        Record {
-            route: recorder.route_id("orders"),
-            ..Record::default()
-        },
-    );
+    let mut recorder = Recorder::new(CODES);
+    let mut counts = Counts::default();
+    let epoch = recorder.epoch();
+    let orders = Record {
+        route: recorder.route_id("orders"),
+        ..Record::default()
+    };
     recorder.record(epoch, orders);
     for number in 0..traffic::ROWS_MAX {
         recorder.consumer_id(&number.to_string());
@@ -222,7 +222,9 @@ fn ids_of_an_earlier_epoch_count_as_others() {
 #[test]
 fn ten_million_requests_on_three_nodes_have_exact_sums_and_close_quantiles() {
     const IN_A_MINUTE: u64 = 55_556;
-    let (mut sum, mut durations, mut errors) = (traffic::Sum::default(), Vec::new(), 0);
+    let mut sum = traffic::Sum::default();
+    let mut durations = Vec::new();
+    let mut errors = 0;
     let mut state = 1_u64;
     for (node, slowdown) in [("one", 1), ("two", 3), ("three", 10)] {
         let mut hour = Counts::default();
@@ -238,10 +240,8 @@ fn ten_million_requests_on_three_nodes_have_exact_sums_and_close_quantiles() {
                 let duration_us =
                     slowdown * ((1_024 + bits(54, 10)) << (bits(52, 2) + bits(50, 2)));
                 let status = if bits(42, 8) == 0 { 502 } else { 200 };
-                let (route, consumer) = (
-                    routes[usize::from(bits(41, 1) == 0)],
-                    consumers[usize::from(bits(40, 1) == 0)],
-                );
+                let route = routes[usize::from(bits(41, 1) == 0)];
+                let consumer = consumers[usize::from(bits(40, 1) == 0)];
                 counts.count(&Record {
                     route,
                     consumer,

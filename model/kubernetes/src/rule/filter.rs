@@ -32,7 +32,8 @@ pub(super) fn for_rule(
     references: &mut dyn References,
 ) -> Result<Option<Value>, String> {
     let mut route = json!({});
-    let (mut policies, mut mirrors) = (Vec::new(), Vec::new());
+    let mut policies = Vec::new();
+    let mut mirrors = Vec::new();
     for filter in filters {
         match filter["type"].as_str().unwrap_or_default() {
             "RequestRedirect" => route["redirect"] = redirect(object(filter, "requestRedirect")?)?,

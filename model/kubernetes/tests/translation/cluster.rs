@@ -97,13 +97,11 @@ impl Checker for Phalanx {
 
     fn check(&self, ops: &[Op]) -> Result<(), Vec<Violation>> {
         self.checks.set(self.checks.get() + 1);
-        let (catalog, change) = (
-            policies_standard::standard(),
-            Change {
-                base: self.config.revision,
-                ops: ops.to_vec(),
-            },
-        );
+        let catalog = policies_standard::standard();
+        let change = Change {
+            base: self.config.revision,
+            ops: ops.to_vec(),
+        };
         let mut violations = model::check::check(&self.config, &change, &catalog);
         if violations.is_empty() {
             violations = gateway_proxy::check(&catalog, &self.config, &change);

@@ -46,7 +46,8 @@ fn an_invalid_listener_has_the_reason_of_the_gateway_api() {
             "False RefNotPermitted",
         ),
     ] {
-        let (mut cluster, mut listener) = (Cluster::new(), https("", "site"));
+        let mut cluster = Cluster::new();
+        let mut listener = https("", "site");
         listener[field] = value;
         let gateway = gateway("shop/main", json!([listener]));
         cluster.apply(&[gateway.clone(), secret("shop/site")]);
@@ -79,10 +80,8 @@ fn a_route_that_fits_no_listener_is_not_served() {
             "NoMatchingListenerHostname",
         ),
     ] {
-        let (mut cluster, gateway) = (
-            Cluster::new(),
-            gateway("shop/main", json!([http("*.example")])),
-        );
+        let mut cluster = Cluster::new();
+        let gateway = gateway("shop/main", json!([http("*.example")]));
         let route = object(
             "HTTPRoute",
             path,

@@ -139,7 +139,9 @@ proptest! {
         deleted in any::<Index>(),
     ) {
         let phalanx = Phalanx::new();
-        let (mut translator, mut objects, mut last) = (phalanx.translator(), Objects::default(), BTreeMap::new());
+        let mut translator = phalanx.translator();
+        let mut objects = Objects::default();
+        let mut last = BTreeMap::new();
         for object in std::iter::once(class()).chain(history.iter().cloned()) {
             objects.put(key(&object), &object);
             translator.translate(&objects, &phalanx);

@@ -14,7 +14,8 @@ const UPSTREAM: &str = "k8s.prod.shop.orders.8080";
 
 /// Returns the generated route of a rule, and the status of its parent.
 fn translate(rule: Value) -> (Value, Value) {
-    let (mut cluster, route) = (Cluster::new(), route("shop/a", json!([rule])));
+    let mut cluster = Cluster::new();
+    let route = route("shop/a", json!([rule]));
     let external = object(
         "Service",
         "shop/external",
@@ -114,7 +115,8 @@ fn a_rule_with_objects_from_gwctl_cannot_forge_the_caller() {
         ("x_forwarded_for", true),
         ("x-team", false),
     ] {
-        let (set, mut filtered) = (set_header(header, "a"), legacy.clone());
+        let set = set_header(header, "a");
+        let mut filtered = legacy.clone();
         filtered["filters"] = json!([set]);
         for rule in [
             json!({"filters": [set], "backendRefs": [legacy]}),
@@ -205,10 +207,8 @@ fn the_rules_of_a_route_share_a_budget_for_regular_expressions() {
     };
     // The estimate counts each \w, but the compiler merges them, which keeps this test fast.
     let large = rule(&format!("/[{}]", r"\w".repeat(100)));
-    let (mut cluster, route) = (
-        Cluster::new(),
-        route("shop/a", json!([large, large, rule("/a+")])),
-    );
+    let mut cluster = Cluster::new();
+    let route = route("shop/a", json!([large, large, rule("/a+")]));
     cluster.apply(std::slice::from_ref(&route));
     let exists = |name: &str| cluster.generated(Kind::Route, name).is_object();
     assert_eq!(
@@ -245,7 +245,8 @@ fn a_reference_heals_when_its_grant_arrives() {
 
 #[test]
 fn a_service_with_a_tls_policy_never_gets_plain_text() {
-    let (mut cluster, policies) = (Cluster::new(), [tls_policy("shop/a"), tls_policy("shop/b")]);
+    let mut cluster = Cluster::new();
+    let policies = [tls_policy("shop/a"), tls_policy("shop/b")];
     let accepted = |cluster: &Cluster, at: usize| {
         condition(&cluster.status(&policies[at])["ancestors"][0], "Accepted")
     };
@@ -269,8 +270,9 @@ fn a_service_with_a_tls_policy_never_gets_plain_text() {
 
 #[test]
 fn oversized_authorities_are_refused_before_they_are_copied() {
-    let (mut cluster, policy, mut bundle) =
-        (Cluster::new(), tls_policy("shop/a"), authority("shop/ca"));
+    let mut cluster = Cluster::new();
+    let policy = tls_policy("shop/a");
+    let mut bundle = authority("shop/ca");
     bundle["data"]["ca.crt"] = json!("a".repeat(100_000));
     cluster.apply(&[
         policy.clone(),
@@ -309,7 +311,8 @@ fn a_tls_route_without_its_backend_keeps_its_hosts() {
 
 #[test]
 fn only_changed_routes_are_checked() {
-    let (mut cluster, rules) = (Cluster::new(), json!([{"backendRefs": [orders()]}]));
+    let mut cluster = Cluster::new();
+    let rules = json!([{"backendRefs": [orders()]}]);
     let first = route("shop/a", rules.clone());
     cluster.apply(std::slice::from_ref(&first));
     let status = cluster.translation.statuses[&key(&first)].clone();

@@ -10,10 +10,8 @@ const LATER: &str = "2026-01-02T00:00:00Z";
 
 #[test]
 fn an_equal_status_is_not_written_again() {
-    let (mut cluster, route) = (
-        Cluster::new(),
-        route("shop/a", json!([{"backendRefs": [orders()]}])),
-    );
+    let mut cluster = Cluster::new();
+    let route = route("shop/a", json!([{"backendRefs": [orders()]}]));
     cluster.apply(std::slice::from_ref(&route));
     for object in [class(), gateway("shop/main", json!([])), route] {
         let status = &cluster.translation.statuses[&key(&object)];
@@ -51,10 +49,8 @@ fn a_warning_about_lost_requests_comes_and_goes() {
 
 #[test]
 fn a_new_generation_is_programmed_only_when_it_is_served() {
-    let (mut cluster, mut route) = (
-        Cluster::new(),
-        route("shop/a", json!([{"backendRefs": [orders()]}])),
-    );
+    let mut cluster = Cluster::new();
+    let mut route = route("shop/a", json!([{"backendRefs": [orders()]}]));
     cluster.apply(std::slice::from_ref(&route));
     let first = cluster.status(&route);
     route["metadata"]["generation"] = json!(2);
@@ -73,7 +69,8 @@ fn a_new_generation_is_programmed_only_when_it_is_served() {
 
 #[test]
 fn a_generation_keeps_its_status_until_the_new_translation_is_served() {
-    let (mut cluster, main) = (Cluster::new(), gateway("shop/main", json!([])));
+    let mut cluster = Cluster::new();
+    let main = gateway("shop/main", json!([]));
     let late = route(
         "shop/a",
         json!([{"backendRefs": [{"name": "late", "port": 8080}]}]),
@@ -94,10 +91,8 @@ fn a_generation_keeps_its_status_until_the_new_translation_is_served() {
 
 #[test]
 fn the_entry_of_another_controller_does_not_delay_the_first_status() {
-    let (mut cluster, route) = (
-        Cluster::new(),
-        route("shop/a", json!([{"backendRefs": [orders()]}])),
-    );
+    let mut cluster = Cluster::new();
+    let route = route("shop/a", json!([{"backendRefs": [orders()]}]));
     cluster.apply(std::slice::from_ref(&route));
     let mut foreign = cluster.status(&route);
     foreign["parents"][0]["controllerName"] = json!("example.com/other");
@@ -112,7 +107,8 @@ fn the_entry_of_another_controller_does_not_delay_the_first_status() {
 
 #[test]
 fn a_route_of_another_controller_only_loses_our_entries() {
-    let (mut cluster, route) = (Cluster::new(), route("other/a", json!([])));
+    let mut cluster = Cluster::new();
+    let route = route("other/a", json!([]));
     cluster.apply(std::slice::from_ref(&route));
     let status = &cluster.translation.statuses[&key(&route)];
     let entry =

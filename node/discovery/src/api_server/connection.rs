@@ -82,8 +82,11 @@ pub(super) fn read_kubeconfig(text: &str) -> Result<kube::Config, String> {
         .iter_mut()
         .filter_map(|named| named.auth_info.as_mut())
     {
-        (user.exec, user.auth_provider) = (None, None);
-        (user.token_file, user.client_certificate, user.client_key) = (None, None, None);
+        user.exec = None;
+        user.auth_provider = None;
+        user.token_file = None;
+        user.client_certificate = None;
+        user.client_key = None;
     }
     for cluster in file
         .clusters

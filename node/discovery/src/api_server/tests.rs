@@ -36,7 +36,10 @@ async fn events(replies: &[Reply], is_optional: bool, count: usize) -> Vec<Strin
         }
     });
     let limited = service_fn(move |request: Request<Body>| send_limited(server.clone(), request));
-    let (group, version, kind, plural) = ("", "v1", "Service", "services");
+    let group = "";
+    let version = "v1";
+    let kind = "Service";
+    let plural = "services";
     let collection = Collection {
         group,
         version,

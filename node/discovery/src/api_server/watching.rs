@@ -189,7 +189,8 @@ impl Watch {
             sleep(delay).await;
             events
         };
-        (self.events, self.listed) = (stream::once(delayed).flatten().boxed(), None);
+        self.events = stream::once(delayed).flatten().boxed();
+        self.listed = None;
     }
 
     fn convert(&self, object: DynamicObject) -> Value {

@@ -162,7 +162,8 @@ impl Subscription {
                 .as_deref()
                 .map(|name| format!("dc={}", encode_component(name))),
         );
-        let (base, service) = (&self.agent.url, encode_component(&self.service));
+        let base = &self.agent.url;
+        let service = encode_component(&self.service);
         let url = format!("{base}{path}{service}?{}", parameters.join("&"));
         let mut request = Request::get(url.trim_end_matches('?'));
         if let Some(token) = &self.access.token {
@@ -188,7 +189,8 @@ mod tests {
 
     /// Answers one query, and returns its head.
     async fn answer(listener: &TcpListener, status: u16, index: u64, body: &str) -> String {
-        let (mut stream, mut head) = (listener.accept().await.unwrap().0, Vec::new());
+        let mut stream = listener.accept().await.unwrap().0;
+        let mut head = Vec::new();
         while !head.ends_with(b"\r\n\r\n") {
             head.push(stream.read_u8().await.unwrap());
         }

@@ -69,7 +69,8 @@ pub(super) struct TaggedInstance {
 
 /// Returns the index and the entries of a response.
 pub(super) fn read(response: &Response<Bytes>) -> Result<(u64, Vec<Entry>), String> {
-    let (status, body) = (response.status(), response.body());
+    let status = response.status();
+    let body = response.body();
     if status != StatusCode::OK {
         let text = String::from_utf8_lossy(&body[..body.len().min(200)]);
         return Err(format!(
@@ -106,11 +107,9 @@ pub(super) async fn resolve(
     for entry in entries {
         lookups.push(entry.into_instance(resolver));
     }
-    let (mut results, mut instances, mut failure) = (
-        stream::iter(lookups).buffered(LOOKUPS_MAX),
-        Vec::new(),
-        None,
-    );
+    let mut results = stream::iter(lookups).buffered(LOOKUPS_MAX);
+    let mut instances = Vec::new();
+    let mut failure = None;
     while let Some(result) = results.next().await {
         match result {
             Ok(instance) => instances.push(instance),
@@ -187,7 +186,8 @@ pub(super) fn select(
         tags.iter()
             .all(|tag| one.tags.iter().any(|own| own.eq_ignore_ascii_case(tag)))
     };
-    let (mut selected, mut lost) = (Vec::new(), Vec::new());
+    let mut selected = Vec::new();
+    let mut lost = Vec::new();
     for TaggedInstance {
         instance,
         is_resolved,

@@ -118,10 +118,8 @@ fn find_steps(config: &Config, registry: &Name, wanted: &WantedObjects) -> Vec<S
         let shared = source
             .clone()
             .filter(|_| matches!(kind, Kind::Route | Kind::TcpRoute));
-        let (subject, phase) = (
-            shared.unwrap_or_else(|| format!("{kind} {name}")),
-            find_phase(config, &op),
-        );
+        let subject = shared.unwrap_or_else(|| format!("{kind} {name}"));
+        let phase = find_phase(config, &op);
         let step = steps.entry(subject.clone()).or_insert(Step {
             phase,
             subject,
@@ -241,7 +239,8 @@ impl<'a> Proposer<'a> {
         if !others.is_empty() {
             batches.push_front(&others);
         }
-        let (mut revision, mut refused) = (config.revision, BTreeMap::new());
+        let mut revision = config.revision;
+        let mut refused = BTreeMap::new();
         while let Some(batch) = batches.pop_front() {
             if batch.len() == 1 || count_bytes(batch) <= CHANGE_BYTES_MAX {
                 let ops: Vec<Op> = batch.iter().flat_map(|step| step.ops.clone()).collect();

@@ -75,10 +75,8 @@ impl<'a> Reconciler<'a> {
         config: Arc<Config>,
         reporter: Reporter,
     ) -> Self {
-        let (baseline, translator) = (
-            Baseline::new(cluster, &config),
-            Translator::new(name.clone(), registry),
-        );
+        let baseline = Baseline::new(cluster, &config);
+        let translator = Translator::new(name.clone(), registry);
         let proposer = Proposer::new(cluster, name.clone());
         Self {
             name,

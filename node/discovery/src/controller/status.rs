@@ -237,10 +237,8 @@ impl Writer {
         observed.compared = Some((status.clone(), is_served));
         let now = jiff::Timestamp::from_second(clock::unix_s().try_into().ok()?).ok()?;
         let merged = status.merge(&observed.status, is_served, &now.to_string())?;
-        let (write, key) = (
-            (self.send)(key, &observed.resource_version, merged),
-            key.clone(),
-        );
+        let write = (self.send)(key, &observed.resource_version, merged);
+        let key = key.clone();
         self.in_flight
             .insert(key.clone(), observed.resource_version.clone());
         self.writes

@@ -238,7 +238,8 @@ fn generated_routes_need_a_controller_even_without_their_registry() {
 
 #[tokio::test(start_paused = true)]
 async fn objects_are_deleted_only_with_complete_lists_and_a_class() {
-    let (prod, registry) = (name("prod"), registry());
+    let prod = name("prod");
+    let registry = registry();
     for (is_complete, has_class) in [(false, true), (true, false), (true, true)] {
         let cluster = FakeCluster::new(&[
             put(Kind::Registry, "prod", &json!(registry)),
@@ -254,10 +255,8 @@ async fn objects_are_deleted_only_with_complete_lists_and_a_class() {
                 &class("1"),
             );
         }
-        let (store, reporter) = (
-            watch::Sender::new(store),
-            Failures::default().reporter(&prod, "test"),
-        );
+        let store = watch::Sender::new(store);
+        let reporter = Failures::default().reporter(&prod, "test");
         let reconciler = Reconciler::new(&cluster, &prod, &registry, cluster.current(), reporter);
         settle(reconciler.run(store.subscribe(), watch::Sender::new(Statuses::default()))).await;
         assert_eq!(cluster.routes().is_empty(), is_complete && has_class);
@@ -287,7 +286,8 @@ async fn statuses_count_as_served_only_when_the_members_have_their_revision() {
 
 #[tokio::test(start_paused = true)]
 async fn a_status_is_written_until_it_succeeds_and_never_again() {
-    let (failures, prod) = (Failures::default(), name("prod"));
+    let failures = Failures::default();
+    let prod = name("prod");
     let attempts = Arc::new(Mutex::new(Vec::<Value>::new()));
     let recorded = attempts.clone();
     let send: status::StatusSender = Box::new(move |_: &ObjectKey, _: &str, status: Value| {

@@ -103,10 +103,8 @@ pub(super) async fn run(
     store: watch::Sender<Store>,
     mut writer: Writer,
 ) {
-    let (mut watches, mut events) = (
-        Vec::<WatchState>::new(),
-        SelectAll::<BoxStream<'static, (usize, Event)>>::new(),
-    );
+    let mut watches = Vec::<WatchState>::new();
+    let mut events = SelectAll::<BoxStream<'static, (usize, Event)>>::new();
     for (kind, collection) in resources::collections(registry) {
         let scope = collection
             .namespace

@@ -241,7 +241,8 @@ mod tests {
     }
 
     fn answer(table: &Table, port: Option<&str>) -> ServiceAnswer {
-        let (registry, service) = (Name::new("prod").unwrap(), "shop/orders".to_owned());
+        let registry = Name::new("prod").unwrap();
+        let service = "shop/orders".to_owned();
         table.answer(&ServiceQuery {
             registry,
             service,

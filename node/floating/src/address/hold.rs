@@ -97,7 +97,8 @@ impl Hold {
             send(Packet::Probe);
         }
         send(Packet::Announcement);
-        (self.announced_at, self.must_defend) = (Some(now), false);
+        self.announced_at = Some(now);
+        self.must_defend = false;
     }
 
     pub(super) fn successor(&self) -> Option<NodeId> {

@@ -8,7 +8,8 @@ const RECOVERY_MS: u64 = 3_000;
 
 fn inject_fault(world: &mut World) {
     let count = world.nodes.len() as u64;
-    let (id, other) = (1 + world.below(count), 1 + world.below(count));
+    let id = 1 + world.below(count);
+    let other = 1 + world.below(count);
     match world.below(13) {
         0 => world.kill(id),
         1 => world.start(id),
@@ -30,10 +31,13 @@ fn inject_fault(world: &mut World) {
 }
 
 fn end_faults(world: &mut World) {
-    (world.cuts, world.loss_percent) = (Vec::new(), 0);
+    world.cuts = Vec::new();
+    world.loss_percent = 0;
     for id in 1..=world.nodes.len() as u64 {
         let node = world.node(id);
-        (node.is_paused, node.is_unplugged, node.obstacle) = (false, false, None);
+        node.is_paused = false;
+        node.is_unplugged = false;
+        node.obstacle = None;
         node.better.clear();
         if node.machine.is_none() {
             world.start(id);
@@ -43,7 +47,8 @@ fn end_faults(world: &mut World) {
 
 fn simulate(seed: u64) {
     let mut world = World::new(seed, 1, 1, 1);
-    let (nodes, ips) = (1 + world.below(7), 1 + world.below(6));
+    let nodes = 1 + world.below(7);
+    let ips = 1 + world.below(6);
     let voters = nodes.min(3 + 2 * world.below(2));
     let mut world = World::new(
         world.below(u32::MAX.into()),
@@ -66,7 +71,8 @@ fn simulate(seed: u64) {
 
     for _ in 0..20_000 / STEP_MS {
         for ip in world.ips.iter().copied() {
-            let (holders, now) = (world.holders(ip), world.now);
+            let holders = world.holders(ip);
+            let now = world.now;
             if !(holders.is_empty() && world.is_being_passed(ip)) {
                 assert_eq!(
                     holders.len(),

@@ -94,10 +94,13 @@ impl World {
     }
 
     pub(super) fn start(&mut self, id: NodeId) {
-        let (now, phase) = (self.now, self.below(HEARTBEAT_MS));
+        let now = self.now;
+        let phase = self.below(HEARTBEAT_MS);
         let machine = Machine::new(id, now).with_timeout(self.timeout_ms);
         let node = self.node(id);
-        (node.machine, node.obstacle, node.is_paused) = (Some(machine), None, false);
+        node.machine = Some(machine);
+        node.obstacle = None;
+        node.is_paused = false;
         node.heartbeat_at = now + phase;
     }
 
@@ -163,7 +166,8 @@ impl World {
 
     pub(super) fn step(&mut self) {
         self.now += STEP_MS;
-        let (now, nodes) = (self.now, &self.nodes);
+        let now = self.now;
+        let nodes = &self.nodes;
         // The messages for a paused process wait in its sockets.
         let is_due = |(at, _, to, message): &mut (u64, NodeId, NodeId, Message)| {
             *at <= now
@@ -211,7 +215,9 @@ impl World {
     }
 
     fn run_node(&mut self, id: NodeId) {
-        let (now, timeout_ms, node) = (self.now, self.timeout_ms, self.nodes.get_mut(&id).unwrap());
+        let now = self.now;
+        let timeout_ms = self.timeout_ms;
+        let node = self.nodes.get_mut(&id).unwrap();
         node.kernel.retain(|_, expires_at| now < *expires_at);
         let Some(machine) = node.machine.as_mut().filter(|_| !node.is_paused) else {
             return;

@@ -63,13 +63,11 @@ pub(super) async fn record(
     call: &Context,
     message: String,
 ) -> Result<bool, Refusal> {
-    let (author, action) = (
-        &call.caller.label,
-        Action {
-            message: message.clone(),
-            ..call.action.clone()
-        },
-    );
+    let author = &call.caller.label;
+    let action = Action {
+        message: message.clone(),
+        ..call.action.clone()
+    };
     let recorded = member
         .consensus
         .act(

@@ -56,13 +56,15 @@ async fn backup(node: Arc<Node>, call: Call<GetBackup>) -> Answer<()> {
         let reason = format!("can't collect the traffic statistics: {error:#}. Try another node");
         Refusal::from_code(model::Code::Unavailable, reason)
     })?;
-    let (days, silent) = (export.days.len(), export.silent.len());
+    let days = export.days.len();
+    let silent = export.silent.len();
     let secrets = serde_json::to_string(&backup.secrets(&node.catalog)).unwrap_or_default();
     let content = Content {
         traffic: export,
         state: backup,
     };
-    let (length, revision) = (content.bytes(), content.state.revision);
+    let length = content.bytes();
+    let revision = content.state.revision;
     let (parts, body) = mpsc::channel(2);
     tokio::spawn(panics::contain(panics::Operation::Admin, async move {
         let _slot = slot;

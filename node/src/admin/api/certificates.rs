@@ -150,7 +150,8 @@ pub(super) fn begin_order(spec: &mut Value) -> Result<(), String> {
     }
     let hosts: Vec<String> = serde_json::from_value(spec["hosts"].clone()).unwrap_or_default();
     let (chain, key) = acme::provisional(&hosts).map_err(|error| format!("hosts: {error:#}"))?;
-    (spec["chain"], spec["key"]) = (chain.into(), key.into());
+    spec["chain"] = chain.into();
+    spec["key"] = key.into();
     Ok(())
 }
 
@@ -182,7 +183,8 @@ mod tests {
 
         // The shown form can be sent back.
         let doc = json!({"chain": made.cert.pem(), "key": "hush"}).to_string();
-        let (created, changed) = (model::Revision(1), model::Revision(2));
+        let created = model::Revision(1);
+        let changed = model::Revision(2);
         assert!(lacks_key(&mut spec));
         keep_key(
             &mut spec,

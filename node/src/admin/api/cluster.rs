@@ -45,7 +45,8 @@ pub(super) async fn propose(
         .next()
         .unwrap_or_default()
         .to_owned();
-    let (action, key) = (options.action(), options.idempotency_key());
+    let action = options.action();
+    let key = options.idempotency_key();
     let outcome = member
         .consensus
         .act(change, author, action, key, options.timeout())
@@ -99,11 +100,9 @@ async fn remove_member(
     if node_id != member.identity.node_id || !member.consensus.was_removed_itself() {
         check_still_allowed(member, call)?;
     }
-    let (author, action, key) = (
-        &call.caller.label,
-        options.action(),
-        options.idempotency_key(),
-    );
+    let author = &call.caller.label;
+    let action = options.action();
+    let key = options.idempotency_key();
     let outcome = member
         .consensus
         .remove(node_id, author, action, key, options.timeout())

@@ -63,7 +63,8 @@ async fn put(
         ..set.clone()
     }));
     if doc.len() > kind.bytes_max() {
-        let (mebibytes, most) = (doc.len() >> 20, kind.bytes_max() >> 20);
+        let mebibytes = doc.len() >> 20;
+        let most = kind.bytes_max() >> 20;
         return Err(Refusal::invalid(format!(
             "the files have {mebibytes} MiB after compression, but may have at most {most} MiB"
         )));
@@ -87,7 +88,8 @@ async fn put(
 /// Returns a warning for each part for which a set without `skip_unsupported` is refused.
 fn list_left_out(catalog: &Catalog, kind: Kind, name: Name, set: &FileSet) -> Vec<String> {
     let parts = format!("{}.{name}.", kind.plural());
-    let (config, doc) = (Config::default(), document::canonical(&json!(set)));
+    let config = Config::default();
+    let doc = document::canonical(&json!(set));
     let change = Change {
         base: config.revision,
         ops: vec![Op::Put { kind, name, doc }],

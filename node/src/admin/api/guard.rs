@@ -216,7 +216,8 @@ async fn get_load(node: Arc<Node>, _: GetLoad) -> Result<u64, String> {
 
 async fn find_healthy(member: &Member, first: FirstNode) -> Result<NodeId, Refusal> {
     let loads = member.ask_within(&GetLoad, LOAD_TIMEOUT).await.answers;
-    let (leader, me) = (member.consensus.status().leader, member.identity.node_id);
+    let leader = member.consensus.status().leader;
+    let me = member.identity.node_id;
     match first {
         FirstNode::Named(id) if loads.contains_key(&id) => Ok(id),
         FirstNode::Named(id) => Err(Refusal::invalid(format!(
@@ -296,10 +297,8 @@ async fn check_change(node: Arc<Node>, question: CheckChange) -> Result<Checked,
         .read_barrier(FETCH_TIMEOUT)
         .await
         .map_err(|error| error.to_string())?;
-    let (process, ops) = (
-        member.process(),
-        question.into_ops().map_err(|error| error.to_string())?,
-    );
+    let process = member.process();
+    let ops = question.into_ops().map_err(|error| error.to_string())?;
     let routing_ops = warnings::routing_ops(&ops);
     let mut checked = Checked {
         process,
@@ -316,14 +315,12 @@ async fn check_change(node: Arc<Node>, question: CheckChange) -> Result<Checked,
 /// Checks operations on this node. Returns what they do to requests.
 async fn preview(node: &Node, ops: Vec<Op>) -> Result<Preview, Vec<Violation>> {
     let config = node.config.borrow().clone();
-    let (catalog, base, change) = (
-        node.catalog.clone(),
-        config.clone(),
-        Change {
-            base: config.revision,
-            ops: ops.clone(),
-        },
-    );
+    let catalog = node.catalog.clone();
+    let base = config.clone();
+    let change = Change {
+        base: config.revision,
+        ops: ops.clone(),
+    };
     let checking = panics::spawn_blocking(move || admission::violations(&catalog, &base, &change));
     let violations = checking.await.unwrap_or_else(|_| {
         vec![Violation {

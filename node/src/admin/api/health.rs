@@ -36,10 +36,8 @@ async fn targets(node: Arc<Node>, call: Call<GetTargetHealth>) -> Answer<TargetH
 }
 
 async fn drain(node: Arc<Node>, call: Call<DrainTarget>) -> Answer<()> {
-    let (upstream, address) = (
-        call.parameters.name.clone(),
-        canonical_address(&call.body.target),
-    );
+    let upstream = call.parameters.name.clone();
+    let address = canonical_address(&call.body.target);
     let member = &*node.member()?;
     catch_up(member, &call, WriteOptions::read(&call)?.timeout()).await?;
     if !has_drain(member, &upstream, &address) {
@@ -50,10 +48,8 @@ async fn drain(node: Arc<Node>, call: Call<DrainTarget>) -> Answer<()> {
 }
 
 async fn undrain(node: Arc<Node>, call: Call<UndrainTarget>) -> Answer<UndrainResult> {
-    let (upstream, address) = (
-        call.parameters.name.clone(),
-        canonical_address(&call.body.target),
-    );
+    let upstream = call.parameters.name.clone();
+    let address = canonical_address(&call.body.target);
     let member = &*node.member()?;
     catch_up(member, &call, WriteOptions::read(&call)?.timeout()).await?;
     if has_drain(member, &upstream, &address) {

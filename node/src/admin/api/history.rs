@@ -132,10 +132,8 @@ pub(super) fn is_listed(past: &Past, revision: Revision, objects: Option<&[(Kind
 }
 
 async fn list(node: Arc<Node>, call: Call<ListChanges>) -> Answer<HistoryReport> {
-    let (filter, object) = (
-        Filter::new(&call.parameters.filter, CHANGES_MAX)?,
-        object(&call.parameters),
-    );
+    let filter = Filter::new(&call.parameters.filter, CHANGES_MAX)?;
+    let object = object(&call.parameters);
     let past = past(&node, &call).await?;
     let open = node
         .member
@@ -200,10 +198,8 @@ async fn get(node: Arc<Node>, call: Call<GetChange>) -> Answer<ChangeReport> {
 async fn diff(node: Arc<Node>, call: Call<GetDiff>) -> Answer<DiffReport> {
     let _memory = memory::for_list().await?;
     let past = past(&node, &call).await?;
-    let (from, to) = (
-        call.parameters.from,
-        call.parameters.to.unwrap_or(past.config.revision),
-    );
+    let from = call.parameters.from;
+    let to = call.parameters.to.unwrap_or(past.config.revision);
     let (counts, steps) = steps::compare(
         View::new(&node, &call.caller, &past.config),
         &past.between(from, to)?,
@@ -361,7 +357,8 @@ async fn undo(
         };
         match write::make(node, &call, edit).await {
             Ok(mut applied) => {
-                (applied.counts, applied.steps) = (counts, steps);
+                applied.counts = counts;
+                applied.steps = steps;
                 return reply::tagged(&applied, applied.revision, applied.revision);
             }
             Err(refusal) if refusal.is_conflict() && tries < RETRIES => tries += 1,
@@ -461,7 +458,8 @@ pub(super) fn check_reversible(option: &str, ops: &[Op]) -> Result<(), Refusal> 
         .filter(|kind| kind.is_in_documents())
         .map(Kind::plural)
         .collect();
-    let (kinds, kind) = (kinds.join(", "), op.target().0);
+    let kinds = kinds.join(", ");
+    let kind = op.target().0;
     Err(Refusal::invalid(format!(
         "{option} works only for {kinds}: the cluster keeps no old versions of a {kind}"
     )))

@@ -74,11 +74,9 @@ async fn issue(node: Arc<Node>, call: Call<IssueKey>) -> Answer<NewKey> {
         Some(credential) => {
             if let Some(id) = imported(&config, &secrets, &credential, &request.consumer)? {
                 // Importing is idempotent, so an interrupted import can be repeated.
-                let (key, warnings, revision) = (
-                    String::new(),
-                    warnings(&node.catalog, &config),
-                    config.revision,
-                );
+                let key = String::new();
+                let warnings = warnings(&node.catalog, &config);
+                let revision = config.revision;
                 let issued = NewKey {
                     id,
                     key,

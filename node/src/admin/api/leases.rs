@@ -23,15 +23,14 @@ use crate::{
 endpoints!(register, deregister);
 
 async fn register(node: Arc<Node>, call: Call<RegisterTarget>) -> Answer<RegisterResult> {
-    let (upstream, address) = (
-        call.parameters.name.clone(),
-        parse_address(&call.parameters.address)?,
-    );
+    let upstream = call.parameters.name.clone();
+    let address = parse_address(&call.parameters.address)?;
     let ttl = call.body.ttl.unwrap_or(TTL_DEFAULT);
     if !TTL_RANGE.contains(&ttl) {
         return Err(Refusal::invalid("ttl must be from 2s to 1h"));
     }
-    let (member, timeout) = (&*node.member()?, WriteOptions::read(&call)?.timeout());
+    let member = &*node.member()?;
+    let timeout = WriteOptions::read(&call)?.timeout();
     // A renewal is not a log entry, so only this proves the quorum and that the token still exists.
     catch_up(member, &call, timeout).await?;
     check_admitted(&upstream, &*find_upstream(member, &upstream)?, address)?;
@@ -70,10 +69,8 @@ async fn register(node: Arc<Node>, call: Call<RegisterTarget>) -> Answer<Registe
 }
 
 async fn deregister(node: Arc<Node>, call: Call<DeregisterTarget>) -> Answer<DeregisterResult> {
-    let (upstream, address) = (
-        &call.parameters.name,
-        parse_address(&call.parameters.address)?,
-    );
+    let upstream = &call.parameters.name;
+    let address = parse_address(&call.parameters.address)?;
     let member = &*node.member()?;
     catch_up(member, &call, WriteOptions::read(&call)?.timeout()).await?;
     find_upstream(member, upstream)?;

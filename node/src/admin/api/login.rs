@@ -40,14 +40,17 @@ fn address(call: &Context) -> Option<IpAddr> {
 }
 
 async fn list(node: Arc<Node>, call: Call<ListLoginProviders>) -> Answer<LoginProviders> {
-    let (checker, config) = (single_sign_on(&node)?, node.config.borrow().clone());
-    let (mut providers, mut discoveries) = (Vec::new(), Vec::new());
+    let checker = single_sign_on(&node)?;
+    let config = node.config.borrow().clone();
+    let mut providers = Vec::new();
+    let mut discoveries = Vec::new();
     for (name, entry) in &config.sso {
         let Some(client) = &entry.spec.client else {
             continue;
         };
-        let (name, client_id, scopes) =
-            (name.clone(), client.id.clone(), entry.spec.scopes.clone());
+        let name = name.clone();
+        let client_id = client.id.clone();
+        let scopes = entry.spec.scopes.clone();
         providers.push(LoginProvider {
             name,
             authorization_url: None,
@@ -69,7 +72,8 @@ async fn log_in(node: Arc<Node>, call: Call<LogIn>) -> Answer<NewLogin> {
         body,
         ..
     } = call;
-    let (member, proof) = (node.member()?, read_proof(body)?);
+    let member = node.member()?;
+    let proof = read_proof(body)?;
     check_still_allowed(&member, &call)?;
     let is_person = matches!(proof, Proof::Code { .. });
     let client = address(&call);
@@ -97,10 +101,8 @@ async fn log_in(node: Arc<Node>, call: Call<LogIn>) -> Answer<NewLogin> {
     } else {
         PIPELINE_LIFETIME
     });
-    let (token, expires_at_ms) = (
-        tokens::Admin::generate(),
-        clock::unix_ms() + clock::millis(lifetime),
-    );
+    let token = tokens::Admin::generate();
+    let expires_at_ms = clock::unix_ms() + clock::millis(lifetime);
     let stored = token.stored(role, label.clone(), Some(expires_at_ms));
     let login = Login {
         token: stored,
@@ -108,7 +110,8 @@ async fn log_in(node: Arc<Node>, call: Call<LogIn>) -> Answer<NewLogin> {
         sso_changed: entry.changed,
         number: 0,
     };
-    (call.caller, call.action.role) = (Caller::new(&label, role), Some(role));
+    call.caller = Caller::new(&label, role);
+    call.action.role = Some(role);
     cluster::propose(
         &member,
         &call,
@@ -128,7 +131,8 @@ async fn log_in(node: Arc<Node>, call: Call<LogIn>) -> Answer<NewLogin> {
 }
 
 async fn log_out(node: Arc<Node>, call: Call<LogOut>) -> Answer<()> {
-    let (member, id) = (node.member()?, call.caller.token_id.clone());
+    let member = node.member()?;
+    let id = call.caller.token_id.clone();
     let is_login = member
         .consensus
         .cluster()

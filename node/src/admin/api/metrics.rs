@@ -25,10 +25,8 @@ type Computed = (&'static str, &'static str, Option<f64>);
 fn cluster_metrics(node: Option<&Node>) -> [Computed; 13] {
     let member = node.and_then(|node| node.member.get());
     let consensus = member.as_ref().map(|member| &member.consensus);
-    let (status, disk) = (
-        consensus.map(Consensus::status),
-        consensus.map(Consensus::disk_usage),
-    );
+    let status = consensus.map(Consensus::status);
+    let disk = consensus.map(Consensus::disk_usage);
     let raft = |read: fn(&raft::Status) -> u64| status.as_ref().map(|status| read(status) as f64);
     [
         (

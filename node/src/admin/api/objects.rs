@@ -78,8 +78,11 @@ impl<'a> View<'a> {
         let mut spec: Value = serde_json::from_slice(&stored.doc).unwrap_or_default();
         self.hide_credentials(kind, &mut spec);
         hide_secrets(kind, &mut spec);
-        let (name, created, changed) = (name.clone(), stored.created, stored.changed);
-        let (required_policies, partly_required) = (Vec::new(), Vec::new());
+        let name = name.clone();
+        let created = stored.created;
+        let changed = stored.changed;
+        let required_policies = Vec::new();
+        let partly_required = Vec::new();
         Object {
             kind,
             name,
@@ -172,10 +175,8 @@ async fn list(node: Arc<Node>, call: Call<ListObjects>) -> Answer<Objects> {
         ref q,
         ref sort,
     } = call.parameters;
-    let (limit, after) = (
-        limit.unwrap_or(DEFAULT_PAGE_SIZE),
-        after.as_deref().unwrap_or_default(),
-    );
+    let limit = limit.unwrap_or(DEFAULT_PAGE_SIZE);
+    let after = after.as_deref().unwrap_or_default();
     let config = config(&node, &call).await?;
     let search = Search::read(
         kind,
@@ -486,7 +487,8 @@ async fn apply(node: Arc<Node>, call: Call<Apply>) -> Answer<WriteResult> {
         let base = requested_base.or_else(|| request.prune.then_some(config.revision));
         match write::change(&node, &call, change.ops, Vec::new(), base).await {
             Ok(mut applied) => {
-                (applied.counts, applied.steps) = (counts, steps);
+                applied.counts = counts;
+                applied.steps = steps;
                 return reply::tagged(&applied, applied.revision, applied.revision);
             }
             Err(refusal) if refusal.is_conflict() && tries < APPLY_RETRIES => tries += 1,

@@ -79,7 +79,8 @@ async fn purge(node: &Node, call: &Context, purges: Vec<Purge>) -> Result<PurgeR
     let member = &*node.member()?;
     write::check_still_allowed(member, call)?;
     options.check(member)?;
-    let (author, count) = (&call.caller.label, purges.len());
+    let author = &call.caller.label;
+    let count = purges.len();
     let change = ClusterChange::Purge { purges };
     let purged = member
         .consensus

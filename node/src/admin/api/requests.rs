@@ -65,7 +65,8 @@ async fn reasons(_: Arc<Node>, _: Call<ListReasons>) -> Answer<Items<ReasonHelp>
 /// Asks all nodes, and merges their answers.
 async fn find(node: &Node, filter: ListFailedRequests) -> Result<FailedRequests, Refusal> {
     check(&filter)?;
-    let (items_max, question) = (filter.items_max(), GetFailures(filter));
+    let items_max = filter.items_max();
+    let question = GetFailures(filter);
     let member = &*node.member()?;
     let Answers { answers, silent } = member.ask(&question).await;
     let mut items = Vec::new();

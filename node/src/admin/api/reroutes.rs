@@ -80,10 +80,8 @@ pub(super) async fn find_unprotected(
         .map(|member| member.consensus.config().borrow().clone());
     let committed =
         committed.filter(|new| new.revision == revision && revision == before.revision.next());
-    let (old, new) = (
-        before.clone(),
-        committed.unwrap_or_else(|| Arc::new(before.with_ops(&ops))),
-    );
+    let old = before.clone();
+    let new = committed.unwrap_or_else(|| Arc::new(before.with_ops(&ops)));
     // Most writes lose nothing, and must not wait for other nodes. So this node looks first.
     let requests = node
         .traffic

@@ -67,12 +67,10 @@ async fn reset(
     };
     let author = &call.caller.label;
     for keys in keys.chunks(KEYS_MAX) {
-        let (count, change) = (
-            keys.len(),
-            ClusterChange::ResetUsage {
-                keys: keys.to_vec(),
-            },
-        );
+        let count = keys.len();
+        let change = ClusterChange::ResetUsage {
+            keys: keys.to_vec(),
+        };
         let outcome = member
             .consensus
             .act(change, author, options.action(), None, options.timeout())

@@ -99,7 +99,8 @@ async fn move_canary(
         };
         let progress =
             change(progress).map_err(|detail| Refusal::from_code(Code::Conflict, detail))?;
-        let (status, has_failed) = (progress.status(route), progress.failure.is_some());
+        let status = progress.status(route);
+        let has_failed = progress.failure.is_some();
         match cluster::propose(
             member,
             &call,

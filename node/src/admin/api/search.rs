@@ -217,7 +217,8 @@ impl<'q> Search<'q> {
                 .and_then(|row| traffic_statistic(row, field))
                 .unwrap_or_default(),
         };
-        let (mut found, mut dependencies) = (Vec::new(), Dependencies::new(config, catalog));
+        let mut found = Vec::new();
+        let mut dependencies = Dependencies::new(config, catalog);
         for name in &names {
             let used = if self.kind == Kind::Route {
                 dependencies.objects_of(name.as_str())
@@ -271,11 +272,10 @@ fn condition(kind: Kind, word: &str) -> Condition<'_> {
     let Some(at) = word.find([':', '=', '<', '>']) else {
         return text;
     };
-    let (field, value) = (&word[..at], &word[at + 1..]);
-    let (has_text, has_number) = (
-        ListObjects::text_fields(kind).contains(&field),
-        ListObjects::NUMERIC_FIELDS.contains(&field),
-    );
+    let field = &word[..at];
+    let value = &word[at + 1..];
+    let has_text = ListObjects::text_fields(kind).contains(&field);
+    let has_number = ListObjects::NUMERIC_FIELDS.contains(&field);
     match (word.as_bytes()[at], value.parse::<f64>()) {
         (b':', _) if has_text => Condition::Contains(Some(field), value),
         (b'=', _) if has_text => Condition::Equals(field, value),

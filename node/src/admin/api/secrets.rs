@@ -48,10 +48,8 @@ async fn rotate(node: Arc<Node>, call: Call<RotateSecrets>) -> Answer<RotateSecr
         &call.action,
     )
     .await?;
-    let (old_ca, authority) = (
-        read_ca(member)?,
-        identity::Authority::generate(&member.identity.cluster_id)?,
-    );
+    let old_ca = read_ca(member)?;
+    let authority = identity::Authority::generate(&member.identity.cluster_id)?;
     let change = ClusterChange::ReplaceSecrets {
         ca_certificate: authority.certificate_pem.clone(),
         ca_key: authority.key(),

@@ -41,8 +41,8 @@ async fn status(node: Arc<Node>, _: Call<GetCluster>) -> Answer<ClusterStatus> {
             .iter_mut()
             .find(|described| described.id == id)
         {
-            (described.round_trip_ms, described.transfer) =
-                (Some(millis(ping.round_trip)), ping.transfer);
+            described.round_trip_ms = Some(millis(ping.round_trip));
+            described.transfer = ping.transfer;
         }
     }
     reply::json(&status)
@@ -217,7 +217,8 @@ fn describe_stopped(member: &mut MemberStatus, is_scaled_in: bool) {
     } else {
         ("down", "it was shut down")
     };
-    (member.health, member.problem) = (health.to_owned(), problem.to_owned());
+    member.health = health.to_owned();
+    member.problem = problem.to_owned();
     member.phase = "stopped".to_owned();
 }
 

@@ -163,7 +163,8 @@ impl Tap {
     /// Streams lines until the duration ends or the client disconnects. While the client does not
     /// read, the requests stay buffered on their nodes.
     async fn stream(mut self, first: NodeAnswers, duration: Duration, parts: mpsc::Sender<Part>) {
-        let (end, stop) = (Instant::now() + duration, self.node.stopping().clone());
+        let end = Instant::now() + duration;
+        let stop = self.node.stopping().clone();
         let streaming = async {
             parts.send(self.part(first)).await.ok()?;
             while Instant::now() < end {
@@ -207,11 +208,9 @@ impl Tap {
     /// valid.
     async fn ask(&self, takes: bool) -> Option<NodeAnswers> {
         self.caller.check_credential(&self.member).ok()?;
-        let (id, filter, token_id) = (
-            self.id.clone(),
-            self.filter.clone(),
-            self.caller.token_id.clone(),
-        );
+        let id = self.id.clone();
+        let filter = self.filter.clone();
+        let token_id = self.caller.token_id.clone();
         let question = PollTap {
             id,
             filter,
@@ -243,7 +242,8 @@ fn lines(
         .into_iter()
         .map(|node| (node, "it does not answer".to_owned()))
         .collect();
-    let (mut requests, mut notices) = (Vec::new(), Vec::new());
+    let mut requests = Vec::new();
+    let mut notices = Vec::new();
     for (node, answer) in answers {
         match answer {
             Ok(TapBatch {
@@ -256,7 +256,8 @@ fn lines(
                     ..request
                 }));
                 if skipped > 0 {
-                    let (name, most) = (name_of(node), TapFilter::REQUESTS_PER_S_MAX);
+                    let name = name_of(node);
+                    let most = TapFilter::REQUESTS_PER_S_MAX;
                     let notice = format!(
                         "node {name} has skipped {skipped} requests; a tap shows at most {most} a second"
                     );

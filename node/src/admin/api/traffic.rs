@@ -84,10 +84,8 @@ fn query(parameters: &GetTraffic) -> Result<Query, Refusal> {
 
 async fn report(node: Arc<Node>, call: Call<GetTraffic>) -> Answer<TrafficReport> {
     let now_s = clock::unix_s();
-    let (times_s, query) = (
-        times(&call.parameters.period, now_s)?,
-        query(&call.parameters)?,
-    );
+    let times_s = times(&call.parameters.period, now_s)?;
+    let query = query(&call.parameters)?;
     let member = &*node.member()?;
     let span = Span::new(times_s.clone(), query.parts());
     let Answers {
@@ -312,13 +310,11 @@ pub(super) async fn traffic_by_object(
             ));
         }
     };
-    let (query, now_s) = (
-        Query {
-            top: usize::MAX,
-            ..Query::new(by)
-        },
-        clock::unix_s(),
-    );
+    let query = Query {
+        top: usize::MAX,
+        ..Query::new(by)
+    };
+    let now_s = clock::unix_s();
     let member = &*node.member()?;
     let span = Span::new(times(period, now_s)?, query.parts());
     let Answers { answers, silent } = ask_for(&node.traffic, member, span).await;
@@ -541,10 +537,8 @@ async fn series(node: Arc<Node>, call: Call<GetTrafficSeries>) -> Answer<Traffic
             ms: traffic::Quantiles::from_durations(&stats.durations).map(quantiles),
         })
     };
-    let (past, mut installs) = (
-        member.consensus.past(),
-        add_up(&answers, 0).totals().installs.clone(),
-    );
+    let past = member.consensus.past();
+    let mut installs = add_up(&answers, 0).totals().installs.clone();
     let filters = [
         (Kind::Route, route),
         (Kind::Consumer, consumer),
@@ -584,10 +578,8 @@ async fn unused(node: Arc<Node>, call: Call<ListUnusedRoutes>) -> Answer<UnusedR
     let member = &*node.member()?;
     let span = Span::new(from_s..now_s + 1, Parts::ROUTES).with_overlapping_days();
     let Answers { answers, silent } = ask_for(&node.traffic, member, span).await;
-    let (counts, first_s) = (
-        add_up(&answers, 0),
-        first_s(&answers).unwrap_or(now_s).min(now_s),
-    );
+    let counts = add_up(&answers, 0);
+    let first_s = first_s(&answers).unwrap_or(now_s).min(now_s);
     let config = member.consensus.config().borrow().clone();
     let is_unused = |name: &&Name| counts.route(name.as_str()).is_none();
     let routes = config.routes.keys().filter(is_unused).cloned().collect();

@@ -42,11 +42,10 @@ async fn run(node: Arc<Node>, call: Call<TryRequest>) -> Answer<Trial> {
         ..
     } = call;
     let _permit = acquire_permit()?;
-    let (what, write) = (
-        record::describe(&request.method, &request.url),
-        request.write,
-    );
-    let (author, has_document) = (&call.caller.label, request.document.is_some());
+    let what = record::describe(&request.method, &request.url);
+    let write = request.write;
+    let author = &call.caller.label;
+    let has_document = request.document.is_some();
     tracing::info!(target: "audit", author, token_id = call.caller.token_id, what, write, has_document, "tried");
     let what = if write {
         format!("{what}, with write")
@@ -82,7 +81,8 @@ async fn explain(node: Arc<Node>, call: Call<Explain>) -> Answer<Explanation> {
         ..
     } = call;
     let _explanation = EXPLANATIONS.acquire().await;
-    let (mut config, mut _held) = (None, None);
+    let mut config = None;
+    let mut _held = None;
     if let Some(document) = &request.document {
         if call.caller.role < Role::Operator {
             return Err(Refusal::denied(

@@ -35,7 +35,8 @@ async fn used(node: Arc<Node>, call: Call<GetQuotas>) -> Answer<QuotaReport> {
     };
     let member = &*node.member()?;
     let agreed = member.consensus.usage().borrow().clone();
-    let (now_s, config) = (clock::unix_s(), member.consensus.config().borrow().clone());
+    let now_s = clock::unix_s();
+    let config = member.consensus.config().borrow().clone();
     let items = latest_periods(&agreed, &selection, now_s)
         .into_iter()
         .map(|(used, previous)| {

@@ -38,7 +38,8 @@ impl Credential {
                 credentials::verify(cluster, &cookie.0, &key.0, clock::unix_ms())
             }
         }?;
-        let (label, token_id) = (token.label.clone(), id.to_owned());
+        let label = token.label.clone();
+        let token_id = id.to_owned();
         let upstream = token.upstream.clone();
         Some(Caller {
             label,

@@ -51,7 +51,8 @@ impl Connections {
     /// Admits a new connection. If `is_full`, the process is short of file descriptors, and each
     /// remote connection evicts an older one.
     pub(super) fn admit(self: &Arc<Self>, address: IpAddr, is_full: bool) -> Permit {
-        let (address, evicted) = (network(address), Eviction::default());
+        let address = network(address);
+        let evicted = Eviction::default();
         let mut open = self.0.lock();
         if is_full && !address.is_loopback() {
             open.remote.evict();
@@ -141,10 +142,8 @@ mod tests {
     #[test]
     fn a_flood_evicts_no_token_holder_and_no_local_caller() {
         let connections = Arc::new(Connections::new());
-        let (here, with_token) = (
-            connections.admit("::1".parse().unwrap(), false),
-            connections.admit(address(0), false),
-        );
+        let here = connections.admit("::1".parse().unwrap(), false);
+        let with_token = connections.admit(address(0), false);
         with_token.set_has_token(true);
         let balancer = connections.admit(address(1), false);
         let flood: Vec<Permit> = (0..2 * PREAUTH_MAX)

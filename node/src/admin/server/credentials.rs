@@ -77,11 +77,9 @@ pub fn key(headers: &HeaderMap) -> &str {
 
 /// Creates a session for this admin token. Returns `None` if the cluster is not formed.
 pub fn issue(cluster: &Cluster, token: &str, expires_s: u64) -> Option<Issued> {
-    let (key, expires_s, mut sealed) = (
-        tokens::secret().0,
-        expires_s.to_string(),
-        token.as_bytes().to_vec(),
-    );
+    let key = tokens::secret().0;
+    let expires_s = expires_s.to_string();
+    let mut sealed = token.as_bytes().to_vec();
     let nonce = Nonce::assume_unique_for_key(NONCE);
     derive_cipher(cluster, &key)?
         .seal_in_place_append_tag(nonce, Aad::from(&expires_s), &mut sealed)

@@ -63,7 +63,8 @@ impl Endpoint {
         F: Future<Output = Answer<O::Response>> + Send + 'static,
     {
         let start: Box<Start> = Box::new(move |node, context, parameters, body| {
-            let (parameters, body) = (api::read_parameters(parameters)?, O::Body::read(body)?);
+            let parameters = api::read_parameters(parameters)?;
+            let body = O::Body::read(body)?;
             Ok(handler(
                 node,
                 Call {

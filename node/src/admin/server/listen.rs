@@ -52,10 +52,8 @@ pub(crate) trait Api: Clone + Send + Sync + 'static {
 
 /// Serves the local socket until `stop` is cancelled.
 pub(crate) async fn serve_socket(api: impl Api, listener: UnixListener, stop: CancellationToken) {
-    let (slots, connections) = (
-        Arc::new(Semaphore::new(SOCKET_CONNECTIONS_MAX)),
-        TaskTracker::new(),
-    );
+    let slots = Arc::new(Semaphore::new(SOCKET_CONNECTIONS_MAX));
+    let connections = TaskTracker::new();
     while let Some(Ok(slot)) = stop
         .run_until_cancelled(slots.clone().acquire_owned())
         .await
@@ -65,7 +63,8 @@ pub(crate) async fn serve_socket(api: impl Api, listener: UnixListener, stop: Ca
             tokio::time::sleep(ACCEPT_BACKOFF).await;
             continue;
         };
-        let (api, stop) = (api.clone(), stop.clone());
+        let api = api.clone();
+        let stop = stop.clone();
         connections.spawn(contain(Operation::Connection, async move {
             serve(api, stream, Origin::Socket, stop).await;
             drop(slot);
@@ -81,7 +80,8 @@ pub(crate) async fn serve_tls(
     tls: Arc<rustls::ServerConfig>,
     stop: CancellationToken,
 ) {
-    let (acceptor, limiter) = (TlsAcceptor::from(tls), Arc::new(Connections::new()));
+    let acceptor = TlsAcceptor::from(tls);
+    let limiter = Arc::new(Connections::new());
     let connections = TaskTracker::new();
     while let Some(accepted) = stop.run_until_cancelled(listener.accept()).await {
         let Ok((stream, from)) = accepted else {
@@ -95,7 +95,9 @@ pub(crate) async fn serve_tls(
         if let Err(error) = limit_unsent(&stream) {
             tracing::debug!(%from, %error, "the options of an admin connection can't be set");
         }
-        let (api, acceptor, stop) = (api.clone(), acceptor.clone(), stop.clone());
+        let api = api.clone();
+        let acceptor = acceptor.clone();
+        let stop = stop.clone();
         let is_full = stream.as_raw_fd() >= api.descriptors().admin_end;
         let permit = Arc::new(limiter.admit(from.ip(), is_full));
         connections.spawn(contain(Operation::Connection, async move {
@@ -210,7 +212,8 @@ mod tests {
             ("GET / HTTP/1.1\r\n", 0),
             ("GET / HTTP/1.1\r\n\r\n", 1),
         ] {
-            let ((mut client, server), mut received) = (duplex(1_024), String::new());
+            let (mut client, server) = duplex(1_024);
+            let mut received = String::new();
             tokio::spawn(serve(
                 Slow,
                 server,

@@ -274,11 +274,10 @@ impl<T> Reply<T> {
             .statuses
             .first()
             .and_then(|status| StatusCode::from_u16(*status).ok());
-        let (status, mut response) = (
-            self.status.or(declared).unwrap_or_default(),
-            Response::new(self.body),
-        );
-        (*response.status_mut(), *response.headers_mut()) = (status, self.headers);
+        let status = self.status.or(declared).unwrap_or_default();
+        let mut response = Response::new(self.body);
+        *response.status_mut() = status;
+        *response.headers_mut() = self.headers;
         if matches!(status, StatusCode::OK | StatusCode::CREATED) {
             let media_type = HeaderValue::from_static(operation.media_type);
             response

@@ -143,10 +143,8 @@ pub(super) async fn only_valid_proofs_get_tokens(data: &Path) {
         sign(&key, "EdDSA", &claims)
     };
     let log_in = |jwt: String| send(data, Method::POST, "/v1/login", json!({"jwt": jwt}));
-    let (events, refused) = (
-        count(data, "/v1/audit").await,
-        count(data, "/v1/audit/refused").await,
-    );
+    let events = count(data, "/v1/audit").await;
+    let refused = count(data, "/v1/audit/refused").await;
     let attempts = [
         (sign(&other_key, "EdDSA", &claims), 401),
         (sign(&key, "none", &claims), 401),

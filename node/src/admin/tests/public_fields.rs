@@ -84,13 +84,12 @@ fn shown(kind: Kind, mut spec: Value, config: &Config) -> Value {
 #[test]
 fn each_text_is_known_to_be_public_or_to_be_a_credential() {
     let components = json!(schema::components(&policies_standard::standard().schemas()));
-    let (mut hidden, mut wrong) = (0, Vec::new());
+    let mut hidden = 0;
+    let mut wrong = Vec::new();
     for kind in Kind::ALL.into_iter().filter(|kind| kind.is_in_documents()) {
         for (path, spec) in examples(&components[schema::component(kind)], &components) {
-            let (path, text) = (
-                format!(".{kind}{path}"),
-                shown(kind, spec, &Config::default()).to_string(),
-            );
+            let path = format!(".{kind}{path}");
+            let text = shown(kind, spec, &Config::default()).to_string();
             let is_in = |list: &str| {
                 list.split(' ')
                     .any(|end| path.ends_with(&format!(".{end}")))

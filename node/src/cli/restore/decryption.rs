@@ -189,7 +189,9 @@ mod tests {
             );
         }
         let header = |work: u8| {
-            let (salt, body, mac) = ("A".repeat(22), "A".repeat(43), "A".repeat(43));
+            let salt = "A".repeat(22);
+            let body = "A".repeat(43);
+            let mac = "A".repeat(43);
             format!(
                 "age-encryption.org/v1\n-> scrypt {salt} {work}\n{body}\n--- {mac}\n{}",
                 "x".repeat(64)
@@ -204,7 +206,8 @@ mod tests {
     #[test]
     fn a_plain_file_is_read_whole_unless_a_key_was_given() {
         for content in [&b"PHXSNAP1 and more than nineteen bytes"[..], b"short", b""] {
-            let (file, mut read) = (file(content), Vec::new());
+            let file = file(content);
+            let mut read = Vec::new();
             Key::default()
                 .open(file.path())
                 .unwrap()

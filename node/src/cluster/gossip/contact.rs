@@ -74,15 +74,16 @@ impl Contact {
         if boot != self.boot {
             *self = Self::new(boot, from, now);
         }
-        (self.direct_at, self.from) = (now, from);
+        self.direct_at = now;
+        self.from = from;
         self.hear(now);
     }
 
     /// Records a sign of life: a datagram of the member, or of a hub that vouches for it.
     pub(super) fn hear(&mut self, now: Instant) {
         if now.saturating_duration_since(self.period_began_at) >= PERIOD {
-            (self.longest_gaps, self.period_began_at) =
-                ([Duration::ZERO, self.longest_gaps[0]], now);
+            self.longest_gaps = [Duration::ZERO, self.longest_gaps[0]];
+            self.period_began_at = now;
         }
         // A longer gap was an outage, which says nothing about the link while it works.
         let gap = now.saturating_duration_since(self.at);
@@ -140,7 +141,8 @@ mod tests {
 
     #[test]
     fn a_link_that_loses_a_quarter_of_the_heartbeats_for_an_hour_causes_no_suspicion() {
-        let (mut contact, mut random) = (contact(), 1_u64);
+        let mut contact = contact();
+        let mut random = 1_u64;
         let start = contact.at;
         for beat in 1..=14_400_u32 {
             // The linear congruential generator of Knuth's MMIX.

@@ -191,7 +191,8 @@ impl Content {
     ) -> Option<()> {
         let length = unpack(input, &mut self.unpacked)?;
         let mut input = Input(&self.unpacked[..length]);
-        let (mut facts, mut own) = (Vec::new(), None);
+        let mut facts = Vec::new();
+        let mut own = None;
         let mut is_own = false;
         while !input.0.is_empty() {
             match input.byte()? {
@@ -203,8 +204,10 @@ impl Content {
                     }
                 }
                 FACT => {
-                    let (name, value) = (input.text()?, input.text()?);
-                    let (version, state) = (input.read_u64()?, input.byte()?);
+                    let name = input.text()?;
+                    let value = input.text()?;
+                    let version = input.read_u64()?;
+                    let state = input.byte()?;
                     if let Some((_, newest)) = own.as_mut().filter(|_| is_own) {
                         if version <= *newest {
                             return None;
@@ -260,7 +263,8 @@ pub(super) fn trim_digest(message: &[u8], kept: [NodeId; 2]) -> Option<Vec<u8>> 
         .to_vec();
     let mut entries = Vec::new();
     for _ in 0..input.read_u16()? {
-        let (rest, start) = (input.0, input.start()?);
+        let rest = input.0;
+        let start = input.start()?;
         // The heartbeat and two versions.
         input.take(3 * size_of::<u64>())?;
         if start.is_some_and(|(node, _)| kept.contains(&node)) {

@@ -156,7 +156,8 @@ fn messages_that_are_cut_or_of_another_kind_or_cluster_are_refused() {
 
 #[test]
 fn a_member_that_starts_too_often_takes_no_place_from_others() {
-    let (mut content, now) = (Content::new("c", ME), Instant::now());
+    let mut content = Content::new("c", ME);
+    let now = Instant::now();
     let mut check = |node, started_ms, at| {
         content
             .check(&forge::syn("c", &[]), (NodeId(node), started_ms), 64, at)
@@ -183,10 +184,8 @@ fn an_outgoing_digest_names_only_its_sender_and_its_receiver() {
     let all: Vec<_> = (1..=256)
         .map(|node| known((NodeId(node), 1), 2, 3))
         .collect();
-    let (kept, delta) = (
-        [NodeId(1), NodeId(2)],
-        Delta::default().node(ME, 0).fact("phase", "ready", 1, 0),
-    );
+    let kept = [NodeId(1), NodeId(2)];
+    let delta = Delta::default().node(ME, 0).fact("phase", "ready", 1, 0);
     assert_eq!(
         trim_digest(&forge::syn("c", &all), kept),
         Some(forge::syn("c", &all[..2]))

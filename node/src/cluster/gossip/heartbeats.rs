@@ -113,7 +113,8 @@ impl Heartbeats {
         may_hold_ips: bool,
         now: Instant,
     ) -> (Vec<u8>, Vec<NodeId>) {
-        let (me, roles) = (self.me, &self.roles);
+        let me = self.me;
+        let roles = &self.roles;
         // After a restart without a quorum, running members are still listed as stopped.
         let is_new = now < self.changed_at + PEER_TIMEOUT_MAX || roles.is_stopped(me);
         let is_healthy = |node: &NodeId| {

@@ -34,13 +34,11 @@ impl Network {
     }
 
     fn run(&mut self, seconds: u32, is_linked: impl Fn(u64, u64) -> bool) {
-        let (boot, address) = (
-            Boot {
-                started_ms: 1,
-                nonce: 1,
-            },
-            SocketAddr::from(([127, 0, 0, 1], 1)),
-        );
+        let boot = Boot {
+            started_ms: 1,
+            nonce: 1,
+        };
+        let address = SocketAddr::from(([127, 0, 0, 1], 1));
         let members: Vec<NodeId> = self
             .nodes
             .iter()

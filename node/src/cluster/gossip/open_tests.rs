@@ -119,7 +119,8 @@ fn keys_clusters_and_kinds_are_told_apart() {
 
 #[test]
 fn a_former_gossip_key_opens_datagrams_only_while_it_is_in_use() {
-    let (old, new) = (tokens::gossip_key(1), tokens::gossip_key(2));
+    let old = tokens::gossip_key(1);
+    let new = tokens::gossip_key(2);
     let mut pair = Pair::new(&old);
     let sent = [pair.seal(b"x"), pair.seal(b"x")];
     pair.keyring = Keyring::new("c", &[new.clone(), old]);

@@ -81,7 +81,8 @@ impl Reader {
 
     /// Reads and sends until the socket fails, and returns its error.
     pub(super) async fn run(&mut self) -> io::Error {
-        let (rates, checks) = (self.counters.rates().clone(), self.health.checks().clone());
+        let rates = self.counters.rates().clone();
+        let checks = self.health.checks().clone();
         loop {
             let at = self.send_due();
             let mut first = None;
@@ -151,7 +152,8 @@ impl Reader {
             }
             opened => opened?,
         };
-        let (sender, started_ms) = (opened.from, opened.boot.started_ms);
+        let sender = opened.from;
+        let started_ms = opened.boot.started_ms;
         let mut heartbeat = None;
         match opened.kind {
             Kind::Counters => {
@@ -224,7 +226,8 @@ impl Reader {
     /// Sends the datagrams that are due. Returns when to call this again.
     fn send_due(&mut self) -> Instant {
         let members = self.port.members.load_full();
-        let (now, addresses) = (Instant::now(), &members.addresses);
+        let now = Instant::now();
+        let addresses = &members.addresses;
         if self.heartbeats_due_at <= now {
             self.send_heartbeats(&members, now);
         }
@@ -244,7 +247,8 @@ impl Reader {
         self.heartbeats.roles = self.counters.roles();
         self.heartbeats
             .set_runs_checks(self.health.checks().is_running(), now);
-        let (nodes, may_hold_ips) = (members.addresses.keys().copied(), self.floating.may_hold());
+        let nodes = members.addresses.keys().copied();
+        let may_hold_ips = self.floating.may_hold();
         let (mut heartbeat, receivers) =
             self.heartbeats
                 .prepare(nodes, &self.port.contacts.lock(), may_hold_ips, now);

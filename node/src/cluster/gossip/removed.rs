@@ -46,10 +46,8 @@ mod tests {
 
     #[test]
     fn removed_nodes_share_one_line_per_interval_and_new_members_get_none() {
-        let (mut log, now) = (
-            RemovedSenderLog::new(|node| node < NodeId(10)),
-            Instant::now(),
-        );
+        let mut log = RemovedSenderLog::new(|node| node < NodeId(10));
+        let now = Instant::now();
         assert!(!log.may_log(NodeId(10), now));
         assert!(log.may_log(NodeId(2), now));
         assert!(!log.may_log(NodeId(3), now + INTERVAL / 2));

@@ -246,7 +246,8 @@ impl Sealer {
         let boot = self.boot.boot;
         let receiver = self.receivers.entry(to).or_default();
         if receiver.key.is_none() {
-            let (id, session) = (keyring.newest()?, self.boot.session(to));
+            let id = keyring.newest()?;
+            let session = self.boot.session(to);
             receiver.key = Some((id, keyring.derive(self.kind, id, self.node, &session)?));
         }
         let (key_id, key) = receiver.key.as_ref()?;

@@ -53,7 +53,8 @@ impl Ring {
     /// Nodes 1 and 2 gossip, and the test controls node 3.
     async fn attacked() -> (Self, Attacker) {
         let (ring, socket) = Self::with_attacker(true).await;
-        let (socket, boot) = (socket.unwrap(), LocalBoot::new(clock::unix_ms()));
+        let socket = socket.unwrap();
+        let boot = LocalBoot::new(clock::unix_ms());
         ring.boots.lock().insert(NodeId(3), boot.clone());
         let keyring = Keyring::new("c", &ring.cluster.borrow().gossip_keys);
         let start = (NodeId(3), boot.boot.started_ms);
@@ -134,7 +135,8 @@ impl Ring {
 
     /// Checks that nodes 1 and 2 still run and receive each other's new facts.
     async fn still_works(&self) {
-        let (one, two) = (&self.gossips[0], &self.gossips[1]);
+        let one = &self.gossips[0];
+        let two = &self.gossips[1];
         one.announce(facts("ready"));
         two.announce(facts("draining"));
         until("the facts of node 2", || hears(one, 2, "draining")).await;
@@ -263,7 +265,8 @@ async fn members_use_a_new_key_and_ignore_a_removed_node() {
     ring.cluster.send_modify(|cluster| {
         let cluster = Arc::make_mut(cluster);
         cluster.apply(&ClusterChange::Remove { node_id: NodeId(3) }, 10, 0);
-        let (gossip, tickets) = (tokens::gossip_key(2).secret, tokens::gossip_key(2).secret);
+        let gossip = tokens::gossip_key(2).secret;
+        let tickets = tokens::gossip_key(2).secret;
         let secrets = MemberSecrets { gossip, tickets };
         cluster.apply(
             &ClusterChange::Release {
@@ -372,7 +375,8 @@ async fn a_member_can_not_change_facts_of_others() {
     until("node 2", || hears(one, 2, "starting")).await;
     attacker.is_heard(one).await;
     let start = |node| (node, ring.boots.lock()[&node].boot.started_ms);
-    let (me, two) = (start(NodeId(1)), start(NodeId(2)));
+    let me = start(NodeId(1));
+    let two = start(NodeId(2));
     // The highest heartbeat and version would make chitchat ignore every later one. Of this node
     // itself, the next change of a fact would end the process.
     let known = |start| Known {

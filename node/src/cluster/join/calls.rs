@@ -99,7 +99,8 @@ fn prove<D>(
 /// Calls the `addresses` at which no member answers. The leader does this, or each voter that has
 /// no leader.
 pub(crate) async fn keep_calling(member: Arc<Member>, addresses: Vec<String>, secret: JoinSecret) {
-    let (consensus, me) = (&member.consensus, member.identity.node_id);
+    let consensus = &member.consensus;
+    let me = member.identity.node_id;
     loop {
         sleep(INTERVAL).await;
         let status = consensus.status();
@@ -150,10 +151,8 @@ mod tests {
     #[tokio::test]
     async fn only_a_call_with_the_join_secret_counts() {
         let [secret, other] = ["a", "b"].map(|letter| JoinSecret::new(&letter.repeat(32)).unwrap());
-        let (listener, calls) = (
-            TcpListener::bind("127.0.0.1:0").await.unwrap(),
-            Calls::new(secret.clone()),
-        );
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let calls = Calls::new(secret.clone());
         let address = listener.local_addr().unwrap().to_string();
         let calling = async {
             call(&address, "attacker:7000", &other).await;

@@ -70,10 +70,8 @@ async fn start(
         ..Settings::default()
     };
     let tls = identity.peer_tls().unwrap();
-    let (who, members) = (
-        identity.raft_identity(String::new()),
-        (*identity.members).clone(),
-    );
+    let who = identity.raft_identity(String::new());
+    let members = (*identity.members).clone();
     let consensus = Consensus::start(storage, who, &tls, members, Arc::new(Anything), settings)
         .await
         .unwrap();
@@ -104,7 +102,8 @@ async fn start(
         ..Facts::default()
     };
     let cluster = consensus.cluster();
-    let (id, name) = (identity.node_id, identity.cluster_id.clone());
+    let id = identity.node_id;
+    let name = identity.cluster_id.clone();
     let registry = Registry::new();
     let rates = crate::cluster::counters::Counters::for_tests(&registry);
     let exchanges = (
@@ -213,7 +212,8 @@ async fn nodes_join_by_any_member_and_become_voters_that_gossip() {
         until("two healthy peers", || healthy() == 2).await;
     }
 
-    let (leader, last) = (&members[0], &members[2]);
+    let leader = &members[0];
+    let last = &members[2];
     let before = last.identity.certificate_pem();
     renew::renew(&last.identity, &last.consensus.cluster().borrow()).unwrap();
     assert_ne!(before, last.identity.certificate_pem());

@@ -35,7 +35,8 @@ async fn invite(consensus: &Consensus, secret: &JoinSecret) {
     let Ok(ca_sha256) = identity::certificate_sha256(&founding.ca_certificate) else {
         return;
     };
-    let (token, now_ms) = (secret.token(ca_sha256), clock::unix_ms());
+    let token = secret.token(ca_sha256);
+    let now_ms = clock::unix_ms();
     let known = cluster.join_tokens.get(&token.id);
     if known.is_some_and(|known| {
         known.expires_at_ms > now_ms + TTL_MS / 2 && known.uses_left > USES / 2

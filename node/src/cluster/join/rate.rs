@@ -56,7 +56,8 @@ mod tests {
 
     #[test]
     fn each_address_has_its_own_limit_in_each_window() {
-        let (rates, now) = (AddressRates::new(), Instant::now());
+        let rates = AddressRates::new();
+        let now = Instant::now();
         let admit = |address: &str, now| rates.admit(address.parse().unwrap(), now);
         for _ in 0..REQUESTS_MAX {
             assert!(admit("192.0.2.1", now));
@@ -68,7 +69,8 @@ mod tests {
 
     #[test]
     fn the_table_of_addresses_has_a_limit() {
-        let (rates, now) = (AddressRates::new(), Instant::now());
+        let rates = AddressRates::new();
+        let now = Instant::now();
         for address in 0..2 * u32::try_from(ADDRESSES_MAX).unwrap() {
             rates.admit(IpAddr::from(address.to_be_bytes()), now);
         }

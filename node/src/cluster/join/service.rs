@@ -182,7 +182,8 @@ impl<G: Group> JoinService<G> {
         check_token(&cluster, &request.token_id, &digest, &public_key)?;
         let replaced = find_address_owner(&cluster, &request.advertise, &public_key);
         if let Some(id) = replaced.filter(|_| !self.is_derived_from_secret(&request.token_id)) {
-            let (name, address) = (cluster.name_of(id), &request.advertise);
+            let name = cluster.name_of(id);
+            let address = &request.advertise;
             let reason =
                 format!("node {name} already has the address {address}: remove that node first");
             return Err(status(Code::Conflict, reason));
@@ -193,10 +194,8 @@ impl<G: Group> JoinService<G> {
         dial_back(&request.advertise, &public_key)
             .await
             .map_err(|reason| {
-                let (address, advice) = (
-                    &request.advertise,
-                    "check --advertise, and the network between the nodes",
-                );
+                let address = &request.advertise;
+                let advice = "check --advertise, and the network between the nodes";
                 status(
                     Code::Invalid,
                     format!("address {address} can't be dialled back: {reason}; {advice}"),

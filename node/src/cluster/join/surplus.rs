@@ -137,7 +137,8 @@ mod tests {
             let mut cluster = Cluster::default();
             for id in 1..=5 {
                 let mut node = Node::default();
-                (node.voting.never_votes, node.voting.voters_max) = (id > may_vote, Some(3));
+                node.voting.never_votes = id > may_vote;
+                node.voting.voters_max = Some(3);
                 cluster.nodes.insert(NodeId(id), node);
             }
             let voters: Vec<NodeId> = voters.iter().copied().map(NodeId).collect();

@@ -49,11 +49,9 @@ impl Group for Shared {
         let client = self.identity.peer_tls().unwrap().client;
         let name = server_name(node, &self.identity.cluster_id);
         let connector = tower::service_fn(move |_| {
-            let (address, connector, name) = (
-                address.clone(),
-                TlsConnector::from(client.clone()),
-                name.clone(),
-            );
+            let address = address.clone();
+            let connector = TlsConnector::from(client.clone());
+            let name = name.clone();
             async move {
                 let stream = TcpStream::connect(address).await?;
                 let name = ServerName::try_from(name).map_err(std::io::Error::other)?;
@@ -135,7 +133,8 @@ struct Fixture {
 
 impl Fixture {
     async fn new() -> Self {
-        let (data, listener) = (tempfile::tempdir().unwrap(), listen().await);
+        let data = tempfile::tempdir().unwrap();
+        let listener = listen().await;
         let info = node_info("one", &listener);
         let founded = found(data.path(), &info).unwrap();
         let mut cluster = Cluster::default();
@@ -168,7 +167,8 @@ impl Fixture {
 #[tokio::test]
 async fn retries_of_a_join_return_the_same_id_and_count_as_one_use() {
     let fixture = Fixture::new().await;
-    let (data, listener) = (tempfile::tempdir().unwrap(), listen().await);
+    let data = tempfile::tempdir().unwrap();
+    let listener = listen().await;
     let info = node_info("two", &listener);
     let text = fixture.token.text();
     let two = join(
@@ -212,7 +212,8 @@ async fn retries_of_a_join_return_the_same_id_and_count_as_one_use() {
 #[tokio::test]
 async fn a_follower_passes_a_join_on_and_a_member_renews_its_own_certificate() {
     let fixture = Fixture::new().await;
-    let (data, listener) = (tempfile::tempdir().unwrap(), listen().await);
+    let data = tempfile::tempdir().unwrap();
+    let listener = listen().await;
     let second_info = node_info("two", &listener);
     let text = fixture.token.text();
     let two = join(
@@ -231,7 +232,8 @@ async fn a_follower_passes_a_join_on_and_a_member_renews_its_own_certificate() {
     };
     serve(&follower, listener);
 
-    let (other, listener) = (tempfile::tempdir().unwrap(), listen().await);
+    let other = tempfile::tempdir().unwrap();
+    let listener = listen().await;
     let third_info = node_info("three", &listener);
     let three = join(
         other.path(),
@@ -280,12 +282,11 @@ async fn a_follower_passes_a_join_on_and_a_member_renews_its_own_certificate() {
 
 #[tokio::test]
 async fn a_dry_run_checks_the_address_and_changes_nothing() {
-    let (restored, old) = (Fixture::new().await, Fixture::new().await);
-    let (before, text, closed) = (
-        restored.before(),
-        restored.token.text(),
-        node_info("two", &listen().await),
-    );
+    let restored = Fixture::new().await;
+    let old = Fixture::new().await;
+    let before = restored.before();
+    let text = restored.token.text();
+    let closed = node_info("two", &listen().await);
     let at = |address: &str| NodeInfo {
         advertise: address.to_owned(),
         ..closed.clone()
@@ -327,8 +328,10 @@ async fn a_join_into_a_full_cluster_evicts_a_stopped_member() {
             );
         }
     });
-    let (data, listener) = (tempfile::tempdir().unwrap(), listen().await);
-    let (info, text) = (node_info("two", &listener), fixture.token.text());
+    let data = tempfile::tempdir().unwrap();
+    let listener = listen().await;
+    let info = node_info("two", &listener);
+    let text = fixture.token.text();
     join(
         data.path(),
         &fixture.address,
@@ -348,16 +351,14 @@ async fn invalid_joins_are_rejected_with_a_reason() {
     let good = node_info("two", &listener);
     let elsewhere = listen().await;
     let now = clock::unix_ms();
-    let (used, late) = (
-        tokens::Join {
-            id: "used".to_owned(),
-            ..fixture.token.clone()
-        },
-        tokens::Join {
-            id: "late".to_owned(),
-            ..fixture.token.clone()
-        },
-    );
+    let used = tokens::Join {
+        id: "used".to_owned(),
+        ..fixture.token.clone()
+    };
+    let late = tokens::Join {
+        id: "late".to_owned(),
+        ..fixture.token.clone()
+    };
     fixture.group.cluster.send_modify(|cluster| {
         let cluster = Arc::make_mut(cluster);
         cluster
@@ -449,7 +450,8 @@ async fn invalid_joins_are_rejected_with_a_reason() {
 #[tokio::test]
 async fn without_a_leader_or_within_a_foreign_version_nobody_joins() {
     let fixture = Fixture::new().await;
-    let (data, listener) = (tempfile::tempdir().unwrap(), listen().await);
+    let data = tempfile::tempdir().unwrap();
+    let listener = listen().await;
     let info = node_info("two", &listener);
     fixture.group.leader.store(0, Ordering::SeqCst);
     let text = fixture.token.text();

@@ -165,7 +165,9 @@ mod tests {
 
     impl Leader {
         fn new() -> Self {
-            let (timers, leases, hold) = (Timers::default(), Leases::default(), Some(TTL * 4));
+            let timers = Timers::default();
+            let leases = Leases::default();
+            let hold = Some(TTL * 4);
             let mut leader = Self {
                 timers,
                 leases,
@@ -193,7 +195,8 @@ mod tests {
         }
 
         fn expire(&mut self, at: u64) -> Vec<(u16, Expiry)> {
-            let (now, hold) = (self.start + Duration::from_secs(at), self.hold);
+            let now = self.start + Duration::from_secs(at);
+            let hold = self.hold;
             let mut changes = Vec::new();
             for ((_, expiry), addresses) in
                 self.timers

@@ -61,15 +61,13 @@ pub(in crate::doctor) async fn find_outliers(doctor: &Doctor, node: &Node, membe
         .iter_mut()
         .filter(|one| one.needs_outliers())
     {
-        let (route, upstream) = (
-            incident.row.routes.first().cloned(),
-            incident
-                .harm()
-                .failure
-                .upstream
-                .as_deref()
-                .map(str::to_owned),
-        );
+        let route = incident.row.routes.first().cloned();
+        let upstream = incident
+            .harm()
+            .failure
+            .upstream
+            .as_deref()
+            .map(str::to_owned);
         let query = Query {
             route,
             upstream,
@@ -166,7 +164,8 @@ fn find_failing(targets: &[Attempts]) -> Option<Vec<&Attempts>> {
             (bad + one.bad as f64, all + one.all as f64)
         })
     };
-    let ((bad, all), (others_bad, others_all)) = (add_up(&failing), add_up(&others));
+    let (bad, all) = add_up(&failing);
+    let (others_bad, others_all) = add_up(&others);
     let expected = others_all * bad / f64::max(all, 1.0);
     (expected >= EXPECTED_MIN && others_bad * 10.0 <= expected).then_some(failing)
 }

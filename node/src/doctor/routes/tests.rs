@@ -10,7 +10,8 @@ const NOW_S: u64 = SINCE_S + 15;
 /// Returns a minute of traffic before [`SINCE_S`], and 15 s after it. The arguments are the
 /// requests, errors and client errors of each slice.
 fn series(before: [u32; 3], after: [u32; 3]) -> Responses {
-    let (mut history, mut recorder) = (History::default(), Recorder::new(&[]));
+    let mut history = History::default();
+    let mut recorder = Recorder::new(&[]);
     for from_s in (SINCE_S - 60..NOW_S).step_by(3) {
         let [requests, errors, client_errors] = if from_s < SINCE_S { before } else { after };
         for (status, count) in [
@@ -99,10 +100,8 @@ fn the_harm_is_the_rate_of_bad_requests_above_the_baseline() {
 #[test]
 fn the_shares_of_a_moved_route_leave_out_a_scanner() {
     // Half of the requests have lost their route.
-    let (old, unrouted) = (
-        series([300, 0, 30], [150, 0, 15]),
-        series([100, 0, 100], [250, 0, 250]),
-    );
+    let old = series([300, 0, 30], [150, 0, 15]);
+    let unrouted = series([100, 0, 100], [250, 0, 250]);
     let traffic = answers(&[(1, "old", &old), (1, NONE, &unrouted)]);
     let mut incident = open_incident(row(&["old"], &[NONE]), &traffic);
     incident.own_usual = Some(0.1);
@@ -111,10 +110,8 @@ fn the_shares_of_a_moved_route_leave_out_a_scanner() {
 
 #[test]
 fn an_incident_is_not_judged_without_its_traffic() {
-    let (good, bad) = (
-        series([100, 0, 0], [100, 0, 0]),
-        series([100, 0, 0], [100, 100, 0]),
-    );
+    let good = series([100, 0, 0], [100, 0, 0]);
+    let bad = series([100, 0, 0], [100, 100, 0]);
     let complete = answers(&[(1, "shop", &good), (2, "shop", &bad)]);
     let mut incidents = Incidents(vec![open_incident(row(&["shop"], &[]), &complete)]);
     let mut is_judged =
@@ -155,7 +152,8 @@ fn a_composed_route_belongs_to_the_problem_of_its_upstream() {
     let find_problems = |called: &[&str]| {
         let incident = |route: &str, errors: u32, reason: &str, upstream: Option<&str>| {
             let traffic = answers(&[(1, route, &series([100, 0, 0], [100, errors, 0]))]);
-            let (reason, upstream) = (Some(reason.into()), upstream.map(Into::into));
+            let reason = Some(reason.into());
+            let upstream = upstream.map(Into::into);
             let mut incident = open_incident(row(&[route], &[]), &traffic);
             incident.regression.harm.failure = Failure {
                 status: Some(503),

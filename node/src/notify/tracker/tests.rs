@@ -86,7 +86,8 @@ fn a_problem_is_found_after_two_rounds_and_resolved_three_rounds_after_its_end()
 fn a_webhook_stays_behind_while_notifications_wait_for_it() {
     let mut sender = Fixture::new(vec![problem(ProblemKind::SinkBehind, "ops", &[1])]);
     sender.run(2);
-    (sender.tracker, sender.round.problems) = (Tracker::default(), targets_out());
+    sender.tracker = Tracker::default();
+    sender.round.problems = targets_out();
     sender.is_receiver_up = false;
     assert!(!sender.run(5).contains("Resolved"));
     sender.is_receiver_up = true;
@@ -100,7 +101,8 @@ fn a_webhook_stays_behind_while_notifications_wait_for_it() {
 fn a_problem_stays_open_while_its_finder_is_a_silent_member() {
     let mut sender = Fixture::new(targets_out());
     sender.run(2);
-    (sender.round.problems, sender.round.answered) = (Vec::new(), vec![NodeId(1)]);
+    sender.round.problems = Vec::new();
+    sender.round.answered = vec![NodeId(1)];
     assert_eq!(sender.run(9), "");
     sender.round.members = vec![NodeId(1)];
     assert_eq!(sender.run(5), "3 Resolved TargetsOut/a");
@@ -113,7 +115,8 @@ fn a_notification_is_repeated_until_it_arrives_even_if_its_problem_ends() {
         ..Fixture::new(targets_out())
     };
     assert_eq!(sender.run(3), "2 Found TargetsOut/a, 3 Found TargetsOut/a");
-    (sender.round.problems, sender.is_receiver_up) = (Vec::new(), true);
+    sender.round.problems = Vec::new();
+    sender.is_receiver_up = true;
     assert_eq!(
         sender.run(6),
         "1 Found TargetsOut/a, 4 Resolved TargetsOut/a"
@@ -180,7 +183,8 @@ fn a_revert_is_sent_once_to_the_sinks_that_existed_and_is_never_resolved() {
     for number in [3, 7] {
         let action =
             Action::of_cluster("POST /v1/revert", format!("revision {number} was reverted"));
-        let (author, objects) = (String::new(), Vec::new());
+        let author = String::new();
+        let objects = Vec::new();
         let event = Event {
             number,
             at_ms: 0,

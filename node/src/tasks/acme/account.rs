@@ -30,7 +30,8 @@ impl Accounts {
         session: &Session,
         gone: Option<&Credentials>,
     ) -> anyhow::Result<Credentials> {
-        let (slot, acme) = (self.slot(&session.acme), &*session.acme);
+        let slot = self.slot(&session.acme);
+        let acme = &*session.acme;
         let mut created = slot.lock().await;
         let config = session.handles.cluster.config();
         // The other stored accounts are probably gone as well.
@@ -140,10 +141,8 @@ pub(crate) async fn deactivate_accounts(
             let Some(acme) = acme else {
                 return certificates;
             };
-            let (session, credentials) = (
-                Session::new(handles, acme, 0),
-                Secret(credentials.to_owned()),
-            );
+            let session = Session::new(handles, acme, 0);
+            let credentials = Secret(credentials.to_owned());
             let Err(error) = deactivate(&session, &credentials, deadline).await else {
                 return Vec::new();
             };

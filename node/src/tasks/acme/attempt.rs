@@ -37,10 +37,8 @@ pub(super) async fn run(
     target: &Target,
     mut order: Order,
 ) -> Result<(), raft::Error> {
-    let (name, session) = (
-        &target.name,
-        Session::new(handles, &target.acme, order.attempts),
-    );
+    let name = &target.name;
+    let session = Session::new(handles, &target.acme, order.attempts);
     // The attempt counts before it begins, so that leaders that crash don't flood the authority.
     order.attempts = order.attempts.saturating_add(1);
     let backoff_s = backoff_s(order.attempts, target.lifetime_s);
@@ -59,7 +57,8 @@ pub(super) async fn run(
     order.uses_tls ^= !error
         .downcast_ref::<instant_acme::Error>()
         .is_some_and(session::is_unavailable);
-    let (mut error, now_s) = (format!("{error:#}"), clock::unix_s());
+    let mut error = format!("{error:#}");
+    let now_s = clock::unix_s();
     let wait_s = target.wait_s(&handles.consensus.cluster().borrow().orders, now_s);
     tracing::warn!(
         certificate = %name, authority = target.acme.directory, error,
@@ -71,7 +70,8 @@ pub(super) async fn run(
         return Ok(());
     }
     error.truncate(error.floor_char_boundary(ERROR_BYTES_MAX));
-    (order.error, order.retry_at_s) = (Some(error), now_s + backoff_s);
+    order.error = Some(error);
+    order.retry_at_s = now_s + backoff_s;
     handles
         .record(OrderChange::Put {
             name: name.clone(),
@@ -128,7 +128,8 @@ async fn replace(
 
 /// Stores a certificate, unless the old one or its settings have changed in the meantime.
 async fn store(handles: &Handles, target: &Target, issued: &Issued) -> anyhow::Result<()> {
-    let (config, name) = (handles.cluster.config(), &target.name);
+    let config = handles.cluster.config();
+    let name = &target.name;
     let is_same = |now: &Target| now.leaf == target.leaf && now.settings == target.settings;
     let Some(now) = Target::find(&config, name).filter(is_same) else {
         return Ok(());

@@ -88,7 +88,8 @@ impl Provider {
     async fn delete_all(&self, records: &mut Vec<Txt>) {
         while let Some(txt) = records.last() {
             if let Err(error) = self.apply(Action::Delete, txt).await {
-                let (name, error) = (txt.name.to_ascii(), format!("{error:#}"));
+                let name = txt.name.to_ascii();
+                let error = format!("{error:#}");
                 tracing::warn!(
                     name,
                     error,
@@ -205,7 +206,8 @@ impl Records {
 
 impl Drop for Records {
     fn drop(&mut self) {
-        let (provider, mut records) = (self.provider.clone(), mem::take(&mut self.published));
+        let provider = self.provider.clone();
+        let mut records = mem::take(&mut self.published);
         if !records.is_empty()
             && let Ok(runtime) = Handle::try_current()
         {

@@ -207,7 +207,8 @@ async fn answer_challenges(
 
 /// Publishes all TXT values, waits once for the name servers, and asks the authority to validate them.
 async fn answer_by_dns(records: &mut Records, order: &mut Order) -> anyhow::Result<()> {
-    let (mut authorizations, mut values) = (order.authorizations(), Vec::new());
+    let mut authorizations = order.authorizations();
+    let mut values = Vec::new();
     while let Some(authorization) = authorizations.next().await {
         let mut authorization = authorization.context("get a challenge")?;
         if authorization.status == AuthorizationStatus::Valid {

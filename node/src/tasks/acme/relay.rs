@@ -149,7 +149,8 @@ mod tests {
             client: HttpClient::default(),
             permits: Semaphore::new(1),
         };
-        let (method, uri) = ("GET".to_owned(), "http://127.0.0.1:1/".to_owned());
+        let method = "GET".to_owned();
+        let uri = "http://127.0.0.1:1/".to_owned();
         let request = AcmeRequest {
             ca: None,
             method,

@@ -71,12 +71,11 @@ async fn request(handles: &Handles, target: &Target) -> anyhow::Result<Advice> {
     let session = Session::new(handles, &target.acme, 0);
     let account = account::open(&session, Scope::RenewalInfo, credentials).await?;
     let (info, interval) = account.renewal_info(&id).await?;
-    let (window, now_s) = (info.suggested_window, clock::unix_s());
+    let window = info.suggested_window;
+    let now_s = clock::unix_s();
     let seconds = |timestamp: i64| u64::try_from(timestamp).unwrap_or_default();
-    let (start_s, end_s) = (
-        seconds(window.start.unix_timestamp()),
-        seconds(window.end.unix_timestamp()),
-    );
+    let start_s = seconds(window.start.unix_timestamp());
+    let end_s = seconds(window.end.unix_timestamp());
     let renew_at_s =
         pick_time(start_s, end_s, &target.leaf).context("the window ends before it starts")?;
     if renew_at_s <= now_s {

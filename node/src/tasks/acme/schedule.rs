@@ -85,7 +85,8 @@ impl Schedule {
             if !self.tracked.contains_key(name)
                 && let Some(target) = Target::find(config, name)
             {
-                let (target, advice) = (Arc::new(target), Advice::default());
+                let target = Arc::new(target);
+                let advice = Advice::default();
                 self.tracked.insert(
                     name.clone(),
                     Tracked {

@@ -141,7 +141,8 @@ impl Session {
 
     /// Returns a builder for an account whose requests have this scope.
     pub(super) fn builder(&self, scope: Scope<'_>) -> AccountBuilder {
-        let (key, is_lookup) = (scope.key(&self.acme), matches!(scope, Scope::RenewalInfo));
+        let key = scope.key(&self.acme);
+        let is_lookup = matches!(scope, Scope::RenewalInfo);
         Account::builder_with_http(Box::new(ScopedClient {
             session: self.clone(),
             key,

@@ -47,11 +47,14 @@ impl Target {
     /// Returns `None` if there is no such certificate, or no authority renews it.
     pub(crate) fn find(config: &Config, name: &Name) -> Option<Self> {
         let entry = config.certificates.get(name)?;
-        let (spec, acme) = (entry.spec.clone(), entry.spec.acme.clone()?);
+        let spec = entry.spec.clone();
+        let acme = entry.spec.acme.clone()?;
         let mut hosts = spec.hosts.clone();
         hosts.sort();
         hosts.dedup();
-        let (mut leaf, mut lifetime_s, mut due_at_s) = (String::new(), 0, 0);
+        let mut leaf = String::new();
+        let mut lifetime_s = 0;
+        let mut due_at_s = 0;
         if let Ok(info) = CertificateInfo::from_chain(&spec.chain) {
             let is_named = |host: &String| {
                 info.hosts

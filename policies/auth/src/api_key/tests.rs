@@ -65,10 +65,8 @@ fn run(plan: &Plan, doc: &str, headers: &[(&'static str, &str)]) -> Result<(), (
 #[test]
 fn deny_on_partition_refuses_all_requests_of_an_isolated_node() {
     let plan = KIT.plan().install(&config_with_keys()).unwrap();
-    let (closed, key) = (
-        r#"{"type":"api-key","on_partition":"deny","partition_after":"1h"}"#,
-        credential(1),
-    );
+    let closed = r#"{"type":"api-key","on_partition":"deny","partition_after":"1h"}"#;
+    let key = credential(1);
     let isolated = Err((Code::Unavailable, Reason::Isolated));
     assert_eq!(run(&plan, closed, &[("x-api-key", &key)]), isolated);
     // Requests without a key get the same response.
@@ -135,7 +133,8 @@ fn only_valid_keys_of_permitted_consumers_pass() {
         run(&plan, any, &[]),
         Err((Code::Unauthenticated, reasons::KEY_MISSING))
     );
-    let (one, other) = (credential(1), credential(3));
+    let one = credential(1);
+    let other = credential(3);
     let twice = run(&plan, any, &[("x-api-key", &one), ("x-api-key", &other)]);
     assert_eq!(twice, Err((Code::Unauthenticated, reasons::KEY_REPEATED)));
 }

@@ -50,7 +50,8 @@ impl Authorize {
             return Ok(());
         };
         // The first rule that matches in all fields except `scopes`, and the first that fails.
-        let (mut missing, mut failed) = (None, None);
+        let mut missing = None;
+        let mut failed = None;
         for (at, rule) in allow.iter().enumerate() {
             let has_scopes = rule.matches_scopes(exchange);
             if !has_scopes && missing.is_some() {

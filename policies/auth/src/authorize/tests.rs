@@ -54,10 +54,8 @@ fn a_rule_must_match_with_all_its_fields() {
         ),
     ] {
         let with_caller = |exchange: &mut Exchange<'_>| exchange.caller = Some(caller());
-        let (allowed, denied) = (
-            decide(json!({"allow": [rule]}), with_caller),
-            decide(json!({"deny": [rule]}), with_caller),
-        );
+        let allowed = decide(json!({"allow": [rule]}), with_caller);
+        let denied = decide(json!({"deny": [rule]}), with_caller);
         let refused = Err(Reason::RuleDenied);
         assert_eq!(
             (allowed, denied),
@@ -121,10 +119,8 @@ fn in_doubt_a_request_is_refused() {
 
 #[test]
 fn the_cause_names_the_rule_and_tells_a_failure_from_a_match() {
-    let (other, fails) = (
-        json!({"methods": ["PUT"]}),
-        json!({"when": "caller.claims.none == 'hush'"}),
-    );
+    let other = json!({"methods": ["PUT"]});
+    let fails = json!({"when": "caller.claims.none == 'hush'"});
     for (mut spec, expected) in [
         (
             json!({"deny": [other, {"groups": ["ops"]}]}),
@@ -150,7 +146,8 @@ fn the_cause_names_the_rule_and_tells_a_failure_from_a_match() {
         (json!({"deny": [fails], "shadow": true}), None),
     ] {
         spec["type"] = json!("authorize");
-        let (policy, mut cause) = (KIT.policy(&spec.to_string()).unwrap(), None);
+        let policy = KIT.policy(&spec.to_string()).unwrap();
+        let mut cause = None;
         let result = run_in(
             &KIT.plan(),
             &policy,

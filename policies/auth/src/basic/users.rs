@@ -185,10 +185,8 @@ impl Users {
             .get_or_init(|| Box::new([const { AtomicU64::new(0) }; _]));
         let slot =
             self.hasher.hash_one((name, client.map(address::network))) % penalties.len() as u64;
-        let (penalty, now_ms) = (
-            penalties.get(usize::try_from(slot).ok()?)?,
-            clock::unix_ms(),
-        );
+        let penalty = penalties.get(usize::try_from(slot).ok()?)?;
+        let now_ms = clock::unix_ms();
         if is_right == Some(false) {
             penalty.store(now_ms + PENALTY_MS, Relaxed);
         }

@@ -135,10 +135,8 @@ impl Spec {
         }
         let mut names = |field: &str, names: &[String]| header_names(field, names, violations);
         let send = self.send.as_ref().map(|send| names("send", send));
-        let (take, client_headers) = (
-            names("take", &self.take),
-            names("client_headers", &self.client_headers),
-        );
+        let take = names("take", &self.take);
+        let client_headers = names("client_headers", &self.client_headers);
         let cache = self
             .cache
             .and_then(|cache| cache.compile("cache", send.as_deref(), violations));

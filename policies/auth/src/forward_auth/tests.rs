@@ -107,7 +107,8 @@ fn the_service_decides_and_its_headers_replace_those_of_the_client() {
 
 fn copy(response: &Response<ResponseBody>) -> Response<ResponseBody> {
     let mut copy = Response::new(ResponseBody::empty());
-    (*copy.status_mut(), *copy.headers_mut()) = (response.status(), response.headers().clone());
+    *copy.status_mut() = response.status();
+    *copy.headers_mut() = response.headers().clone();
     copy
 }
 

@@ -235,10 +235,8 @@ impl Spec {
                 own_issuer(&policy, config, violations)?
             }
             IssuerSpec::Other(issuer) => {
-                let (ca, internal_url) = (
-                    self.tls.compile(violations),
-                    self.internal_url.map(Box::from),
-                );
+                let ca = self.tls.compile(violations);
+                let internal_url = self.internal_url.map(Box::from);
                 let source = KeySource {
                     ca,
                     internal_url,

@@ -86,7 +86,8 @@ fn send(policy: &CompiledPolicy, token: &str) -> Result<(), Reason> {
 
 #[test]
 fn forged_tokens_are_refused() {
-    let (signer, other) = (Signer::new(), Signer::new());
+    let signer = Signer::new();
+    let other = Signer::new();
     let policy = signer.policy(json!({}));
     let good = signer.token(json!({}));
     assert_eq!(send(&policy, &good), Ok(()));
@@ -141,10 +142,8 @@ fn forged_tokens_are_refused() {
 #[test]
 fn a_known_token_counts_only_for_the_policy_that_has_checked_it() {
     let signer = Signer::new();
-    let (shop, bank) = (
-        signer.policy(json!({})),
-        signer.policy(json!({"audience": ["bank"]})),
-    );
+    let shop = signer.policy(json!({}));
+    let bank = signer.policy(json!({"audience": ["bank"]}));
     let token = signer.token(json!({}));
     // The token is checked, found in the cache of the node, and then among the recent ones.
     for _ in 0..3 {
@@ -228,10 +227,8 @@ fn a_token_is_found_in_its_source_and_removed() {
     let signer = Signer::new();
     let sources =
         json!(["bearer", {"header": "x-token"}, {"cookie": "t"}, {"query": "access_token"}]);
-    let (policy, token) = (
-        signer.policy(json!({"in": sources})),
-        signer.token(json!({})),
-    );
+    let policy = signer.policy(json!({"in": sources}));
+    let token = signer.token(json!({}));
     let plan = KIT.plan().install(&config(&[])).unwrap();
     let send = |headers: &[(HeaderName, &str)], query: &str| {
         let prepare = |exchange: &mut Exchange<'_>| {
@@ -249,7 +246,8 @@ fn a_token_is_found_in_its_source_and_removed() {
         run_in(&plan, &policy, prepare, inspect).map_err(|refusal| refusal.reason)?;
         Ok(left)
     };
-    let (bearer, cookie) = (format!("bearer {token}"), format!("a=1; t={token}; b=2"));
+    let bearer = format!("bearer {token}");
+    let cookie = format!("a=1; t={token}; b=2");
     let own = HeaderName::from_static("x-token");
     assert_eq!(
         send(&[(AUTHORIZATION, &*bearer)], ""),
@@ -513,10 +511,8 @@ fn violations_name_their_fields() {
 #[test]
 fn a_token_without_an_audience_passes_only_if_the_policy_says_so() {
     let signer = Signer::new();
-    let (without, foreign) = (
-        signer.token(json!({"aud": null})),
-        signer.token(json!({"aud": "other"})),
-    );
+    let without = signer.token(json!({"aud": null}));
+    let foreign = signer.token(json!({"aud": "other"}));
     assert_eq!(
         send(&signer.policy(json!({})), &without),
         Err(reasons::TOKEN_AUDIENCE)

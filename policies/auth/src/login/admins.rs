@@ -190,7 +190,8 @@ impl AdminLogins {
         provider: &'a Provider,
         expected: &'a Expected,
     ) -> RelyingParty<'a> {
-        let (providers, warnings) = (&*self.providers, &self.warnings);
+        let providers = &*self.providers;
+        let warnings = &self.warnings;
         RelyingParty {
             name,
             provider,
@@ -227,10 +228,8 @@ impl AdminLogins {
         client: Option<IpAddr>,
     ) -> Result<Verified, Failure> {
         let (name, sso) = select(config, name, jwt)?;
-        let (provider, expected) = (
-            self.providers.watch(source(sso)),
-            expected(sso, &sso.audience),
-        );
+        let provider = self.providers.watch(source(sso));
+        let expected = expected(sso, &sso.audience);
         let check = |claims: &Claims| match is_refresh_or_event(&claims.0) {
             true => Err(crate::reasons::TOKEN_UNSUPPORTED),
             false => claims.check(&expected, clock::unix_s()).map(drop),
@@ -264,10 +263,8 @@ impl AdminLogins {
             None => Credentials::public(&own.id),
         };
         let provider = self.providers.watch(source(sso));
-        let (expected, scopes) = (
-            expected(sso, std::slice::from_ref(&own.id)),
-            sso.scopes.join(" "),
-        );
+        let expected = expected(sso, std::slice::from_ref(&own.id));
+        let scopes = sso.scopes.join(" ");
         let party = RelyingParty {
             scopes: &scopes,
             ..self.party(name, &provider, &expected)

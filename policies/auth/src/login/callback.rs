@@ -42,8 +42,10 @@ impl Login {
             let value = parameter(exchange.query.as_deref(), name)?;
             String::from_utf8(value.into_owned()).ok()
         };
-        let (sealed, code, error, issuer) =
-            (field("state"), field("code"), field("error"), field("iss"));
+        let sealed = field("state");
+        let code = field("code");
+        let error = field("error");
+        let issuer = field("iss");
         let Some(sealed) = sealed else {
             // Providers also redirect to this path after a logout.
             return Ok(Verdict::respond(page::logged_out()));
@@ -87,7 +89,8 @@ impl Login {
             ) else {
                 return Err(page::unavailable());
             };
-            let (client, redirect_uri) = (exchange.client.single(), login.callback_url(&site));
+            let client = exchange.client.single();
+            let redirect_uri = login.callback_url(&site);
             let code = AuthorizationCode {
                 code,
                 redirect_uri: &redirect_uri,

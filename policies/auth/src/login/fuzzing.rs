@@ -22,7 +22,8 @@ impl Logins {
     /// Creates the key.
     #[must_use]
     pub fn new() -> Option<Self> {
-        let (policy, value) = (Name::new("shop").ok()?, Secret("5a".repeat(32)));
+        let policy = Name::new("shop").ok()?;
+        let value = Secret("5a".repeat(32));
         let cookies = Cookies::new(&policy, None);
         let key = RotatingKey {
             policy,

@@ -45,7 +45,8 @@ impl Login {
             RevokedTokens::Token(open.session.id.to_string()),
             exchange.now_s(),
         );
-        let (login, id_token) = (self.clone(), open.session.id_token());
+        let login = self.clone();
+        let id_token = open.session.id_token();
         Ok(Verdict::wait(async move {
             let is_stored = login.providers.revoke(revocation).await;
             move |exchange: &mut Exchange<'_>| login.finish_logout(exchange, id_token, is_stored)
@@ -89,10 +90,8 @@ impl Login {
     /// Returns the parameters for the logout at the provider (OpenID Connect RP-Initiated Logout 1.0,
     /// section 2). The person returns to `back`.
     fn logout_query(&self, back: &str, id_token: Option<&str>) -> String {
-        let (client, back) = (
-            percent::encode_component(&self.client_id),
-            percent::encode_component(back),
-        );
+        let client = percent::encode_component(&self.client_id);
+        let back = percent::encode_component(back);
         // Cognito publishes the endpoint, but rejects the standard parameters.
         if self.expected.issuer.contains("cognito-idp.") {
             return format!("client_id={client}&logout_uri={back}");
@@ -120,7 +119,9 @@ impl Login {
         let token = parameter(form, "logout_token")
             .and_then(|text| String::from_utf8(text.into_owned()).ok());
         let token = token.ok_or_else(invalid_token)?;
-        let (login, client, now_s) = (self.clone(), exchange.client.single(), exchange.now_s());
+        let login = self.clone();
+        let client = exchange.client.single();
+        let now_s = exchange.now_s();
         Ok(Verdict::wait(async move {
             let check = |claims: &Claims| login.check_logout_claims(claims, now_s).map(drop);
             let checked = login
@@ -143,7 +144,8 @@ impl Login {
                     Err(identity::unavailable(Reason::KeysUnavailable, text))
                 }
                 Err(reason) => {
-                    let (policy, reason) = (login.identity.name(), reason.as_str());
+                    let policy = login.identity.name();
+                    let reason = reason.as_str();
                     if login.warnings.logout.admit() {
                         tracing::warn!(%policy, reason, "refused a logout token");
                     }

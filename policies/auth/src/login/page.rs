@@ -28,7 +28,8 @@ fn html(title: &str, text: &str, again: &str) -> Bytes {
 
 /// Returns a page that ends with this markup.
 fn html_with_markup(title: &str, text: &str, markup: &str) -> Bytes {
-    let (title, text) = (html::escape(title), html::escape(text));
+    let title = html::escape(title);
+    let text = html::escape(text);
     Bytes::from(format!(
         "<!doctype html>\n<html lang=\"en\"><meta charset=\"utf-8\">\
          <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\"><title>{title}</title>\n\

@@ -87,7 +87,8 @@ impl Login {
             return self.admit_without_provider(exchange, open);
         };
         let refresh = TokenRefresh::new(&self.provider.source, &self.credentials, token, expires_s);
-        let (id, client) = (refresh.id(), exchange.client.single());
+        let id = refresh.id();
+        let client = exchange.client.single();
         let answer = self
             .refreshes
             .answers

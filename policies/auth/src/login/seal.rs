@@ -95,10 +95,8 @@ impl Sealer {
         rand::fill(&mut nonce).ok()?;
         let mut sealed = [&key.id[..], &nonce, text].concat();
         let (_, body) = sealed.split_at_mut(KEY_ID_BYTES + NONCE_LEN);
-        let (nonce, host) = (
-            Nonce::assume_unique_for_key(nonce),
-            Aad::from(host.as_bytes()),
-        );
+        let nonce = Nonce::assume_unique_for_key(nonce);
+        let host = Aad::from(host.as_bytes());
         let tag = key
             .keys
             .get(purpose as usize)?
@@ -117,10 +115,8 @@ impl Sealer {
         let (id, rest) = sealed.split_first_chunk::<KEY_ID_BYTES>()?;
         let (nonce, body) = rest.split_first_chunk::<NONCE_LEN>()?;
         let mut text = body.to_vec();
-        let (nonce, host) = (
-            Nonce::assume_unique_for_key(*nonce),
-            Aad::from(host.as_bytes()),
-        );
+        let nonce = Nonce::assume_unique_for_key(*nonce);
+        let host = Aad::from(host.as_bytes());
         let opened = self
             .key(id)?
             .keys

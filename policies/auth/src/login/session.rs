@@ -139,7 +139,8 @@ impl Session {
         if let Some((claims, token_parts)) = read_claims(&grant, rules) {
             let before = read_sid(&self.claims).or(self.earlier_sid.take());
             self.earlier_sid = before.filter(|_| read_sid(&claims).is_none());
-            (self.claims, self.token_parts) = (claims, token_parts);
+            self.claims = claims;
+            self.token_parts = token_parts;
         }
         let before = self.tokens.take().and_then(|tokens| tokens.refresh);
         grant.refresh_token = grant.refresh_token.or(before);

@@ -205,7 +205,8 @@ impl Spec {
     ) -> Option<Login> {
         let name = context.name;
         self.check(violations);
-        let (idle_s, max_s) = (self.session.idle.as_secs(), self.session.lifetime.as_secs());
+        let idle_s = self.session.idle.as_secs();
+        let max_s = self.session.lifetime.as_secs();
         let ca = self.tls.compile(violations);
         let parameters = encode_parameters(
             &self.parameters,

@@ -107,7 +107,8 @@ impl Login {
         attempt: u8,
     ) -> Result<Verdict, Refusal> {
         self.with_endpoints(exchange, move |login, exchange, endpoints| {
-            let (now_s, site) = (exchange.now_s(), Site::new(exchange).ok_or_else(page::unavailable)?);
+            let now_s = exchange.now_s();
+            let site = Site::new(exchange).ok_or_else(page::unavailable)?;
             let known = login.browser(exchange);
             let is_new = known.is_none();
             let browser = known.unwrap_or_else(|| Browser { id: random_id(), since_s: now_s, logins: 0 });
@@ -156,13 +157,12 @@ impl Login {
 
     /// Counts a successful login of this browser. Returns the cookie with the number.
     pub(super) fn count_login(&self, exchange: &Exchange<'_>) -> Option<HeaderValue> {
-        let (now_s, site, mut browser) = (
-            exchange.now_s(),
-            Site::new(exchange)?,
-            self.browser(exchange)?,
-        );
+        let now_s = exchange.now_s();
+        let site = Site::new(exchange)?;
+        let mut browser = self.browser(exchange)?;
         if now_s.saturating_sub(browser.since_s) >= ATTEMPTS_S {
-            (browser.since_s, browser.logins) = (now_s, 0);
+            browser.since_s = now_s;
+            browser.logins = 0;
         }
         browser.logins = browser.logins.saturating_add(1);
         self.browser_cookie(&site, now_s, &browser)

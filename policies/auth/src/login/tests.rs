@@ -28,7 +28,8 @@ fn sealer(used_from_s: &[u64], issuer: &str) -> Sealer {
 
 #[test]
 fn a_sealed_text_can_only_be_read_for_its_purpose_host_and_provider() {
-    let (one, other_node) = (sealer(&[1], "https://a"), sealer(&[1, 50], "https://a"));
+    let one = sealer(&[1], "https://a");
+    let other_node = sealer(&[1, 50], "https://a");
     let sealed = one
         .seal(Purpose::Session, "shop.example", 10, b"ann")
         .unwrap();
@@ -74,7 +75,8 @@ fn a_sealed_text_can_only_be_read_for_its_purpose_host_and_provider() {
 
 #[test]
 fn a_new_key_is_used_from_its_time_and_old_texts_stay_readable() {
-    let (before, after) = (sealer(&[1], "https://a"), sealer(&[1, 50], "https://a"));
+    let before = sealer(&[1], "https://a");
+    let after = sealer(&[1, 50], "https://a");
     let old = after.seal(Purpose::State, "h", 49, b"old").unwrap();
     let new = after.seal(Purpose::State, "h", 50, b"new").unwrap();
     assert!(before.open(Purpose::State, "h", &old).is_some());

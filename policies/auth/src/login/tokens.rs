@@ -181,7 +181,8 @@ impl RelyingParty<'_> {
         if error == "invalid_grant" || (is_refused && !GENERAL_ERRORS.contains(&&*error)) {
             return Err(GrantProblem::Ended);
         }
-        let (policy, status) = (self.name, response.status().as_u16());
+        let policy = self.name;
+        let status = response.status().as_u16();
         if self.warnings.admit() {
             tracing::warn!(%policy, status, error, "the identity provider grants no tokens; check the client and its secret");
         }
@@ -220,7 +221,8 @@ impl RelyingParty<'_> {
     }
 
     pub(super) fn invalid(&self, reason: Reason) -> GrantProblem {
-        let (policy, reason) = (self.name, reason.as_str());
+        let policy = self.name;
+        let reason = reason.as_str();
         if self.warnings.admit() {
             tracing::warn!(%policy, reason, "the ID token of the identity provider can't be used");
         }
@@ -252,10 +254,8 @@ impl RelyingParty<'_> {
         client: Option<IpAddr>,
         is_refresh: bool,
     ) -> Option<Bytes> {
-        let (url, token) = (
-            self.provider.endpoints()?.userinfo.clone()?,
-            grant.access_token.as_ref()?,
-        );
+        let url = self.provider.endpoints()?.userinfo.clone()?;
+        let token = grant.access_token.as_ref()?;
         let mut authorization = HeaderValue::try_from(format!("Bearer {token}")).ok()?;
         authorization.set_sensitive(true);
         let ask = || {
@@ -281,7 +281,8 @@ impl RelyingParty<'_> {
             .and_then(subject)
             .is_none_or(|one| Some(one) != subject(claims))
         {
-            let (policy, status) = (self.name, response.status().as_u16());
+            let policy = self.name;
+            let status = response.status().as_u16();
             tracing::warn!(%policy, status, "the identity provider does not return the user's claims");
             return None;
         }

@@ -77,10 +77,8 @@ impl fmt::Debug for Credentials {
 impl Credentials {
     /// Creates the credentials. Without a method, the provider's discovery document decides.
     pub(crate) fn new(id: &str, secret: &str, method: Option<ClientMethod>) -> Self {
-        let (id, secret) = (
-            percent::encode_component(id).to_string(),
-            percent::encode_component(secret).to_string(),
-        );
+        let id = percent::encode_component(id).to_string();
+        let secret = percent::encode_component(secret).to_string();
         Self {
             authorization: format!("Basic {}", STANDARD.encode(format!("{id}:{secret}"))),
             fields: format!("&client_id={id}&client_secret={secret}"),
@@ -131,7 +129,8 @@ mod tests {
 
     #[test]
     fn the_secret_is_in_the_header_unless_the_config_or_the_provider_wants_the_form() {
-        let (basic, post) = ("client_secret_basic", "client_secret_post");
+        let basic = "client_secret_basic";
+        let post = "client_secret_post";
         for (method, offered, is_in_form) in [
             (None, None, false),
             (None, Some(vec![post, basic]), false),

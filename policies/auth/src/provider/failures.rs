@@ -58,7 +58,8 @@ impl Failures {
             .remove(&url)
             .map_or(0, |streak| streak.count);
         if let Some(error) = error {
-            let (count, last_error) = (before.saturating_add(1), hide_in_urls(&error));
+            let count = before.saturating_add(1);
+            let last_error = hide_in_urls(&error);
             known.endpoints.insert(
                 url,
                 Streak {

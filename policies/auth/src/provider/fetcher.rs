@@ -104,7 +104,8 @@ impl Providers {
         node.token_source = Some(providers.clone());
         node.state.insert(providers);
         let metrics = ProviderMetrics::new(node.registry)?;
-        let (client, mut shutdown) = (node.http_client.clone(), node.shutdown.clone());
+        let client = node.http_client.clone();
+        let mut shutdown = node.shutdown.clone();
         let directory = node.data.map(|data| data.join("keys"));
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
@@ -139,7 +140,8 @@ async fn run(mut tasks: ProviderTasks, client: HttpClient, store: Store, metrics
         store,
         metrics,
     });
-    let (mut providers, mut requests) = (FuturesUnordered::new(), FuturesUnordered::new());
+    let mut providers = FuturesUnordered::new();
+    let mut requests = FuturesUnordered::new();
     let mut own_tokens = FuturesUnordered::new();
     loop {
         tokio::select! {
@@ -198,7 +200,8 @@ async fn refresh_periodically(fetcher: Rc<Fetcher>, provider: Weak<Provider>) {
     let Some(first) = provider.upgrade() else {
         return;
     };
-    let (source, wake) = (first.source.clone(), first.wake.clone());
+    let source = first.source.clone();
+    let wake = first.wake.clone();
     let age = fetcher.load(&first, &mut known);
     drop(first);
     if let Some(left) = age.and_then(|age| INTERVAL.checked_sub(age)) {
@@ -225,7 +228,8 @@ impl Fetcher {
     /// Sends a form to a provider, and counts the request.
     async fn post(&self, request: ProviderRequest) -> Result<Response<Bytes>, FetchError> {
         let issuer = request.source.issuer.clone();
-        let (url, failures) = (request.url.clone(), request.failures.clone());
+        let url = request.url.clone();
+        let failures = request.failures.clone();
         let response = self.client.post(request).await;
         // These are no failures of the provider: any client can cause them with an invalid or huge token.
         let is_answer = |status: StatusCode| {
@@ -328,11 +332,9 @@ impl Fetcher {
         {
             return;
         }
-        let (store, source, documents) = (
-            self.store.clone(),
-            provider.source.clone(),
-            known.documents.clone(),
-        );
+        let store = self.store.clone();
+        let source = provider.source.clone();
+        let documents = known.documents.clone();
         let save = move || store.save(&source, &documents, clock::unix_s());
         let saving = tokio::task::spawn_blocking(move || drop(panics::catch(save)));
         let _ = tokio::time::timeout(SAVE_TIMEOUT, known.saving.insert(saving)).await;

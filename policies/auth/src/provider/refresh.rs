@@ -157,7 +157,8 @@ impl Providers {
     /// Refreshes tokens at the provider, or returns its last answer. Returns `None` if the provider does
     /// not answer in time.
     async fn refresh_here(self: &Arc<Self>, refresh: TokenRefresh) -> Option<Arc<Response<Bytes>>> {
-        let (id, providers) = (refresh.id(), self.clone());
+        let id = refresh.id();
+        let providers = self.clone();
         let answer = ask_once(&self.refreshed, id, || async move {
             let response = providers.send_refresh(refresh).await;
             // Other answers are temporary failures, and must not be cached.

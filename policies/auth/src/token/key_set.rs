@@ -144,7 +144,9 @@ impl KeySet {
         if document.keys.len() > KEYS_MAX {
             return Err(KeySetError::TooManyKeys(document.keys.len()));
         }
-        let (mut keys, mut skipped, mut known) = (Vec::new(), Vec::new(), HashSet::new());
+        let mut keys = Vec::new();
+        let mut skipped = Vec::new();
+        let mut known = HashSet::new();
         for (index, value) in document.keys.into_iter().enumerate() {
             let id = value.get("kid").and_then(Value::as_str).map(str::to_owned);
             let read =
@@ -314,7 +316,8 @@ impl Jwk {
     }
 
     fn rsa(&self) -> Result<Vec<(Algorithm, DecodingKey)>, &'static str> {
-        let (n, e) = (number(&self.n)?, number(&self.e)?);
+        let n = number(&self.n)?;
+        let e = number(&self.e)?;
         let bits = n
             .first()
             .map_or(0, |first| 8 * n.len() - first.leading_zeros() as usize);

@@ -154,7 +154,8 @@ pub(crate) fn parse_seconds(value: &[u8]) -> Option<u32> {
 /// Splits the first member from a list. Commas in quotes are not separators. Returns `None` as the
 /// member if a quote is not closed.
 fn split_member(list: &[u8]) -> (Option<&[u8]>, &[u8]) {
-    let (mut is_quoted, mut is_escaped) = (false, false);
+    let mut is_quoted = false;
+    let mut is_escaped = false;
     for (at, byte) in list.iter().enumerate() {
         match byte {
             _ if is_escaped => is_escaped = false,

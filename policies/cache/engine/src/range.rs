@@ -71,7 +71,8 @@ fn parse(line: &str, length: u64) -> Option<Part> {
         },
         (first, "") => number(first)?..length,
         (first, last) => {
-            let (first, last) = (number(first)?, number(last)?);
+            let first = number(first)?;
+            let last = number(last)?;
             if last < first {
                 return None;
             }

@@ -87,7 +87,8 @@ pub fn fits(
     language: Option<&str>,
     request: &HeaderMap,
 ) -> bool {
-    let (mut stored, mut value) = (selected_by, Vec::new());
+    let mut stored = selected_by;
+    let mut value = Vec::new();
     names.iter().all(|name| {
         value.clear();
         write_values(std::slice::from_ref(name), request, &mut value);
@@ -202,7 +203,8 @@ mod tests {
 
     #[test]
     fn different_values_have_different_bytes() {
-        let (a, b) = (HeaderName::from_static("a"), HeaderName::from_static("b"));
+        let a = HeaderName::from_static("a");
+        let b = HeaderName::from_static("b");
         let both = [a.clone(), b];
         let all = [
             values(&both, &[]),

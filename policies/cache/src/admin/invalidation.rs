@@ -68,7 +68,8 @@ fn apply(cache: &NodeCache, purges: &[Purge]) {
 
 /// Announces the pages that clients of this node have changed.
 async fn announce(cluster: Arc<dyn Cluster>, mut changed: mpsc::Receiver<Mark>) {
-    let (permits, mut batch) = (Arc::new(Semaphore::new(ANNOUNCEMENTS_MAX)), Vec::new());
+    let permits = Arc::new(Semaphore::new(ANNOUNCEMENTS_MAX));
+    let mut batch = Vec::new();
     while changed.recv_many(&mut batch, BATCH_MAX).await > 0 {
         let marks: HashSet<Mark> = batch.drain(..).collect();
         let purges = marks.into_iter().map(|mark| Purge {

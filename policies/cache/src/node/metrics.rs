@@ -87,8 +87,9 @@ impl NodeCache {
         for (outcome, count) in policies.iter().flat_map(|(_, counts)| counts.requests()) {
             *requests.entry(outcome.to_owned()).or_default() += count;
         }
-        let (bytes, pages, evictions) =
-            (self.store.bytes(), self.store.len(), self.store.evictions());
+        let bytes = self.store.bytes();
+        let pages = self.store.len();
+        let evictions = self.store.evictions();
         model::api::CacheUsage {
             bytes,
             bytes_max: self.bytes_max,

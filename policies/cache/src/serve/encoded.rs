@@ -79,8 +79,11 @@ impl EncodedBodies for StoredForms {
             return body;
         };
         self.content.encoded.insert(form, encoded.clone());
-        let (cache, key, content) = (self.cache.clone(), self.key.clone(), self.content.clone());
-        let (memory, bytes_max) = (cache.memory.reserve(None), self.bytes_max);
+        let cache = self.cache.clone();
+        let key = self.key.clone();
+        let content = self.content.clone();
+        let memory = cache.memory.reserve(None);
+        let bytes_max = self.bytes_max;
         spawn(Operation::Background, async move {
             match panics::catch_future(encoded.fill(body, bytes_max, memory)).await {
                 Ok(Ok(())) => cache.update_weight(&key),

@@ -106,7 +106,8 @@ impl ResponseHook for StoreResponse {
         let mut is_from_target = facts.problem.is_none() && !facts.is_from_policy;
         if let Some(repeated) = self.repeated.take() {
             self.is_validation = false;
-            (*response, is_from_target) = (repeated.response, repeated.is_from_target);
+            *response = repeated.response;
+            is_from_target = repeated.is_from_target;
         }
         if let Some(stale) = self.stale_for_error(response.status(), now_ms)
             && let Some(mut answer) = stale.respond(&self.method, &self.headers, now_ms)
@@ -115,7 +116,8 @@ impl ResponseHook for StoreResponse {
             if self.is_in_background {
                 *answer.body_mut() = ResponseBody::empty();
             }
-            let (status, target) = (answer.status(), response.status());
+            let status = answer.status();
+            let target = response.status();
             *response = answer;
             facts.has_recovered.set(true);
             self.finish(
@@ -432,10 +434,8 @@ impl StoreResponse {
         accepted: Accepted,
         now_ms: u64,
     ) {
-        let (memory, bytes_max) = (
-            self.policy.node.memory.reserve(None),
-            self.policy.settings.bytes_max,
-        );
+        let memory = self.policy.node.memory.reserve(None);
+        let bytes_max = self.policy.settings.bytes_max;
         let content = Content::arriving(response.body().size_hint().exact());
         let entry = self.entry(
             response.status(),
@@ -462,11 +462,9 @@ impl StoreResponse {
             self.policy.offer_encoded(&self.request, &entry, response);
         }
         self.notify(Progress::Found(entry.clone()));
-        let (cache, key, fetch) = (
-            self.policy.node.clone(),
-            mem::take(&mut self.request.key),
-            self.fetch.take(),
-        );
+        let cache = self.policy.node.clone();
+        let key = mem::take(&mut self.request.key);
+        let fetch = self.fetch.take();
         spawn(Operation::Background, async move {
             match content.fill(body, bytes_max, memory).await {
                 Ok(()) => cache.insert(&key, entry),

@@ -40,7 +40,8 @@ impl fmt::Debug for Repeated {
 impl Repeat {
     /// Prepares a copy of the request without conditional headers.
     pub(super) fn prepare(policy: &Cache, exchange: &Exchange<'_>) -> Self {
-        let (mut headers, response) = (exchange.headers.clone(), Rc::default());
+        let mut headers = exchange.headers.clone();
+        let response = Rc::default();
         update::remove_conditions(&mut headers);
         let hook = Box::new(TakeResponse(Rc::clone(&response)));
         Self {

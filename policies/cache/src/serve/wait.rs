@@ -86,7 +86,8 @@ impl Cache {
         request: &mut Request,
         progress: Progress,
     ) -> Option<Verdict> {
-        let (now_ms, purges) = (clock::unix_ms(), &self.node.purges);
+        let now_ms = clock::unix_ms();
+        let purges = &self.node.purges;
         let (entry, outcome, status) = match progress {
             Progress::Found(entry) | Progress::Failed(entry) if !entry.fits(exchange.headers) => {
                 request.other = Some(entry);

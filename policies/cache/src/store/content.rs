@@ -192,7 +192,8 @@ impl Content {
                         arriving.readers.push(None);
                         arriving.readers.len() - 1
                     });
-                (arriving.readers[slot], reader.slot) = (Some((start, None)), Some(slot));
+                arriving.readers[slot] = Some((start, None));
+                reader.slot = Some(slot);
             }
         }
         Some(reader)
@@ -238,7 +239,8 @@ impl Content {
             return Err(Unstorable::Incomplete);
         }
         if let Some(reason) = arriving.passing {
-            (arriving.end, arriving.memory) = (Some(End::Whole), Some(memory));
+            arriving.end = Some(End::Whole);
+            arriving.memory = Some(memory);
             return Err(reason);
         }
         let parts = merge_small_parts(std::mem::take(&mut arriving.parts));
@@ -359,7 +361,8 @@ fn merge_small_parts(parts: VecDeque<Part>) -> Box<[Part]> {
         return parts.into_iter().collect();
     }
     let mut joined = Vec::with_capacity(length.div_ceil(PART_BYTES_MAX));
-    let (mut start, mut size) = (0, length.min(PART_BYTES_MAX));
+    let mut start = 0;
+    let mut size = length.min(PART_BYTES_MAX);
     let mut buffer = Vec::with_capacity(size);
     for (_, mut part) in parts {
         while !part.is_empty() {

@@ -183,7 +183,8 @@ impl Entry {
             None => self.content.whole()?,
         };
         let mut response = Response::new(body);
-        (*response.status_mut(), *response.headers_mut()) = (status, headers);
+        *response.status_mut() = status;
+        *response.headers_mut() = headers;
         Some(response)
     }
 }

@@ -249,7 +249,8 @@ impl Immediate {
             );
         }
         let mut response = Response::new(ResponseBody::full(self.body));
-        (*response.status_mut(), *response.headers_mut()) = (self.status, self.headers);
+        *response.status_mut() = self.status;
+        *response.headers_mut() = self.headers;
         if response.headers().contains_key(header::SET_COOKIE) {
             make_private(&mut response);
         }

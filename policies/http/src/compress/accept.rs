@@ -15,7 +15,9 @@ pub(super) type Accepted = SmallVec<[Encoding; ENCODINGS.len()]>;
 /// Without the header, nothing is compressed. Compression would be permitted, but such clients
 /// rarely support it.
 pub(super) fn accepted_encodings(request: &HeaderMap, offered: &[Encoding]) -> Accepted {
-    let (mut named, mut others, mut identity) = ([None; ENCODINGS.len()], None, None);
+    let mut named = [None; ENCODINGS.len()];
+    let mut others = None;
+    let mut identity = None;
     for value in request.get_all(header::ACCEPT_ENCODING) {
         for (coding, weight) in weight::elements(value.as_bytes()) {
             if coding == b"*" {

@@ -109,7 +109,9 @@ fn next(body: &mut ResponseBody) -> Option<Result<Frame<Bytes>, BodyError>> {
 
 /// Returns the complete body and its trailers.
 fn read(response: Response<ResponseBody>) -> (Vec<u8>, Option<HeaderMap>) {
-    let (mut body, mut all, mut trailers) = (response.into_body(), Vec::new(), None);
+    let mut body = response.into_body();
+    let mut all = Vec::new();
+    let mut trailers = None;
     while let Some(frame) = next(&mut body) {
         match frame.unwrap().into_data() {
             Ok(data) => all.extend_from_slice(&data),
@@ -277,7 +279,8 @@ fn available_data_is_sent_while_the_target_pauses() {
         let script = vec![data(events[0]), None, None, data(events[1]), None, None];
         let response = compress_for(encoding, response("text/event-stream", script));
         assert_eq!(header_of(&response, "content-encoding"), encoding);
-        let (mut body, mut all) = (response.into_body(), Vec::new());
+        let mut body = response.into_body();
+        let mut all = Vec::new();
         for event in 1..=2 {
             // The first poll only gives the source a chance to deliver more.
             assert!(
@@ -308,7 +311,8 @@ fn compressing_a_long_body_lets_other_tasks_run() {
     let mut body = compress_for("gzip", response("text/plain", vec![data(&bytes)])).into_body();
     let woken = Arc::new(Woken::default());
     let waker = Waker::from(woken.clone());
-    let (mut pending, mut all) = (0, Vec::new());
+    let mut pending = 0;
+    let mut all = Vec::new();
     loop {
         match Pin::new(&mut body).poll_frame(&mut Cx::from_waker(&waker)) {
             Poll::Pending => pending += 1,

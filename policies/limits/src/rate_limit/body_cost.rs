@@ -109,7 +109,8 @@ impl BodyCost {
             && !usage.is_empty()
         {
             self.warning.call_once(|| {
-                let (field, members) = (format!("{}.value", self.path), usage.names().join(", "));
+                let field = format!("{}.value", self.path);
+                let members = usage.names().join(", ");
                 tracing::warn!(field, %failure, members, "a cost can't be calculated from the usage of a response, so the reservation stays; check the expression");
             });
         }

@@ -122,7 +122,8 @@ impl Calendar {
         };
         let ends = begins.checked_add(length).ok()?;
         // In some time zones a day starts after midnight, when clocks go forward.
-        let (begins, ends) = (begins.start_of_day().ok()?, ends.start_of_day().ok()?);
+        let begins = begins.start_of_day().ok()?;
+        let ends = ends.start_of_day().ok()?;
         let us = |at: &Zoned| u64::try_from(at.timestamp().as_microsecond()).ok();
         // Periods are longer than an hour, so each has a unique number.
         let number = u32::try_from(begins.timestamp().as_second().div_euclid(HOUR_S)).ok()?;

@@ -49,7 +49,8 @@ pub(super) struct PolicyHeader {
 impl PolicyHeader {
     /// Builds the template. `is_partitioned` adds the placeholders.
     pub(super) fn new(limits: &[Limit], is_partitioned: bool) -> Self {
-        let (mut text, mut placeholders) = (Vec::new(), Vec::new());
+        let mut text = Vec::new();
+        let mut placeholders = Vec::new();
         for limit in limits {
             begin_item(&mut text, limit);
             text.extend(format!(";q={}", limit.quota()).bytes());

@@ -54,7 +54,8 @@ impl Meter {
             Cost::Body(cost) => Some((cost.clone(), cost.copy_request(exchange))),
             _ => None,
         };
-        let (client, report) = (exchange.client.single(), exchange.hooks.claim_cost());
+        let client = exchange.client.single();
+        let report = exchange.hooks.claim_cost();
         exchange.hooks.on_target_response(|delivery| Self {
             expressions,
             reservations,
@@ -114,7 +115,8 @@ impl ResponseHook for Meter {
         if !self.delivery.has_reached_target() || facts.is_failure || facts.problem.is_some() {
             return;
         }
-        let (status, format) = (response.status(), readable_format(response));
+        let status = response.status();
+        let format = readable_format(response);
         let hides_usage = self.estimate.hides_usage && format == Some(Format::Events);
         let sources = self
             .expressions

@@ -101,9 +101,11 @@ impl ReservingLimit {
 
     /// Begins the reservations in all limits, so that the request waits for other nodes only once.
     fn reserve(&self, claim: Claim, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
-        let (limits, amount) = (&self.policy.limits, claim.estimate.amount);
+        let limits = &self.policy.limits;
+        let amount = claim.estimate.amount;
         if let Some(at) = limits.iter().position(|limit| amount > limit.quota()) {
-            let (limit, unit) = (limits[at].quota(), unit(&limits[at]));
+            let limit = limits[at].quota();
+            let unit = unit(&limits[at]);
             let text = format!(
                 "The request may cost {amount}{unit}, which is more than the whole limit of {limit}. \
                  Send a smaller one, or ask for less output."
@@ -206,7 +208,8 @@ impl ReservingLimit {
             return Ok(Verdict::Pass);
         }
         let limit = &self.policy.limits[at];
-        let (amount, unit) = (claim.estimate.amount, unit(limit));
+        let amount = claim.estimate.amount;
+        let unit = unit(limit);
         let text = match amount {
             0 => "The limit is used up.".to_owned(),
             _ => format!(

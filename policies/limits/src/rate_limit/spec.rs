@@ -351,7 +351,8 @@ impl<A> Spec<A> {
     where
         A: CompileLimit,
     {
-        let (name, mut violations) = (context.name, Violations::default());
+        let name = context.name;
+        let mut violations = Violations::default();
         let by = partition::compile(self.by, "by", &mut violations);
         let scope = self.scope.compile(self.on_partition, &mut violations);
         let policy = PolicyId::from_name(name.as_str());

@@ -105,10 +105,8 @@ impl Estimate {
             Endpoint::Media => return Ok(Some(Self::from_amount(default))),
             _ => {}
         }
-        let (body, path) = (
-            RequestBody::new(exchange)?,
-            exchange.path.to_ascii_lowercase(),
-        );
+        let body = RequestBody::new(exchange)?;
+        let path = exchange.path.to_ascii_lowercase();
         if body.is_on("background") || path.contains("/batches") {
             return Err(uncountable("a batch or a background response"));
         }
@@ -123,7 +121,8 @@ impl Estimate {
         } else {
             endpoint.maximum_fields()
         };
-        let (choices, maximum) = (body.choices(), body.maximum(fields, default));
+        let choices = body.choices();
+        let maximum = body.maximum(fields, default);
         let output = if endpoint == Endpoint::Embeddings {
             0
         } else {
@@ -150,12 +149,11 @@ impl Estimate {
 
     /// Returns the final cost. `is_final` says that `usage` is from a whole response.
     pub(super) fn settle(self, usage: &Usage, passed: &OutputCounter, is_final: bool) -> u32 {
-        let (input, output) = (largest_sum(usage, INPUTS), largest_sum(usage, OUTPUTS));
+        let input = largest_sum(usage, INPUTS);
+        let output = largest_sum(usage, OUTPUTS);
         let total = largest_sum(usage, &[&["total_tokens"]]);
-        let (total, text) = (
-            if total > 0 { total } else { input + output },
-            passed.tokens(),
-        );
+        let total = if total > 0 { total } else { input + output };
+        let text = passed.tokens();
         // The usage must cover the output.
         if total > 0 && is_final && !usage.is_initial && (text == 0 || total > input) {
             // llama.cpp reports the usage of only one of several choices or prompts.

@@ -25,7 +25,8 @@ impl BodyFilter for HideUsage {
 
     fn data(&mut self, data: Bytes) -> Result<Bytes, BodyError> {
         let text = [self.pending.as_slice(), &data[..]].concat();
-        let (mut rest, mut output) = (text.as_slice(), Vec::with_capacity(text.len()));
+        let mut rest = text.as_slice();
+        let mut output = Vec::with_capacity(text.len());
         let too_large = |rest: &[u8]| (rest.len() > EVENT_BYTES_MAX).then_some(rest.len());
         while let Some(end) = events::first_end(b'\n', rest).or_else(|| too_large(rest)) {
             if end > EVENT_BYTES_MAX || !has_only_usage(&rest[..end]) {
@@ -93,7 +94,8 @@ mod tests {
         for choice in ["", r#"{"index":0,"delta":{}}"#] {
             let stream = format!("{kept}data: {{\"choices\":[{choice}],{usage}}}\n\ndata: [DONE]");
             for size in 1..stream.len() {
-                let (mut filter, mut output) = (HideUsage::default(), Vec::new());
+                let mut filter = HideUsage::default();
+                let mut output = Vec::new();
                 for chunk in stream.as_bytes().chunks(size) {
                     output.extend_from_slice(&filter.data(Bytes::copy_from_slice(chunk)).unwrap());
                 }

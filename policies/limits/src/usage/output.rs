@@ -47,10 +47,13 @@ impl OutputCounter {
             match (self.open, byte) {
                 // No string of JSON has a line end, but a comment in a stream can have an unpaired quote.
                 (Some(_), b'"' | b'\n') if !is_escaped => {
-                    (self.tokens, self.open, self.is_text) = (self.tokens(), None, false);
+                    self.tokens = self.tokens();
+                    self.open = None;
+                    self.is_text = false;
                 }
                 (Some(length), _) => {
-                    (self.open, self.is_escaped) = (Some(length + 1), byte == b'\\' && !is_escaped);
+                    self.open = Some(length + 1);
+                    self.is_escaped = byte == b'\\' && !is_escaped;
                     if self.name.len() < NAME_BYTES_MAX {
                         self.name.push(byte);
                     }

@@ -145,7 +145,8 @@ fn the_merged_usage_is_limited() {
 
 /// Reads a stream line by line, as the standard describes it, and parses every event.
 fn reference(body: &str) -> serde_json::Value {
-    let (mut usage, mut data) = (serde_json::Map::new(), String::new());
+    let mut usage = serde_json::Map::new();
+    let mut data = String::new();
     for line in body.replace("\r\n", "\n").split(['\r', '\n']).chain([""]) {
         if let Some(value) = line.strip_prefix("data:") {
             data.extend([value, "\n"]);

@@ -136,7 +136,8 @@ impl Body {
             Ok(found) => found,
             Err(expected) => return vec![Violation::new("headers.content-type", expected)],
         };
-        let (mut violations, mut values) = (Vec::new(), Values::default());
+        let mut violations = Vec::new();
+        let mut values = Values::default();
         let schema = own.schema.as_deref().unwrap_or_default();
         let added = match format {
             Format::Other => return Vec::new(),

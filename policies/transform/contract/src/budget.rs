@@ -56,7 +56,8 @@ pub(crate) struct Meter<'b> {
 
 impl<'b> Meter<'b> {
     pub(crate) fn new(budget: &'b dyn Budget, message_bytes: usize) -> Self {
-        let (steps, next_query) = (Cell::new(0), Cell::new(STEPS_BETWEEN_QUERIES));
+        let steps = Cell::new(0);
+        let next_query = Cell::new(STEPS_BETWEEN_QUERIES);
         Self {
             budget,
             message_bytes,

@@ -236,7 +236,9 @@ impl<'d> Bundle<'d> {
     /// Maps a JSON pointer into the result of `finish` to a location in the document.
     pub(crate) fn place(&self, pointer: &str) -> String {
         let mut parts = pointer.splitn(4, '/').skip(1);
-        let (kind, name, rest) = (parts.next(), parts.next().unwrap_or_default(), parts.next());
+        let kind = parts.next();
+        let name = parts.next().unwrap_or_default();
+        let rest = parts.next();
         let place = match kind {
             Some("$defs") => name
                 .parse()

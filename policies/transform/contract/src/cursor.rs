@@ -49,7 +49,8 @@ impl<'c> Check<'c> {
         spelling: Spelling,
         error_bytes: usize,
     ) -> Self {
-        let (has_variants, has_cache) = (Cell::new(false), Cell::new(false));
+        let has_variants = Cell::new(false);
+        let has_cache = Cell::new(false);
         let errors_bytes_left = Cell::new(ERRORS_BYTES_MAX);
         Self {
             tree,
@@ -145,7 +146,8 @@ impl Json for Metered {
 
     // Not used for member names: see `try_for_each_name_node`.
     fn with_string_node<T>((): &mut (), text: &str, f: impl FnOnce(Cursor<'_>) -> T) -> T {
-        let (mut tree, meter) = (Tree::default(), Meter::new(&Unlimited, text.len()));
+        let mut tree = Tree::default();
+        let meter = Meter::new(&Unlimited, text.len());
         tree.add_value(text, &Value::Null);
         f(Check::new(&tree, &meter, Spelling::Json, 0).root(1))
     }
@@ -397,7 +399,8 @@ impl<'c> Array<'c, Metered> for Cursor<'c> {
 
     /// Finds duplicates by sorting. The validator's own hash collides for many lists.
     fn is_unique(&self) -> bool {
-        let (check, length) = (self.check, Array::len(self));
+        let check = self.check;
+        let length = Array::len(self);
         check.meter.spend(length);
         if length > 1_000 {
             check.meter.reserve(length * size_of::<u32>());

@@ -75,7 +75,8 @@ fn collect<'t>(
     plain: usize,
     place: &str,
 ) -> Result<Field<'t>, Violation> {
-    let (mut root, mut brackets) = (Field::default(), 0);
+    let mut root = Field::default();
+    let mut brackets = 0;
     for (keys, text) in fields {
         let mut field = &mut root;
         for (level, key) in keys.enumerate() {

@@ -15,13 +15,11 @@ impl JsonSize {
     /// Measures a document in one pass. It does not check the syntax: for invalid JSON, the result covers
     /// at least the part that a parser reads before the error.
     pub(crate) fn measure(json: &[u8]) -> Self {
-        let (mut size, mut rest) = (
-            Self {
-                values: 1,
-                ..Self::default()
-            },
-            json,
-        );
+        let mut size = Self {
+            values: 1,
+            ..Self::default()
+        };
+        let mut rest = json;
         while let [byte, after @ ..] = rest {
             rest = after;
             match byte {

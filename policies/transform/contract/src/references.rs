@@ -48,7 +48,8 @@ pub(crate) fn check_chains(root: &Value, draft: Draft) -> Result<(), String> {
         .and_then(|added| added.prepare())
         .map_err(failed)?;
 
-    let (mut graph, mut order) = (Graph::new(), Vec::new());
+    let mut graph = Graph::new();
+    let mut order = Vec::new();
     let mut open = vec![(root, registry.resolver(base.clone()), draft)];
     while let Some((schema, resolver, draft)) = open.pop() {
         let Entry::Vacant(entry) = graph.entry(ptr::from_ref(schema)) else {
@@ -96,7 +97,8 @@ fn chain_length(
     if let Some(length) = lengths.get(&schema) {
         return Some(*length).filter(|length| *length <= max);
     }
-    let (rest_max, mut longest) = (max.checked_sub(1)?, 0);
+    let rest_max = max.checked_sub(1)?;
+    let mut longest = 0;
     lengths.insert(schema, 0);
     for next in graph.get(&schema).into_iter().flatten() {
         longest = longest.max(chain_length(graph, *next, rest_max, lengths)?);

@@ -34,7 +34,8 @@ impl Table {
         number: usize,
     ) {
         // With two such variables, the time of a search would be quadratic.
-        let (mut table, mut has_multi_segment) = (self, false);
+        let mut table = self;
+        let mut has_multi_segment = false;
         for segment in template.trim_start_matches('/').split('/') {
             let pattern = Pattern::parse(segment);
             let is_multi_segment = !has_multi_segment

@@ -84,7 +84,8 @@ impl Tree {
         let size = JsonSize::measure(json);
         // Each item but the last is followed by a comma, colon or bracket.
         let items = (size.values + size.members).min(json.len() / 2 + 1) + 1;
-        let (members, text_bytes) = (size.members.min(items), size.text_bytes + name.len());
+        let members = size.members.min(items);
+        let text_bytes = size.text_bytes + name.len();
         meter.reserve(items * size_of::<Item>() + members * size_of::<u32>() + text_bytes);
         self.items.reserve_exact(items);
         self.names.reserve_exact(members + 1);
@@ -95,7 +96,8 @@ impl Tree {
         let mut reader = serde_json::Deserializer::from_slice(json);
         Builder(self).deserialize(&mut reader).and_then(|()| reader.end()).map_err(|error| {
             self.items.truncate(before);
-            let (line, column) = (error.line(), error.column());
+            let line = error.line();
+            let column = error.column();
             if error.is_data() {
                 // Duplicate members are the only data error that `Builder` raises.
                 format!("must not have a member twice in an object: see line {line}, column {column}")
@@ -177,8 +179,10 @@ impl Tree {
 
     /// Closes the object at `index`. Returns `false` if it has a duplicate member.
     fn close_object(&mut self, index: u32) -> bool {
-        let (end, mut all) = (self.close(index), std::mem::take(&mut self.names));
-        let (first, mut name) = (all.len(), index + 1);
+        let end = self.close(index);
+        let mut all = std::mem::take(&mut self.names);
+        let first = all.len();
+        let mut name = index + 1;
         while name < end {
             all.push(name);
             name = self.after(name + 1);
@@ -253,7 +257,8 @@ impl<'de> Visitor<'de> for Builder<'_> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<(), A::Error> {
-        let (index, mut length) = (self.0.push(Item::Null), 0);
+        let index = self.0.push(Item::Null);
+        let mut length = 0;
         while list.next_element_seed(Builder(self.0))?.is_some() {
             length += 1;
         }

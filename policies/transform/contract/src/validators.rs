@@ -223,7 +223,8 @@ impl Drop for Validators {
 impl SchemaSize {
     /// Measures a schema. For requests, it adds the keyword that finds other spellings of names.
     fn prepare(schema: &mut Value, direction: Direction) -> Result<Self, String> {
-        let (mut size, memory) = (Self::default(), MemoryBudget::default());
+        let mut size = Self::default();
+        let memory = MemoryBudget::default();
         size.add(schema, direction, 0);
         memory.spend(size.allowance_bytes);
         memory.check().map(|()| size)

@@ -113,7 +113,8 @@ impl ToJson {
         match json.and_then(|json| Ok((json, reply.finish()?))) {
             Ok((mut json, end)) => {
                 json.extend_from_slice(end);
-                (self.reply, self.json) = (Some(reply), json);
+                self.reply = Some(reply);
+                self.json = json;
             }
             Err(InvalidReply::Exceeded(Exceeded::Meter)) => self.error = Some(no_memory()),
             Err(problem) => self.error = Some(self.unreadable(&problem)),
@@ -232,7 +233,8 @@ impl ResponseHook for ToJson {
             .messages(response)
             .map_err(|error| self.error = Some(error))
             .ok()??;
-        let (mut reply, mut messages) = (self.reply.take()?, messages);
+        let mut reply = self.reply.take()?;
+        let mut messages = messages;
         let limits = Limits::for_response(self.bytes_max, facts.memory);
         if messages.len() <= helper::DOCUMENT_BYTES_MAX {
             reply.push(&mem::take(&mut messages));

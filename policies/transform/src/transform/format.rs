@@ -192,7 +192,8 @@ impl Converter {
         violations: &mut Violations,
     ) -> Self {
         let is_enabled = xml.is_some() || form.is_some() || !to.is_empty();
-        let (spec, fields) = (xml.unwrap_or_default(), form.unwrap_or_default());
+        let spec = xml.unwrap_or_default();
+        let fields = form.unwrap_or_default();
         let mut check = |field: String, checked: Result<(), Problem>| {
             if let Err(problem) = checked {
                 violations.add(format!("{path}.{field}"), problem.message);
@@ -411,7 +412,8 @@ mod tests {
 
     #[test]
     fn xml_and_forms_are_read_only_if_the_config_names_a_format() {
-        let (all, json) = (converter(&[Format::Json]), converter(&[]));
+        let all = converter(&[Format::Json]);
+        let json = converter(&[]);
         for (kind, format) in [
             ("application/json", Some(Format::Json)),
             ("text/XML; charset=utf-8", Some(Format::Xml)),
@@ -433,10 +435,8 @@ mod tests {
     fn violations_name_their_fields() {
         let xml = json!({"root": "", "lists": ["a..b"], "numbers": ["a"], "booleans": ["a"], "namespaces": {"a": ""}});
         let form = json!({"lists": [""], "numbers": ["a."]});
-        let (xml, form) = (
-            serde_json::from_value(xml).unwrap(),
-            serde_json::from_value(form).unwrap(),
-        );
+        let xml = serde_json::from_value(xml).unwrap();
+        let form = serde_json::from_value(form).unwrap();
         let mut violations = Violations::default();
         Converter::compile(
             Some(xml),

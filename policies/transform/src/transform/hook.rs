@@ -48,7 +48,8 @@ impl TransformResponse {
         version: Option<ChangeVersion>,
         to: Option<Format>,
     ) -> Self {
-        let (stats, mapping) = (policy.stats.clone(), mapping.clone());
+        let stats = policy.stats.clone();
+        let mapping = mapping.clone();
         Self {
             policy: policy.name.clone(),
             stats,
@@ -154,11 +155,9 @@ impl ResponseHook for TransformResponse {
                 return None;
             }
         }
-        let (mapping, request, headers) = (
-            self.mapping.clone(),
-            self.request.clone(),
-            response.headers().clone(),
-        );
+        let mapping = self.mapping.clone();
+        let request = self.request.clone();
+        let headers = response.headers().clone();
         let memory = facts.memory.clone();
         let running = helper::run_for(move |waiter| {
             mapping.run_on_helper(

@@ -171,11 +171,9 @@ impl Mapping {
             let text = text.as_deref()?;
             compile(text, scope, &format!("{path}.{field}"), violations)
         };
-        let (when, body, status) = (
-            program("when", &spec.when),
-            program("body", &spec.body),
-            program("status", &spec.status),
-        );
+        let when = program("when", &spec.when);
+        let body = program("body", &spec.body);
+        let status = program("status", &spec.status);
         if spec.body.is_some() && spec.edit.is_some() {
             violations.add(
                 format!("{path}.edit"),
@@ -466,10 +464,8 @@ impl Mapping {
             .status
             .as_ref()
             .map(|status| run_status(status, &facts, cost_max));
-        let (headers, query) = (
-            self.headers.render(&facts, cost_max),
-            self.query.render(&facts, cost_max),
-        );
+        let headers = self.headers.render(&facts, cost_max);
+        let query = self.query.render(&facts, cost_max);
         let mut failures = [&*headers.failures, &*query.failures].concat();
         let status = status.and_then(|status| status.map_err(|reason| failures.push(reason)).ok());
         if failures.contains(&Reason::Cost) && cost_max < COST_ON_HELPER {

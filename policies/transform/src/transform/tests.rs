@@ -59,10 +59,8 @@ fn run_within(response: &Value, body: &str, cost_max: u64) -> Result<Changes, Ma
     };
     let headers = HeaderMap::from_iter([(header::CONTENT_TYPE, HeaderValue::from_static(kind))]);
     let mapping = mapping.unwrap();
-    let (format, to) = (
-        mapping.formats.readable(&headers),
-        mapping.formats.choose(&headers),
-    );
+    let format = mapping.formats.readable(&headers);
+    let to = mapping.formats.choose(&headers);
     let input = InputBody::new(
         &headers,
         format,

@@ -86,7 +86,8 @@ impl ResponseHook for CheckResponse {
             }
         };
         let encoding = BodyEncoding::from_headers(response.headers());
-        let (operation, bytes_max) = (self.operation.clone(), self.policy.bytes_max);
+        let operation = self.operation.clone();
+        let bytes_max = self.policy.bytes_max;
         let is_long = body
             .as_ref()
             .is_some_and(|body| encoding.is_long(body.len()));

@@ -79,7 +79,8 @@ fn no_reading_of_a_request_may_be_another_operation() {
         ("/users/ann", "_method=DELETE", true),
     ] {
         let found = run(&policy, |exchange| {
-            (exchange.path, exchange.query) = (path, Some(query.into()))
+            exchange.path = path;
+            exchange.query = Some(query.into());
         });
         assert_eq!(
             found.is_err_and(|refusal| refusal.reason == Reason::Invalid),

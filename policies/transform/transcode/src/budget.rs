@@ -75,7 +75,8 @@ impl<'b> Output<'b> {
     /// Appends bytes.
     pub(crate) fn push(&mut self, bytes: &[u8]) -> Result<(), Exceeded> {
         self.spend(bytes.len())?;
-        let (length, capacity) = (self.bytes.len() + bytes.len(), self.bytes.capacity());
+        let length = self.bytes.len() + bytes.len();
+        let capacity = self.bytes.capacity();
         if length > self.budget.bytes {
             return Err(Exceeded::Size);
         }

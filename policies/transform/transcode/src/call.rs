@@ -57,7 +57,8 @@ impl Call {
         options: Options,
         budget: Budget<'_>,
     ) -> Result<Vec<u8>, InvalidRequest> {
-        let (binding, mut output) = (&*self.binding, Output::new(budget));
+        let binding = &*self.binding;
+        let mut output = Output::new(budget);
         output.spend(body.len())?;
         let parameters = self.parameters(query, options, &mut output)?;
         let part = if let Body::Field(index) = binding.body {
@@ -123,7 +124,8 @@ impl Call {
         options: Options,
         output: &mut Output<'_>,
     ) -> Result<Parameters, InvalidRequest> {
-        let (binding, mut parameters) = (&*self.binding, Parameters::default());
+        let binding = &*self.binding;
+        let mut parameters = Parameters::default();
         let variables = binding.variables.iter().zip(&binding.template.variables);
         for ((path, variable), value) in variables.zip(&self.values) {
             parameters.add(

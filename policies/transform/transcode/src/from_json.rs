@@ -174,7 +174,8 @@ impl<'e, 'b> Encoder<'e, 'b> {
         parameters: &Parameters,
         seen: &mut SeenFields,
     ) -> Result {
-        let (field, own) = (&message.fields[index], parameters.fields.get(&index));
+        let field = &message.fields[index];
+        let own = parameters.fields.get(&index);
         let is_value = |message: &Message| message.form == Form::Value;
         let has_value = token != Token::Null
             || field.shape == Shape::Single
@@ -188,7 +189,8 @@ impl<'e, 'b> Encoder<'e, 'b> {
                 self.parameter(field, own)?;
                 let end = self.output.len();
                 self.field(field, token, json, &NONE)?;
-                let (in_path, in_body) = (&self.output[start..end], &self.output[end..]);
+                let in_path = &self.output[start..end];
+                let in_body = &self.output[end..];
                 if !in_body.is_empty() && in_body != in_path {
                     return Err(Violation::new("has another value in the path"));
                 }
@@ -306,7 +308,8 @@ impl<'e, 'b> Encoder<'e, 'b> {
         json: &mut Tokens<'j>,
         mut next: impl FnMut(&mut Tokens<'j>) -> Option<Token<'j>>,
     ) -> Result {
-        let (mut index, mut packed_start) = (0, None);
+        let mut index = 0;
+        let mut packed_start = None;
         while let Some(token) = next(json) {
             self.output.spend(VALUE_WORK)?;
             if field.is_packed && packed_start.is_none() {

@@ -7,10 +7,8 @@ use crate::Call;
 /// Returns a message of the response as JSON.
 pub fn to_json(call: &Call, message: &[u8], has_defaults: bool) -> Option<Vec<u8>> {
     let message = DynamicMessage::decode(call.binding.method.output(), message).ok()?;
-    let (options, mut json) = (
-        SerializeOptions::new().skip_default_fields(!has_defaults),
-        Vec::new(),
-    );
+    let options = SerializeOptions::new().skip_default_fields(!has_defaults);
+    let mut json = Vec::new();
     message
         .serialize_with_options(&mut serde_json::Serializer::new(&mut json), &options)
         .ok()?;

@@ -46,7 +46,8 @@ impl Call {
     /// - `format` applies to streams.
     /// - A message may have at most `message_max` bytes.
     pub fn reply(&self, format: Format, style: Style, message_max: usize) -> Reply {
-        let (binding, frames) = (self.binding.clone(), Frames::new(message_max));
+        let binding = self.binding.clone();
+        let frames = Frames::new(message_max);
         Reply {
             binding,
             format,
@@ -80,7 +81,8 @@ impl Reply {
     ///
     /// If the next message can't be converted. It stays the next one, so a larger budget can be tried.
     pub fn convert(&mut self, budget: Budget<'_>) -> Result<Vec<u8>, InvalidReply> {
-        let (mut output, before) = (Output::new(budget), self.count);
+        let mut output = Output::new(budget);
+        let before = self.count;
         while self.is_ready() && output.len() < PART_BYTES {
             let start = output.len();
             if let Err(error) = self.convert_next(&mut output) {
@@ -98,7 +100,8 @@ impl Reply {
         let Some(message) = self.frames.peek()? else {
             return Ok(());
         };
-        let (binding, length) = (&*self.binding, message.len());
+        let binding = &*self.binding;
+        let length = message.len();
         let is_stream = binding.method.is_server_streaming();
         if self.count > 0 && !is_stream {
             return Err(InvalidReply::Count);

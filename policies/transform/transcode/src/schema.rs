@@ -122,8 +122,10 @@ impl Schema {
 
     fn from_pool(pool: &DescriptorPool) -> Result<Self, Vec<String>> {
         let types = Arc::new(Types::new(pool));
-        let (mut table, mut bindings) = (Table::default(), Vec::<Arc<Binding>>::new());
-        let (mut unsupported, mut left_out) = (Vec::new(), Vec::new());
+        let mut table = Table::default();
+        let mut bindings = Vec::<Arc<Binding>>::new();
+        let mut unsupported = Vec::new();
+        let mut left_out = Vec::new();
         let methods = pool
             .services()
             .flat_map(|service| service.methods().collect::<Vec<_>>());

@@ -40,7 +40,9 @@ pub(crate) fn parse(sources: &[(&str, &str)]) -> Result<HashMap<String, File>, V
             sources.len()
         )]);
     }
-    let (mut files, mut problems, mut tokens) = (HashMap::<String, File>::new(), Vec::new(), 0);
+    let mut files = HashMap::<String, File>::new();
+    let mut problems = Vec::new();
+    let mut tokens = 0;
     for (name, source) in sources {
         let mut scanner = Scanner {
             source,
@@ -94,8 +96,9 @@ impl Scanner<'_> {
     /// where this scanner has seen a comment. Strings get escapes for characters outside ASCII,
     /// because the compiler's lexer recurses for each such character in a debug build.
     fn scan(&mut self) -> Result<String, String> {
-        let (mut text, mut closers, mut dots) =
-            (String::with_capacity(self.source.len()), Vec::new(), 0);
+        let mut text = String::with_capacity(self.source.len());
+        let mut closers = Vec::new();
+        let mut dots = 0;
         let is_word = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
         while let Some(first) = self.source[self.offset..].chars().next() {
             let rest = &self.source[self.offset..];

@@ -49,14 +49,12 @@ impl Table {
         template: &Template,
         number: usize,
     ) -> Result<(), usize> {
-        let (mut table, end) = (
-            self,
-            Leaf {
-                method: method.into(),
-                verb: template.verb.clone(),
-                number,
-            },
-        );
+        let mut table = self;
+        let end = Leaf {
+            method: method.into(),
+            verb: template.verb.clone(),
+            number,
+        };
         for (at, segment) in template.segments.iter().enumerate() {
             table = match segment {
                 Segment::Literal(text) => table.literals.entry(text.clone()).or_default(),

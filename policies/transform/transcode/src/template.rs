@@ -128,7 +128,8 @@ impl Template {
             Some(rest) if at > rest => (path.len() + at).saturating_sub(self.segments.len()),
             _ => at,
         };
-        let (start, end) = (position(variable.start), position(variable.end));
+        let start = position(variable.start);
+        let end = position(variable.end);
         let parts = path.get(start..end).unwrap_or_default();
         if variable.end - variable.start == 1 && rest != Some(variable.start) {
             return parts

@@ -131,7 +131,8 @@ impl<'d, 'b> Decoder<'d, 'b> {
         runs: &mut Vec<Run<'m>>,
     ) -> Result {
         // The number of the field in the last run, and the rest of the part from that run on.
-        let (mut rest, mut last) = (part, None::<(u32, &'m [u8])>);
+        let mut rest = part;
+        let mut last = None::<(u32, &'m [u8])>;
         while !rest.is_empty() {
             let start = rest;
             let number = self.record(&mut rest)?.number;
@@ -313,10 +314,8 @@ impl<'d, 'b> Decoder<'d, 'b> {
             .field(1)
             .zip(entry.field(2))
             .ok_or(InvalidReply::Message)?;
-        let (start, record) = (
-            self.output.len(),
-            self.last(runs_of(runs, entry.index(1)), key.kind.wire_type())?,
-        );
+        let start = self.output.len();
+        let record = self.last(runs_of(runs, entry.index(1)), key.kind.wire_type())?;
         self.scalar(key, record)?;
         if self.output.get(start) != Some(&b'"') {
             self.output.insert(start, b"\"")?;

@@ -105,7 +105,8 @@ impl Types {
         path: &str,
         has_strict_names: bool,
     ) -> Option<(Vec<usize>, &'t Field)> {
-        let (mut indexes, mut last) = (Vec::new(), None::<&Field>);
+        let mut indexes = Vec::new();
+        let mut last = None::<&Field>;
         for name in path.split('.') {
             let message = match last {
                 None => message,

@@ -57,7 +57,8 @@ pub(crate) fn read_value<'m>(
 
 /// Reads up to the end of a group, and returns its content.
 fn read_group<'m>(number: u32, rest: &mut &'m [u8]) -> Option<&'m [u8]> {
-    let (start, mut depth) = (*rest, 1);
+    let start = *rest;
+    let mut depth = 1;
     while depth <= DEPTH_MAX {
         let content = &start[..start.len() - rest.len()];
         match decode_key(rest).ok()? {

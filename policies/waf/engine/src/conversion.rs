@@ -79,10 +79,8 @@ pub(crate) fn for_each_token<'v>(
     chunk: Range<usize>,
     mut convert: impl FnMut(u8, &'v [u8]) -> &'v [u8],
 ) -> usize {
-    let (mut rest, later) = (
-        value.get(chunk.start..).unwrap_or_default(),
-        value.len() - chunk.end,
-    );
+    let mut rest = value.get(chunk.start..).unwrap_or_default();
+    let later = value.len() - chunk.end;
     while rest.len() > later
         && let Some((first, after)) = rest.split_first()
     {
@@ -94,7 +92,8 @@ pub(crate) fn for_each_token<'v>(
 /// Converts a value in chunks of this length.
 #[cfg(test)]
 pub(crate) fn run_in_chunks(len: usize, convert: Convert, value: &[u8]) -> Vec<u8> {
-    let (mut output, mut read) = (Vec::new(), 0);
+    let mut output = Vec::new();
+    let mut read = 0;
     loop {
         read = convert(value, read..value.len().min(read + len), &mut output);
         if read >= value.len() {

@@ -142,7 +142,9 @@ impl Detection {
     }
 
     fn begin(&mut self, sections: &'static [Section]) {
-        (self.sections, self.index, self.current) = (sections, 0, None);
+        self.sections = sections;
+        self.index = 0;
+        self.current = None;
     }
 
     /// Continues the current part for about `work` nanoseconds.
@@ -209,7 +211,8 @@ impl Detection {
         {
             self.findings
                 .extend(searches.find(*rule, value, &mut self.work)?);
-            (searches.rules, searches.reads_decoded) = (rest, false);
+            searches.rules = rest;
+            searches.reads_decoded = false;
         }
         self.current = None;
         Ok(())
@@ -614,7 +617,8 @@ mod tests {
     fn exceptions_cover_one_target() {
         let request = request("/", "a=<script>&pref_a=<script>", &[], "a='or+1=1--");
         let rules = |ids: &[u32], target: &str| Exception::for_rules(ids, Some(target)).unwrap();
-        let (a, pref) = ("941100 ARGS:a", "941100 ARGS:pref_a");
+        let a = "941100 ARGS:a";
+        let pref = "941100 ARGS:pref_a";
         assert_eq!(found(&request, &[]), [a, pref, "942100 ARGS:a"]);
         assert_eq!(
             found(&request, &[rules(&[941_100], "ARGS:A")]),

@@ -34,8 +34,10 @@ pub(crate) async fn values(text: &[u8]) -> Option<Vec<Vec<u8>>> {
         at: 0,
         yielding: YieldPoints::default(),
     };
-    let (mut grammar, mut values) = (Grammar::default(), Vec::new());
-    let (mut first_opening, mut span) = (None, None);
+    let mut grammar = Grammar::default();
+    let mut values = Vec::new();
+    let mut first_opening = None;
+    let mut span = None;
     while let Some(&first) = text.get(lexer.at) {
         lexer.yielding.reach(lexer.at).await;
         let start = lexer.at;
@@ -73,7 +75,8 @@ pub(crate) async fn values(text: &[u8]) -> Option<Vec<Vec<u8>>> {
     }
     // A quote or a comment can end the string of another language, and make code of the syntax after it.
     let is_code = memchr::memchr2(b'"', b'#', text).is_some() && {
-        let (mut sql, mut script) = (SqlSearch::tolerant(), ScriptSearch::default());
+        let mut sql = SqlSearch::tolerant();
+        let mut script = ScriptSearch::default();
         search(|work| sql.advance(text, work)).await.is_some()
             || search(|work| script.advance(text, work)).await.is_some()
     };
@@ -258,7 +261,8 @@ impl Grammar {
             (Next::Any, _) | (Next::Colon, Token::Sign(b':')) => Next::Any,
             _ => return None,
         };
-        let (is_outside, is_in_arguments) = (self.open.is_empty(), self.open.contains(&b')'));
+        let is_outside = self.open.is_empty();
+        let is_in_arguments = self.open.contains(&b')');
         match token {
             Token::Name(name) if is_outside => {
                 self.names_left = Some(match (self.names_left, name) {
@@ -275,7 +279,8 @@ impl Grammar {
             Token::Sign(sign @ (b')' | b']' | b'}')) => {
                 self.open.pop().filter(|expected| *expected == sign)?;
                 if sign == b'}' && self.open.is_empty() {
-                    (self.names_left, self.has_definition) = (None, true);
+                    self.names_left = None;
+                    self.has_definition = true;
                 }
             }
             Token::Name(_) | Token::Directive => {}

@@ -132,7 +132,8 @@ fn parse_quoted_cookies(header: &[u8]) -> impl Iterator<Item = Field> {
     std::iter::from_fn(move || {
         loop {
             let at = memchr::memchr_iter(b'=', rest).find(|at| rest.get(at + 1) == Some(&b'"'))?;
-            let (before, text) = (rest.get(..at)?, rest.get(at + 2..)?);
+            let before = rest.get(..at)?;
+            let text = rest.get(at + 2..)?;
             let (value, after) = unquote(text);
             let raw = text.get(..text.len() - after.len())?;
             rest = after;

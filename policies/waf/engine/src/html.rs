@@ -71,7 +71,8 @@ impl ScriptSearch {
             {
                 return Ok(Some(found));
             }
-            (self.context, self.attribute) = (self.context + 1, None);
+            self.context = self.context + 1;
+            self.attribute = None;
         }
         Ok(None)
     }

@@ -112,7 +112,8 @@ impl WorkMeter {
 
     /// Ends the inspection, because its next step would exceed the work limit.
     pub(crate) fn exhaust(&mut self) {
-        (self.slice_end, self.max) = (0, 0);
+        self.slice_end = 0;
+        self.max = 0;
     }
 
     /// True if the request has exceeded its work limit.

@@ -34,10 +34,8 @@ pub(super) struct BodyNeed {
 
 impl BodyNeed {
     pub(super) fn new(policy: &Waf, request: &Request, headers: &HeaderMap) -> Self {
-        let (syntax, is_compressed) = (
-            request.body_syntax().unwrap_or_default(),
-            is_compressed(headers),
-        );
+        let syntax = request.body_syntax().unwrap_or_default();
+        let is_compressed = is_compressed(headers);
         let has_files = syntax == Syntax::Multipart && !is_compressed;
         Self {
             is_guessed: syntax == Syntax::None && !is_compressed,
@@ -106,7 +104,8 @@ impl RawBody {
         policy: &Waf,
         mut request: Request,
     ) -> impl Future<Output = (Request, Result<ParsedBody, Unreadable>)> + Send + use<> {
-        let (bytes_max, passes_larger) = (policy.bytes_max, policy.passes_larger);
+        let bytes_max = policy.bytes_max;
+        let passes_larger = policy.passes_larger;
         request.is_tolerant = policy.exceptions.tolerates_bodies;
         async move {
             let result = self.read_into(&mut request, bytes_max, passes_larger).await;

@@ -295,7 +295,8 @@ impl Inspection {
             let Some((request, result)) = turn.read(reading) else {
                 return false;
             };
-            (self.request, self.reading) = (request, None);
+            self.request = request;
+            self.reading = None;
             self.begin_rules(policy, result);
             if turn.is_over() {
                 return false;
@@ -433,8 +434,10 @@ fn points(score: i64) -> u32 {
 
 /// Returns the finding for a request that exceeds a limit of the inspection.
 fn limit_finding(target: &str, value: String, message: &str) -> ReportedFinding {
-    let (rule, score) = (waf_engine::TOO_LARGE_RULE, waf_engine::CRITICAL);
-    let (target, message) = (target.to_owned(), message.to_owned());
+    let rule = waf_engine::TOO_LARGE_RULE;
+    let score = waf_engine::CRITICAL;
+    let target = target.to_owned();
+    let message = message.to_owned();
     ReportedFinding {
         rule,
         target,

@@ -146,7 +146,8 @@ impl Job {
         (body, is_whole): (Bytes, bool),
         memory: Arc<Memory>,
     ) -> Self {
-        let (exceptions, bytes_max) = (hook.policy.exceptions.all.clone(), hook.policy.bytes_max);
+        let exceptions = hook.policy.exceptions.all.clone();
+        let bytes_max = hook.policy.bytes_max;
         let inspection =
             rules::Inspection::new(hook.program.clone(), exceptions, hook.threshold.into());
         // No work limit: `max` bounds the time, and a leak late in the body must still be found.
@@ -248,7 +249,8 @@ fn read_head(response: &Response<ResponseBody>) -> (Inspected, BodyEncoding) {
         name: name.as_str().into(),
         value: value.as_bytes().into(),
     };
-    let (status, headers) = (response.status().as_u16(), response.headers());
+    let status = response.status().as_u16();
+    let headers = response.headers();
     let head = Inspected {
         status,
         headers: headers.iter().map(field).collect(),
@@ -300,7 +302,8 @@ impl ResponseHook for InspectResponse {
             (body, is_whole),
             facts.memory.clone(),
         ));
-        let (id, now_us) = (facts.id.clone(), (facts.now_us)());
+        let id = facts.id.clone();
+        let now_us = (facts.now_us)();
         if !is_long && job.advance(Turn::first()) {
             self.finish(&job, &id, now_us);
             return None;
@@ -327,12 +330,11 @@ impl ResponseHook for InspectResponse {
         if !self.is_deferred {
             return;
         }
-        let (head, memory, attacks) = (
-            read_head(response),
-            facts.memory.clone(),
-            self.policy.attacks.clone(),
-        );
-        let (id, now_us) = (facts.id.clone(), (facts.now_us)());
+        let head = read_head(response);
+        let memory = facts.memory.clone();
+        let attacks = self.policy.attacks.clone();
+        let id = facts.id.clone();
+        let now_us = (facts.now_us)();
         let need = BodyNeed {
             is_guessed: false,
             bytes_max: self.policy.bytes_max,

@@ -35,7 +35,8 @@ fn run(
 
 /// Returns a policy with `shadow: true`, and the log of its findings.
 fn in_shadow_mode() -> (Arc<CompiledPolicy>, Arc<AttackLog>) {
-    let (mut state, attacks) = (policy::StateMap::default(), Arc::<AttackLog>::default());
+    let mut state = policy::StateMap::default();
+    let attacks = Arc::<AttackLog>::default();
     state.insert(attacks.clone());
     let spec = serde_json::from_str(r#"{"type": "waf", "shadow": true}"#).unwrap();
     let compiler = Compiler {
@@ -171,7 +172,9 @@ fn values_with_names_of_credentials_are_hidden() {
 }
 
 fn finding(target: &str, value: &str, matched: &str) -> ReportedFinding {
-    let (target, value, matched) = (target.to_owned(), value.to_owned(), matched.to_owned());
+    let target = target.to_owned();
+    let value = value.to_owned();
+    let matched = matched.to_owned();
     ReportedFinding {
         rule: 942_100,
         target,
@@ -256,7 +259,8 @@ fn the_log_keeps_the_newest_findings() {
 #[test]
 fn groups_can_have_another_threshold() {
     let spec = serde_json::from_str(r#"{"type": "waf", "shadow": false}"#).unwrap();
-    let (name, group) = (Name::new("p").unwrap(), Name::new("partners").unwrap());
+    let name = Name::new("p").unwrap();
+    let group = Name::new("partners").unwrap();
     let with = |field: &str, value: u32| {
         let fields = [(field.to_owned(), value.into())].into_iter().collect();
         policy::host::build_override(&name, &spec, &group, &fields, KIT.compiler())
@@ -318,10 +322,8 @@ fn files_do_not_count_for_max_and_hide_no_fields() {
             part("name=b", after)
         )
     };
-    let (attack, too_large) = (
-        Some((reasons::ATTACK_FOUND, 0)),
-        Some((Reason::BodyTooLarge, 413)),
-    );
+    let attack = Some((reasons::ATTACK_FOUND, 0));
+    let too_large = Some((Reason::BodyTooLarge, 413));
     let padded = format!("<script>{}", " ".repeat(2_000));
     for (body, refusing, passing) in [
         (form("1", 90_000, "2"), None, None),

@@ -151,7 +151,8 @@ pub(super) async fn take_turns<T: Send + 'static>(
             (job, is_complete, turn.elapsed())
         });
         let (continued, is_complete, took) = turn.await?;
-        (job, total) = (continued, total + took);
+        job = continued;
+        total = total + took;
         if is_complete {
             return Some((job.0, total));
         }

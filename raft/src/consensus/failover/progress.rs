@@ -68,10 +68,8 @@ async fn check(consensus: &Consensus, contact: &Contact, received: &mut Received
     let Ok(own) = consensus.leader_state(contact.leader()).await else {
         return true;
     };
-    let (last, bytes) = (
-        own.last.map(wire::read_log_id),
-        consensus.inner.inbox.received(),
-    );
+    let last = own.last.map(wire::read_log_id);
+    let bytes = consensus.inner.inbox.received();
     let has_advanced = std::mem::replace(received, (last, bytes)) != (last, bytes);
     let is_waiting = leader.is_uploading && leader.last.map(wire::read_log_id) > last;
     leader.has_quorum && (has_advanced || !is_waiting)

@@ -61,7 +61,8 @@ impl Monitor<'_> {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut metrics = self.consensus.inner.raft.metrics();
         // One call to each member at a time. A silent member does not delay the others.
-        let (mut calls, mut called) = (FuturesUnordered::new(), BTreeSet::new());
+        let mut calls = FuturesUnordered::new();
+        let mut called = BTreeSet::new();
         let mut nodes: Vec<NodeId> = Vec::new();
         loop {
             for node in nodes {
@@ -94,15 +95,13 @@ impl Monitor<'_> {
         let consensus = self.consensus;
         consensus.inner.health.probe_if_idle(PROBE_INTERVAL);
         consensus.end_abstention();
-        let (
-            status,
-            Assessment {
-                position,
-                fault,
-                lags,
-                ..
-            },
-        ) = (consensus.status(), consensus.assess());
+        let status = consensus.status();
+        let Assessment {
+            position,
+            fault,
+            lags,
+            ..
+        } = consensus.assess();
         let kind = fault.as_ref().map(discriminant);
         let has_changed = std::mem::replace(&mut self.fault, kind) != kind;
         match &fault {
@@ -164,7 +163,8 @@ impl Monitor<'_> {
     async fn step_down_if_slowest(&mut self) {
         let Some(since) = self.slow_since else { return };
         let consensus = self.consensus;
-        let (status, disk) = (consensus.status(), consensus.inner.health.disk.state());
+        let status = consensus.status();
+        let disk = consensus.inner.health.disk.state();
         let delay = if disk.failure.is_some() {
             Duration::MAX
         } else {

@@ -49,7 +49,8 @@ impl Tracker {
             std::mem::replace(&mut self.term, metrics.current_term) == metrics.current_term;
         self.members
             .retain(|id, _| is_same_term && membership.get_node(id).is_some());
-        let (now, last) = (Instant::now(), metrics.last_log_index.unwrap_or_default());
+        let now = Instant::now();
+        let last = metrics.last_log_index.unwrap_or_default();
         for (id, _) in membership.nodes() {
             let has_log = *id == metrics.id
                 || matched_index(metrics, *id).is_some_and(|at| at + LAG_MAX >= last);

@@ -85,7 +85,8 @@ pub(super) fn check(
         waiting,
         admission,
     };
-    let (mut admitted, mut refused) = (Vec::with_capacity(jobs.len()), Vec::new());
+    let mut admitted = Vec::with_capacity(jobs.len());
+    let mut refused = Vec::new();
     let mut admits_node = false;
     for job in jobs {
         let (key, fingerprint) = match &job.proposal {
@@ -524,7 +525,8 @@ impl ProjectedState<'_> {
             return conflict(format!("the change was made for revision {base}"));
         }
         for expect in &edit.expect {
-            let (kind, name) = (expect.kind, &expect.name);
+            let kind = expect.kind;
+            let name = &expect.name;
             let what = match (
                 self.config.get(kind, name).map(|stored| stored.changed),
                 expect.changed,

@@ -63,7 +63,8 @@ fn a_new_member_becomes_the_third_voter_at_once() {
 
 #[test]
 fn voters_become_fewer_only_if_that_tolerates_more() {
-    let (five, all) = (cluster("aaaaa", 5), [1, 2, 3, 4, 5]);
+    let five = cluster("aaaaa", 5);
+    let all = [1, 2, 3, 4, 5];
     assert_eq!(chosen(&five, &all, Stable, &[2]), all);
     assert_eq!(chosen(&five, &all, Stable, &[2, 3]), [1, 4, 5]);
     assert_eq!(chosen(&five, &all, Stable, &[2, 3, 4]), [1, 2, 5]);

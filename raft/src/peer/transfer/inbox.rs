@@ -74,7 +74,8 @@ impl Slot {
 
     /// Records a stored part. Returns the number of bytes by which `received` has grown.
     fn record(&mut self, start: u64, end: u64) -> u64 {
-        let (before, known) = (self.received, self.early.entry(start).or_default());
+        let before = self.received;
+        let known = self.early.entry(start).or_default();
         *known = end.max(*known);
         while let Some(part) = self.early.first_entry()
             && *part.key() <= self.received
@@ -216,7 +217,8 @@ impl Inbox {
         offset: u64,
         part: Bytes,
     ) -> Result<(), Status> {
-        let (id, end) = ((from, key), offset.saturating_add(part.len() as u64));
+        let id = (from, key);
+        let end = offset.saturating_add(part.len() as u64);
         let outside = || Status::invalid_argument("the part is outside of its upload");
         let file = {
             let mut slots = self.slots.lock();
@@ -423,7 +425,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn an_upload_resumes_at_its_first_gap_and_may_grow() {
-        let (inbox, short, long) = (Inbox::default(), upload(0, 6), upload(0, 8));
+        let inbox = Inbox::default();
+        let short = upload(0, 6);
+        let long = upload(0, 8);
         assert_eq!(begin(&inbox, &short), Ok(0));
         store(&inbox, &short, 4, "ef").await.unwrap();
         store(&inbox, &short, 0, "ab").await.unwrap();
@@ -452,7 +456,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_member_cannot_exceed_its_limits() {
-        let (inbox, first) = (Inbox::default(), upload(0, 4));
+        let inbox = Inbox::default();
+        let first = upload(0, 4);
         assert_eq!(store(&inbox, &first, 0, "a").await, Err(Code::NotFound));
         assert_eq!(
             begin(&inbox, &upload(0, MESSAGE_BYTES_MAX + 1)),

@@ -48,7 +48,8 @@ impl Source {
         };
         let source = self.clone();
         let hashing = move || -> io::Result<Upload> {
-            let (mut context, mut at) = (digest::Context::new(&digest::SHA256), 0);
+            let mut context = digest::Context::new(&digest::SHA256);
+            let mut at = 0;
             while at < bytes {
                 let end = bytes.min(at + DIGEST_CHUNK_BYTES);
                 context.update(&source.read_blocking(at, end)?);
@@ -82,7 +83,8 @@ impl Source {
         match self {
             Self::Memory(data) => Ok(data.slice(index(start)?..index(end)?)),
             Self::File(file) => {
-                let (mut data, mut filled) = (vec![0; index(end - start)?], 0);
+                let mut data = vec![0; index(end - start)?];
+                let mut filled = 0;
                 while filled < data.len() {
                     match file.read_at(&mut data[filled..], start + filled as u64)? {
                         0 => return Err(io::ErrorKind::UnexpectedEof.into()),
@@ -160,9 +162,15 @@ impl Uploader {
         source: Source,
         received: u64,
     ) -> Result<(), Status> {
-        let (node, total_bytes, began) = (self.header.to, upload.bytes, Instant::now());
-        let (mut next, mut done_bytes, mut log_at) = (received, received, SLOW_AFTER);
-        let (mut window, mut in_flight, mut parts) = (Window::new(), 0, FuturesUnordered::new());
+        let node = self.header.to;
+        let total_bytes = upload.bytes;
+        let began = Instant::now();
+        let mut next = received;
+        let mut done_bytes = received;
+        let mut log_at = SLOW_AFTER;
+        let mut window = Window::new();
+        let mut in_flight = 0;
+        let mut parts = FuturesUnordered::new();
         let result = loop {
             while next < total_bytes
                 && let Some(room) = window.next_part(in_flight)
@@ -245,7 +253,8 @@ impl Uploader {
             data,
             term: self.term,
         };
-        let (mut client, sent) = (self.client(), Instant::now());
+        let mut client = self.client();
+        let sent = Instant::now();
         client.send_part(request).await?;
         Ok(sent.elapsed())
     }

@@ -68,8 +68,12 @@ mod tests {
     /// Sends for a minute over a link with an endless queue. Returns the used share of the
     /// bandwidth, and the longest wait in the queue, in seconds.
     fn send(window: &mut Window, bytes_per_s: f64, round_trip_s: f64) -> (f64, f64) {
-        let (mut now, mut busy_until, mut longest) = (0.0_f64, 0.0_f64, 0.0_f64);
-        let (mut parts, mut in_flight, mut done) = (VecDeque::new(), 0, 0);
+        let mut now = 0.0_f64;
+        let mut busy_until = 0.0_f64;
+        let mut longest = 0.0_f64;
+        let mut parts = VecDeque::new();
+        let mut in_flight = 0;
+        let mut done = 0;
         while now < 60.0 {
             while let Some(bytes) = window.next_part(in_flight) {
                 in_flight += bytes;

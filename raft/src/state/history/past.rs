@@ -55,7 +55,8 @@ fn unknown(reason: String) -> Error {
 impl Past {
     /// Checks that the config at this revision is known.
     fn check(&self, revision: Revision) -> Result<(), Error> {
-        let (since, newest) = (self.history.since(), self.config.revision);
+        let since = self.history.since();
+        let newest = self.config.revision;
         if revision > newest {
             return Err(unknown(format!(
                 "there is no revision {revision}: the config is at {newest}"
@@ -154,7 +155,8 @@ impl Past {
     }
 
     fn differences(&self, from: Revision, to: Revision) -> Vec<Difference> {
-        let (mut befores, mut afters) = (self.versions_at(from), self.versions_at(to));
+        let mut befores = self.versions_at(from);
+        let mut afters = self.versions_at(to);
         let objects: BTreeSet<(Kind, Name)> =
             befores.keys().chain(afters.keys()).cloned().collect();
         let differences = objects.into_iter().map(|object| {
@@ -230,7 +232,8 @@ impl Past {
                 changes.entry(object).or_default().push((*at, old.as_ref()));
             }
         }
-        let (mut versions, mut undone_by) = (Versions::new(), None);
+        let mut versions = Versions::new();
+        let mut undone_by = None;
         for ((kind, name), changes) in changes {
             let now = self.config.get(kind, &name);
             let is_present = |version: Option<&StoredObject>| {
@@ -243,7 +246,8 @@ impl Past {
                 .skip(1)
                 .take_while(|(_, old)| !is_present(*old))
                 .count();
-            let ((_, before), (source, _)) = (changes[0], changes[at]);
+            let (_, before) = changes[0];
+            let (source, _) = changes[at];
             if source != revision {
                 if !is_present(before) {
                     return Err(conflict(format!(

@@ -106,7 +106,8 @@ fn reason<T>(result: Result<T, Error>) -> String {
 
 #[test]
 fn every_revision_can_be_restored_with_its_bytes_and_ages() {
-    let (mut log, mut seen) = (Log::default(), BTreeMap::new());
+    let mut log = Log::default();
+    let mut seen = BTreeMap::new();
     let mut random = 1_u64;
     let mut below = |end: u64| {
         random = random

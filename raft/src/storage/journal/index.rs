@@ -41,7 +41,8 @@ pub(super) struct Index {
 impl Replay for Index {
     fn begin(&mut self, state: &[u8]) -> Result<(), String> {
         let state = State::decode(state).map_err(|error| error.to_string())?;
-        (self.vote, self.purged) = (state.vote, state.purged);
+        self.vote = state.vote;
+        self.purged = state.purged;
         Ok(())
     }
 

@@ -164,7 +164,8 @@ impl Simulation {
             self.some_write(consensus)
         };
         let edit = self.some_edit(&write, revokes);
-        let (from_ms, opens) = (self.group.now(), edit.is_tentative());
+        let from_ms = self.group.now();
+        let opens = edit.is_tentative();
         // A person must be quick to come before the verdict of a guard.
         let delay_ms_max = if edit.guard.is_some() { 2_000 } else { 5_000 };
         let mut answer = consensus.change(edit.clone(), timeout).await;

@@ -98,7 +98,8 @@ impl Disk {
     /// Stops all random failures of this disk.
     pub(crate) fn stop_failures(&self) {
         let mut contents = self.lock();
-        (contents.fuse, contents.sound) = (Fuse::Never, true);
+        contents.fuse = Fuse::Never;
+        contents.sound = true;
     }
 
     /// Lets rare steps crash the process again.

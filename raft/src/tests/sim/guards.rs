@@ -144,7 +144,8 @@ impl Simulation {
 
     fn check_served(&self, process: NodeProcess, past: &Past) -> Result<(), String> {
         let config = past.served_by(Some(process));
-        let (served, applied) = (objects(&config), objects(&past.config));
+        let served = objects(&config);
+        let applied = objects(&past.config);
         let on_one_node = past
             .history
             .unconfirmed()

@@ -122,7 +122,8 @@ fn an_idle_disk_that_hangs_is_found_and_its_node_is_not_outdated_before_a_change
         })
         .await;
         assert_eq!(node(group, followers[0]).outdated(), None);
-        let (consensus, timeout) = (node(group, leader), Duration::from_secs(10));
+        let consensus = node(group, leader);
+        let timeout = Duration::from_secs(10);
         assert!(!consensus.lacks_majority(None));
         // The node answers heartbeats, but the cluster must not come to depend on it.
         let removed = consensus
@@ -163,7 +164,8 @@ fn a_voter_whose_disk_hangs_is_not_the_candidate_after_the_leader_is_killed() {
 #[test]
 fn disks_that_are_all_slow_or_all_hang_cause_no_election_and_no_outdated_node() {
     worst_of(SEEDS, 3, async |group, leader, _| {
-        let (before, ids) = (term(group), group.ids());
+        let before = term(group);
+        let ids = group.ids();
         let faults = async {
             ids.iter()
                 .for_each(|id| disk(group, *id).set_sync_ms(2_000));
@@ -189,7 +191,8 @@ fn disks_that_are_all_slow_or_all_hang_cause_no_election_and_no_outdated_node() 
 #[test]
 fn a_node_is_outdated_while_it_knows_of_newer_revisions_but_not_when_it_is_alone() {
     worst_of(SEEDS, 3, async |group, leader, followers| {
-        let (lagging, others) = (node(group, followers[0]), [leader, followers[1]]);
+        let lagging = node(group, followers[0]);
+        let others = [leader, followers[1]];
         let (install, installed) = tokio::sync::watch::channel(revision(group, leader));
         lagging.follow_installed(installed);
         change(group, leader).await;
@@ -200,7 +203,8 @@ fn a_node_is_outdated_while_it_knows_of_newer_revisions_but_not_when_it_is_alone
         separate(group, &followers[..1], &others);
         within(12, "it serves alone", || lagging.outdated().is_none()).await;
         let gossip = || {
-            let (newest, now) = (revision(group, leader), Instant::now().into_std());
+            let newest = revision(group, leader);
+            let now = Instant::now().into_std();
             others
                 .iter()
                 .for_each(|id| lagging.record_gossip(*id, newest, now));
@@ -279,7 +283,8 @@ fn a_new_node_is_outdated_until_it_has_the_config_however_long_that_takes() {
 #[test]
 fn a_member_whose_disk_is_rolled_back_is_faulty_until_it_has_its_entries_again() {
     worst_of(SEEDS, 3, async |group, leader, followers| {
-        let (before, member) = (term(group), followers[0]);
+        let before = term(group);
+        let member = followers[0];
         let copy = disk(group, member).copy();
         for _ in 0..20 {
             change(group, leader).await;
@@ -301,7 +306,8 @@ fn a_member_whose_disk_is_rolled_back_is_faulty_until_it_has_its_entries_again()
 #[test]
 fn a_rolled_back_member_helps_elect_no_leader_that_lacks_its_lost_entries() {
     worst_of(SEEDS, 3, async |group, leader, followers| {
-        let (consensus, member) = (node(group, leader), followers[0]);
+        let consensus = node(group, leader);
+        let member = followers[0];
         let status = consensus.status();
         let lost = Some(LogId {
             term: status.term,
@@ -328,7 +334,8 @@ fn a_rolled_back_member_helps_elect_no_leader_that_lacks_its_lost_entries() {
 #[test]
 fn a_request_for_the_members_cannot_report_lost_entries() {
     worst_of(1, 3, async |group, leader, followers| {
-        let (consensus, member) = (node(group, leader), followers[0]);
+        let consensus = node(group, leader);
+        let member = followers[0];
         let status = consensus.status();
         let request = ProbeRequest {
             header: Some(consensus.header(member)),

@@ -109,7 +109,8 @@ async fn half_received(observer: &Consensus, id: NodeId) -> TransferKind {
 fn a_large_change_reaches_a_node_behind_a_thin_link() {
     run(Settings::default(), async |group, [leader, _, far]| {
         group.net.set_uplink(far, THIN);
-        let (leader, began) = (node(group, leader), Instant::now());
+        let leader = node(group, leader);
+        let began = Instant::now();
         add(&leader, "large", BYTES).await;
         let revision = add(&leader, "small", 1).await;
         assert_eq!(half_received(&leader, far).await, TransferKind::Changes);
@@ -246,10 +247,12 @@ fn changes_and_reads_work_with_a_round_trip_of_600_ms() {
 fn a_large_question_and_its_answer_may_take_longer_than_the_timeout() {
     run(Settings::default(), async |group, [_, asking, far]| {
         group.net.set_uplink(far, THIN);
-        let (key, data) = (Bytes::from("key"), Bytes::from(vec![7_u8; 600_000]));
+        let key = Bytes::from("key");
+        let data = Bytes::from(vec![7_u8; 600_000]);
         // The thin link carries first the answer, and then the question.
         for (from, to) in [(asking, far), (far, asking)] {
-            let (caller, responder) = (node(group, from), node(group, to));
+            let caller = node(group, from);
+            let responder = node(group, to);
             let echo = |question: Bytes| std::future::ready(Ok(question));
             let call = |question: Bytes| responder.answer(from, &key, question, echo);
             let received = caller

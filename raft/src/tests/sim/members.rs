@@ -59,7 +59,8 @@ impl Group {
 
     /// Forms a cluster with one node.
     pub(crate) async fn form(&self) {
-        let (id, address) = (NodeId(1), self.next_address());
+        let id = NodeId(1);
+        let address = self.next_address();
         self.add_new(id, address.clone());
         let change = ClusterChange::Form {
             founding: Founding {
@@ -318,14 +319,13 @@ impl Group {
 
     /// True if all members run, know each other and a leader, and expect no change of the voters.
     pub(super) fn has_final_voters(&self) -> bool {
-        let (ids, running) = (self.ids(), self.running());
+        let ids = self.ids();
+        let running = self.running();
         let is_running = |id: &NodeId| running.iter().any(|(running, _)| running == id);
         ids.iter().all(is_running)
             && running.iter().all(|(_, process)| {
-                let (status, cluster) = (
-                    process.consensus.status(),
-                    process.consensus.cluster().borrow().clone(),
-                );
+                let status = process.consensus.status();
+                let cluster = process.consensus.cluster().borrow().clone();
                 status.leader.is_some()
                     && cluster.nodes.keys().eq(&ids)
                     && cluster

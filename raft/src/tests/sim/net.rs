@@ -154,11 +154,12 @@ impl Net {
 
     /// Limits the bandwidth of a node, and adds to its round trips.
     pub(crate) fn set_uplink(&self, node: NodeId, uplink: Uplink) {
-        let (mut state, queue) = (self.state.lock(), || Queue {
+        let mut state = self.state.lock();
+        let queue = || Queue {
             uplink,
             busy_until: Instant::now(),
             bytes: 0,
-        });
+        };
         state.outgoing.insert(node, queue());
         state.incoming.insert(node, queue());
     }
@@ -177,7 +178,8 @@ impl Net {
 
     /// Returns when a message that is sent now has passed the uplinks of both nodes.
     fn pass_uplinks(&self, from: NodeId, to: NodeId, bytes: u64) -> Instant {
-        let (mut state, now) = (self.state.lock(), Instant::now());
+        let mut state = self.state.lock();
+        let now = Instant::now();
         let sent = state
             .outgoing
             .get_mut(&from)
@@ -286,9 +288,11 @@ pub(crate) struct SimDial {
 
 impl Dial for SimDial {
     fn dial(&self, _: NodeId, address: &str) -> Result<Channel, Error> {
-        let (dial, address) = (self.clone(), address.to_owned());
+        let dial = self.clone();
+        let address = address.to_owned();
         Ok(Channel::new(service_fn(move |request: Request<Body>| {
-            let (dial, address) = (dial.clone(), address.clone());
+            let dial = dial.clone();
+            let address = address.clone();
             async move { dial.net.call(&dial, &address, request).await }
         })))
     }

@@ -143,7 +143,8 @@ impl Replay<'_> {
             let Some(after) = write.make(at, &contents) else {
                 return false;
             };
-            (at, contents) = (at.next(), after);
+            at = at.next();
+            contents = after;
         }
         for one in 0..self.unknown.len() {
             let (known, write) = self.unknown[one];

@@ -45,7 +45,8 @@ fn rewrite_all(files: &dyn Files, cipher: &Cipher) -> io::Result<()> {
 
 #[test]
 fn a_rewrite_survives_a_crash_at_any_point_and_leaves_no_plain_file() {
-    let (cipher, content) = (Cipher::new(&[7; 32]), b"a secret".repeat(2_500));
+    let cipher = Cipher::new(&[7; 32]);
+    let content = b"a secret".repeat(2_500);
     let paths: Vec<PathBuf> = (0..3)
         .map(|number| Path::new(FOLDER).join(format!("{number}.log")))
         .collect();

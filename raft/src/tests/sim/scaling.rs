@@ -199,11 +199,13 @@ fn a_site_may_lose_first_its_link_and_then_its_power() {
             let group = form(5, voters_max).await;
             set_zones(&group, &["east", "east", "west", "west", "witness"]).await;
             let ids = group.ids();
-            let (east, west) = (&ids[..2], &ids[2..4]);
+            let east = &ids[..2];
+            let west = &ids[2..4];
             let leader = voters(&group).into_iter().find(|id| east.contains(id));
             let founder = group.running()[0].1.consensus.clone();
             founder.transfer(leader, PATIENCE).await.unwrap();
-            let (status, cluster) = (founder.status(), founder.cluster().borrow().clone());
+            let status = founder.status();
+            let cluster = founder.cluster().borrow().clone();
             assert_eq!(status.tolerates_zone(&cluster, |_| true), Some(true));
             assert_eq!(
                 status.tolerates_zone(&cluster, |id| !west.contains(&id)),
@@ -253,7 +255,8 @@ fn the_traffic_of_a_follower_does_not_grow_with_the_cluster() {
         (idle, without_quorum)
     };
     simulate(5, async {
-        let (small, large) = (Box::pin(measure(6)).await, Box::pin(measure(15)).await);
+        let small = Box::pin(measure(6)).await;
+        let large = Box::pin(measure(15)).await;
         assert!(
             2 * large.0 < 3 * small.0 && 2 * large.1 < 3 * small.1,
             "{small:?} {large:?}"

@@ -79,7 +79,8 @@ fn run_seeds(first: u64, count: u64) {
             });
         }
     });
-    let (acknowledged, blown) = (acknowledged.into_inner(), blown.into_inner().unwrap());
+    let acknowledged = acknowledged.into_inner();
+    let blown = blown.into_inner().unwrap();
     println!("{count} seeds from {first} on: {acknowledged} answers, crashes {blown:?}");
 }
 
@@ -100,7 +101,8 @@ fn seeds_run_without_violations() {
 #[test]
 #[cfg(tokio_unstable)]
 fn a_seed_gives_the_same_run_twice() {
-    let (first, second) = (simulate(3, Plant::Nothing), simulate(3, Plant::Nothing));
+    let first = simulate(3, Plant::Nothing);
+    let second = simulate(3, Plant::Nothing);
     let differs = first
         .trace
         .iter()

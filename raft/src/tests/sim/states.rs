@@ -48,7 +48,8 @@ fn digest(state: &State) -> u64 {
 /// A hash of all records besides those of the cluster and the events.
 fn partial_digest(state: &State) -> u64 {
     let mut rest = state.clone();
-    (rest.cluster, rest.history) = (Arc::default(), History::default());
+    rest.cluster = Arc::default();
+    rest.history = History::default();
     let mut hasher = DefaultHasher::new();
     digest(&rest).hash(&mut hasher);
     for key in state
@@ -63,7 +64,9 @@ fn partial_digest(state: &State) -> u64 {
 
 #[test]
 fn a_state_with_other_members_is_found() {
-    let (mut states, first, mut other) = (States::default(), State::default(), State::default());
+    let mut states = States::default();
+    let first = State::default();
+    let mut other = State::default();
     Arc::make_mut(&mut other.cluster)
         .nodes
         .insert(model::NodeId(1), model::cluster::Node::default());

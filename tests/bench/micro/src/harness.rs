@@ -64,7 +64,8 @@ impl Bench {
         mut step: impl FnMut(&mut I) -> T,
     ) {
         let end = Instant::now() + self.size(STEP_TIME, Duration::ZERO);
-        let (mut best, mut calls) = (Duration::MAX, 1_u32);
+        let mut best = Duration::MAX;
+        let mut calls = 1_u32;
         loop {
             let mut inputs: Vec<I> = (0..calls).map(|_| prepare()).collect();
             let start = Instant::now();

@@ -33,7 +33,8 @@ impl Compose {
     /// Creates the announcer for the current container of a node, without starting it.
     pub(super) fn create_announcer(&self, index: usize) {
         // The container has the same name as its volume.
-        let (name, project) = (self.announcer(index), &self.project);
+        let name = self.announcer(index);
+        let project = &self.project;
         let [a, b, c] = project.clients_net();
         let mut command = Command::new("docker");
         command.args([

@@ -11,10 +11,8 @@ impl Compose {
     /// Starts a new node, and returns its index. The node joins the cluster, unless its options say
     /// otherwise.
     pub fn add_node(&mut self, options: NodeOptions) -> usize {
-        let (join, index) = (
-            (!options.joins_manually).then(|| self.prepare_join(&[])),
-            self.nodes.len(),
-        );
+        let join = (!options.joins_manually).then(|| self.prepare_join(&[]));
+        let index = self.nodes.len();
         self.project.plan(self.network, options, join);
         self.relay(index);
         let id = self.project.create_node(index);
@@ -65,10 +63,8 @@ impl Compose {
             .ready_member(excluded)
             .admin
             .must("POST", "/v1/cluster/tokens", &json!({}));
-        let (file, new) = (
-            self.project.dir.join("shared/join-token"),
-            self.project.dir.join("shared/new"),
-        );
+        let file = self.project.dir.join("shared/join-token");
+        let new = self.project.dir.join("shared/new");
         let token = made["token"].as_str().expect("a token");
         fs::write(&new, token)
             .and_then(|()| fs::rename(&new, &file))

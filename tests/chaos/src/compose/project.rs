@@ -127,7 +127,8 @@ impl Project {
             NetworkMode::Relayed => SocketAddr::new(self.gateway(), free_port().port()).to_string(),
             NetworkMode::Direct => format!("{name}.peers:{PEER_PORT}"),
         };
-        let (proxy, admin) = (free_port(), free_port());
+        let proxy = free_port();
+        let admin = free_port();
         self.plans.push(Plan {
             name,
             options,
@@ -194,7 +195,8 @@ impl Project {
     pub(super) fn id(&self, service: &str) -> String {
         // docker-compose 1 does not list containers that have not been started.
         let filter = |label: &str, value: &str| format!("label=com.docker.compose.{label}={value}");
-        let (project, service) = (filter("project", &self.name), filter("service", service));
+        let project = filter("project", &self.name);
+        let service = filter("service", service);
         docker(&[
             "ps",
             "-aq",

@@ -234,7 +234,8 @@ fn folders_sockets_locks_and_removed_files_work() {
     let listener = UnixListener::bind(&socket).unwrap();
     let _client = UnixStream::connect(&socket).unwrap();
     listener.accept().unwrap();
-    let (one, other) = (it.file("lock", b"1"), it.file("lock", b"2"));
+    let one = it.file("lock", b"1");
+    let other = it.file("lock", b"2");
     one.try_lock().unwrap();
     assert!(other.try_lock().is_err());
     drop(one);

@@ -86,10 +86,8 @@ fn clock_file(experiment: &Experiment, index: usize) -> PathBuf {
 
 /// Sets how many seconds the clock of this node is ahead or behind, such as `+3600`.
 fn set(experiment: &Experiment, index: usize, shift: &str) {
-    let (new, file) = (
-        clock_file(experiment, index).with_extension("new"),
-        clock_file(experiment, index),
-    );
+    let new = clock_file(experiment, index).with_extension("new");
+    let file = clock_file(experiment, index);
     fs::write(&new, shift)
         .and_then(|()| fs::rename(new, file))
         .expect("write the clock file");

@@ -77,10 +77,8 @@ fn used_length(bytes: &[u8]) -> usize {
 /// original file is restored. That is safe, because the node has not run since.
 fn damage(experiment: &mut Experiment, what: &str, change: fn(&mut Vec<u8>, &mut Rng)) {
     let follower = experiment.nodes.follower();
-    let (data, folder) = (
-        experiment.nodes.data(follower).to_owned(),
-        experiment.nodes.folder(follower).to_owned(),
-    );
+    let data = experiment.nodes.data(follower).to_owned();
+    let folder = experiment.nodes.folder(follower).to_owned();
     experiment.begin_impairment(follower, Impairment::Down);
     experiment.nodes.kill(&[follower]);
     for path in files(&data).expect("read the data directory") {
@@ -94,7 +92,8 @@ fn damage(experiment: &mut Experiment, what: &str, change: fn(&mut Vec<u8>, &mut
         let mut bytes = original.clone();
         change(&mut bytes, &mut experiment.rng);
         fs::write(&path, bytes).expect("write the damaged file");
-        let (before, log) = (contents(&data), experiment.nodes.log(follower).len());
+        let before = contents(&data);
+        let log = experiment.nodes.log(follower).len();
         let exit = match experiment.nodes.try_start(follower) {
             Ok(()) => {
                 experiment.wait_for_writes();

@@ -49,7 +49,8 @@ pub(super) const FAULTS: &[Fault] = &[
         ],
         inject: |experiment| {
             let leader = experiment.nodes.leader();
-            let (others, full) = (experiment.nodes.others(leader), Instant::now());
+            let others = experiment.nodes.others(leader);
+            let full = Instant::now();
             experiment.expect_elections(1);
             fill(experiment, leader);
             experiment.measure_election(&others, full);
@@ -82,7 +83,8 @@ pub(super) const FAULTS: &[Fault] = &[
         ],
         inject: |experiment| {
             let leader = experiment.nodes.leader();
-            let (others, hung) = (experiment.nodes.others(leader), Instant::now());
+            let others = experiment.nodes.others(leader);
+            let hung = Instant::now();
             experiment.expect_elections(1);
             hang(experiment, leader);
             experiment.measure_election(&others, hung);
@@ -142,10 +144,8 @@ fn hang(experiment: &mut Experiment, index: usize) {
 /// Waits until the others have gone on and the node is known to be faulty. Then ends the hang.
 fn release(experiment: &mut Experiment, index: usize) {
     experiment.wait_for_writes();
-    let (id, other) = (
-        experiment.nodes.admin(index).id(),
-        experiment.nodes.others(index)[0],
-    );
+    let id = experiment.nodes.admin(index).id();
+    let other = experiment.nodes.others(index)[0];
     until("the node is faulty and not ready", || {
         let status = experiment.nodes.admin(other).status();
         let member = status["members"]

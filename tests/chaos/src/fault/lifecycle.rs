@@ -39,7 +39,8 @@ pub(super) const FAULTS: &[Fault] = &[
 
 /// Replaces all nodes in `join` by empty ones. They must join the cluster, and form no second one.
 fn replace_machines(experiment: &mut Experiment) {
-    let (replaced, staying) = ([0, 1], 2);
+    let replaced = [0, 1];
+    let staying = 2;
     grow(experiment, replaced.len());
     restart_with_join_secret(experiment, &replaced);
     let cluster_id = experiment.nodes.admin(staying).status()["cluster_id"].clone();
@@ -172,10 +173,8 @@ fn move_node(experiment: &mut Experiment, index: usize, restored: usize) {
         .nodes
         .admin(restored)
         .must("POST", "/v1/cluster/tokens", &json!({}));
-    let (token, address) = (
-        made["token"].as_str().expect("a token"),
-        experiment.nodes.peer(restored),
-    );
+    let token = made["token"].as_str().expect("a token");
+    let address = experiment.nodes.peer(restored);
     experiment.end_impairments(index);
     experiment.begin_impairment(index, Impairment::Down);
     let mut command = experiment.processes().gwctl_command();

@@ -77,7 +77,8 @@ pub(super) const FAULTS: &[Fault] = &[
         inject: |experiment| {
             for _ in 0..2 {
                 let index = add(experiment);
-                let (id, since) = (join(experiment, index, 0), Instant::now());
+                let id = join(experiment, index, 0);
+                let since = Instant::now();
                 wait_until_settled(experiment, &[0], id, since);
             }
             for _ in 0..2 {
@@ -177,7 +178,8 @@ fn request_twice(
         let answer = until("the node responds", || admin.ask(method, target, body).ok());
         (answer.status, answer.json()["node_id"].as_u64())
     };
-    let (first, second) = (send(), send());
+    let first = send();
+    let second = send();
     experiment.repeated_requests.push(RepeatedRequest {
         what: format!("{method} {target}"),
         first,

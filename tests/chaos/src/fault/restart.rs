@@ -25,10 +25,9 @@ pub(super) const FAULTS: &[Fault] = &[
         requires: &[Requirement::BuildBefore],
         limits: LIMITS,
         inject: |experiment| {
-            let (now, before) = (
-                experiment.nodes.build(0),
-                Requirement::build_before(experiment.platform).expect("a previous release"),
-            );
+            let now = experiment.nodes.build(0);
+            let before =
+                Requirement::build_before(experiment.platform).expect("a previous release");
             roll(experiment, &[Some(before.clone()), Some(now), Some(before)]);
         },
     },

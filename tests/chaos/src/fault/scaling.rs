@@ -88,7 +88,8 @@ pub(super) const FAULTS: &[Fault] = &[
 pub(super) fn grow(experiment: &mut Experiment, count: usize) {
     for _ in 0..count {
         let index = add(experiment);
-        let (id, since) = (join(experiment, index, 0), Instant::now());
+        let id = join(experiment, index, 0);
+        let since = Instant::now();
         wait_until_settled(experiment, &[0], id, since);
     }
 }

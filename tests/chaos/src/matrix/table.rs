@@ -54,7 +54,8 @@ fn cell(row: &Row, metric: Metric) -> Option<String> {
         .filter_map(|run| run.metrics.0.get(&metric).copied())
         .collect();
     values.sort_by(f64::total_cmp);
-    let (median, worst) = (values.get(values.len() / 2)?, values.last()?);
+    let median = values.get(values.len() / 2)?;
+    let worst = values.last()?;
     let text = |value: &f64| match metric {
         Metric::Failed
         | Metric::Lost

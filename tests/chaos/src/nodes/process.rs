@@ -9,7 +9,8 @@ const TICKS: f64 = 100.0;
 pub(super) fn age(pid: u32) -> Duration {
     let read =
         |path: &str| fs::read_to_string(path).unwrap_or_else(|error| panic!("{path}: {error}"));
-    let (stat, uptime) = (read(&format!("/proc/{pid}/stat")), read("/proc/uptime"));
+    let stat = read(&format!("/proc/{pid}/stat"));
+    let uptime = read("/proc/uptime");
     parse_age(&stat, &uptime).unwrap_or_else(|| panic!("no start time in {stat:?} and {uptime:?}"))
 }
 

@@ -32,10 +32,8 @@ pub fn trend(values: &[u64]) -> Option<Trend> {
         sorted.sort_unstable();
         sorted[sorted.len() / 4]
     };
-    let (first, last) = (
-        lower_quartile(&values[..third]),
-        lower_quartile(&values[values.len() - third..]),
-    );
+    let first = lower_quartile(&values[..third]);
+    let last = lower_quartile(&values[values.len() - third..]);
     Some(Trend {
         first,
         last,

@@ -6,7 +6,8 @@ use serde_json::Value;
 
 /// Returns the health of the node `of` as reported by the node `at`.
 fn health(compose: &Compose, at: usize, of: usize) -> String {
-    let (name, status) = (&compose.member(of).name, compose.member(at).admin.status());
+    let name = &compose.member(of).name;
+    let status = compose.member(at).admin.status();
     let members = status["members"].as_array().cloned().unwrap_or_default();
     let member = members.iter().find(|member| member["name"] == **name);
     member
@@ -88,7 +89,8 @@ fn nodes_in_containers_can_be_controlled() {
     compose.wait_until_whole();
 
     let (follower, _, leader) = roles(&compose);
-    let (id, pid) = (compose.member(leader).admin.id(), compose.pid(leader));
+    let id = compose.member(leader).admin.id();
+    let pid = compose.pid(leader);
     compose.kill(leader);
     assert_eq!(
         (compose.exit_code(leader), compose.pid(leader)),

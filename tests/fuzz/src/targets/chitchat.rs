@@ -30,7 +30,9 @@ const BODY_BYTES_MAX: usize = 65_451;
 
 pub(super) fn fuzz(data: &[u8]) {
     let mut content = Content::new(CLUSTER, ME);
-    let (mut input, mut messages, now) = (Input(data), VecDeque::new(), Instant::now());
+    let mut input = Input(data);
+    let mut messages = VecDeque::new();
+    let now = Instant::now();
     let mut is_any = false;
     while !input.is_empty() {
         let sender = (NodeId(2 + u64::from(input.byte() % 2)), 1);

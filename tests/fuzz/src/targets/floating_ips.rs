@@ -34,13 +34,11 @@ pub(super) fn fuzz(data: &[u8]) {
         .take(4)
         .map(|ip| (*ip, None))
         .collect();
-    let (inputs, mut machine) = (
-        Inputs {
-            voters: vec![1, 2],
-            addresses,
-        },
-        Machine::new(1, 0),
-    );
+    let inputs = Inputs {
+        voters: vec![1, 2],
+        addresses,
+    };
+    let mut machine = Machine::new(1, 0);
     for now in (0..120).map(|tick| tick * TICK_MS) {
         if now < 3_000 {
             machine.receive(2, report.clone(), now);

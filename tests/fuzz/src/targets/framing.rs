@@ -229,7 +229,8 @@ fn head(stream: &[u8]) -> Option<(usize, Body)> {
 /// Returns the data of a chunked body, and its length including trailers. Returns `None` if it is
 /// incomplete or invalid.
 fn chunks(body: &[u8]) -> Option<(Vec<u8>, usize)> {
-    let (mut at, mut data) = (0, Vec::new());
+    let mut at = 0;
+    let mut data = Vec::new();
     loop {
         let (begin, size) = match httparse::parse_chunk_size(&body[at..]) {
             Ok(httparse::Status::Complete(found)) => found,

@@ -30,7 +30,8 @@ pub(super) fn fuzz(data: &[u8]) {
             "health check results change when they are written again"
         );
     }
-    let (mut input, mut world) = (Input(data), World::new());
+    let mut input = Input(data);
+    let mut world = World::new();
     while !input.is_empty() {
         world.step(&mut input);
     }
@@ -111,7 +112,8 @@ impl World {
         let keys = vec![tokens::gossip_key(0)];
         let keyring = Keyring::new(CLUSTER, &keys);
         let nodes = [0, 1].map(|node| Node::start(node, 1_000));
-        let (opener, now) = (Opener::default(), Instant::now());
+        let opener = Opener::default();
+        let now = Instant::now();
         let mut world = Self {
             keys,
             keyring,
@@ -162,11 +164,9 @@ impl World {
             .expect("there is a key");
         from.counter += 1;
         assert_eq!(datagram.len(), body.len() + seal::ADDED_BYTES);
-        let (boot, counter, key) = (
-            from.boot.session(RECEIVER).boot,
-            from.counter,
-            self.keys[0].id,
-        );
+        let boot = from.boot.session(RECEIVER).boot;
+        let counter = from.counter;
+        let key = self.keys[0].id;
         self.sent.push(Sent {
             datagram,
             body: body.to_vec(),

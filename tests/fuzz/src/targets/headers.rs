@@ -149,10 +149,8 @@ fn read(lines: &[u8]) -> HeaderMap {
         let Some(colon) = line.iter().position(|byte| *byte == b':') else {
             continue;
         };
-        let (name, value) = (
-            HeaderName::from_bytes(&line[..colon]),
-            line[colon + 1..].trim_ascii(),
-        );
+        let name = HeaderName::from_bytes(&line[..colon]);
+        let value = line[colon + 1..].trim_ascii();
         if let (Ok(name), Ok(value)) = (name, HeaderValue::from_bytes(value)) {
             headers
                 .try_append(name, value)

@@ -80,7 +80,8 @@ fn check_ticket(bytes: &[u8]) {
 
 /// Returns the first handshake message, and the end of its last record.
 fn message(stream: &[u8]) -> Option<(Vec<u8>, usize)> {
-    let (mut message, mut at) = (Vec::new(), 0);
+    let mut message = Vec::new();
+    let mut at = 0;
     loop {
         let header = stream.get(at..at + 5)?;
         let length = usize::from(header[3]) << 8 | usize::from(header[4]);
@@ -111,7 +112,9 @@ fn find_server_name(message: &[u8]) -> Option<Vec<u8>> {
         rest = after;
         Some(part)
     };
-    let (_session, _ciphers, _compression) = (part(1)?, part(2)?, part(1)?);
+    let _session = part(1)?;
+    let _ciphers = part(2)?;
+    let _compression = part(1)?;
     let mut extensions = part(2)?;
     while let [kind @ .., _, _] = extensions.get(..4)? {
         let kind = u16::from_be_bytes(kind.try_into().ok()?);

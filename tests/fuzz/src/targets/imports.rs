@@ -8,10 +8,8 @@ pub(super) fn fuzz(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else {
         return;
     };
-    let (options, upstream) = (
-        Options::default(),
-        Name::new("api").expect("this is a name"),
-    );
+    let options = Options::default();
+    let upstream = Name::new("api").expect("this is a name");
     let results = [
         import::kong("old", text, &options),
         import::nginx("old", text, &|_: &str| Vec::new(), &options),

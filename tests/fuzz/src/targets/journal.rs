@@ -69,7 +69,8 @@ fn check_segments(input: &mut Input<'_>) {
 fn check_frames(input: &mut Input<'_>) {
     let segments = Segments::default();
     while !input.is_empty() {
-        let (number, mut bytes) = (number(input), Vec::new());
+        let number = number(input);
+        let mut bytes = Vec::new();
         for _ in 0..input.byte() % 8 {
             let Ok(frame) = any_frame(input, number, bytes.len() as u64) else {
                 return;
@@ -105,7 +106,9 @@ fn any_frame(input: &mut Input<'_>, number: u64, at: u64) -> Result<Vec<u8>, Str
 /// have the content that it had before some write to its newest segment. Corruption in older
 /// segments must be detected, or must not lose data.
 fn check_damage(input: &mut Input<'_>) {
-    let (place, at, flip) = (input.byte(), usize::from(input.short()), input.byte());
+    let place = input.byte();
+    let at = usize::from(input.short());
+    let flip = input.byte();
     let segments = Segments::default();
     segments
         .write(SEGMENT_BYTES, &[])

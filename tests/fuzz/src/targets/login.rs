@@ -16,7 +16,8 @@ pub(super) fn fuzz(data: &[u8]) {
         .iter()
         .position(|byte| *byte == b'\n')
         .unwrap_or(data.len());
-    let (cookies, state) = (&data[..end], data.get(end + 1..).unwrap_or_default());
+    let cookies = &data[..end];
+    let state = data.get(end + 1..).unwrap_or_default();
     let logins = &*LOGINS;
     assert!(
         !logins.has_session(cookies),
@@ -51,12 +52,10 @@ fn check_changed_state(logins: &Logins, bytes: &[u8]) {
         "a state was accepted for another purpose or host"
     );
     let at = state.len() - 1 - usize::from(*from_end) % state.len();
-    let (before, old, after, new) = (
-        &state[..at],
-        &state[at..=at],
-        &state[at + 1..],
-        char::from(*new),
-    );
+    let before = &state[..at];
+    let old = &state[at..=at];
+    let after = &state[at + 1..];
+    let new = char::from(*new);
     // Don't compare whole states: libFuzzer would copy a valid one into later inputs.
     let replaced = (!old.starts_with(new)).then(|| format!("{before}{new}{after}"));
     let others = [

@@ -9,10 +9,8 @@ use super::transcode::check_message;
 
 pub(super) fn fuzz(data: &[u8]) {
     let mut parts = data.splitn(2, |byte| *byte == 0);
-    let (sources, message) = (
-        parts.next().unwrap_or_default(),
-        parts.next().unwrap_or_default(),
-    );
+    let sources = parts.next().unwrap_or_default();
+    let message = parts.next().unwrap_or_default();
     // Skip inputs meant for other targets: each compilation also parses the built-in files, which
     // is slow.
     let Some(sources) = std::str::from_utf8(sources)

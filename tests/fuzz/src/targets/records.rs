@@ -23,12 +23,10 @@ pub(super) fn fuzz(data: &[u8]) {
 
 /// A record must open only with its own key, and must yield the original payload.
 fn record(input: &mut Input<'_>) {
-    let (key, other, at, flip) = (
-        input.part(),
-        input.part(),
-        usize::from(input.short()),
-        input.byte(),
-    );
+    let key = input.part();
+    let other = input.part();
+    let at = usize::from(input.short());
+    let flip = input.byte();
     let payload = input.0;
     if let Ok(opened) = fuzzing::open_record(key, payload) {
         assert_eq!(
@@ -89,7 +87,8 @@ fn log(input: &mut Input<'_>) {
         if input.is_empty() {
             break;
         }
-        let (kind, body) = (input.byte() % 3, input.long_part());
+        let kind = input.byte() % 3;
+        let body = input.long_part();
         let Ok(bytes) = fuzzing::log_entry(1, index, kind, body) else {
             continue;
         };
@@ -112,7 +111,9 @@ fn log(input: &mut Input<'_>) {
 fn state(input: &mut Input<'_>) {
     let mut machine = Machine::default();
     while !input.is_empty() {
-        let (space, rest, payload) = (input.byte(), input.part(), input.long_part());
+        let space = input.byte();
+        let rest = input.part();
+        let payload = input.long_part();
         let _ = machine.load(space, rest, payload);
     }
     let (_, records) = machine.records();
@@ -150,7 +151,8 @@ fn snapshot(bytes: &[u8]) {
 /// Creates a snapshot file from these frames, with valid checksums and a trailer, and then damages
 /// it.
 fn frames(input: &mut Input<'_>) {
-    let (at, flip) = (usize::from(input.short()), input.byte());
+    let at = usize::from(input.short());
+    let flip = input.byte();
     let mut bytes = b"PHXSNAP1".to_vec();
     let mut count = 0_u64;
     let mut frame = |payload: &[u8], count: u64| {

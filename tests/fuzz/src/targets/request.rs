@@ -35,11 +35,9 @@ static GATEWAYS: LazyLock<[Gateway; 2]> = LazyLock::new(|| {
     let config = Arc::new(config::create(*BACKEND, backend::start_syslog()));
     [false, true].map(|trusts_clients| {
         let mut settings = Settings::new(([127, 0, 0, 1], 0).into());
-        (
-            settings.options.workers,
-            settings.options.http2_plain,
-            settings.limits.cache_memory,
-        ) = (1, true, 16 << 20);
+        settings.options.workers = 1;
+        settings.options.http2_plain = true;
+        settings.limits.cache_memory = 16 << 20;
         // One gateway writes its log as text, and the other one as JSON.
         settings.access_log = Some(AccessLog {
             to: Destination::File("/dev/null".into()),

@@ -49,7 +49,8 @@ pub(super) fn fuzz(data: &[u8]) {
 /// Parses response heads from successive reads. Returns `true` if the final head is complete, and
 /// `None` if a head is invalid.
 fn response_heads<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> Option<bool> {
-    let (mut buf, mut lines) = (BytesMut::new(), h1::lines::Lines::default());
+    let mut buf = BytesMut::new();
+    let mut lines = h1::lines::Lines::default();
     for piece in pieces {
         buf.extend_from_slice(piece);
         while let Some(head) =

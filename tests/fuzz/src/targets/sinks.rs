@@ -18,10 +18,12 @@ pub(super) fn fuzz(data: &[u8]) {
 /// A spool with arbitrary file contents must be readable to its end, and then yield only new
 /// records.
 fn check_spool(input: &mut Input<'_>) {
-    let (files, folder) = (Arc::new(MemoryFiles::default()), Path::new("/spool"));
+    let files = Arc::new(MemoryFiles::default());
+    let folder = Path::new("/spool");
     files.put(&folder.join("confirmed"), input.part());
     while !input.is_empty() {
-        let (number, mut bytes) = (u64::from(input.byte() % 8), Vec::new());
+        let number = u64::from(input.byte() % 8);
+        let mut bytes = Vec::new();
         for _ in 0..input.byte() % 8 {
             let frame = fuzzing::frame(number, bytes.len() as u64, input.part());
             bytes.extend(frame.expect("a short record"));

@@ -65,12 +65,11 @@ fn check_summary(bytes: &[u8]) {
 
 /// An archive with arbitrary file contents must open, and must retain new records.
 fn check_archive(input: &mut Input<'_>, is_sealed: bool) {
-    let (files, folder) = (
-        Arc::new(MemoryFiles::default()),
-        Path::new(FOLDER).join(SERIES.name),
-    );
+    let files = Arc::new(MemoryFiles::default());
+    let folder = Path::new(FOLDER).join(SERIES.name);
     while !input.is_empty() {
-        let (number, mut bytes) = (u64::from(input.byte() % 8), Vec::new());
+        let number = u64::from(input.byte() % 8);
+        let mut bytes = Vec::new();
         if is_sealed {
             for _ in 0..input.byte() % 8 {
                 let frame = fuzzing::frame(number, bytes.len() as u64, input.part());

@@ -16,7 +16,8 @@ use crate::Input;
 
 pub(super) fn fuzz(data: &[u8]) {
     let mut input = Input(data);
-    let (at, to) = (usize::from(input.byte()), input.byte());
+    let at = usize::from(input.byte());
+    let to = input.byte();
     if let Ok(text) = std::str::from_utf8(input.0) {
         check_text(text, at, to);
         assert!(!encoding::accepts_gzip(text) || text.contains("gzip"));

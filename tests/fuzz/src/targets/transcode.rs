@@ -29,10 +29,8 @@ pub(super) fn fuzz(data: &[u8]) {
     }
     let _ = to_json(&find_call("/files"), &frame(data), false, usize::MAX);
     let copy = find_call("/copy");
-    let (whole, parts) = (
-        to_json(&copy, data, false, usize::MAX),
-        to_json(&copy, data, false, 3),
-    );
+    let whole = to_json(&copy, data, false, usize::MAX);
+    let parts = to_json(&copy, data, false, 3);
     assert_eq!(
         whole.ok(),
         parts.ok(),
@@ -136,17 +134,15 @@ fn to_json(
     has_defaults: bool,
     size: usize,
 ) -> Result<Vec<u8>, InvalidReply> {
-    let (mut reply, mut json) = (
-        call.reply(
-            Format::List,
-            Style {
-                has_defaults,
-                ..Style::default()
-            },
-            BYTES_MAX,
-        ),
-        Vec::new(),
+    let mut reply = call.reply(
+        Format::List,
+        Style {
+            has_defaults,
+            ..Style::default()
+        },
+        BYTES_MAX,
     );
+    let mut json = Vec::new();
     for part in frames.chunks(size) {
         reply.push(part);
         while reply.is_ready() {

@@ -21,10 +21,8 @@ static API: LazyLock<Contract> = LazyLock::new(|| {
 
 pub(super) fn fuzz(data: &[u8]) {
     let mut lines = data.splitn(2, |byte| *byte == b'\n');
-    let (line, body) = (
-        lines.next().unwrap_or_default(),
-        lines.next().unwrap_or_default(),
-    );
+    let line = lines.next().unwrap_or_default();
+    let body = lines.next().unwrap_or_default();
     if line.starts_with(b"/") {
         check_messages(&String::from_utf8_lossy(line), body);
     } else if let Ok(contract) = Contract::compile(line, &Options::default())

@@ -106,7 +106,8 @@ fn wait_for_clean_zone() {
 
 /// Adds or deletes the value of a webhook's request.
 fn update_zone(verb: &str, request: &Value) {
-    let (name, value) = (request["fqdn"].as_str().unwrap(), &request["value"]);
+    let name = request["fqdn"].as_str().unwrap();
+    let value = &request["value"];
     let script =
         format!("server 127.0.0.1\nzone a.example.\nupdate {verb} {name} 5 TXT {value}\nsend\n");
     let key = format!("hmac-sha512:acme:{TSIG_SECRET}");
@@ -215,7 +216,8 @@ fn a_wildcard_is_issued_at_the_first_attempt() {
     in_own_network(
         "acme::dns::a_wildcard_is_issued_at_the_first_attempt",
         || {
-            let (_knot, cluster) = (Knot::start(), start_cluster(NAME_SERVER));
+            let _knot = Knot::start();
+            let cluster = start_cluster(NAME_SERVER);
             let resolver: Option<SocketAddr> = NAME_SERVER.parse().ok();
             let authority = Authority::launch(
                 free_port().port(),
@@ -260,7 +262,8 @@ fn an_update_needs_no_resolver_that_knows_the_zone() {
         "acme::dns::an_update_needs_no_resolver_that_knows_the_zone",
         || {
             // Nothing listens at the address of the node's resolver.
-            let (_knot, cluster) = (Knot::start(), start_cluster("127.0.0.1:54"));
+            let _knot = Knot::start();
+            let cluster = start_cluster("127.0.0.1:54");
             let resolver: Option<SocketAddr> = NAME_SERVER.parse().ok();
             let authority = Authority::launch(
                 free_port().port(),
@@ -282,7 +285,8 @@ fn a_failure_is_reported_and_leaves_no_records() {
     in_own_network(
         "acme::dns::a_failure_is_reported_and_leaves_no_records",
         || {
-            let (_knot, cluster) = (Knot::start(), start_cluster(NAME_SERVER));
+            let _knot = Knot::start();
+            let cluster = start_cluster(NAME_SERVER);
             // This authority asks another name server, so its checks fail.
             let authority = Authority::start(free_port().port(), free_port().port(), 86_400);
             for (flags, reason) in [

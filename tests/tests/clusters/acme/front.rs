@@ -42,11 +42,9 @@ impl Front {
             .with_no_client_auth();
         let tls = Arc::new(builder.with_single_cert(chain, key).unwrap());
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let (address, pebble, ca) = (
-            listener.local_addr().unwrap(),
-            authority.address,
-            authority.ca.clone(),
-        );
+        let address = listener.local_addr().unwrap();
+        let pebble = authority.address;
+        let ca = authority.ca.clone();
         let front = Arc::new(Self {
             address,
             pebble,
@@ -84,7 +82,8 @@ impl Front {
             let mut body = vec![0; header("content-length").parse().unwrap_or(0)];
             stream.read_exact(&mut body)?;
             let mut words = head.split(' ');
-            let (method, path) = (words.next().unwrap(), words.next().unwrap());
+            let method = words.next().unwrap();
+            let path = words.next().unwrap();
             let Some(answer) = self.answer(method, path, header("host"), &body)? else {
                 continue;
             };

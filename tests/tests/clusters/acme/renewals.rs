@@ -40,7 +40,8 @@ fn renew(cluster: &Cluster, name: &str) -> (Option<i32>, String) {
 #[ignore = "needs Pebble: run `cargo xtask test`"]
 fn a_renewal_passes_a_freeze_and_a_pending_confirmation() {
     let cluster = Cluster::form(1);
-    let (admin, authority) = (cluster.admin(0), start_authority(&cluster));
+    let admin = cluster.admin(0);
+    let authority = start_authority(&cluster);
     authority.order(&cluster, &["a.example"]);
     let first = next_certificate(&cluster, 0, &Value::Null);
     admin.must("PUT", "/v1/consumers/c?confirm_within=1h", &json!({}));
@@ -50,10 +51,8 @@ fn a_renewal_passes_a_freeze_and_a_pending_confirmation() {
     assert_ne!(renewed["chain"], first["chain"]);
 
     let own = rcgen::generate_simple_self_signed(["a.example".to_owned()]).unwrap();
-    (renewed["chain"], renewed["key"]) = (
-        own.cert.pem().into(),
-        own.signing_key.serialize_pem().into(),
-    );
+    renewed["chain"] = own.cert.pem().into();
+    renewed["key"] = own.signing_key.serialize_pem().into();
     assert_eq!(
         admin
             .ask("PUT", "/v1/certificates/shop", &renewed)
@@ -75,7 +74,8 @@ fn orders_run_side_by_side_through_any_node_and_a_wait_outlasts_all_processes() 
     let authority = start_authority(&cluster);
     let front = Front::start(&authority, false);
     // This name does not resolve. Only the proxy of one follower leads to the authority.
-    let (address, follower) = ("ca.invalid", cluster.others(cluster.leader())[0]);
+    let address = "ca.invalid";
+    let follower = cluster.others(cluster.leader())[0];
     let proxy = format!("http://ann:hush@{}", start_proxy(front.address));
     cluster.nodes[follower]
         .environment

@@ -119,14 +119,16 @@ impl Http2Client {
 
     /// Reads until `count` responses have ended. Returns the total size of their bodies.
     pub(super) fn read_responses(&mut self, count: usize) -> usize {
-        let (mut ended, mut body_bytes) = (0, 0);
+        let mut ended = 0;
+        let mut body_bytes = 0;
         while ended < count {
             let mut head = [0; 9];
             self.tls.read_exact(&mut head).unwrap();
             let length = u32::from_be_bytes([0, head[0], head[1], head[2]]);
             let mut payload = vec![0; usize::try_from(length).unwrap()];
             self.tls.read_exact(&mut payload).unwrap();
-            let (kind, flags) = (head[3], head[4]);
+            let kind = head[3];
+            let flags = head[4];
             match kind {
                 DATA => body_bytes += payload.len(),
                 SETTINGS if flags & ACK == 0 => self.send(&encode_frame(SETTINGS, ACK, 0, &[])),
@@ -142,7 +144,8 @@ impl Http2Client {
 
     /// Returns the number of TLS records that have arrived so far (RFC 8446, section 5.1).
     pub(super) fn count_records(&self) -> usize {
-        let (mut count, mut offset) = (0, 0);
+        let mut count = 0;
+        let mut offset = 0;
         while let Some(&[_, _, _, high, low]) = self.tls.sock.received.get(offset..offset + 5) {
             count += 1;
             offset += 5 + usize::from(u16::from_be_bytes([high, low]));

@@ -40,7 +40,9 @@ fn client(
 }
 
 fn clients(ip: IpAddr) -> [Client; 3] {
-    let (proxy, mut kept, mut kept_http2) = (SocketAddr::new(ip, PORT), None, None);
+    let proxy = SocketAddr::new(ip, PORT);
+    let mut kept = None;
+    let mut kept_http2 = None;
     [
         client("new connections", ip, move |path| {
             Ok(http::get(proxy, path, &[])?.body)

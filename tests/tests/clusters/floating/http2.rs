@@ -63,7 +63,8 @@ impl Connection {
     }
 
     fn get(&mut self, path: &str) -> io::Result<Vec<u8>> {
-        let (id, mut body) = (self.next_id, Vec::new());
+        let id = self.next_id;
+        let mut body = Vec::new();
         self.next_id += 2;
         // `:method: GET`, `:scheme: http`, `:authority: a`, and the start of `:path`.
         let mut block = vec![
@@ -83,7 +84,8 @@ impl Connection {
             // No frame is longer than 16 KiB, so the first byte of the length is 0.
             let mut payload = vec![0_u8; usize::from(u16::from_be_bytes([head[1], head[2]]))];
             self.stream.read_exact(&mut payload)?;
-            let (kind, flags) = (head[3], head[4]);
+            let kind = head[3];
+            let flags = head[4];
             match kind {
                 SETTINGS if flags & ACK == 0 => self.write_frame(SETTINGS, ACK, 0, &[])?,
                 PING if flags & ACK == 0 => self.write_frame(PING, ACK, 0, &payload)?,

@@ -62,7 +62,8 @@ impl Machine {
             number,
             announcer: None,
         };
-        let (namespace, mac) = (machine.path("net"), machine.mac());
+        let namespace = machine.path("net");
+        let mac = machine.mac();
         File::create(&namespace).unwrap();
         let namespace = namespace.display();
         run(&format!("unshare --net={namespace} true"));

@@ -106,7 +106,8 @@ impl Site {
     /// Sends a request to the address, and returns the machine that has forwarded it. Asserts that
     /// the connection to the target did not start from a floating IP.
     pub(super) fn responder(&self, ip: IpAddr) -> Option<usize> {
-        let (proxy, path) = (SocketAddr::new(ip, PORT), target::path(ip, 0));
+        let proxy = SocketAddr::new(ip, PORT);
+        let path = target::path(ip, 0);
         let source =
             target::source(&http::get_within(Duration::from_secs(1), proxy, &path, &[]).ok()?)?;
         let index = self

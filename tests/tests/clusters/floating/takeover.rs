@@ -37,7 +37,8 @@ impl Fault {
     ];
 
     fn begin(self, site: &mut Site, index: usize) {
-        let (machine, node) = (&mut site.machines[index], &mut site.nodes[index]);
+        let machine = &mut site.machines[index];
+        let node = &mut site.nodes[index];
         match self {
             Self::NodeKilled => node.kill(),
             Self::NodeFrozen => node.pause(),
@@ -52,7 +53,8 @@ impl Fault {
     }
 
     fn end(self, site: &mut Site, index: usize) {
-        let (machine, node) = (&mut site.machines[index], &mut site.nodes[index]);
+        let machine = &mut site.machines[index];
+        let node = &mut site.nodes[index];
         match self {
             Self::NodeKilled => node.start(),
             Self::NodeFrozen => node.resume(),

@@ -57,7 +57,8 @@ pub(super) fn source(answer: &Answer) -> Option<IpAddr> {
 /// Answers one request, so that the kernel of the node chooses a source address for each.
 fn serve(stream: TcpStream) -> io::Result<()> {
     let source = stream.peer_addr()?.ip().to_canonical();
-    let (mut stream, mut head) = (BufReader::new(stream), String::new());
+    let mut stream = BufReader::new(stream);
+    let mut head = String::new();
     while !head.ends_with("\r\n\r\n") {
         if stream.read_line(&mut head)? == 0 {
             return Ok(());

@@ -123,7 +123,8 @@ pub(super) fn check_invalid_rules_block_nothing(world: &World) {
 
 /// `uses` has the policy `staff` and the upstream `legacy`.
 pub(super) fn check_objects_from_gwctl(world: &World) {
-    let (site, machine) = (&world.site, start_pod());
+    let site = &world.site;
+    let machine = start_pod();
     let reference =
         |kind: &str, name: &str| json!({"group": "phalanx.internal", "kind": kind, "name": name});
     let with_policy = |name: &str| {

@@ -73,7 +73,8 @@ pub(super) fn check_certificates(world: &World) {
 }
 
 pub(super) fn check_backend_tls(world: &World) {
-    let (certificate, pod) = (Certificate::new("vault.shop.svc"), pod_address(8443));
+    let certificate = Certificate::new("vault.shop.svc");
+    let pod = pod_address(8443);
     certificate.serve(pod);
     world.put_service("shop/vault", pod);
     let ca = json!({"group": "", "kind": "ConfigMap", "name": "vault-ca"});
@@ -112,7 +113,8 @@ pub(super) fn check_backend_tls(world: &World) {
 
 pub(super) fn check_passthrough(world: &World) {
     // No node has this certificate.
-    let (certificate, pod) = (Certificate::new("db.example"), pod_address(8443));
+    let certificate = Certificate::new("db.example");
+    let pod = pod_address(8443);
     certificate.serve(pod);
     world.put_service("shop/db", pod);
     let tls = json!({"mode": "Passthrough"});

@@ -35,7 +35,8 @@ impl World {
             node.kill();
             node.start();
         }
-        let (api, relay) = (ApiServer::start(), Relay::start(api_server::ADDRESS));
+        let api = ApiServer::start();
+        let relay = Relay::start(api_server::ADDRESS);
         api.install_crds();
         api.grant("phalanx", "discovery");
         api.grant("phalanx", "gateway-api");

@@ -44,7 +44,8 @@ pub(super) fn find(root_source: &str, folder: &Path) -> BTreeSet<Import> {
         folder.display()
     );
     let imports = paths.iter().filter_map(|(module, path)| {
-        let (from, first) = (module.first()?, path.first()?);
+        let from = module.first()?;
+        let first = path.first()?;
         // In `a::b`, `a` is a module even if the root also re-exports a function with this name.
         let is_module = paths
             .iter()
@@ -67,7 +68,8 @@ pub(super) fn in_circles(imports: &BTreeSet<Import>) -> Vec<&Import> {
         .map(|import| (&*import.from, &*import.to))
         .collect();
     let leads_back = |import: &Import| {
-        let (mut seen, mut pending) = (BTreeSet::new(), vec![&*import.to]);
+        let mut seen = BTreeSet::new();
+        let mut pending = vec![&*import.to];
         while let Some(module) = pending.pop() {
             if seen.insert(module) {
                 pending.extend(

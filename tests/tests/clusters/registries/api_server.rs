@@ -96,7 +96,8 @@ impl ApiServer {
     /// Starts the server, with the namespace `shop`. Its ports are fixed, so the test needs its own
     /// network.
     pub(crate) fn start() -> Self {
-        let (dir, certificate) = (TempDir::new().unwrap(), Certificate::new("127.0.0.1"));
+        let dir = TempDir::new().unwrap();
+        let certificate = Certificate::new("127.0.0.1");
         fs::write(dir.path().join("cert.pem"), &certificate.pem).unwrap();
         fs::write(dir.path().join("key.pem"), &certificate.key).unwrap();
         fs::write(dir.path().join("tokens.csv"), TOKENS).unwrap();
@@ -220,10 +221,8 @@ impl ApiServer {
 
     /// Waits until a user may no longer list EndpointSlices. RBAC changes take effect asynchronously.
     pub(crate) fn wait_until_refused(&self, user: &str) {
-        let (target, token) = (
-            "/apis/discovery.k8s.io/v1/endpointslices",
-            format!("Bearer {user}"),
-        );
+        let target = "/apis/discovery.k8s.io/v1/endpointslices";
+        let token = format!("Bearer {user}");
         until(&format!("the API server refuses {user}"), || {
             let mut stream = self.certificate.connect(ADDRESS).ok()?;
             let answer = http::exchange(

@@ -61,7 +61,8 @@ impl Certificate {
             .unwrap()
             .with_no_client_auth();
         let config = Arc::new(builder.with_single_cert(vec![self.der()], key).unwrap());
-        let (listener, name) = (TcpListener::bind(address).unwrap(), self.name);
+        let listener = TcpListener::bind(address).unwrap();
+        let name = self.name;
         thread::spawn(move || {
             for stream in listener.incoming().flatten() {
                 let server = ServerConnection::new(config.clone()).unwrap();
@@ -73,7 +74,8 @@ impl Certificate {
 
 /// Answers requests without bodies until the connection ends.
 fn respond(stream: StreamOwned<ServerConnection, TcpStream>, body: &str) -> io::Result<()> {
-    let (mut stream, mut line) = (BufReader::new(stream), String::new());
+    let mut stream = BufReader::new(stream);
+    let mut line = String::new();
     while stream.read_line(&mut line)? > 0 {
         if line == "\r\n" {
             write!(

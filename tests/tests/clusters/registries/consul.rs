@@ -62,7 +62,8 @@ impl Consul {
     }
 
     fn ask(&self, method: &str, path: &str, body: &Value) -> io::Result<Answer> {
-        let (target, headers) = (format!("/v1/{path}"), [("x-consul-token", "root")]);
+        let target = format!("/v1/{path}");
+        let headers = [("x-consul-token", "root")];
         http::exchange(
             &mut http::connect(ADDRESS)?,
             method,

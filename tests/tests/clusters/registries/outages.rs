@@ -64,11 +64,13 @@ fn check_all_use(site: &Site, pod: &Origin) {
 }
 
 pub(super) fn check_last_targets_stay(site: &Site, api: &ApiServer, consul: &Consul) {
-    let (old, new) = (start_pod(), start_pod());
+    let old = start_pod();
+    let new = start_pod();
     api.put_endpoints("shop/stock", &[old.address]);
     consul.register("stock", old.address, &[], "passing");
     api.grant("other", "discovery");
-    let (kept, deleted) = (consul.create_token(), consul.create_token());
+    let kept = consul.create_token();
+    let deleted = consul.create_token();
     let relays = FAULTS.map(|(name, ..)| {
         let token = match name {
             "kube-refused" => "other",

@@ -45,7 +45,8 @@ impl Relay {
         thread::spawn(move || {
             for client in listener.incoming().flatten() {
                 let mut state = state.lock().unwrap();
-                let (mode, copy) = (state.mode, client.try_clone().unwrap());
+                let mode = state.mode;
+                let copy = client.try_clone().unwrap();
                 state.clients.push(copy);
                 thread::spawn(move || serve(client, server, mode));
             }
@@ -68,7 +69,8 @@ fn serve(mut client: TcpStream, server: SocketAddr, mode: Mode) -> io::Result<()
     match mode {
         Mode::Forward => {
             let server = TcpStream::connect(server)?;
-            let (from, to) = (server.try_clone()?, client.try_clone()?);
+            let from = server.try_clone()?;
+            let to = client.try_clone()?;
             thread::spawn(move || forward(from, to));
             forward(client, server)
         }

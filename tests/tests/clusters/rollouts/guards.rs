@@ -24,7 +24,8 @@ fn changes_that_break_a_route_are_reverted() {
         ("route set orders --set upstream=slow", "slow"),
     ] {
         traffic.wait_for_responses(120);
-        let (revision, begun) = (shop.revision() + 1, Instant::now());
+        let revision = shop.revision() + 1;
+        let begun = Instant::now();
         let ran = shop.run_on(0, &format!("{line} --guard 2m"));
         let sentence = format!("revision {revision} was reverted after ");
         assert!(
@@ -127,7 +128,8 @@ fn access_can_be_taken_away_in_both_phases_and_no_revert_returns_it() {
         ("all_nodes", "", "ben"),
     ] {
         shop.must(&format!("consumer add {consumer}"));
-        let (revoked, disabled) = (issue("acme"), issue(consumer));
+        let revoked = issue("acme");
+        let disabled = issue(consumer);
         assert_eq!([&revoked, &disabled].map(accepting_nodes), [3, 3]);
         let revision = shop.open_change(&format!("route set orders --set upstream=v2 {option}"));
         shop.wait_until_serves(2, NEW);

@@ -28,10 +28,8 @@ impl Backend {
     pub(super) fn start(name: &'static str, status: u16, latency: Duration) -> Self {
         // Once this port is closed, another test could get it on 127.0.0.1.
         let listener = TcpListener::bind("127.0.69.1:0").unwrap();
-        let (address, status) = (
-            listener.local_addr().unwrap(),
-            Arc::new(AtomicU16::new(status)),
-        );
+        let address = listener.local_addr().unwrap();
+        let status = Arc::new(AtomicU16::new(status));
         let shared = status.clone();
         thread::spawn(move || {
             for stream in listener.incoming().flatten() {
@@ -89,7 +87,8 @@ pub(super) fn fetch_with(
     target: &str,
     more: &[(&str, &str)],
 ) -> String {
-    let (name, address) = (format!("user-{user}"), address_of(user));
+    let name = format!("user-{user}");
+    let address = address_of(user);
     let mut headers = vec![
         ("x-user", name.as_str()),
         ("x-forwarded-for", address.as_str()),
@@ -139,7 +138,8 @@ impl Traffic {
                 if recorded.strong_count() == 0 {
                     return;
                 }
-                let (recorded, request) = (recorded.clone(), request.clone());
+                let recorded = recorded.clone();
+                let request = request.clone();
                 thread::spawn(move || {
                     let response = request(proxy, user);
                     if let Some(recorded) = recorded.upgrade() {

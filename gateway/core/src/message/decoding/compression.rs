@@ -187,7 +187,9 @@ impl Decompression {
     }
 
     fn begin_again(&mut self, format: Format) {
-        (self.format, self.decoder, self.len) = (Ok(Some(format)), None, 0);
+        self.format = Ok(Some(format));
+        self.decoder = None;
+        self.len = 0;
         self.kept.clear();
     }
 
@@ -299,7 +301,8 @@ mod tests {
         body: &[u8],
         bytes_max: usize,
     ) -> (usize, Result<Bytes, DecodeError>) {
-        let (name, body) = (HeaderValue::from_static(name), Bytes::copy_from_slice(body));
+        let name = HeaderValue::from_static(name);
+        let body = Bytes::copy_from_slice(body);
         let mut decompression = Decompression::new(Some(&name), body, bytes_max).strict();
         (1..)
             .find_map(|steps| Some((steps, decompression.step().transpose()?)))

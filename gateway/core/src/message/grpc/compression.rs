@@ -143,7 +143,8 @@ impl Decompressed {
                 return self.finish(decoded).map(Some);
             }
         }
-        let (encoding, bytes_max) = (self.encoding.clone(), self.bytes_max);
+        let encoding = self.encoding.clone();
+        let bytes_max = self.bytes_max;
         self.running = Some(Box::pin(helper::run(move || {
             decoding::decompress(Some(&encoding), message, bytes_max)
         })));

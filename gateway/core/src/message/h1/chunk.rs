@@ -78,7 +78,8 @@ impl Chunks {
 
     /// Parses one byte of the framing. Returns `None` if it is invalid.
     pub(crate) fn byte(&mut self, byte: u8) -> Option<Step> {
-        let (state, byte) = (self.state, byte);
+        let state = self.state;
+        let byte = byte;
         if !matches!(
             state,
             State::Size { .. } | State::LineEnd | State::DataCr | State::DataLf

@@ -20,7 +20,8 @@ fn with_date<T>(read: impl FnOnce(&HeaderValue) -> T) -> T {
         if (date.is_empty() || now_ms.saturating_sub(*at_ms) > CACHE_MS)
             && let Ok(now) = httpdate::fmt_http_date(SystemTime::now()).try_into()
         {
-            (*date, *at_ms) = (now, now_ms);
+            *date = now;
+            *at_ms = now_ms;
         }
         read(date)
     })

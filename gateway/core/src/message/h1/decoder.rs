@@ -81,7 +81,8 @@ impl Decoder {
     }
 
     fn new_chunked(trailer_bytes_max: usize, is_lenient: bool) -> Self {
-        let (chunks, trailers) = (Chunks::new(is_lenient), Lines::default());
+        let chunks = Chunks::new(is_lenient);
+        let trailers = Lines::default();
         Self::Chunked(Box::new(Chunked {
             part: Part::Line,
             chunks,
@@ -200,7 +201,9 @@ mod tests {
         text: &[u8],
         step: usize,
     ) -> Result<(Vec<u8>, usize, Vec<u8>), ParseError> {
-        let (mut body, mut trailers, mut buf) = (Vec::new(), 0, BytesMut::new());
+        let mut body = Vec::new();
+        let mut trailers = 0;
+        let mut buf = BytesMut::new();
         let mut pieces = text.chunks(step.max(1));
         loop {
             match decoder.decode(&mut buf)? {

@@ -54,7 +54,8 @@ pub fn response(
     } else {
         status_line(out, status);
     }
-    let (mut has_date, mut upgrades) = (false, false);
+    let mut has_date = false;
+    let mut upgrades = false;
     let mut length = length;
     for (name, value) in headers {
         match *name {
@@ -201,7 +202,8 @@ fn body(out: &mut Vec<u8>, framing: Framing) {
 /// Writes a chunk-size line.
 pub(crate) fn chunk(out: &mut Vec<u8>, length: usize) {
     let mut digits = [0; 16];
-    let (mut at, mut left) = (digits.len(), length);
+    let mut at = digits.len();
+    let mut left = length;
     loop {
         at -= 1;
         digits[at] = b"0123456789abcdef"[left & 15];

@@ -91,7 +91,8 @@ impl Lines {
     /// Starts again with a new head.
     pub(crate) fn clear(&mut self) {
         self.ends.clear();
-        (self.begin, self.at) = (0, 0);
+        self.begin = 0;
+        self.at = 0;
     }
 }
 

@@ -124,7 +124,8 @@ impl Outbox {
             self.out.extend_from_slice(&data);
             self.out.extend_from_slice(after);
         } else {
-            (self.data, self.after) = (data, after);
+            self.data = data;
+            self.after = after;
         }
         Ok(())
     }

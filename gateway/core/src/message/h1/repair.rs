@@ -42,7 +42,8 @@ pub(super) fn repair(head: &[u8]) -> Vec<u8> {
             repaired.push(b' ');
             repaired.extend_from_slice(line.trim_ascii());
         } else if let Some(colon) = memchr(b':', line).filter(|_| at > 0) {
-            let (name, value) = (line[..colon].trim_ascii_end(), &line[colon..]);
+            let name = line[..colon].trim_ascii_end();
+            let value = &line[colon..];
             if name.eq_ignore_ascii_case(b"content-length") && length.replace(value) == Some(value)
             {
                 continue;

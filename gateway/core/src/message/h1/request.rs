@@ -126,7 +126,10 @@ fn parse(head: &Bytes, lines: &Lines, limits: &Limits) -> Result<Head, ParseErro
     let keep_alive = !framing.close && (version == Version::HTTP_11 || framing.keep_alive);
     let expects = framing.expects && version == Version::HTTP_11 && !decoder.is_done();
     let (mut parts, ()) = Request::new(()).into_parts();
-    (parts.method, parts.uri, parts.version, parts.headers) = (method, uri, version, headers);
+    parts.method = method;
+    parts.uri = uri;
+    parts.version = version;
+    parts.headers = headers;
     Ok(Head {
         parts: Box::new(parts),
         decoder,
@@ -323,7 +326,8 @@ mod tests {
             let text = text.as_bytes();
             let whole = read(text);
             let limits = Limits { head_bytes_max: 8192, target_bytes_max: 64, headers_max: 4, ..Limits::default() };
-            let (mut reader, mut buf) = (Reader::default(), BytesMut::from(&text[..cut.min(text.len())]));
+            let mut reader = Reader::default();
+            let mut buf = BytesMut::from(&text[..cut.min(text.len())]);
             let mut pieces = reader.read(&mut buf, &limits);
             if matches!(pieces, Ok(None)) {
                 buf.extend_from_slice(&text[cut.min(text.len())..]);

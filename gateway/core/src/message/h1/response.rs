@@ -118,7 +118,8 @@ fn parse(
         && !matches!(decoder, Decoder::Close)
         && (version == Version::HTTP_11 || framing.keep_alive);
     let (mut parts, ()) = Response::new(()).into_parts();
-    (parts.status, parts.headers) = (status, headers);
+    parts.status = status;
+    parts.headers = headers;
     Ok(Head {
         parts,
         decoder,

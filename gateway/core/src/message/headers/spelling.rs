@@ -16,7 +16,8 @@ pub fn has_punctuation(name: &str) -> bool {
 /// True if some servers treat these two names alike, such as `x-user` and `x_user`. Both must be in
 /// lower case.
 pub fn is_same_for_some(name: impl AsRef<str>, other: impl AsRef<str>) -> bool {
-    let (name, other) = (name.as_ref(), other.as_ref());
+    let name = name.as_ref();
+    let other = other.as_ref();
     let is_same =
         |(a, b): (u8, u8)| a == b || !(a.is_ascii_alphanumeric() || b.is_ascii_alphanumeric());
     name.len() == other.len() && name.bytes().zip(other.bytes()).all(is_same)

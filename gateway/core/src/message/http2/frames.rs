@@ -53,10 +53,12 @@ impl FrameScanner {
     /// Changes the type of empty DATA frames, which mean nothing, unless they are a flood. h2 ends a
     /// connection after 100 of them in its whole life.
     pub(super) fn scan(&mut self, bytes: &mut [u8]) -> usize {
-        let (mut at, mut frames) = (0, 0);
+        let mut at = 0;
+        let mut frames = 0;
         loop {
             let skipped = self.rest.min(bytes.len() - at);
-            (at, self.rest) = (at + skipped, self.rest - skipped);
+            at = at + skipped;
+            self.rest = self.rest - skipped;
             let Some(byte) = bytes.get(at) else {
                 return frames;
             };
@@ -77,13 +79,15 @@ impl FrameScanner {
     fn begin_frame(&mut self) -> bool {
         let [high, middle, low, kind, flags] = self.start;
         let length = u32::from_be_bytes([0, high, middle, low]) as usize;
-        (self.start_bytes, self.rest) = (0, STREAM_ID_BYTES + length);
+        self.start_bytes = 0;
+        self.rest = STREAM_ID_BYTES + length;
         self.is_head = matches!(kind, HEADERS | CONTINUATION);
         self.heads += usize::from(kind == HEADERS);
         self.is_continued = self.is_head && flags & END_HEADERS == 0;
         let is_empty = kind == DATA && length == 0 && flags & END_STREAM == 0;
         if !is_empty || timer::now_ms() > self.empty_since_ms + 1_000 {
-            (self.empty_frames, self.empty_since_ms) = (0, timer::now_ms());
+            self.empty_frames = 0;
+            self.empty_since_ms = timer::now_ms();
         }
         self.empty_frames += u32::from(is_empty);
         is_empty && self.empty_frames <= EMPTY_FRAMES_MAX
@@ -103,7 +107,8 @@ mod tests {
 
     #[test]
     fn empty_data_frames_are_hidden_unless_they_are_a_flood() {
-        let (empty, hidden) = (frame(DATA, 0, b""), frame(IGNORED, 0, b""));
+        let empty = frame(DATA, 0, b"");
+        let hidden = frame(IGNORED, 0, b"");
         let others = [frame(DATA, END_STREAM, b""), frame(DATA, 0, &empty)].concat();
         let mut scanner = FrameScanner::after_preface(0);
         let mut bytes = [empty.repeat(1_000), others.clone()].concat().repeat(3);
@@ -138,7 +143,8 @@ mod tests {
             read_bytes in 1..40_usize,
         ) {
             let sent: Vec<u8> = frames.iter().flat_map(|(kind, flags, data)| frame(*kind, *flags, data)).collect();
-            let (mut scanner, mut bytes) = (FrameScanner::after_preface(0), sent.clone());
+            let mut scanner = FrameScanner::after_preface(0);
+            let mut bytes = sent.clone();
             let counted: usize = bytes.chunks_mut(read_bytes).map(|read| scanner.scan(read)).sum();
             prop_assert_eq!((counted, bytes), (frames.len(), sent));
         }

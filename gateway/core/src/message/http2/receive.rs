@@ -123,7 +123,8 @@ impl Inbox {
             .cover(self.blocks.iter().map(BytesMut::capacity).sum())
             .is_err()
         {
-            (self.stream, self.blocks) = (None, VecDeque::new());
+            self.stream = None;
+            self.blocks = VecDeque::new();
             self.charge.release();
             self.reader.wake_by_ref();
         }

@@ -87,7 +87,8 @@ fn may_begin_with(paths: &str, prefix: &str) -> bool {
 }
 
 fn compare(pattern: &[Segment], is_prefix: bool, paths: &str) -> Coverage {
-    let (mut segments, mut coverage) = (paths.split('/').skip(1), Coverage::All);
+    let mut segments = paths.split('/').skip(1);
+    let mut coverage = Coverage::All;
     for want in pattern {
         match (want, segments.next()) {
             (_, None) | (Segment::Wildcard, Some("")) => return Coverage::None,

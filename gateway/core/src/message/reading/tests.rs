@@ -126,7 +126,8 @@ fn path_variables_lose_their_parameters() {
 #[test]
 fn all_combinations_are_visited_also_of_parts_that_only_some_readings_ask_for() {
     let query = Some("A=1&B=2&c=3&c=4");
-    let (mut reading, mut seen) = (Reading::default(), BTreeSet::new());
+    let mut reading = Reading::default();
+    let mut seen = BTreeSet::new();
     loop {
         let has = |name| reading.parameter(query, name).is_some();
         seen.insert(has("a").then(|| has("b")));

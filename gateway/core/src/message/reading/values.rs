@@ -170,7 +170,8 @@ fn respell_named_parts(path: &str, named: &[&str]) -> Option<String> {
     if !path::is_loose(path) && !named.iter().any(|text| path::is_loose(text)) {
         return None;
     }
-    let (lower, mut other) = (path.to_ascii_lowercase(), path.to_owned());
+    let lower = path.to_ascii_lowercase();
+    let mut other = path.to_owned();
     for text in named {
         for (at, found) in lower.match_indices(text.to_ascii_lowercase().as_str()) {
             other.replace_range(at..at + found.len(), text);

@@ -254,7 +254,8 @@ fn date(days: u64) -> (u64, u64, u64) {
     const DAYS_TO_EPOCH: u64 = 719_468; // from the 1st of March of the year 0
     const DAYS_PER_ERA: u64 = 146_097;
     let days = days + DAYS_TO_EPOCH;
-    let (era, day) = (days / DAYS_PER_ERA, days % DAYS_PER_ERA);
+    let era = days / DAYS_PER_ERA;
+    let day = days % DAYS_PER_ERA;
     let leap_days = day / 1_460 - day / 36_524 + day / (DAYS_PER_ERA - 1);
     let year = (day - leap_days) / 365;
     let day = day - (year * 365 + year / 4 - year / 100);

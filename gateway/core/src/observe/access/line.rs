@@ -192,7 +192,9 @@ impl<'e> Line<'e> {
     /// Returns the value of a field, or `None` if the line lacks it.
     #[inline(always)]
     pub(super) fn get(&self, field: Field) -> Option<Item<'e>> {
-        let (trail, details, outcome) = (self.trail, self.details, self.outcome);
+        let trail = self.trail;
+        let details = self.details;
+        let outcome = self.outcome;
         match field {
             Field::Timestamp => Some(Item::Time(self.unix_us())),
             Field::Client => trail.client.map(Item::Address),

@@ -62,7 +62,8 @@ impl Now {
     /// the request.
     fn span<'t>(&self, trace: &'t Trace, began: Instant, ended: Option<Instant>) -> Span<'t> {
         let unix_ns = |instant| self.ago(self.instant.saturating_duration_since(instant));
-        let (start_ns, end_ns) = (unix_ns(began), ended.map_or(self.unix_ns, unix_ns));
+        let start_ns = unix_ns(began);
+        let end_ns = ended.map_or(self.unix_ns, unix_ns);
         Span {
             trace_id: trace.id,
             trace_state: trace.state(),

@@ -105,7 +105,8 @@ impl ExchangeRecord {
         let span = trace.span_of_step(step, has_span.then_some(count));
         trace.replace_parent(span, headers);
         has_span.then(|| {
-            let (method, began) = (method.clone(), Instant::now());
+            let method = method.clone();
+            let began = Instant::now();
             requests.push(StepRequest {
                 span,
                 step,

@@ -155,7 +155,8 @@ mod tests {
             .collect();
         // A control character needs six bytes in JSON.
         for text in ["/a".to_owned(), "a".repeat(600), "\u{1}".repeat(2_048)] {
-            let (mut record, mut message) = (ExchangeRecord::example(), Vec::new());
+            let mut record = ExchangeRecord::example();
+            let mut message = Vec::new();
             record.trail.set_head("GET", &text, &text);
             record.details_mut().headers = names
                 .iter()

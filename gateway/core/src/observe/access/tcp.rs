@@ -112,7 +112,8 @@ mod tests {
             target_took: Some(Duration::from_micros(250)),
             attempts: 2,
         };
-        let (mut text, mut json) = (Vec::new(), Vec::new());
+        let mut text = Vec::new();
+        let mut json = Vec::new();
         line.text(0, &mut text);
         assert_eq!(
             String::from_utf8(text).unwrap(),

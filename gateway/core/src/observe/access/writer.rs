@@ -35,7 +35,8 @@ impl LogFile {
             path,
             file: ArcSwapOption::empty(),
         });
-        let (opening, (done, result)) = (file.clone(), mpsc::channel());
+        let opening = file.clone();
+        let (done, result) = mpsc::channel();
         let thread = std::thread::Builder::new().name("access-log-open".into());
         thread
             .spawn(move || drop(done.send(opening.reopen())))
@@ -79,7 +80,8 @@ pub fn start(log: &AccessLog) -> Result<(LogWriter, Option<Arc<LogFile>>), Error
         Destination::File(path) => Some(LogFile::open(path.clone())?),
         Destination::Stdout | Destination::Stderr => None,
     };
-    let (written, is_stdout) = (file.clone(), log.to == Destination::Stdout);
+    let written = file.clone();
+    let is_stdout = log.to == Destination::Stdout;
     let write = move |bytes: &[u8]| match &written {
         Some(file) => file.write(bytes),
         None if is_stdout => io::stdout()

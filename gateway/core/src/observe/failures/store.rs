@@ -85,7 +85,8 @@ impl Failure {
     }
 
     fn has_status(&self, pattern: &str) -> bool {
-        let (status, grpc_status) = (self.outcome.status.as_u16(), self.trail.grpc_status);
+        let status = self.outcome.status.as_u16();
+        let grpc_status = self.trail.grpc_status;
         match StatusPattern::parse(pattern) {
             Some(StatusPattern::Class(class)) if grpc_status != 0 => {
                 let is_error = Record {
@@ -213,11 +214,9 @@ impl FailureStore {
             failure.outcome.status,
             failure.trail.grpc_status,
         ));
-        let (group, bytes, now) = (
-            self.groups.entry(key).or_default(),
-            failure.bytes(),
-            failure.ended,
-        );
+        let group = self.groups.entry(key).or_default();
+        let bytes = failure.bytes();
+        let now = failure.ended;
         group.failures.push_back(failure);
         group.bytes += bytes;
         self.bytes += bytes;

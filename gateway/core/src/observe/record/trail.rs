@@ -122,7 +122,8 @@ impl TrailBuffers {
     pub fn begin(&self, trail: &mut Trail, id: &HeaderValue, client: IpAddr, revision: Revision) {
         (trail.texts, trail.attempts) = self.0.borrow_mut().pop().unwrap_or_default();
         trail.id = trail.push(as_text(id));
-        (trail.client, trail.revision) = (Some(client.to_canonical()), revision);
+        trail.client = Some(client.to_canonical());
+        trail.revision = revision;
     }
 
     /// Takes back the buffers of a trail. Its texts must not be read afterwards.
@@ -243,7 +244,8 @@ impl Trail {
     /// Records the route of the request, and its id in the traffic statistics.
     #[inline]
     pub fn set_route(&mut self, route: &Name, label: RouteLabel) {
-        (self.route, self.route_label) = (self.push(route.as_str()), label);
+        self.route = self.push(route.as_str());
+        self.route_label = label;
     }
 
     /// Records the consumer that sent the request.
@@ -266,7 +268,8 @@ impl Trail {
         if self.text(&self.slowest_policy) == policy.as_str() {
             self.policy_wait += wait;
         } else if wait > self.policy_wait {
-            (self.slowest_policy, self.policy_wait) = (self.push(policy.as_str()), wait);
+            self.slowest_policy = self.push(policy.as_str());
+            self.policy_wait = wait;
         }
     }
 

@@ -96,7 +96,8 @@ mod tests {
     /// Runs a second with this many requests, of which every tenth is from a certain client. Returns
     /// the number of samples, and the estimates for all requests and for the client's requests.
     fn second(rate: &SamplingRate, requests: u64) -> (u32, u64, u64) {
-        let (mut all, mut client) = (0, 0);
+        let mut all = 0;
+        let mut client = 0;
         for number in (0..requests).filter(|_| rate.is_due()) {
             let stands_for = rate.take();
             all += stands_for;

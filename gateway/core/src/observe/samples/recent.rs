@@ -144,7 +144,8 @@ impl RecentRequest {
     /// Returns the placeholder for the requests of routes without a copy. It has no method, so it
     /// is never routed, and only adds to the total weight.
     fn placeholder() -> Self {
-        let (headers, arrival) = (&HeaderMap::new(), Arrival::PLAIN);
+        let headers = &HeaderMap::new();
+        let arrival = Arrival::PLAIN;
         let head = Head {
             method: &Method::GET,
             host: "",
@@ -415,7 +416,9 @@ mod tests {
             )
         };
         let headers: HeaderMap = headers.iter().map(header).collect();
-        let (method, query, arrival) = (&Method::GET, Some(query), Arrival::PLAIN);
+        let method = &Method::GET;
+        let query = Some(query);
+        let arrival = Arrival::PLAIN;
         let head = Head {
             method,
             host: "a",
@@ -479,7 +482,8 @@ mod tests {
 
     #[test]
     fn invented_paths_do_not_displace_the_traffic_of_their_route() {
-        let (mut recent, route) = (RecentRequests::default(), Name::new("a").ok());
+        let mut recent = RecentRequests::default();
+        let route = Name::new("a").ok();
         for (group, path, requests) in (0..3_000).map(|group| {
             if group == 0 {
                 (0, "/real", 250)
@@ -500,7 +504,8 @@ mod tests {
 
     #[test]
     fn weights_add_up_to_the_requests_of_this_hour_and_the_last() {
-        let (mut recent, route) = (RecentRequests::default(), Name::new("a").ok());
+        let mut recent = RecentRequests::default();
+        let route = Name::new("a").ok();
         for (group, path) in [(0, "/1"), (0, "/2"), (1, "/rare")] {
             add(&mut recent, "a", group, path, 0);
         }

@@ -43,7 +43,8 @@ fn with_connection(has_io_uring: bool, test: impl AsyncFnOnce(Socket, TcpStream)
         .unwrap();
     runtime.block_on(async {
         tokio::task::spawn_local(batch_writes(has_io_uring));
-        let (server, client) = (TcpSocket::new_v4().unwrap(), TcpSocket::new_v4().unwrap());
+        let server = TcpSocket::new_v4().unwrap();
+        let client = TcpSocket::new_v4().unwrap();
         server.set_recv_buffer_size(4_096).unwrap();
         client.set_send_buffer_size(4_096).unwrap();
         server.bind("127.0.0.1:0".parse().unwrap()).unwrap();

@@ -24,7 +24,8 @@ struct Ca {
 
 impl Ca {
     fn new(name: &str, serial: u64, parent: Option<&Self>) -> Self {
-        let (mut params, key) = (params(name, serial), KeyPair::generate().unwrap());
+        let mut params = params(name, serial);
+        let key = KeyPair::generate().unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let certificate = match parent {
             Some(parent) => params.signed_by(&key, &parent.issuer),
@@ -97,7 +98,8 @@ fn is_revoked(spec: &ClientAuth, chain: &[&Certificate]) -> bool {
 
 #[test]
 fn all_lists_of_a_ca_count_also_expired_and_large_ones() {
-    let (ca, other) = (Ca::new("a", 1, None), Ca::new("b", 1, None));
+    let ca = Ca::new("a", 1, None);
+    let other = Ca::new("b", 1, None);
     let lists = [ca.list([1]), ca.list([2]), ca.list(100..5_000)].concat();
     let spec = spec(&[&ca.certificate, &other.certificate], lists);
     for (serial, expected) in [(1, true), (2, true), (3, false), (200, true)] {
@@ -123,7 +125,8 @@ fn all_lists_of_a_ca_count_also_expired_and_large_ones() {
 
 #[test]
 fn a_list_does_not_affect_another_ca_with_the_same_name() {
-    let (old, new) = (Ca::new("a", 1, None), Ca::new("a", 1, None));
+    let old = Ca::new("a", 1, None);
+    let new = Ca::new("a", 1, None);
     let spec = spec(&[&old.certificate, &new.certificate], new.list([7]));
     assert!(is_revoked(&spec, &[&new.client(7)]));
     assert!(!is_revoked(&spec, &[&old.client(7)]) && !is_revoked(&spec, &[&new.client(8)]));
@@ -131,7 +134,8 @@ fn a_list_does_not_affect_another_ca_with_the_same_name() {
 
 #[test]
 fn the_lists_of_all_certificates_apply_to_the_clients_of_their_ca() {
-    let (ca, namesake) = (Ca::new("a", 1, None), Ca::new("a", 1, None));
+    let ca = Ca::new("a", 1, None);
+    let namesake = Ca::new("a", 1, None);
     let verifier = ClientVerification::compile(&spec(&[&ca.certificate], ca.list([7])))
         .unwrap()
         .verifier;
@@ -171,7 +175,8 @@ fn a_client_may_present_ten_certificates() {
 #[test]
 fn a_revoked_intermediate_or_pinned_certificate_is_refused_even_if_it_is_trusted() {
     let root = Ca::new("root", 1, None);
-    let (middle, pinned) = (Ca::new("middle", 2, Some(&root)), root.client(3));
+    let middle = Ca::new("middle", 2, Some(&root));
+    let pinned = root.client(3);
     let low = Ca::new("low", 4, Some(&middle));
     let only_root = spec(&[&root.certificate], root.list([2]));
     assert!(is_revoked(
@@ -193,7 +198,8 @@ fn a_revoked_intermediate_or_pinned_certificate_is_refused_even_if_it_is_trusted
 
 #[test]
 fn lists_that_can_not_be_used_are_refused() {
-    let (ca, namesake) = (Ca::new("a", 1, None), Ca::new("a", 1, None));
+    let ca = Ca::new("a", 1, None);
+    let namesake = Ca::new("a", 1, None);
     let der = CertificateRevocationListDer::from_pem_slice(ca.list([1]).as_bytes()).unwrap();
     let two = STANDARD.encode(der.repeat(2));
     for (crl, expected) in [

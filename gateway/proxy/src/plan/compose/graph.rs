@@ -211,7 +211,8 @@ mod tests {
                 })
                 .collect();
             let Ok(order) = order(&facts) else { return Ok(()) };
-            let (mut done, mut rounds) = (StepSet::EMPTY, 0);
+            let mut done = StepSet::EMPTY;
+            let mut rounds = 0;
             while done.iter().count() < facts.len() {
                 let ready = (0..facts.len()).filter(|step| !done.contains(*step) && order[*step].is_subset(done));
                 let ready: Vec<_> = ready.collect();

@@ -49,7 +49,8 @@ impl<'r, 'k> Reader<'r, 'k> {
         kinds: &'r PolicyKinds<'k>,
         violations: &'r mut Violations,
     ) -> Self {
-        let (needs, uses) = (StepSet::EMPTY, Uses::default());
+        let needs = StepSet::EMPTY;
+        let uses = Uses::default();
         let absences = Absences::new(spec, &names.sources, None);
         Self {
             names,
@@ -66,7 +67,8 @@ impl<'r, 'k> Reader<'r, 'k> {
 
     /// Starts compiling the expressions of this step, or of the response if `step` is `None`.
     pub(super) fn begin(&mut self, step: Option<usize>) {
-        (self.needs, self.extended) = (StepSet::EMPTY, None);
+        self.needs = StepSet::EMPTY;
+        self.extended = None;
         self.absences = Absences::new(self.spec, &self.names.sources, step);
     }
 

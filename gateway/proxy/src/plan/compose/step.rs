@@ -109,9 +109,11 @@ impl PlannedStep {
         let each = spec.each.as_ref().and_then(|each| {
             let list = reader.program_not_null(&format!("{path}.each.in"), &each.list);
             reader.begin_items(&each.item);
-            let (list, add) = (list?, each.add.as_deref().map(Into::into));
+            let list = list?;
+            let add = each.add.as_deref().map(Into::into);
             let limit = |number: u32| usize::try_from(number).unwrap_or(usize::MAX).max(1);
-            let (calls_max, parallel) = (limit(each.max_calls), limit(each.parallel));
+            let calls_max = limit(each.max_calls);
+            let parallel = limit(each.parallel);
             Some(Box::new(Each {
                 is_client_controlled: reader.is_client_controlled(&list),
                 list,

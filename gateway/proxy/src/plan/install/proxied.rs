@@ -10,7 +10,8 @@ impl Plan {
     /// Lets the upstreams that only sinks use connect through the HTTP proxy, and no others. Returns
     /// the upstreams for which this has changed.
     pub(super) fn select_proxied_upstreams(&mut self, config: &Config) -> BTreeSet<Name> {
-        let (old, context) = (&self.config, &mut self.compile_context);
+        let old = &self.config;
+        let context = &mut self.compile_context;
         let has_same_users = old.sinks.ptr_eq(&config.sinks)
             && old.routes.ptr_eq(&config.routes)
             && old.tcp_routes.ptr_eq(&config.tcp_routes)

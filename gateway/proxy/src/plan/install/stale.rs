@@ -109,7 +109,8 @@ pub(super) fn in_build_order<'a>(
     config: &Config,
     mut left: BTreeSet<&'a Name>,
 ) -> Vec<&'a Name> {
-    let (mut order, mut path) = (Vec::with_capacity(left.len()), Vec::new());
+    let mut order = Vec::with_capacity(left.len());
+    let mut path = Vec::new();
     while let Some(name) = path.pop().or_else(|| left.pop_first()) {
         let references = config
             .policies

@@ -33,7 +33,8 @@ pub(super) fn collect(plan: &Plan) -> Vec<Family> {
         let Action::Compose(composition) = &route.action else {
             continue;
         };
-        let (name, counts) = (route.name.as_str(), &composition.counts);
+        let name = route.name.as_str();
+        let counts = &composition.counts;
         if !counts.requests.is_used() || seconds.values.len() >= STEPS_MAX {
             continue;
         }

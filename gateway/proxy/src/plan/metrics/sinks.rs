@@ -33,7 +33,8 @@ pub(super) fn collect(plan: &Plan) -> Vec<Family> {
         "The size of the spool of a sink on this node.",
     );
     for sink in &*plan.sinks.all {
-        let (name, state) = (&[sink.name.as_str()], sink.queue.state(&sink.name));
+        let name = &[sink.name.as_str()];
+        let state = sink.queue.state(&sink.name);
         sent.add(name, state.sent);
         dropped.add(name, state.dropped);
         failures.add(name, state.failures);

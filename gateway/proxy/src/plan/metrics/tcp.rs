@@ -28,7 +28,8 @@ pub(super) fn collect(plan: &Plan) -> Vec<Family> {
         .filter(|route| route.state.stats.is_used())
         .take(ROUTES_MAX)
     {
-        let (name, stats) = (route.name.as_str(), &route.state.stats);
+        let name = route.name.as_str();
+        let stats = &route.state.stats;
         open.add(&[name], stats.sum(|worker| worker.open.get()));
         accepted.add(&[name], stats.sum(|worker| worker.connections.get()));
         bytes.add(&[name, "in"], stats.sum(|worker| worker.bytes_in.get()));

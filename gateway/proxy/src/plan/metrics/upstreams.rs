@@ -158,7 +158,10 @@ pub(super) fn collect(plan: &Plan) -> Vec<Family> {
                 sum(&upstreams, |stats| stats.retries[at].get()),
             );
         }
-        let (mut healthy, mut unhealthy, mut here, mut by_others) = (0, 0, 0, 0);
+        let mut healthy = 0;
+        let mut unhealthy = 0;
+        let mut here = 0;
+        let mut by_others = 0;
         let mut total = Responses::default();
         for upstream in upstreams {
             upstream

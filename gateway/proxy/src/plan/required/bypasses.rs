@@ -81,7 +81,8 @@ pub(in crate::plan) fn warnings(plan: &Plan, is_new: &dyn Fn(Kind, &Name) -> boo
         .requirements
         .keys()
         .any(|name| is_new(Kind::Requirement, name));
-    let (mut warnings, mut steps) = (BTreeMap::new(), 0);
+    let mut warnings = BTreeMap::new();
+    let mut steps = 0;
     for upstreams in BTreeSet::from_iter(by_target.into_values()) {
         let tcp = upstreams
             .iter()
@@ -170,7 +171,8 @@ fn describe(open: &Probe<'_>, loss: &str) -> String {
 }
 
 fn describe_loss(guarded: &Probe<'_>, path: &str, policy: &Name) -> String {
-    let (upstream, request) = (guarded.way.upstream, &guarded.request);
+    let upstream = guarded.way.upstream;
+    let request = &guarded.request;
     format!("reaches {path} of upstream {upstream} without policy {policy}, which {request} needs")
 }
 
@@ -246,7 +248,8 @@ fn is_deliberate(one: &Way<'_>, other: &Way<'_>) -> bool {
         .host
         .zip(other.host)
         .is_some_and(|(one, other)| one != other);
-    let (own, others) = (&one.matcher.methods, &other.matcher.methods);
+    let own = &one.matcher.methods;
+    let others = &other.matcher.methods;
     let has_other_methods =
         !own.is_empty() && !others.is_empty() && !own.iter().any(|method| others.contains(method));
     is_other_site || (has_other_methods && one.is_forwarded)

@@ -103,7 +103,8 @@ fn a_request_never_has_two_policies_of_a_type_that_allows_one() {
 fn a_required_policy_can_not_be_deleted_or_get_a_type_that_needs_no_route() {
     let catalog = policies_standard::standard();
     let config = config(json!({}), json!({"all": {"policies": ["keys"]}}));
-    let (kind, name) = (Kind::Policy, Name::new("keys").unwrap());
+    let kind = Kind::Policy;
+    let name = Name::new("keys").unwrap();
     let only = |op: Op| Change {
         base: config.revision,
         ops: vec![op],
@@ -146,10 +147,8 @@ fn shares_without_effect_get_a_warning() {
         ),
     ] {
         let spec = json!({"for": shares, "except": except, "policies": ["ip"]});
-        let (change, mut after) = (
-            change(&before, json!({}), json!({"q": spec})),
-            before.clone(),
-        );
+        let change = change(&before, json!({}), json!({"q": spec}));
+        let mut after = before.clone();
         after.apply(&change);
         let warnings = plan.warnings(&after, &change.ops);
         assert_eq!(warnings.len(), expected.len(), "{warnings:?}");

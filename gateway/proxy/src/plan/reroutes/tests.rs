@@ -11,7 +11,8 @@ fn effects(
     requests: &[RecentRequest],
 ) -> (Vec<Reroute>, Vec<Unprotected>) {
     let apply = |config: &Config, document: &Value| {
-        let (mut config, mut document) = (config.clone(), document.clone());
+        let mut config = config.clone();
+        let mut document = document.clone();
         document["version"] = json!(1);
         let change = Document::read(&document.to_string())
             .unwrap()
@@ -20,10 +21,8 @@ fn effects(
         config
     };
     let before = apply(&Config::default(), before);
-    let (after, plan) = (
-        apply(&before, after),
-        Plan::empty().install(&before).unwrap(),
-    );
+    let after = apply(&before, after);
+    let plan = Plan::empty().install(&before).unwrap();
     let found = plan.effects(&before, &after, requests);
     // After a write, the node may already serve the new routes.
     assert_eq!(

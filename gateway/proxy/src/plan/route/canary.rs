@@ -92,17 +92,16 @@ impl CompiledCanary {
 
     /// Chooses the version for a request whose policies are running.
     pub(crate) fn choose_for(&self, plan: &Plan, exchange: &Exchange<'_>) -> Variant {
-        let (headers, query) = (
-            exchange.headers_with_credentials(),
-            exchange.query_with_credentials(),
-        );
+        let headers = exchange.headers_with_credentials();
+        let query = exchange.query_with_credentials();
         self.choose(plan, &headers, query.as_deref(), exchange.client.nearest())
     }
 
     /// Describes the destination of a request for this version. `stable` describes the route's own
     /// action.
     pub(crate) fn describe(&self, plan: &Plan, side: Variant, stable: &str) -> String {
-        let (upstream, percent) = (self.upstream(), self.percent(plan));
+        let upstream = self.upstream();
+        let percent = self.percent(plan);
         match side {
             Variant::Canary => {
                 format!("forward to {upstream} (the canary, for {percent} % of the clients)")

@@ -26,7 +26,8 @@ impl UpstreamConditions {
         if spec.upstreams.iter().all(|split| split.when.is_none()) {
             return None;
         }
-        let (mut conditions, mut fallback) = (Vec::new(), Candidates::default());
+        let mut conditions = Vec::new();
+        let mut fallback = Candidates::default();
         for (at, split) in spec.upstreams.iter().enumerate() {
             match split
                 .when

@@ -124,13 +124,11 @@ mod tests {
     }
 
     fn route_for<'p>(plan: &'p Plan, listener: Listener, host: &str) -> Option<&'p CompiledRoute> {
-        let (headers, arrival) = (
-            HeaderMap::new(),
-            Arrival {
-                listener,
-                ..Arrival::PLAIN
-            },
-        );
+        let headers = HeaderMap::new();
+        let arrival = Arrival {
+            listener,
+            ..Arrival::PLAIN
+        };
         let head = Head {
             method: &Method::GET,
             host,

@@ -145,7 +145,8 @@ impl RareParts {
                     violations,
                 )
             });
-        let (splits, public_urls) = (splits.collect(), spec.response.public_urls);
+        let splits = splits.collect();
+        let public_urls = spec.response.public_urls;
         let mut parts = Self {
             target,
             redirect_path,
@@ -164,10 +165,8 @@ impl RareParts {
             .enumerate()
             .filter(|_| has_mirror_changes)
             .map(|(at, mirror)| {
-                let (changes, location) = (
-                    &mirror.request.headers,
-                    format!("{path}.mirror[{at}].request.headers"),
-                );
+                let changes = &mirror.request.headers;
+                let location = format!("{path}.mirror[{at}].request.headers");
                 CompiledHeaders::compile(
                     changes,
                     facts::head_scope(),

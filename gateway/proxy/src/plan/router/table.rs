@@ -196,7 +196,8 @@ mod tests {
     proptest! {
         #[test]
         fn the_table_behaves_like_an_ordered_map(changes in prop::collection::vec((any::<bool>(), hash(), 0..3u8), 0..200)) {
-            let (mut table, mut list) = (Table::<(u8, u32)>::new(), BTreeMap::<(u64, u8), u32>::new());
+            let mut table = Table::<(u8, u32)>::new();
+            let mut list = BTreeMap::<(u64, u8), u32>::new();
             let mut versions = Vec::new();
             for (is_put, hash, name) in changes {
                 versions.push((table.clone(), list.clone()));

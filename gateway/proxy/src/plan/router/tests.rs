@@ -231,8 +231,8 @@ fn naive_path(spec: Option<&PathMatch>, path: &str) -> Option<[i64; 6]> {
             takes.then_some([2, len(start), len(regex), 0, 0, 0])
         }
         Some(PathMatch::Template(template)) => {
-            let (want, have): (Vec<&str>, Vec<&str>) =
-                (template.split('/').collect(), path.split('/').collect());
+            let want: Vec<&str> = template.split('/').collect();
+            let have: Vec<&str> = path.split('/').collect();
             let mut order = [1, 0, 0, 0, 0, 0];
             for (position, want) in want.iter().enumerate() {
                 let have = have.get(position)?;

@@ -131,11 +131,9 @@ impl Detached {
         else {
             return;
         };
-        let (id, no_headers, record) = (
-            services.ids.create(),
-            HeaderMap::new(),
-            ExchangeRecord::default(),
-        );
+        let id = services.ids.create();
+        let no_headers = HeaderMap::new();
+        let record = ExchangeRecord::default();
         if !composition.steps[step]
             .headers
             .iter()

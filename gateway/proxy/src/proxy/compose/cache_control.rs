@@ -46,7 +46,8 @@ impl MergedCacheControl {
 
     /// Adds a part with these headers.
     pub(super) fn add(&mut self, headers: &HeaderMap) {
-        let (mut max_age_s, mut shared_max_age_s) = (None, None);
+        let mut max_age_s = None;
+        let mut shared_max_age_s = None;
         let lines = headers
             .get_all(header::CACHE_CONTROL)
             .iter()

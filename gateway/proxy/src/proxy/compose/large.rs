@@ -231,7 +231,8 @@ struct Snapshot {
 
 impl Snapshot {
     fn new(program: &Program, facts: &StepFacts<'_>) -> Self {
-        let (mut values, mut headers) = (Vec::new(), Vec::new());
+        let mut values = Vec::new();
+        let mut headers = Vec::new();
         for name in program.names() {
             match source(&facts.composition.sources, name) {
                 Source::StepHeaders(step) => {

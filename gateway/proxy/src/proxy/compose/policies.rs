@@ -181,7 +181,8 @@ impl Upstreams<'_> {
             hidden: Default::default(),
             ..caller.clone()
         });
-        (exchange.remaining, exchange.caller) = (&remaining, caller);
+        exchange.remaining = &remaining;
+        exchange.caller = caller;
         let names = self.composition.steps[step].policies_after(start.after.as_ref());
         let policies = names
             .iter()
@@ -197,7 +198,8 @@ impl Upstreams<'_> {
             return Ok(PolicyOutcome::Response(response));
         }
         let changed_query = changed_query(exchange.query.take(), head.uri.query());
-        let (new_method, new_path) = (exchange.new_method.take(), exchange.new_path.take());
+        let new_method = exchange.new_method.take();
+        let new_path = exchange.new_path.take();
         if start.hooks.needs_whole_body(None) {
             changed_body::remove_byte_range(&mut head.headers);
         }
@@ -247,12 +249,15 @@ impl Upstreams<'_> {
                 .await
             {
                 Ok(()) if facts.has_recovered.get() => {
-                    (failure, problem, is_from_policy) = (None, None, true)
+                    failure = None;
+                    problem = None;
+                    is_from_policy = true;
                 }
                 Ok(()) => {}
                 // The service itself reports an error, which counts as a response with this status.
                 Err(error) if error.reason.is_reported_by_target() => {
-                    (response, problem) = (error.response(self.id), error.problem());
+                    response = error.response(self.id);
+                    problem = error.problem();
                 }
                 Err(error) => {
                     (response, failure, problem) =

@@ -24,7 +24,8 @@ pub(super) const INCOMPLETE_PARTS: HeaderName = HeaderName::from_static("incompl
 impl<T: Targets> Run<'_, T> {
     /// Returns the response after all steps have finished.
     pub(super) async fn respond(&self) -> Result<Response<Bytes>, StepFailure> {
-        let (respond, facts) = (&self.composition.respond, self.facts(None));
+        let respond = &self.composition.respond;
+        let facts = self.facts(None);
         let effort = CpuBudget::new(1, respond.headers.len() + 1);
         let status = match &respond.status {
             RespondStatus::Fixed(status) => *status,

@@ -178,7 +178,8 @@ impl<T: Targets> Run<'_, T> {
     }
 
     async fn step(&self, at: usize) -> (usize, Result<StepValue, FailedStep>) {
-        let (step, began) = (&self.composition.steps[at], timer::last());
+        let step = &self.composition.steps[at];
+        let began = timer::last();
         self.reports.borrow_mut()[at].began = Some(began);
         let mut passed = None;
         let ended = self.value(at, step, &mut passed).await;
@@ -205,8 +206,8 @@ impl<T: Targets> Run<'_, T> {
                 Ok(default())
             }
             Err(failure) => {
-                (report.outcome, report.failure) =
-                    (Some(StepOutcome::Failed), Some(failure.clone()));
+                report.outcome = Some(StepOutcome::Failed);
+                report.failure = Some(failure.clone());
                 if step.optional {
                     Ok(default())
                 } else {

@@ -104,7 +104,8 @@ fn config(steps: &[RandomStep]) -> Route {
             .map(|other| steps[other].name(other))
             .collect();
         let method = if step.writes { "POST" } else { "GET" };
-        let (path, optional) = (format!("/{at}"), step.optional);
+        let path = format!("/{at}");
+        let optional = step.optional;
         let spec = json!({"upstream": "u", "path": path, "method": method, "query": query, "after": after,
             "optional": optional});
         (step.name(at), spec)
@@ -200,7 +201,8 @@ struct Expected {
 /// Runs one step after the other. A writing step waits for all required steps that can run without
 /// it.
 fn oracle(steps: &[RandomStep]) -> Expected {
-    let (mut requests, mut failures) = (BTreeSet::new(), BTreeSet::new());
+    let mut requests = BTreeSet::new();
+    let mut failures = BTreeSet::new();
     let mut values: BTreeMap<usize, Value> = BTreeMap::new();
     loop {
         let can_run = |at: &usize| {

@@ -19,10 +19,12 @@ const WAITING_MAX: usize = 5_000;
 
 /// Sends records until the gateway ends.
 pub(super) async fn keep_sending(sender: &Sender) {
-    let (services, mut failures) = (&sender.services, 0_u32);
+    let services = &sender.services;
+    let mut failures = 0_u32;
     let mut logs = services.settings.audit_log.clone();
     loop {
-        let (log, sink) = (logs.borrow_and_update().clone(), sender.sink());
+        let log = logs.borrow_and_update().clone();
+        let sink = sender.sink();
         let waiting = undelivered(sender, &sink, &log);
         let Some(oldest) = waiting.first() else {
             sink.queue.set_oldest_audit_record(0);
@@ -87,7 +89,9 @@ fn undelivered<'l>(sender: &Sender, sink: &CompiledSink, log: &'l AuditLog) -> &
 /// Encodes the first of these records, up to a gap or to the size of a batch. Also returns the
 /// number of the last one. `events` must not be empty.
 fn encode(sink: &CompiledSink, node: &str, events: &[Arc<Event>]) -> (Chunk, u64) {
-    let (first, mut bytes, mut count) = (&events[0], Vec::new(), 0);
+    let first = &events[0];
+    let mut bytes = Vec::new();
+    let mut count = 0;
     for event in events {
         if event.number != first.number + count || bytes.len() >= BATCH_BYTES {
             break;

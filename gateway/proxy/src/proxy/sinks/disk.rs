@@ -43,7 +43,8 @@ impl Disk {
         sink: &CompiledSink,
         chunks: VecDeque<Chunk>,
     ) -> VecDeque<Chunk> {
-        let (shared, bytes_max) = (Arc::new(Mutex::new(chunks)), sink.spool_bytes);
+        let shared = Arc::new(Mutex::new(chunks));
+        let bytes_max = sink.spool_bytes;
         let chunks = shared.clone();
         let stored = self.work(sink, move |spool| {
             let mut chunks = chunks.lock();
@@ -98,11 +99,9 @@ impl Disk {
     }
 
     async fn remove_if_empty(&self, sink: &CompiledSink) {
-        let (spool, directory, queue) = (
-            self.spool.clone(),
-            self.directory.clone(),
-            sink.queue.clone(),
-        );
+        let spool = self.spool.clone();
+        let directory = self.directory.clone();
+        let queue = sink.queue.clone();
         let removing = panics::spawn_blocking(move || {
             let mut spool = spool.lock();
             if spool.take_if(|spool| spool.is_empty()).is_some() {
@@ -119,11 +118,9 @@ impl Disk {
         sink: &CompiledSink,
         work: impl FnOnce(&mut Spool) -> Result<T, Error> + Send + 'static,
     ) -> Option<T> {
-        let (spool, directory, queue) = (
-            self.spool.clone(),
-            self.directory.clone(),
-            sink.queue.clone(),
-        );
+        let spool = self.spool.clone();
+        let directory = self.directory.clone();
+        let queue = sink.queue.clone();
         let working = panics::spawn_blocking(move || -> Result<T, Error> {
             let mut slot = spool.lock();
             let files = || encryption::layer(Arc::new(SystemFiles), Cipher::for_path(&directory));

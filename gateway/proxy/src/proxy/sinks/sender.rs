@@ -99,7 +99,8 @@ impl Sender {
     async fn keep_collecting(&self) {
         let mut collected_at = Instant::now();
         loop {
-            let (is_last, sink) = (self.ending.is_cancelled(), self.sink());
+            let is_last = self.ending.is_cancelled();
+            let sink = self.sink();
             let bytes = sink.memory.used_bytes();
             let is_much = bytes >= sink.in_flight_bytes_max.min(BATCH_BYTES);
             if is_last || is_much || collected_at.elapsed() >= INTERVAL {
@@ -136,7 +137,8 @@ impl Sender {
 
     async fn keep_sending(&self) {
         loop {
-            let (is_complete, sink) = (self.is_complete.get(), self.sink());
+            let is_complete = self.is_complete.get();
+            let sink = self.sink();
             let stored = match &self.disk {
                 Some(disk) => disk.read(&sink, sink.in_flight_bytes_max).await,
                 None => Vec::new(),
@@ -163,7 +165,9 @@ impl Sender {
 
     /// Takes the oldest chunks in memory, until they have at least this many bytes.
     fn take_waiting(&self, bytes: usize) -> Vec<Chunk> {
-        let (mut waiting, mut chunks, mut taken) = (self.waiting.borrow_mut(), Vec::new(), 0);
+        let mut waiting = self.waiting.borrow_mut();
+        let mut chunks = Vec::new();
+        let mut taken = 0;
         while taken < bytes
             && let Some(chunk) = waiting.pop_front()
         {
@@ -229,7 +233,8 @@ impl Sender {
 /// Groups chunks into batches, one per request. All chunks in a batch have the same content kind.
 fn batches(mut chunks: Vec<Chunk>) -> Vec<Vec<Chunk>> {
     chunks.sort_by_key(|chunk| chunk.content as u8);
-    let (mut batches, mut bytes) = (Vec::<Vec<Chunk>>::new(), 0);
+    let mut batches = Vec::<Vec<Chunk>>::new();
+    let mut bytes = 0;
     for chunk in chunks {
         match batches
             .last_mut()
@@ -251,7 +256,8 @@ fn batches(mut chunks: Vec<Chunk>) -> Vec<Vec<Chunk>> {
 /// Counts and logs the outcome of a batch. If it must be retried, returns the backoff that the
 /// receiver requested.
 pub(super) fn record(sink: &CompiledSink, batch: &[Chunk], answer: Answer) -> Option<Duration> {
-    let (queue, name) = (&sink.queue, &sink.name);
+    let queue = &sink.queue;
+    let name = &sink.name;
     let count: u64 = batch.iter().map(|chunk| chunk.count).sum();
     match answer {
         Answer::Accepted => {

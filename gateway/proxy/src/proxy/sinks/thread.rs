@@ -71,7 +71,8 @@ struct Senders {
 
 impl Senders {
     async fn run(mut self) {
-        let (mut last_end, mut cleaned_at) = (None, Instant::now());
+        let mut last_end = None;
+        let mut cleaned_at = Instant::now();
         loop {
             let is_ending = self.ending.is_cancelled();
             timer::refresh();

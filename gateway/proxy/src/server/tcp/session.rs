@@ -72,11 +72,10 @@ impl TcpSession {
         if (bytes_in, bytes_out) == (self.bytes_in, self.bytes_out) {
             return;
         }
-        let (more_in, more_out) = (
-            bytes_in.wrapping_sub(self.bytes_in),
-            bytes_out.wrapping_sub(self.bytes_out),
-        );
-        (self.bytes_in, self.bytes_out) = (bytes_in, bytes_out);
+        let more_in = bytes_in.wrapping_sub(self.bytes_in);
+        let more_out = bytes_out.wrapping_sub(self.bytes_out);
+        self.bytes_in = bytes_in;
+        self.bytes_out = bytes_out;
         self.services.metrics.tcp.add_bytes(more_in, more_out);
         if let Some(stats) = self.stats() {
             stats.bytes_in.add(more_in);

@@ -66,7 +66,8 @@ async fn personal_responses_reach_only_their_own_caller() {
             .unwrap()
             .parse()
             .unwrap();
-        let (headers, caller) = (RESPONSES[number].0, caller(request));
+        let headers = RESPONSES[number].0;
+        let caller = caller(request);
         format!(
             "HTTP/1.1 200 OK\r\n{headers}Content-Length: {}\r\n\r\n{caller}",
             caller.len()

@@ -26,7 +26,8 @@ async fn each_obstacle_has_its_reason() {
     ];
     let gateway = cached_with(&origin, json!({}), &objects);
     let explain = async |path: &str| {
-        let (plan, url) = (gateway.inner.plan(), format!("a.example{path}"));
+        let plan = gateway.inner.plan();
+        let url = format!("a.example{path}");
         let pages = gateway
             .cache()
             .explain_url(url, plan.config(), |request| Ok(plan.explain(request)))

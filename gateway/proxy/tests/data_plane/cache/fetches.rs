@@ -206,11 +206,9 @@ async fn a_large_body_reaches_its_clients_without_being_stored() {
         }
     };
     let mut clients = clients.into_iter();
-    let (mut one, mut two, mut three) = (
-        clients.next().unwrap(),
-        clients.next().unwrap(),
-        clients.next().unwrap(),
-    );
+    let mut one = clients.next().unwrap();
+    let mut two = clients.next().unwrap();
+    let mut three = clients.next().unwrap();
     let got = tokio::join!(read(&mut one), read(&mut two), read(&mut three));
     assert_eq!(got, (parts << 16, parts << 16, parts << 16));
     sending.await.unwrap();

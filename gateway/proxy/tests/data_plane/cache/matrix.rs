@@ -89,7 +89,8 @@ async fn gateway(provider: &Provider, staff: &Issuer, ca: &Ca) -> (TestGateway, 
     let target = Origin::with_response(|request| {
         let path = request.head.split(' ').nth(1).unwrap();
         let number: usize = path.rsplit('/').next().unwrap().parse().unwrap_or(0);
-        let (headers, person) = (RESPONSES[number].0, person(request));
+        let headers = RESPONSES[number].0;
+        let person = person(request);
         format!(
             "HTTP/1.1 200 OK\r\n{headers}Content-Length: {}\r\n\r\n{person}",
             person.len()
@@ -174,11 +175,9 @@ async fn session(gateway: &TestGateway, provider: &Provider, name: &str) -> Stri
 
 #[tokio::test]
 async fn no_caller_gets_the_page_of_another_one() {
-    let (provider, staff, ca) = (
-        Provider::start().await,
-        Issuer("https://staff", new_key()),
-        Ca::new(),
-    );
+    let provider = Provider::start().await;
+    let staff = Issuer("https://staff", new_key());
+    let ca = Ca::new();
     let (gateway, certificate) = gateway(&provider, &staff, &ca).await;
     let plain = || client_config(&[&certificate], &[], &[&TLS13]);
     let mut callers = vec![Caller::new(&gateway, plain(), &[]).await];

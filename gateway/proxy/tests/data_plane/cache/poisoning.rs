@@ -10,7 +10,8 @@ use crate::support::{Origin, TestGateway, settings, start};
 /// target sends the head of each request as the page.
 async fn echoing(mut policy: Value, vary: &'static str) -> (TestGateway, Origin) {
     let origin = Origin::with_response(move |request| {
-        let (page, length) = (&request.head, request.head.len());
+        let page = &request.head;
+        let length = request.head.len();
         let headers =
             format!("Cache-Control: max-age=60\r\nVary: {vary}\r\nContent-Length: {length}");
         format!("HTTP/1.1 200 OK\r\n{headers}\r\n\r\n{page}")
@@ -50,7 +51,8 @@ async fn each_spelling_of_a_header_that_counts_has_its_own_page() {
         "x_tenant",
     ];
     for (number, name) in names.into_iter().chain(["x-region"]).enumerate() {
-        let (plain, spelled) = (String::new(), format!("{name}: evil\r\n"));
+        let plain = String::new();
+        let spelled = format!("{name}: evil\r\n");
         for (round, order) in [[&spelled, &plain], [&plain, &spelled]]
             .into_iter()
             .enumerate()

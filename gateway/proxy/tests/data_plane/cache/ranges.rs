@@ -12,7 +12,8 @@ async fn with_ranges() -> Origin {
         let Some((first, last)) = header(&request.head, "range").and_then(|range| range[6..].split_once('-')) else {
             return format!("HTTP/1.1 200 OK\r\n{fields}Content-Length: 12\r\n\r\n{BODY}");
         };
-        let (first, last) = (first.parse().unwrap(), last.parse().unwrap_or(11));
+        let first = first.parse().unwrap();
+        let last = last.parse().unwrap_or(11);
         let part = &BODY[first..=last];
         let length = part.len();
         format!("HTTP/1.1 206 Partial Content\r\n{fields}Content-Range: bytes {first}-{last}/12\r\nContent-Length: {length}\r\n\r\n{part}")

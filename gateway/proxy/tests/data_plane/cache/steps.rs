@@ -84,7 +84,8 @@ async fn closing(answers: Vec<String>) -> SocketAddr {
     let address = listener.local_addr().unwrap();
     tokio::spawn(async move {
         for answer in answers {
-            let (mut stream, mut head) = (listener.accept().await.unwrap().0, Vec::new());
+            let mut stream = listener.accept().await.unwrap().0;
+            let mut head = Vec::new();
             while !head.ends_with(b"\r\n\r\n") {
                 head.push(stream.read_u8().await.unwrap());
             }
@@ -140,10 +141,8 @@ async fn each_step_has_its_own_copies_until_they_are_purged() {
 
 #[tokio::test]
 async fn a_caller_never_gets_the_part_of_another_one() {
-    let (ann, eve) = (
-        format!("X-Api-Key: {}\r\n", issued_key(1)),
-        format!("X-Api-Key: {}\r\n", issued_key(2)),
-    );
+    let ann = format!("X-Api-Key: {}\r\n", issued_key(1));
+    let eve = format!("X-Api-Key: {}\r\n", issued_key(2));
     let with_keys = [("/", &*ann), ("/", &*eve)];
     let in_header = [("/", "X-Tenant: a\r\n"), ("/", "X-Tenant: b\r\n")];
     let in_query = [("/?tenant=a", ""), ("/?tenant=b", "")];
@@ -152,7 +151,9 @@ async fn a_caller_never_gets_the_part_of_another_one() {
         ("/", "Authorization: Bearer b\r\n"),
     ];
     // Two callers alternate. The target never sends `Vary`.
-    let (separate, unstored, shared) = ([1, 2, 1, 2], [1, 2, 3, 4], [1, 1, 1, 1]);
+    let separate = [1, 2, 1, 2];
+    let unstored = [1, 2, 3, 4];
+    let shared = [1, 1, 1, 1];
     for (mut step, callers, want) in [
         (json!({"policies": ["parts"]}), with_keys, unstored),
         (json!({"policies": ["own"]}), with_keys, separate),

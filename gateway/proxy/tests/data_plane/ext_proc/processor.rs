@@ -18,7 +18,8 @@ pub(super) const RESPONSE_BODY: u8 = 5;
 
 /// Encodes a field with bytes or a message.
 pub(super) fn field(number: u8, content: impl AsRef<[u8]>) -> Vec<u8> {
-    let (mut bytes, mut length) = (vec![(number << 3) | 2], content.as_ref().len());
+    let mut bytes = vec![(number << 3) | 2];
+    let mut length = content.as_ref().len();
     while length >= 128 {
         bytes.push(u8::try_from(length % 128 + 128).unwrap());
         length /= 128;
@@ -60,8 +61,8 @@ pub(super) struct Processor {
 impl Processor {
     pub(super) async fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (address, (sender, calls)) =
-            (listener.local_addr().unwrap(), mpsc::unbounded_channel());
+        let address = listener.local_addr().unwrap();
+        let (sender, calls) = mpsc::unbounded_channel();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let sender = sender.clone();

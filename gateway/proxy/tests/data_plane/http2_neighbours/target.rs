@@ -31,8 +31,8 @@ pub(super) struct Target {
 impl Target {
     pub(super) async fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (address, (sender, streams)) =
-            (listener.local_addr().unwrap(), mpsc::unbounded_channel());
+        let address = listener.local_addr().unwrap();
+        let (sender, streams) = mpsc::unbounded_channel();
         tokio::spawn(async move {
             while let Ok((socket, _)) = listener.accept().await {
                 tokio::spawn(serve(socket, sender.clone()));

@@ -103,7 +103,8 @@ async fn a_logout_at_cognito_has_the_parameters_of_cognito() {
 #[tokio::test]
 async fn the_gateway_uses_the_internal_url_and_the_browser_uses_the_issuer() {
     let provider = Provider::start().await;
-    let (public, internal) = ("https://idp.invalid", provider.issuer());
+    let public = "https://idp.invalid";
+    let internal = provider.issuer();
     let fields = json!({"issuer": public, "internal_url": internal});
     let Shop {
         gateway, provider, ..

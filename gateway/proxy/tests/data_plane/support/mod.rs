@@ -281,10 +281,12 @@ impl Origin {
             address: listener.local_addr().unwrap(),
             requests: Arc::default(),
         };
-        let (requests, respond) = (origin.requests.clone(), Arc::new(respond));
+        let requests = origin.requests.clone();
+        let respond = Arc::new(respond);
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let (requests, respond) = (requests.clone(), respond.clone());
+                let requests = requests.clone();
+                let respond = respond.clone();
                 tokio::spawn(async move {
                     let mut client = Client(BufReader::new(stream));
                     while let Some(request) = read_request(&mut client).await {

@@ -63,7 +63,8 @@ impl RecordedRequest {
         let Some(lines) = self.head.strip_suffix(b"\r\n\r\n") else {
             return Some("the head has no end");
         };
-        let (mut lengths, mut codings) = (0, 0);
+        let mut lengths = 0;
+        let mut codings = 0;
         for line in lines.split(|byte| *byte == b'\n') {
             let line = line.strip_suffix(b"\r").unwrap_or(line);
             if line

@@ -144,13 +144,12 @@ impl TlsOrigin {
             address: listener.local_addr().unwrap(),
             connections: Arc::default(),
         };
-        let (connections, acceptor) = (
-            origin.connections.clone(),
-            TlsAcceptor::from(Arc::new(config)),
-        );
+        let connections = origin.connections.clone();
+        let acceptor = TlsAcceptor::from(Arc::new(config));
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let (connections, acceptor) = (connections.clone(), acceptor.clone());
+                let connections = connections.clone();
+                let acceptor = acceptor.clone();
                 tokio::spawn(async move {
                     let Ok(stream) = acceptor.accept(stream).await else {
                         return;

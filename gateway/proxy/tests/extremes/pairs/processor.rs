@@ -46,7 +46,8 @@ async fn answer_all(
             if buffer.len() < end {
                 break;
             }
-            let (kind, message) = (key >> 3, buffer.drain(..end).collect::<Vec<u8>>());
+            let kind = key >> 3;
+            let message = buffer.drain(..end).collect::<Vec<u8>>();
             let changes = if kind == REQUEST_HEADERS {
                 authenticate(&message)
             } else {

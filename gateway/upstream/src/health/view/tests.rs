@@ -71,10 +71,8 @@ fn each_target_in_the_config_has_a_row() {
 
 #[test]
 fn a_drained_target_shows_its_open_requests_also_after_it_has_left() {
-    let (both, drained) = (
-        json!([{"address": "10.0.0.1:80"}, {"address": "10.0.0.2:80"}]),
-        Some("10.0.0.1:80"),
-    );
+    let both = json!([{"address": "10.0.0.1:80"}, {"address": "10.0.0.2:80"}]);
+    let drained = Some("10.0.0.1:80");
     let old = install(&json!({"targets": both}), None, &context(&[]));
     let request = Load::begin(&old.spec.balance, &old.endpoints.all()[0]);
     let context = context(&["10.0.0.1:80"]);
@@ -133,7 +131,8 @@ fn the_last_failure_is_shown_after_an_ejection_until_the_target_responds() {
         None,
         &context(&[]),
     );
-    let (state, rule) = (&upstream.endpoints.all()[0].state, Passive::default());
+    let state = &upstream.endpoints.all()[0].state;
+    let rule = Passive::default();
     let row = || {
         targets_health(std::iter::once(&upstream), None)
             .items

@@ -61,7 +61,8 @@ impl EditedNames<'_> {
                 cost.spend(comparison_ticks(entries))?;
                 for entry in entries {
                     let sent = entry.name();
-                    let (is_alike, is_same) = (self.spelling.matches(&sent, name), *sent == **name);
+                    let is_alike = self.spelling.matches(&sent, name);
+                    let is_same = *sent == **name;
                     if is_alike {
                         self.clean(&mut entry.value, rest, is_exact && is_same, cost)?;
                     }

@@ -137,10 +137,8 @@ fn a_redirect_loop_is_no_repair_of_the_usual_failures() {
 #[test]
 fn redirects_or_client_errors_that_become_errors_are_no_repair() {
     for status in [302, 404] {
-        let (before, after) = (
-            [load(12, 200), load(8, status)],
-            [load(12, 200), load(8, 500)],
-        );
+        let before = [load(12, 200), load(8, status)];
+        let after = [load(12, 200), load(8, 500)];
         assert_eq!(
             verdict(Route::new().serve(60, &before).change(9, &after)),
             Some((Symptom::Errors, None))
@@ -160,7 +158,8 @@ fn redirects_or_client_errors_that_become_errors_are_no_repair() {
 
 #[test]
 fn one_address_does_not_lower_the_limit_for_slow_responses() {
-    let (clients, flood) = (load(2, 200).taking(150), load(80, 200).from(2));
+    let clients = load(2, 200).taking(150);
+    let flood = load(80, 200).from(2);
     let mut route = Route::new();
     route.serve(30, &[clients]).serve(210, &[clients, flood]);
     assert_eq!(route.change(150, &[clients, flood]), None);
@@ -168,12 +167,10 @@ fn one_address_does_not_lower_the_limit_for_slow_responses() {
 
 #[test]
 fn the_bursts_of_one_address_delay_no_revert() {
-    let (mut route, harmed) = (
-        Route::new(),
-        [1, 2]
-            .map(|at| [load(4, 200).from(at), load(1, 500).from(at)])
-            .concat(),
-    );
+    let mut route = Route::new();
+    let harmed = [1, 2]
+        .map(|at| [load(4, 200).from(at), load(1, 500).from(at)])
+        .concat();
     route
         .serve(60, &[1, 2].map(|at| load(5, 200).from(at)))
         .begin(Watcher::Guard);
@@ -456,7 +453,8 @@ fn a_slow_change_is_a_repair_only_if_the_errors_before_it_have_lasted() {
 
 #[test]
 fn a_reverted_change_does_not_excuse_the_next_attempt() {
-    let (mut route, bad) = (Route::new(), &[load(20, 500)]);
+    let mut route = Route::new();
+    let bad = &[load(20, 500)];
     route.serve(60, BUSY).change(9, bad);
     route
         .history
@@ -553,7 +551,8 @@ fn a_canary_fails_only_if_it_has_fewer_successes_than_the_stable_side() {
 
 #[test]
 fn a_canary_does_not_fail_back_to_a_side_that_has_just_died() {
-    let (mut route, flawed) = (Route::new(), &[load(18, 200), load(2, 500)]);
+    let mut route = Route::new();
+    let flawed = &[load(18, 200), load(2, 500)];
     route
         .serve(0, &[])
         .begin(Watcher::Canary)

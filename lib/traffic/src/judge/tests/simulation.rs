@@ -26,7 +26,9 @@ impl Random {
             #[allow(clippy::cast_possible_truncation, reason = "the number is small")]
             return (mean + deviations * mean.sqrt()).round().max(0.0) as u64;
         }
-        let (mut events, mut chance, mut left) = (0, (-mean).exp(), self.share());
+        let mut events = 0;
+        let mut chance = (-mean).exp();
+        let mut left = self.share();
         while left > chance && events < 1_000 {
             left -= chance;
             events += 1;
@@ -229,7 +231,8 @@ impl Model {
                 )
             })
         };
-        let (before, after) = (mix(0.3), mix(30.0));
+        let before = mix(0.3);
+        let after = mix(30.0);
         let turn_s = CHANGE_S as f64 - 10.0 + 30.0 * self.random.share();
         move |model, history, at_s| {
             for (symptom, factor) in if (at_s as f64) < turn_s {
@@ -412,8 +415,10 @@ fn a_change_is_not_reverted_for_targets_that_go_down() {
 #[test]
 fn a_change_on_one_node_is_not_reverted_if_the_other_nodes_fail_alike() {
     let run = |seed| {
-        let (mut model, mut nodes) = (Model::new(seed, 5.0), [(); 2].map(|()| History::default()));
-        let ((outage, _), since_s) = (outage(&mut model), CHANGE_S + seed * 7 % 60);
+        let mut model = Model::new(seed, 5.0);
+        let mut nodes = [(); 2].map(|()| History::default());
+        let (outage, _) = outage(&mut model);
+        let since_s = CHANGE_S + seed * 7 % 60;
         (START_S..CHANGE_S + 90).step_by(3).any(|at_s| {
             for (history, part) in nodes.iter_mut().zip([1.0 / 3.0, 2.0 / 3.0]) {
                 if at_s == CHANGE_S {
@@ -463,7 +468,8 @@ fn one_hostile_address_hides_at_most_2_percent_of_lockouts() {
             },
             2.0,
         );
-        let (attack, refused) = (model.attacker(), if seed & 4 == 0 { 1.0 } else { 0.6 });
+        let attack = model.attacker();
+        let refused = if seed & 4 == 0 { 1.0 } else { 0.6 };
         !model.is_reverted(GUARD_S, |model, history, at_s| {
             let refused = if at_s >= CHANGE_S { refused } else { 0.0 };
             model.serve(
@@ -535,10 +541,14 @@ fn at_least_95_percent_of_canaries_with_5_points_of_errors_fail_at_a_quarter_of_
 /// the number of alarms.
 fn false_alarms(requests_per_s: f64, failures: f64, seed: u64) -> usize {
     const WEEK_S: u64 = 7 * 86_400;
-    let (mut model, mut history, mut alarms) = (Model::new(seed, 1.0), History::default(), 0);
-    let (mut scanner, mut burst_s) = ((0, 0.0, None), 0.0..0.0);
+    let mut model = Model::new(seed, 1.0);
+    let mut history = History::default();
+    let mut alarms = 0;
+    let mut scanner = (0, 0.0, None);
+    let mut burst_s = 0.0..0.0;
     for at_s in (START_S..START_S + WEEK_S).step_by(3) {
-        let (time, random) = (at_s as f64, &mut model.random);
+        let time = at_s as f64;
+        let random = &mut model.random;
         // A burst of 2 s begins every 10 minutes on average, and a scanner every hour. Half of them have many
         // addresses.
         let spilled_s = (burst_s.end - time).max(0.0);

@@ -35,8 +35,10 @@ fn request_with_unknown_token() -> JoinRequest {
 async fn the_token_is_checked_before_the_signing_request_and_unknown_tokens_do_not_block_valid_callers()
  {
     let fixture = Fixture::new().await;
-    let (data, listener) = (tempfile::tempdir().unwrap(), listen().await);
-    let (text, second) = (fixture.token.text(), node_info("two", &listener));
+    let data = tempfile::tempdir().unwrap();
+    let listener = listen().await;
+    let text = fixture.token.text();
+    let second = node_info("two", &listener);
     let two = join(
         data.path(),
         &fixture.address,
@@ -67,7 +69,8 @@ async fn the_token_is_checked_before_the_signing_request_and_unknown_tokens_do_n
             async move { client.join(request_with_unknown_token()).await.unwrap_err() }
         });
         futures::future::join_all(more).await;
-        let (data, listener) = (tempfile::tempdir().unwrap(), listen().await);
+        let data = tempfile::tempdir().unwrap();
+        let listener = listen().await;
         let token = tokens::Join::generate(fixture.token.ca_sha256);
         let stored = token.stored(clock::unix_ms() + 3_600_000, 1);
         let change = ClusterChange::PutJoinToken {
@@ -93,7 +96,8 @@ async fn only_members_can_say_that_they_forward_a_request() {
     let fixture = Fixture::new().await;
     let registry = gateway_proxy::Registry::new();
     let auth_failures = Arc::new(AuthFailures::new(&registry).unwrap());
-    let (group, identity) = (fixture.group.clone(), fixture.group.identity.clone());
+    let group = fixture.group.clone();
+    let identity = fixture.group.identity.clone();
     let service = JoinService::new(
         group,
         identity,
@@ -109,10 +113,8 @@ async fn only_members_can_say_that_they_forward_a_request() {
             .map(|metric| metric.get_counter().get_value())
             .sum::<f64>()
     };
-    let (node_id, public_key) = (
-        NodeId(1),
-        fixture.before().nodes[&NodeId(1)].public_key.clone(),
-    );
+    let node_id = NodeId(1);
+    let public_key = fixture.before().nodes[&NodeId(1)].public_key.clone();
     let member = raft::PeerCertificate {
         node_id,
         public_key,
@@ -144,7 +146,8 @@ async fn only_members_can_say_that_they_forward_a_request() {
 #[tokio::test]
 async fn silent_connections_do_not_keep_the_leader_from_calling_back() {
     let fixture = Fixture::new().await;
-    let (data, listener) = (tempfile::tempdir().unwrap(), listen().await);
+    let data = tempfile::tempdir().unwrap();
+    let listener = listen().await;
     let info = node_info("two", &listener);
     let mut silent = Vec::new();
     for _ in 0..2 * HANDSHAKES_MAX {
@@ -238,7 +241,8 @@ async fn callers_with_unknown_tokens_share_one_rate_limit() {
     fixture.group.leader.store(0, Ordering::SeqCst);
     let service = follower_service(&fixture);
     let is_limited = async |request: JoinRequest, number: u16| {
-        let ([high, low], mut request) = (number.to_be_bytes(), tonic::Request::new(request));
+        let [high, low] = number.to_be_bytes();
+        let mut request = tonic::Request::new(request);
         let address = ([10, 0, high, low], 1).into();
         request.extensions_mut().insert(raft::PeerConnection {
             address,
@@ -252,10 +256,8 @@ async fn callers_with_unknown_tokens_share_one_rate_limit() {
         assert!(addresses < 1_000, "each address has a limit of its own");
     }
     for uses_left in [1, 0] {
-        let (id, token) = (
-            fixture.token.id.clone(),
-            fixture.token.stored(u64::MAX, uses_left),
-        );
+        let id = fixture.token.id.clone();
+        let token = fixture.token.stored(u64::MAX, uses_left);
         fixture
             .group
             .propose(ClusterChange::PutJoinToken { id, token }, "")
@@ -296,7 +298,8 @@ async fn a_follower_that_cannot_reach_the_leader_says_so() {
 /// After many cancelled calls, the leader would close the connection that Raft uses too.
 #[tokio::test]
 async fn a_caller_cannot_cancel_the_call_to_the_leader() {
-    let (fixture, listener) = (Fixture::new().await, listen().await);
+    let fixture = Fixture::new().await;
+    let listener = listen().await;
     let request = request_of_invited(&fixture, listener.local_addr().unwrap().to_string());
     let service = follower_service(&fixture);
     assert!(

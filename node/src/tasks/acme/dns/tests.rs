@@ -40,10 +40,8 @@ fn name(text: &str) -> Name {
 
 fn respond(zones: Zones, request: &[u8]) -> Vec<u8> {
     let request = Message::from_vec(request).unwrap();
-    let (query, mut response) = (
-        &request.queries[0],
-        Message::response(request.metadata.id, OpCode::Query),
-    );
+    let query = &request.queries[0];
+    let mut response = Message::response(request.metadata.id, OpCode::Query);
     response.add_query(query.clone());
     let rows: Vec<Vec<&str>> = zones.iter().map(|row| row.split(' ').collect()).collect();
     let asked = query.name();
@@ -149,7 +147,8 @@ async fn by_webhook(resolver_zones: Zones) -> Records {
 
 /// Returns the name of the TXT record for a host, its zone, and its name servers.
 async fn locate(records: &Records, host: &str) -> String {
-    let (sources, plain) = (records.sources(), name(&format!("_acme-challenge.{host}.")));
+    let sources = records.sources();
+    let plain = name(&format!("_acme-challenge.{host}."));
     let name = lookup::follow_cnames(&sources, plain).await.unwrap();
     let zone = lookup::find_zone(&sources, &name)
         .await
@@ -231,7 +230,8 @@ async fn failed_lookups_leave_the_plain_name() {
 
 #[tokio::test]
 async fn only_a_server_with_the_zone_can_lack_a_value() {
-    let (resolver, server) = (Resolver::default(), start_server(PUBLIC, PUBLIC).await);
+    let resolver = Resolver::default();
+    let server = start_server(PUBLIC, PUBLIC).await;
     for (owner, expected) in [
         ("done.a.example.", Some(true)),
         ("gw.a.example.", Some(false)),

@@ -82,7 +82,8 @@ fn encode_update(action: Action, zone: &Name, txt: &Txt) -> anyhow::Result<Vec<u
         RData::TXT(TXT::new(vec![txt.value.clone()])),
     );
     if matches!(action, Action::Delete) {
-        (record.dns_class, record.ttl) = (DNSClass::NONE, 0);
+        record.dns_class = DNSClass::NONE;
+        record.ttl = 0;
     }
     let mut message = Message::query();
     message.metadata.op_code = OpCode::Update;
@@ -251,7 +252,8 @@ mod tests {
 
     #[test]
     fn only_the_signed_response_to_the_request_is_a_success() {
-        let (accepted, mac) = (hex::decode(ACCEPTED).unwrap(), hex::decode(MAC).unwrap());
+        let accepted = hex::decode(ACCEPTED).unwrap();
+        let mac = hex::decode(MAC).unwrap();
         key().check_response(&accepted, &mac).unwrap();
         let error = |response: &[u8], mac: &[u8]| {
             key().check_response(response, mac).unwrap_err().to_string()

@@ -105,10 +105,8 @@ mod tests {
         ] {
             let webhook = Webhook::new(&format!("{origin}/hush"), None, client.clone()).unwrap();
             let refuse = async {
-                let (mut stream, mut line) = (
-                    BufReader::new(listener.accept().await.unwrap().0),
-                    String::new(),
-                );
+                let mut stream = BufReader::new(listener.accept().await.unwrap().0);
+                let mut line = String::new();
                 stream.read_line(&mut line).await.unwrap();
                 stream
                     .write_all(b"HTTP/1.1 403 X\r\nContent-Length: 0\r\n\r\n")

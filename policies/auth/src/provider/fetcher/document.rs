@@ -134,10 +134,8 @@ mod tests {
     async fn the_keys_are_fetched_while_the_discovery_document_is_on_its_way() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let (issuer, keys_url) = (
-            format!("http://{address}"),
-            format!("http://{address}/keys"),
-        );
+        let issuer = format!("http://{address}");
+        let keys_url = format!("http://{address}/keys");
         let body = format!(r#"{{"issuer": "{issuer}", "jwks_uri": "{keys_url}"}}"#);
         let response = format!(
             "HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{body}",

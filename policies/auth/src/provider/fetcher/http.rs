@@ -187,7 +187,8 @@ mod tests {
             let response = b"HTTP/1.1 429 X\r\nRetry-After: 600\r\nContent-Length: 0\r\n\r\n";
             lines.get_mut().write_all(response).await.unwrap();
         });
-        let (client, url) = (Client::default(), format!("http://{address}/keys"));
+        let client = Client::default();
+        let url = format!("http://{address}/keys");
         assert!(matches!(
             client.get(&url, &KeySource::new(&url)).await,
             Err(FetchError::Status(..))

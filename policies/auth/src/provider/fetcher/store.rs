@@ -139,7 +139,8 @@ mod tests {
     fn a_stored_key_set_counts_for_a_day() {
         let directory = tempfile::tempdir().unwrap();
         let store = Store::new(Some(directory.path().join("keys")));
-        let (one, other) = (KeySource::new("https://a"), KeySource::new("https://b"));
+        let one = KeySource::new("https://a");
+        let other = KeySource::new("https://b");
         let endpoints = Some(Endpoints {
             token: Some("https://a/token".into()),
             ..Endpoints::default()

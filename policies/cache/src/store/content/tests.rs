@@ -61,7 +61,8 @@ fn read(reader: &mut Reader) -> (Vec<u8>, bool) {
 
 #[test]
 fn readers_follow_the_arriving_body() {
-    let (content, (parts, body)) = (Content::arriving(None), body());
+    let content = Content::arriving(None);
+    let (parts, body) = body();
     let mut filling = pin!(content.fill(body, 100, Memory::new(100).reserve(None)));
     let mut early = content.reader(0, None).unwrap();
     let mut range = content.reader(2, Some(5)).unwrap();
@@ -86,16 +87,16 @@ fn readers_follow_the_arriving_body() {
 #[test]
 fn a_body_that_is_not_stored_waits_for_its_slowest_reader() {
     let window = usize::try_from(WINDOW_BYTES).unwrap();
-    let (content, (parts, body)) = (Content::arriving(None), body());
+    let content = Content::arriving(None);
+    let (parts, body) = body();
     let mut filling = pin!(content.fill(body, 10, Memory::new(100).reserve(None)));
-    let (mut fast, mut slow) = (
-        content.reader(0, None).unwrap(),
-        content.reader(0, None).unwrap(),
-    );
+    let mut fast = content.reader(0, None).unwrap();
+    let mut slow = content.reader(0, None).unwrap();
     let all: Vec<u8> = (0..=u8::MAX).cycle().take(4 * window).collect();
     send(&parts, &all);
     drop(parts);
-    let (mut got, mut filled) = (Vec::new(), None);
+    let mut got = Vec::new();
+    let mut filled = None;
     while got.len() < all.len() {
         filled = filled.or_else(|| filling.as_mut().now_or_never());
         let (more, _) = read(&mut fast);
@@ -117,7 +118,8 @@ fn a_body_that_is_not_stored_waits_for_its_slowest_reader() {
 
 #[test]
 fn a_body_that_nobody_reads_is_not_read_to_its_end() {
-    let (content, (parts, body)) = (Content::arriving(None), body());
+    let content = Content::arriving(None);
+    let (parts, body) = body();
     let filling = content.fill(body, 100, Memory::new(3).reserve(None));
     drop(content.reader(0, None));
     send(&parts, b"abcd");
@@ -127,7 +129,8 @@ fn a_body_that_nobody_reads_is_not_read_to_its_end() {
 #[test]
 fn an_incomplete_body_ends_its_readers_with_an_error() {
     for announced in [None, Some(9)] {
-        let (content, (parts, body)) = (Content::arriving(announced), body());
+        let content = Content::arriving(announced);
+        let (parts, body) = body();
         let mut reader = content.reader(0, None).unwrap();
         send(&parts, b"abcd");
         if announced.is_none() {
@@ -153,7 +156,8 @@ fn parts_of_any_size_are_joined() {
         vec![7],
     ] {
         let all: Vec<u8> = (0..=u8::MAX).cycle().take(sizes.iter().sum()).collect();
-        let (content, (parts, body)) = (Content::arriving(None), body());
+        let content = Content::arriving(None);
+        let (parts, body) = body();
         let mut rest = &all[..];
         for size in sizes.iter().chain(iter::once(&0)) {
             let (part, after) = rest.split_at(*size);

@@ -259,10 +259,8 @@ fn errors_without_usage_and_requests_without_a_target_are_free() {
 #[test]
 fn a_bad_reservation_is_refused_unless_in_shadow_mode() {
     let cost = json!({"response_body": {"reserve": "body.n", "from": "usage", "value": VALUE}});
-    let (node, shadow) = (
-        Node::new(&json!({"cost": cost})),
-        Node::new(&json!({"cost": cost, "shadow": true})),
-    );
+    let node = Node::new(&json!({"cost": cost}));
+    let shadow = Node::new(&json!({"cost": cost, "shadow": true}));
     for body in [
         "{}",
         r#"{"n":-1}"#,
@@ -318,10 +316,8 @@ fn recorded_responses_cost_the_same_wherever_they_are_split() {
     assert_eq!(expected.len(), 6);
     let node = large_node();
     for (name, cost) in expected {
-        let (body, kind) = (
-            read(&name),
-            if name.ends_with(".sse") { EVENTS } else { JSON },
-        );
+        let body = read(&name);
+        let kind = if name.ends_with(".sse") { EVENTS } else { JSON };
         for at in 0..body.len() {
             let split = response(200, kind, &[Some(&body[..at]), Some(&body[at..])]);
             assert_eq!(node.cost(split), cost, "{name}, split at {at}");

@@ -29,10 +29,8 @@ impl Endpoint {
         }
         let plain = plain.to_ascii_lowercase();
         let mut segments = plain.trim_end_matches('/').rsplit('/');
-        let (last, parent) = (
-            segments.next().unwrap_or_default(),
-            segments.next().unwrap_or_default(),
-        );
+        let last = segments.next().unwrap_or_default();
+        let parent = segments.next().unwrap_or_default();
         match (parent, last) {
             ("chat", "completions") => Self::Chat,
             (_, "completions") => Self::Completions,

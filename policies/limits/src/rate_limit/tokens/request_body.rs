@@ -106,7 +106,8 @@ impl RequestBody {
 
     /// Returns the size of the images and audio in the messages. Documents may be text.
     pub(super) fn media_bytes(&self) -> u64 {
-        let (mut bytes, mut visits) = (0, 0);
+        let mut bytes = 0;
+        let mut visits = 0;
         let mut lists: Vec<Value> = ["messages", "input"]
             .iter()
             .filter_map(|name| self.exact(name))

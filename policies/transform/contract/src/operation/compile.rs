@@ -58,7 +58,8 @@ pub(crate) fn compile(document: &Document, options: &Options) -> Result<Compiled
     let mut responses = options
         .has_responses
         .then(|| Compiler::new(document, Direction::Response));
-    let (mut tables, mut drafts) = (BTreeMap::<String, Table>::new(), Vec::<Draft>::new());
+    let mut tables = BTreeMap::<String, Table>::new();
+    let mut drafts = Vec::<Draft>::new();
     let fixed_base = options
         .base
         .as_ref()
@@ -160,10 +161,8 @@ pub(crate) fn compile(document: &Document, options: &Options) -> Result<Compiled
             drafts.iter().flat_map(Draft::response_bodies),
         );
     }
-    let (requests, responses) = (
-        requests.finish()?,
-        responses.map(Compiler::finish).transpose()?,
-    );
+    let requests = requests.finish()?;
+    let responses = responses.map(Compiler::finish).transpose()?;
     let unsupported = drafts
         .iter_mut()
         .filter_map(|draft| draft.find_problem(&requests, responses.as_ref()));
@@ -380,7 +379,8 @@ impl<'d> Compiler<'d> {
         path: &str,
         owners: [&'d Value; 2],
     ) -> (Vec<Parameter>, Option<&'d str>) {
-        let (mut parameters, mut multi_segment) = (Vec::<Parameter>::new(), None);
+        let mut parameters = Vec::<Parameter>::new();
+        let mut multi_segment = None;
         for owner in owners {
             for parameter in owner
                 .get("parameters")

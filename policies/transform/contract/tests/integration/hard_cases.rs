@@ -174,10 +174,8 @@ fn no_member_gets_around_its_rules_by_another_spelling() {
         labels: {additionalProperties: {type: integer}}, parts: {items: {allOf: [{$ref: '#/schemas/P'}]}}},
         not: {required: [admin]}}";
     let schemas = "P: {properties: {size: {}}}";
-    let (json, form) = (
-        with_body(JSON, schema, schemas),
-        with_body(FORM, schema, schemas),
-    );
+    let json = with_body(JSON, schema, schemas);
+    let form = with_body(FORM, schema, schemas);
     for (found, place) in [
         (
             json(

@@ -63,7 +63,8 @@ fn unique_items_takes_few_steps_for_lists_that_look_alike() {
     let schema = json!({"uniqueItems": true});
     let tree =
         |number: usize| list((0..12).map(|bit| ["[]", "[[]]"][number >> bit & 1].to_owned()));
-    let (body, counter) = (list((0..4_096).map(tree)), Counter::default());
+    let body = list((0..4_096).map(tree));
+    let counter = Counter::default();
     assert_eq!(check(&schema, &body, &counter), "");
     assert!(
         counter.steps.get() < 8 * body.len(),

@@ -498,7 +498,8 @@ fn a_body_may_match_any_variant_of_an_operation() {
             format!("{{content: {{application/json: {{schema: {{properties: {{{members}}}}}}}}}}}");
         format!("\n  '{path}': {{put: {{requestBody: {body}, responses: {{'200': {body}}}}}}}")
     };
-    let (one, two) = ("n: {const: 1}", "n: {const: 2}, m: {const: 2}");
+    let one = "n: {const: 1}";
+    let two = "n: {const: 2}, m: {const: 2}";
     let paths = [
         variant("/a#x", one),
         variant("/a#y", two),

@@ -35,7 +35,8 @@ impl<'j> Tokens<'j> {
             serde_json::from_slice::<IgnoredAny>(json).map(drop)
         };
         checked.map_err(|error| {
-            let (line, column) = (error.line(), error.column());
+            let line = error.line();
+            let column = error.column();
             InvalidRequest::Content(format!(
                 "The body is not valid JSON: see line {line}, column {column}."
             ))
@@ -52,7 +53,8 @@ impl<'j> Tokens<'j> {
 
     /// Skips the rest of the value that begins with this token. Returns the number of skipped tokens.
     pub(crate) fn skip_value(&mut self, first: &Token<'_>) -> usize {
-        let (mut depth, mut count) = (usize::from(matches!(first, Token::List | Token::Object)), 0);
+        let mut depth = usize::from(matches!(first, Token::List | Token::Object));
+        let mut count = 0;
         while depth > 0 {
             match self.next() {
                 Some(Token::List | Token::Object) => depth += 1,
@@ -71,7 +73,9 @@ impl<'j> Tokens<'j> {
     }
 
     fn text(&mut self) -> Token<'j> {
-        let (bytes, mut end, mut has_escapes) = (self.0.as_bytes(), 1, false);
+        let bytes = self.0.as_bytes();
+        let mut end = 1;
+        let mut has_escapes = false;
         while let Some(byte) = bytes.get(end).filter(|byte| **byte != b'"') {
             has_escapes |= *byte == b'\\';
             end += if *byte == b'\\' { 2 } else { 1 };

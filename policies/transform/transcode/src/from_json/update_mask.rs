@@ -42,7 +42,8 @@ impl Encoder<'_, '_> {
 
     /// Appends the paths of the values in an opened object, sorted by name. Each begins with `prefix`.
     fn append_paths(&mut self, message: &Message, mut json: Tokens<'_>, prefix: &str) -> Result {
-        let (types, mut members) = (self.types, Vec::new());
+        let types = self.types;
+        let mut members = Vec::new();
         while let Some((name, token)) = self.next_member(&mut json)? {
             let value = json.clone();
             let tokens = json.skip_value(&token);

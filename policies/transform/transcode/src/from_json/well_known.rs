@@ -60,7 +60,8 @@ impl Encoder<'_, '_> {
 
     /// Appends a well-known type in an `Any`, where it is the member `value`.
     fn append_wrapped(&mut self, message: &Message, json: &mut Tokens<'_>) -> Result {
-        let (mut has_type, mut has_value) = (false, false);
+        let mut has_type = false;
+        let mut has_value = false;
         while let Some((name, token)) = self.next_member(json)? {
             match &*name {
                 TYPE if !has_type && matches!(token, Token::Text(_)) => has_type = true,

@@ -31,7 +31,8 @@ impl Decoder<'_, '_> {
 
     /// Appends a value. Returns true if it is the default value.
     pub(super) fn scalar(&mut self, field: &Field, record: Record<'_>) -> Result<bool> {
-        let (output, long) = (&mut *self.output, record.bits);
+        let output = &mut *self.output;
+        let long = record.bits;
         #[expect(
             clippy::cast_possible_truncation,
             reason = "numbers with 32 bits ignore the other bits"

@@ -22,7 +22,8 @@ const NUMBER_VALUE: u32 = 2;
 
 impl Decoder<'_, '_> {
     pub(super) fn any(&mut self, any: &Message, runs: &[Run<'_>]) -> Result {
-        let (url, bytes) = (text(self.bytes(any, runs, 1)?)?, self.bytes(any, runs, 2)?);
+        let url = text(self.bytes(any, runs, 1)?)?;
+        let bytes = self.bytes(any, runs, 2)?;
         if url.is_empty() && bytes.is_empty() {
             return self.push(b"{}");
         }
@@ -44,7 +45,8 @@ impl Decoder<'_, '_> {
         let Some(run) = runs.first() else {
             return self.push(b"null");
         };
-        let (field, start) = (&value.fields[run.field], self.output.len());
+        let field = &value.fields[run.field];
+        let start = self.output.len();
         self.append_value(field, runs_of(runs, Some(run.field)))?;
         // NaN and infinity are written as strings, which a `Value` would read as strings again.
         if field.number == NUMBER_VALUE && self.output.get(start) == Some(&b'"') {

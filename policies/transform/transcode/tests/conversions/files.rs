@@ -91,7 +91,8 @@ fn brackets_in_comments_and_strings_hide_no_nesting() {
         &["message A { )".repeat(5_000)],
         "0.proto:1: `)` closes no bracket",
     );
-    let (brackets, long) = ("{".repeat(100), "ä€".repeat(13_000));
+    let brackets = "{".repeat(100);
+    let long = "ä€".repeat(13_000);
     assert_eq!(
         compile(&[with_option(&format!(
             " = {{ s: '{brackets}{long}' }} /* {brackets} */ // {long}\n"

@@ -60,7 +60,8 @@ fn response(message: &[u8], has_defaults: bool) -> Result<String, InvalidReply> 
 
 /// Returns a record with a length.
 fn record(number: u8, content: &[u8]) -> Vec<u8> {
-    let (mut bytes, mut length) = (vec![(number << 3) | 2], content.len());
+    let mut bytes = vec![(number << 3) | 2];
+    let mut length = content.len();
     while length >= 0x80 {
         bytes.push(0x80 | u8::try_from(length & 0x7f).unwrap());
         length >>= 7;
@@ -219,7 +220,8 @@ fn a_response_waits_for_a_budget_that_suffices() {
 
 #[test]
 fn records_can_be_repeated_and_in_any_order() {
-    let (a, b) = (record(1, b"a"), record(1, b"b"));
+    let a = record(1, b"a");
+    let b = record(1, b"b");
     for (records, json) in [
         (
             vec![

@@ -8,7 +8,8 @@ use crate::{arguments::Arguments, escapes::decode_form, unclear::Unclear, yieldi
 /// Where frameworks differ, each interpretation becomes an argument: some also split at `;`, and
 /// some treat a field without `=` as a value, not a name.
 pub(crate) async fn read(text: &[u8], arguments: &mut Arguments) -> Result<(), Unclear> {
-    let (mut yielding, mut read) = (YieldPoints::default(), 0);
+    let mut yielding = YieldPoints::default();
+    let mut read = 0;
     for pair in text.split(|byte| *byte == b'&') {
         let parts = pair
             .contains(&b';')

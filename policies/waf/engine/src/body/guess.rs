@@ -57,7 +57,8 @@ fn without_wide_padding(characters: impl Iterator<Item = char>) -> String {
 /// Decodes a text in UTF-16 or UTF-32. Returns `None` for other bytes.
 pub(super) async fn decode_wide(bytes: &[u8]) -> Option<String> {
     let characters = wide_characters(bytes)?;
-    let (mut text, mut yielding) = (String::with_capacity(bytes.len()), YieldPoints::default());
+    let mut text = String::with_capacity(bytes.len());
+    let mut yielding = YieldPoints::default();
     for character in characters {
         text.push(character);
         yielding.reach(text.len()).await;

@@ -72,7 +72,8 @@ async fn read_quoted(text: &[u8], quote: u8, arguments: &mut Arguments) -> Resul
         return Ok(());
     };
     let mut bytes = text.get(start..).unwrap_or_default().iter().copied();
-    let (mut value, mut yielding) = (Vec::new(), YieldPoints::default());
+    let mut value = Vec::new();
+    let mut yielding = YieldPoints::default();
     while let Some(byte) = bytes.next() {
         yielding.reach(text.len() - bytes.len()).await;
         if byte == quote {

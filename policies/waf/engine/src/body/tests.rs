@@ -172,7 +172,8 @@ fn parts_become_fields_and_files() {
 #[test]
 fn the_name_of_a_part_counts_for_each_of_its_headers() {
     let headers: Vec<_> = (0..15).map(|number| format!("x-{number}: 1\r\n")).collect();
-    let (name, headers) = ("n".repeat(7_000), headers.concat());
+    let name = "n".repeat(7_000);
+    let headers = headers.concat();
     let part = format!("--x\r\nContent-Disposition: form-data; name={name}\r\n{headers}\r\n1\r\n");
     let error = |parts: usize| read(MULTIPART, format!("{}--x--", part.repeat(parts))).err();
     assert_eq!(error(8), None);
@@ -370,7 +371,8 @@ fn reading_yields_in_each_kind_of_long_body() {
 #[test]
 fn long_texts_of_xml_are_normalised_as_short_ones() {
     for shift in 0..8 {
-        let (padding, text) = ("a".repeat(shift), "\r\n&lt;\t\r".repeat(1_000));
+        let padding = "a".repeat(shift);
+        let text = "\r\n&lt;\t\r".repeat(1_000);
         let xml = format!("<a b='{padding}{text}'><![CDATA[{padding}{text}]]></a>");
         let body = read("text/xml", xml).unwrap().body;
         assert_eq!(

@@ -126,10 +126,8 @@ async fn read_events(
     is_truncated: bool,
     document: &mut Document<'_>,
 ) -> Result<(), Unclear> {
-    let (mut reader, mut buffer) = (
-        Reader::from_reader(YieldingInput::new(text.as_bytes())),
-        Vec::new(),
-    );
+    let mut reader = Reader::from_reader(YieldingInput::new(text.as_bytes()));
+    let mut buffer = Vec::new();
     let mut depth = 0usize;
     loop {
         buffer.clear();
@@ -281,7 +279,8 @@ struct Document<'a> {
 impl Document<'_> {
     async fn element(&mut self, element: &BytesStart<'_>) -> Result<(), Unclear> {
         self.end_text()?;
-        let (mut yielding, mut read) = (YieldPoints::default(), 0);
+        let mut yielding = YieldPoints::default();
+        let mut read = 0;
         // The library's own duplicate check uses a hash that attackers can make collide.
         let mut names = AHashSet::new();
         for attribute in element.attributes().with_checks(false) {

@@ -267,7 +267,8 @@ pub(crate) fn character_reference(text: &[u8]) -> Option<(u32, &[u8])> {
             });
         }
     };
-    let (mut code, mut len) = (0u32, 0);
+    let mut code = 0u32;
+    let mut len = 0;
     for digit in digits
         .iter()
         .map_while(|byte| char::from(*byte).to_digit(radix))

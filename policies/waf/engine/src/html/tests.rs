@@ -60,7 +60,8 @@ proptest! {
 
     #[test]
     fn yielding_does_not_change_the_result(parts in vec(select(PARTS), 1..12)) {
-        let (value, mut search) = (parts.concat(), ScriptSearch::default());
+        let value = parts.concat();
+        let mut search = ScriptSearch::default();
         let found = WorkMeter::in_shortest_slices(|work| search.advance(value.as_bytes(), work));
         prop_assert_eq!(found, find_script(value.as_bytes()), "{:?}", value);
     }

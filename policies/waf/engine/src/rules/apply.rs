@@ -132,7 +132,8 @@ impl Run<'_> {
         }
         let start = |text: &[u8]| text.get(..VALUE_MAX).unwrap_or(text).to_vec();
         let message = String::from_utf8_lossy(&start(&self.render(&rule.message))).into_owned();
-        let (texts, found) = (&self.state.texts, self.state.matches.last());
+        let texts = &self.state.texts;
+        let found = self.state.matches.last();
         let origin = found.map(|found| found.origin).unwrap_or_default();
         // A count without a selector, such as `&ARGS`, refers to all values.
         let target = match texts.bytes(origin.name) {

@@ -77,12 +77,14 @@ impl ByteSet {
     }
 
     pub(super) const fn union(self, other: Self) -> Self {
-        let ([a, b, c, d], [e, f, g, h]) = (self.0, other.0);
+        let [a, b, c, d] = self.0;
+        let [e, f, g, h] = other.0;
         Self([a | e, b | f, c | g, d | h])
     }
 
     pub(super) const fn intersection(self, other: Self) -> Self {
-        let ([a, b, c, d], [e, f, g, h]) = (self.0, other.0);
+        let [a, b, c, d] = self.0;
+        let [e, f, g, h] = other.0;
         Self([a & e, b & f, c & g, d & h])
     }
 
@@ -93,7 +95,8 @@ impl ByteSet {
 
     #[inline]
     pub(super) const fn intersects(self, other: Self) -> bool {
-        let ([a, b, c, d], [e, f, g, h]) = (self.0, other.0);
+        let [a, b, c, d] = self.0;
+        let [e, f, g, h] = other.0;
         (a & e) | (b & f) | (c & g) | (d & h) != 0
     }
 

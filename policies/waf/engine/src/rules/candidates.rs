@@ -63,7 +63,8 @@ impl Run<'_> {
             let (name, work) = self.state.texts.bytes_and_work(value.name);
             target.selects_metered(name, work).then_some(())?;
         }
-        let (variable, name) = (target.variable, value.name);
+        let variable = target.variable;
+        let name = value.name;
         let State { texts, mark, .. } = &mut *self.state;
         *mark = matches!(value.content, ValueContent::Short { .. }).then(|| texts.mark());
         let text = texts.open(value.content);
@@ -98,7 +99,8 @@ impl Run<'_> {
                 }
                 (Source::Tx, Selector::Tx(id)) => {
                     let (content, origin) = self.variable(*id);
-                    let (name, texts) = (self.program.names.name(*id), &mut self.state.texts);
+                    let name = self.program.names.name(*id);
+                    let texts = &mut self.state.texts;
                     if content != Content::Absent {
                         derived.add(target, || {
                             store_variable(target, name, content, origin, texts)
@@ -211,7 +213,8 @@ impl Run<'_> {
         {
             return None;
         }
-        let (rule, texts) = (&self.step.rule, &mut self.state.texts);
+        let rule = &self.step.rule;
+        let texts = &mut self.state.texts;
         let ignores = |exception: &Exception| {
             exception.applies_to(rule) && exception.excludes_count(target, &mut texts.work)
         };
@@ -278,7 +281,8 @@ fn store_variable(
     texts: &mut Texts,
 ) -> Option<Candidate> {
     let value = content.store(texts)?;
-    let (name, text) = (texts.store(name), texts.add(value));
+    let name = texts.store(name);
+    let text = texts.add(value);
     Some(Candidate {
         variable: target.variable,
         name,

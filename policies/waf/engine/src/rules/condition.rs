@@ -256,7 +256,8 @@ impl Matches {
     }
 
     fn from_alternatives(parts: &[Hir], budget: &Budget) -> Self {
-        let (mut texts, mut rare_bytes) = (Vec::new(), ByteSet::EMPTY);
+        let mut texts = Vec::new();
+        let mut rare_bytes = ByteSet::EMPTY;
         let mut conditions = Vec::new();
         for part in parts {
             match Self::from_hir(part, budget) {
@@ -280,7 +281,8 @@ impl Matches {
     /// Concatenates adjacent literals, since long literals are rare in typical values.
     fn from_sequence(parts: &[Hir], budget: &Budget) -> Self {
         let mut conditions = Vec::new();
-        let (mut joined, mut rare_bytes) = (vec![Vec::new()], ByteSet::EMPTY);
+        let mut joined = vec![Vec::new()];
+        let mut rare_bytes = ByteSet::EMPTY;
         for part in parts {
             let next = match Self::from_hir(part, budget) {
                 Self::Texts(texts, more_rare_bytes)
@@ -327,7 +329,8 @@ impl Matches {
     /// Returns a set of rare bytes, at least one of which occurs in every match.
     fn rare_bytes(&self) -> Option<ByteSet> {
         let condition = self.clone().into_condition();
-        let (mut literals, mut rare_bytes) = (Vec::new(), ByteSet::EMPTY);
+        let mut literals = Vec::new();
+        let mut rare_bytes = ByteSet::EMPTY;
         condition.key(&mut literals, &mut rare_bytes);
         (literals.is_empty() && Condition::Byte(rare_bytes).frequency() <= RARE_BYTE_FREQUENCY_MAX)
             .then_some(rare_bytes)

@@ -196,12 +196,13 @@ impl Filter {
             .iter()
             .map(|condition| Check::new(condition, &mut numbers))
             .collect();
-        let (mut needs_search, mut has_literal) =
-            (ConditionSet::default(), ConditionSet::default());
+        let mut needs_search = ConditionSet::default();
+        let mut has_literal = ConditionSet::default();
         let mut key_bytes = ByteSet::EMPTY;
         let mut by_byte = vec![ConditionSet::default(); 256];
         for (bit, condition) in conditions.iter().enumerate() {
-            let (mut keys, mut bytes) = (Vec::new(), ByteSet::EMPTY);
+            let mut keys = Vec::new();
+            let mut bytes = ByteSet::EMPTY;
             condition.key(&mut keys, &mut bytes);
             if !keys.is_empty() {
                 needs_search.insert(bit);
@@ -227,7 +228,8 @@ impl Filter {
         )?;
         let searcher = Literals::new(&numbers.literals)
             .map_err(|error| Problem::new(format!("the rule set has too many phrases: {error}")))?;
-        let (group_count, groups) = (numbers.group_count(), numbers.groups);
+        let group_count = numbers.group_count();
+        let groups = numbers.groups;
         Ok(Self {
             searcher,
             groups,
@@ -355,7 +357,9 @@ impl Check {
             Condition::Any(inner) => inner,
             Condition::Literal(_) | Condition::Byte(_) => std::slice::from_ref(condition),
         };
-        let (mut literals, mut bytes, mut others) = (Vec::new(), ByteSet::EMPTY, Vec::new());
+        let mut literals = Vec::new();
+        let mut bytes = ByteSet::EMPTY;
+        let mut others = Vec::new();
         for alternative in alternatives {
             match alternative {
                 Condition::Literal(literal) => literals.push(literal.as_slice()),
@@ -376,7 +380,8 @@ impl Check {
             return any;
         }
         // Checking the key usually saves checking all alternatives.
-        let (mut literals, mut bytes) = (Vec::new(), ByteSet::EMPTY);
+        let mut literals = Vec::new();
+        let mut bytes = ByteSet::EMPTY;
         condition.key(&mut literals, &mut bytes);
         Self::All(vec![
             Self::Occurs {

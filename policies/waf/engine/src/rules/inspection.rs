@@ -56,7 +56,8 @@ impl Inspection {
         self.state.texts.abandon();
         self.state.values.begin(phase);
         let steps = self.program.phase(phase);
-        (self.next_step, self.end) = (steps.start, steps.end);
+        self.next_step = steps.start;
+        self.end = steps.end;
     }
 
     /// Continues the phase for about `work` nanoseconds. The part of the request that the phase
@@ -100,7 +101,8 @@ impl Inspection {
     }
 
     fn run_step(&mut self, scratch: &mut Scratch) {
-        let (program, at) = (&*self.program, self.next_step);
+        let program = &*self.program;
+        let at = self.next_step;
         self.next_step += 1;
         let Some(step) = program
             .steps

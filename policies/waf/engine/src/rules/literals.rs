@@ -55,7 +55,8 @@ impl Literals {
             .prefilter(false)
             .dense_depth(3)
             .build(literals)?;
-        let (mut first, mut second) = (Box::new([0; TABLE_BYTES]), Box::new([0; TABLE_BYTES]));
+        let mut first = Box::new([0; TABLE_BYTES]);
+        let mut second = Box::new([0; TABLE_BYTES]);
         let mut short = ByteSet::EMPTY;
         for literal in literals.iter().map(AsRef::as_ref) {
             let Some(len) = PREFIXES.into_iter().rfind(|len| *len <= literal.len()) else {
@@ -246,8 +247,11 @@ mod tests {
             text in "(?:[aAbB@` \0]|ab|bba){0,90}",
             turn in proptest::sample::select(&[1, usize::MAX]),
         ) {
-            let (text, searcher) = (text.as_bytes(), Literals::new(&literals).unwrap());
-            let (mut position, mut work, mut found) = (0, WorkMeter::unlimited(), Vec::new());
+            let text = text.as_bytes();
+            let searcher = Literals::new(&literals).unwrap();
+            let mut position = 0;
+            let mut work = WorkMeter::unlimited();
+            let mut found = Vec::new();
             let mut visit = |one| {
                 found.push(one);
                 false

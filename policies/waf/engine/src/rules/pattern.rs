@@ -201,7 +201,8 @@ fn class(bytes: &mut Bytes<'_>, output: &mut String) -> Result<(), Problem> {
     if bytes.next_if_eq(&b'^').is_some() {
         output.push('^');
     }
-    let (mut is_first, mut after_class) = (true, false);
+    let mut is_first = true;
+    let mut after_class = false;
     loop {
         let byte = bytes
             .next()
@@ -225,7 +226,8 @@ fn class(bytes: &mut Bytes<'_>, output: &mut String) -> Result<(), Problem> {
             _ if is_word(byte) => output.push(char::from(byte)),
             _ => output.push_str(&format!("\\x{byte:02x}")),
         }
-        (is_first, after_class) = (false, is_class);
+        is_first = false;
+        after_class = is_class;
     }
     output.push(']');
     Ok(())

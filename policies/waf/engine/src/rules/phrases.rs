@@ -74,10 +74,8 @@ impl Phrases {
             return Ok(None);
         };
         // Another phrase may lie inside this one, and so end earlier.
-        let (beginning, mut inside) = (
-            value.get(..first.end - 1).unwrap_or_default(),
-            first.start + 1,
-        );
+        let beginning = value.get(..first.end - 1).unwrap_or_default();
+        let mut inside = first.start + 1;
         self.searcher.search(
             beginning,
             &mut inside,

@@ -347,7 +347,8 @@ impl Compiler<'_> {
         if let Err(problem) = self.constants.budget.check() {
             return Err(vec![problem]);
         }
-        let (mut conditions, budget) = (Vec::new(), Budget::default());
+        let mut conditions = Vec::new();
+        let budget = Budget::default();
         for step in &mut self.steps {
             if conditions.len() == CONDITIONS_MAX {
                 break;

@@ -75,7 +75,8 @@ impl ConditionCache {
         self.slots.resize_with(SLOTS, || None);
         let slot = self.slot(key);
         if let Some(entry) = self.slots.get_mut(slot).map(Option::get_or_insert_default) {
-            (entry.readers, entry.met) = (key.readers, met);
+            entry.readers = key.readers;
+            entry.met = met;
             key.value.clone_into(&mut entry.value);
         }
     }

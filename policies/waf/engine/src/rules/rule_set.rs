@@ -119,7 +119,9 @@ impl Parser {
         let mut next = || arguments.next().unwrap_or_default();
         match name.to_ascii_lowercase().as_str() {
             "secrule" => {
-                let (targets, operator, actions) = (next(), next(), next());
+                let targets = next();
+                let operator = next();
+                let actions = next();
                 let actions = Actions::parse(actions, &mut self.names)?;
                 let link = self.link(targets, operator, files)?;
                 self.add_link(location, link, actions)?;
@@ -189,7 +191,8 @@ impl Parser {
             ..Link::default()
         };
         let parsed = parse_targets(targets, &mut self.names).and_then(|(targets, excluded)| {
-            (link.targets, link.excluded) = (targets, excluded);
+            link.targets = targets;
+            link.excluded = excluded;
             Operator::parse(operator, &self.folder, files, &mut self.names, &self.budget)
         });
         match parsed {

@@ -333,7 +333,8 @@ impl Run<'_> {
         comparison: &Comparison<'_>,
         candidate: Candidate,
     ) -> Result<(), Yielded> {
-        let (link, mut text) = (comparison.link, candidate.text);
+        let link = comparison.link;
+        let mut text = candidate.text;
         // A transformation can prove to be a no-op just before a yield. The next value must still
         // start at 0.
         let tested = take(&mut self.state.position.tested);

@@ -88,7 +88,8 @@ impl Survey {
     #[inline]
     pub(super) fn first_satisfying(&self, mut values: Range<usize>, bit: usize) -> Option<usize> {
         while !values.is_empty() {
-            let (block, offset) = (values.start / WORD_VALUES, values.start % WORD_VALUES);
+            let block = values.start / WORD_VALUES;
+            let offset = values.start % WORD_VALUES;
             let word = self.words.get(block * self.width + bit)? >> offset;
             if word != 0 {
                 return Some(values.start + word.trailing_zeros() as usize)
@@ -134,10 +135,8 @@ impl Survey {
                 }
             };
             self.all.add(&met);
-            let (first, flag) = (
-                self.len / WORD_VALUES * self.width,
-                1 << (self.len % WORD_VALUES),
-            );
+            let first = self.len / WORD_VALUES * self.width;
+            let flag = 1 << (self.len % WORD_VALUES);
             met.for_each(|bit| {
                 self.words
                     .get_mut(first + bit)
@@ -219,7 +218,8 @@ impl ValueSurvey {
             self.next_sequence = group.len;
             self.want(value, &group.conditions);
         }
-        let (len, changed_by) = (texts.span(value).len(), texts.changed_by(value));
+        let len = texts.span(value).len();
+        let changed_by = texts.changed_by(value);
         // Adjacent sequences often give the same result, so their conditions are merged here.
         let mut last = (value, ConditionSet::default());
         for (index, sequence) in group.sequences.iter().enumerate().skip(self.next_sequence) {
@@ -269,7 +269,9 @@ impl ValueSurvey {
         // After a yield, another thread's cache may have answered for this value.
         texts.abandon();
         self.unchecked.clear();
-        (self.next_sequence, self.searched, self.met) = (0, None, ConditionSet::default());
+        self.next_sequence = 0;
+        self.searched = None;
+        self.met = ConditionSet::default();
     }
 }
 

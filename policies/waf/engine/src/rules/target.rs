@@ -275,7 +275,8 @@ pub(super) fn parse_targets(
     text: &str,
     names: &mut Names,
 ) -> Result<(Vec<Target>, Vec<Target>), Problem> {
-    let (mut targets, mut excluded) = (Vec::new(), Vec::new());
+    let mut targets = Vec::new();
+    let mut excluded = Vec::new();
     let mut rest = text;
     while !rest.is_empty() {
         let end = end_of_target(rest);
@@ -294,7 +295,8 @@ fn end_of_target(text: &str) -> usize {
         let rest = text.get(from..).unwrap_or_default();
         rest.find(['|', ',']).map_or(text.len(), |at| from + at)
     };
-    let (first, colon) = (separator(0), text.find(':').unwrap_or(text.len()));
+    let first = separator(0);
+    let colon = text.find(':').unwrap_or(text.len());
     let selector = text.get(colon + 1..).unwrap_or_default();
     match selector.chars().next() {
         // The slash in `XML:/*` does not start a regex.

@@ -110,7 +110,8 @@ struct Buffer {
 impl Buffer {
     #[inline]
     fn get(&self, span: Span) -> &[u8] {
-        let (start, end) = (span.start as usize, span.end as usize);
+        let start = span.start as usize;
+        let end = span.end as usize;
         let bytes = match (&self.arguments, start.checked_sub(ARGUMENTS_START)) {
             (Some(arguments), Some(start)) => arguments.get(start..start + span.len()),
             _ => self.own.get(start..end),
@@ -233,7 +234,8 @@ impl Texts {
                     .check()
                     .inspect_err(|_| self.suspended_insert = Some((span, bytes)))?;
             }
-            (span.end, bytes) = (self.store(chunk).end, bytes.union(ByteSet::scan(chunk)));
+            span.end = self.store(chunk).end;
+            bytes = bytes.union(ByteSet::scan(chunk));
             self.work.add(chunk.len() * BYTE_COST);
         }
         Ok(self.push(span, bytes))
@@ -241,7 +243,8 @@ impl Texts {
 
     /// Discards a suspended transformation or insertion.
     pub(super) fn abandon(&mut self) {
-        (self.suspended_transform, self.suspended_insert) = (None, None);
+        self.suspended_transform = None;
+        self.suspended_insert = None;
     }
 
     /// Adds a text that is stored already.
@@ -372,10 +375,8 @@ impl Texts {
             text.changed_by.remove(transform);
             return Ok(id);
         }
-        let (same_letters, after) = (
-            text.same_letters,
-            std::mem::take(&mut self.conversion.output),
-        );
+        let same_letters = text.same_letters;
+        let after = std::mem::take(&mut self.conversion.output);
         let result = self.insert(&after);
         self.conversion.output = after;
         let result = result.inspect_err(|_| self.suspended_transform = Some((id, transform)))?;

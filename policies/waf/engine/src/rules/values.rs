@@ -239,7 +239,8 @@ impl ListBuilder<'_> {
                 content,
             });
         } else {
-            let (name, value) = (self.texts.store(name), self.texts.store(value));
+            let name = self.texts.store(name);
+            let value = self.texts.store(value);
             self.push(name, value);
         }
         Ok(())
@@ -354,10 +355,8 @@ impl ListBuilder<'_> {
                 .rsplit(|byte| *byte == b'/')
                 .next()
                 .unwrap_or_default();
-            let (len, is_wanted) = (
-                segment.len(),
-                end == path.len() || !segment.iter().all(is_usual),
-            );
+            let len = segment.len();
+            let is_wanted = end == path.len() || !segment.iter().all(is_usual);
             if is_wanted {
                 self.push(Span::default(), Texts::part(path, &(end - len..end)));
             } else {

@@ -57,7 +57,8 @@ impl Variables {
             .get(name)
             .and_then(|index| self.others.get_mut(*index))
         {
-            (variable.1, variable.2) = (content, origin);
+            variable.1 = content;
+            variable.2 = origin;
             return;
         }
         self.indexes.insert(name.into(), self.others.len());

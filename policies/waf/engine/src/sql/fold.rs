@@ -130,7 +130,8 @@ impl<'a> Fold<'a> {
         mut texts: impl Iterator<Item = &'b [u8]>,
     ) -> Fold<'b> {
         let mut moved = |token: Token<'_>| token.with_text(texts.next().unwrap_or_default());
-        let (tokens, comment) = (self.tokens.map(&mut moved), self.comment.map(&mut moved));
+        let tokens = self.tokens.map(&mut moved);
+        let comment = self.comment.map(&mut moved);
         let Self {
             stage,
             len,
@@ -287,7 +288,8 @@ impl<'a> Fold<'a> {
             Backslash, Close, CloseBrace, Collate, Evil, Function, Keyword, Logic, Number, Open,
             OpenBrace, Operator, Semicolon, Text, Transact, Type, Variable, Word,
         };
-        let (left, right) = (self.token(self.done), self.token(self.done + 1));
+        let left = self.token(self.done);
+        let right = self.token(self.done + 1);
         let is_unary = right.is_unary();
         match (left.kind, right.kind) {
             (Text, Text) | (Semicolon, Semicolon) => return self.drop_right(self.done),

@@ -123,7 +123,9 @@ impl<'a> Lexer<'a> {
 
     /// A word, or a literal that begins with a letter: `x'1f'`, `b'01'`, `n'text'`, `q'(text)'`.
     fn word_or_literal(&mut self, first: u8) -> (Token<'a>, usize) {
-        let (at, second, third) = (self.at, self.byte(self.at + 1), self.byte(self.at + 2));
+        let at = self.at;
+        let second = self.byte(self.at + 1);
+        let third = self.byte(self.at + 2);
         match (first.to_ascii_lowercase(), second, third) {
             (b'e' | b'n', Some(b'\''), Some(_)) => self.quoted(at + 2, b'\'', b'\''),
             (b'b', Some(b'\''), Some(_)) => {

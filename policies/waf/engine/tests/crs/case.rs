@@ -181,7 +181,9 @@ fn parse(raw: &[u8]) -> Request {
     let mut lines = head.split("\r\n");
     let mut line = lines.next().unwrap_or_default().splitn(3, ' ');
     let mut next = || line.next().unwrap_or_default().to_owned();
-    let (method, target, protocol) = (next(), next(), next());
+    let method = next();
+    let target = next();
+    let protocol = next();
     let headers = lines
         .filter_map(|line| line.split_once(':'))
         .map(|(name, value)| field(name, value.trim()))

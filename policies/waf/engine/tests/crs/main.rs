@@ -115,7 +115,8 @@ fn exceptions_for_all_findings_let_a_request_pass() {
     };
     let program = Arc::new(Program::compile(&rules, &settings).unwrap());
     let mut scratch = Scratch::default();
-    let (mut denied, mut failed) = (0, Vec::new());
+    let mut denied = 0;
+    let mut failed = Vec::new();
     for case in &cases {
         let found = inspect(&program, &[], case, &mut scratch);
         if !found.is_denied() {
@@ -163,7 +164,8 @@ fn regression_tests_pass() {
     };
     let program = Arc::new(Program::compile(&rules, &settings).unwrap());
     let mut scratch = Scratch::default();
-    let (mut passed, mut failed) = (0, BTreeMap::new());
+    let mut passed = 0;
+    let mut failed = BTreeMap::new();
     for case in &cases {
         let inspection = inspect(&program, &[], case, &mut scratch);
         let ids: Vec<u32> = inspection

@@ -132,7 +132,8 @@ fn stored(writer: &StoreWriter) -> State {
 
 #[test]
 fn a_large_change_is_stored_without_a_large_batch() {
-    let (dir, mut state) = (tempfile::tempdir().unwrap(), State::default());
+    let dir = tempfile::tempdir().unwrap();
+    let mut state = State::default();
     let (writer, hooks) = start(dir.path());
     for count in [10, 1_000] {
         change(&writer, &mut state, consumers(count)).unwrap();
@@ -147,7 +148,8 @@ fn a_large_change_is_stored_without_a_large_batch() {
 
 #[test]
 fn a_store_with_a_part_of_a_change_counts_as_empty() {
-    let (dir, mut state) = (tempfile::tempdir().unwrap(), State::default());
+    let dir = tempfile::tempdir().unwrap();
+    let mut state = State::default();
     let (writer, hooks) = start(dir.path());
     change(&writer, &mut state, consumers(1)).unwrap();
     hooks.lock().writes_left = Some(100);
@@ -157,9 +159,11 @@ fn a_store_with_a_part_of_a_change_counts_as_empty() {
 
 #[test]
 fn a_rebuild_returns_disk_space_and_keeps_the_changes_that_are_made_meanwhile() {
-    let (dir, mut state) = (tempfile::tempdir().unwrap(), State::default());
+    let dir = tempfile::tempdir().unwrap();
+    let mut state = State::default();
     let (writer, hooks) = start(dir.path());
-    let (kind, name) = (Kind::Schema, Name::new("shop").unwrap());
+    let kind = Kind::Schema;
+    let name = Name::new("shop").unwrap();
     let doc = format!(r#"{{"packed":"{}"}}"#, "x".repeat(4 << 20));
     change(
         &writer,

@@ -101,7 +101,8 @@ pub(super) fn run(bench: &Bench) {
     let typical = bench.size(typical, tiny());
     measure_minute(&typical);
 
-    let (mut hour, mut stored) = (Counts::default(), Vec::new());
+    let mut hour = Counts::default();
+    let mut stored = Vec::new();
     for minute in 0..bench.size(60, 2) {
         let (counts, _) = count_minute(&typical, minute);
         let summary = counts

@@ -42,7 +42,9 @@ pub(super) fn run(bench: &Bench) {
         ("read a small request head", small),
         ("read a browser's request head", browser),
     ] {
-        let (mut buf, mut reader, limits) = (BytesMut::new(), Reader::default(), Limits::default());
+        let mut buf = BytesMut::new();
+        let mut reader = Reader::default();
+        let limits = Limits::default();
         bench.measure(name, || {
             buf.extend_from_slice(black_box(head.as_bytes()));
             let head = reader
@@ -96,7 +98,8 @@ pub(super) fn run(bench: &Bench) {
     let mut out = Vec::with_capacity(4096);
     bench.measure("write a response head", || {
         out.clear();
-        let (out, response) = (black_box(&mut out), black_box(&response));
+        let out = black_box(&mut out);
+        let response = black_box(&response);
         encode::response(
             out,
             StatusCode::OK,

@@ -68,7 +68,9 @@ impl Client {
 
     /// Reads the next response, and returns its status.
     fn read_status(&mut self) -> u16 {
-        let (mut status, mut length, mut line) = (0, 0, String::new());
+        let mut status = 0;
+        let mut length = 0;
+        let mut line = String::new();
         loop {
             line.clear();
             self.0.read_line(&mut line).expect("the node responds");
@@ -120,8 +122,10 @@ fn send_requests(proxies: &[SocketAddr], rate: f64, is_even: bool, windows: Wind
         .map(|(number, proxy)| {
             let stop = stop.clone();
             thread::spawn(move || {
-                let (mut client, mut rng) = (Client::new(proxy), Rng::new(1, number as u64));
-                let (mut counted, mut due) = (Counts::default(), Instant::now());
+                let mut client = Client::new(proxy);
+                let mut rng = Rng::new(1, number as u64);
+                let mut counted = Counts::default();
+                let mut due = Instant::now();
                 due += Duration::from_secs_f64(number as f64 / rate);
                 while !stop.load(Relaxed) {
                     thread::park_timeout(due.saturating_duration_since(Instant::now()));
@@ -155,7 +159,8 @@ fn burst(proxies: &[SocketAddr], requests: usize, windows: Windows) -> u64 {
     const PARTS: usize = 10;
     let clients = proxies.len() * CLIENTS;
     let each = requests.div_ceil(clients * PARTS);
-    let (window_us, ready) = (windows.length_us, Arc::new(Barrier::new(clients)));
+    let window_us = windows.length_us;
+    let ready = Arc::new(Barrier::new(clients));
     let begin_us = (unix_us() / window_us + windows.warm_up) * window_us + window_us / 10;
     let threads = proxies
         .iter()
@@ -205,7 +210,8 @@ fn print_row(name: &str, limit: u32, counted: &Counts) {
             each.iter().copied().fold(0.0, f64::max),
         )
     };
-    let (over, under) = (deviation(1.0), deviation(-1.0));
+    let over = deviation(1.0);
+    let under = deviation(-1.0);
     let [admitted, refused] = counted.0.values().fold([0, 0], |sum, counts| {
         [sum[0] + counts[0], sum[1] + counts[1]]
     });
@@ -261,7 +267,8 @@ pub(super) fn run(bench: &Bench) {
                 &send_requests(&proxies, rate, is_even, windows),
             );
         };
-        let (before, began) = (sent_bytes(&cluster, 0), Instant::now());
+        let before = sent_bytes(&cluster, 0);
+        let began = Instant::now();
         measure("twice the limit", 2.0, false);
         let bytes_per_second = (sent_bytes(&cluster, 0) - before) / began.elapsed().as_secs_f64();
         println!("(a node sends {bytes_per_second:.0} bytes per second, as IP packets)");

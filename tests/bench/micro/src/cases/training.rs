@@ -65,7 +65,8 @@ impl Workload {
         } else {
             1
         };
-        let (method, headers) = (Method::GET, HeaderMap::new());
+        let method = Method::GET;
+        let headers = HeaderMap::new();
         Self {
             protocol,
             clients: 16,

@@ -85,7 +85,8 @@ fn encode_request(request: &[u8]) -> Vec<u8> {
         .windows(2)
         .position(|pair| pair == b"\n\n")
         .unwrap_or(request.len());
-    let (head, body) = (&request[..end], request.get(end + 2..).unwrap_or_default());
+    let head = &request[..end];
+    let body = request.get(end + 2..).unwrap_or_default();
     let mut block = Vec::new();
     for line in head.split(|byte| *byte == b'\n') {
         // A literal header without indexing (RFC 7541, section 6.2.2).

@@ -60,7 +60,8 @@ async fn sent(
 ) -> (Vec<u8>, Result<(), SendError>) {
     let (near, mut far) = tokio::io::duplex(room);
     let io = RefCell::new(Io::Layered(Box::new(near)));
-    let (mut outbox, mut body) = (outbox(framing), TestBody(body.into_iter().collect()));
+    let mut outbox = outbox(framing);
+    let mut body = TestBody(body.into_iter().collect());
     let mut out = Vec::new();
     let sending = async {
         let result = std::future::poll_fn(|cx| {
@@ -175,7 +176,8 @@ async fn an_incomplete_body_is_sent_without_its_end() {
 async fn a_receiver_that_does_not_read_and_one_that_disconnects_are_detected() {
     let (near, far) = tokio::io::duplex(4);
     let io = RefCell::new(Io::Layered(Box::new(near)));
-    let (mut outbox, mut body) = (outbox(Framing::Length(1)), TestBody([piece(1)].into()));
+    let mut outbox = outbox(Framing::Length(1));
+    let mut body = TestBody([piece(1)].into());
     let mut cx = Context::from_waker(futures::task::noop_waker_ref());
     assert!(
         outbox
@@ -195,10 +197,8 @@ async fn a_receiver_that_does_not_read_and_one_that_disconnects_are_detected() {
 async fn the_head_is_sent_before_the_body_has_data() {
     let (near, mut far) = tokio::io::duplex(64);
     let io = RefCell::new(Io::Layered(Box::new(near)));
-    let (mut outbox, mut body) = (
-        outbox(Framing::Length(1)),
-        TestBody([None, piece(1)].into()),
-    );
+    let mut outbox = outbox(Framing::Length(1));
+    let mut body = TestBody([None, piece(1)].into());
     let mut cx = Context::from_waker(futures::task::noop_waker_ref());
     assert!(
         outbox
@@ -287,7 +287,8 @@ async fn a_head_is_written_together_with_available_data() {
         let (near, _far) = tokio::io::duplex(64 * 1024);
         let writes = std::rc::Rc::<RefCell<Vec<usize>>>::default();
         let io = RefCell::new(Io::Layered(Box::new(Counting(near, writes.clone()))));
-        let (mut outbox, mut body) = (outbox(framing), TestBody(body.into()));
+        let mut outbox = outbox(framing);
+        let mut body = TestBody(body.into());
         std::future::poll_fn(|cx| outbox.poll_send(&io, Pin::new(&mut body), true, cx))
             .await
             .unwrap();
@@ -303,10 +304,8 @@ async fn written_bytes_are_freed_while_a_body_streams() {
     let body = std::iter::repeat_with(|| [piece(10), None])
         .take(rounds)
         .flatten();
-    let (mut outbox, mut body) = (
-        outbox(Framing::Length(10 * rounds as u64)),
-        TestBody(body.collect()),
-    );
+    let mut outbox = outbox(Framing::Length(10 * rounds as u64));
+    let mut body = TestBody(body.collect());
     let mut cx = Context::from_waker(futures::task::noop_waker_ref());
     let mut taken = [0; 10];
     for _ in 0..rounds {

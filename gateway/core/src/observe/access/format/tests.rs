@@ -107,14 +107,14 @@ fn fields_of_policies_are_escaped_and_can_be_omitted() {
 
 #[test]
 fn a_reported_cost_is_logged_even_if_it_is_zero() {
-    let (record, outcome) = (
-        ExchangeRecord::example(),
-        Outcome {
-            cost: Some(0),
-            ..OUTCOME
-        },
-    );
-    let (line, mut text, mut json) = (Line::at_epoch(&record, &outcome), Vec::new(), Vec::new());
+    let record = ExchangeRecord::example();
+    let outcome = Outcome {
+        cost: Some(0),
+        ..OUTCOME
+    };
+    let line = Line::at_epoch(&record, &outcome);
+    let mut text = Vec::new();
+    let mut json = Vec::new();
     line.write_text(&mut text);
     line.write_json(Fields::ACCESS_LOG, &[], usize::MAX, &mut json);
     assert!(text.ends_with(b" retries=0 cost=0 id=id"));
@@ -165,7 +165,8 @@ proptest! {
     #[test]
     fn no_value_can_end_a_line_or_begin_a_field(text in "([\\x00-\\xa0\\u{2028}\\u{1f600}]|\",\"route\":\"| route=){0,20}") {
         let record = record_with(&text);
-        let (line, harmless) = (as_text(&record), as_text(&record_with("a")));
+        let line = as_text(&record);
+        let harmless = as_text(&record_with("a"));
         prop_assert!(is_printable(&line) && !line.contains('"'));
         prop_assert_eq!(line.matches('=').count(), harmless.matches('=').count());
         prop_assert_eq!(line.split_whitespace().count(), harmless.split_whitespace().count());

@@ -127,7 +127,8 @@ mod tests {
         let parents = (0..25).map(send).collect();
         record.trail.steps = steps;
         let outcome = Outcome::default();
-        let (line, mut spans) = (Line::at_epoch(&record, &outcome), Vec::new());
+        let line = Line::at_epoch(&record, &outcome);
+        let mut spans = Vec::new();
         let now = Now {
             instant: Instant::now(),
             unix_ns: 1 << 60,

@@ -19,9 +19,11 @@ fn budget(tokens: u32, is_shadow: bool) -> Node {
 
 /// Lets a request reach a target. Returns its hooks, and the body that the target gets.
 fn post(node: &Node, path: &'static str, body: &str) -> Result<(HookQueue, String), Refusal> {
-    let (mut hooks, mut sent) = (HookQueue::default(), Bytes::new());
+    let mut hooks = HookQueue::default();
+    let mut sent = Bytes::new();
     let prepare = |exchange: &mut Exchange<'_>| {
-        (exchange.now_us, exchange.path) = (clock::unix_us(), path);
+        exchange.now_us = clock::unix_us();
+        exchange.path = path;
         *exchange.body = Some(Upload::from_bytes(body.to_owned().into()));
     };
     run_under(&node.world, &node.plan, &node.policy, prepare, |exchange| {
@@ -208,7 +210,8 @@ fn choices_count_although_the_server_reports_only_one() {
 
 #[test]
 fn a_call_is_free_only_if_it_generates_nothing() {
-    let (path, body) = ("/v1/messages/count_tokens", r#"{"messages":[]}"#);
+    let path = "/v1/messages/count_tokens";
+    let body = r#"{"messages":[]}"#;
     assert_eq!(reservation(path, body), 0);
     assert_eq!(cost(path, body, JSON, r#"{"input_tokens":12}"#, true), 0);
     assert_eq!(cost(path, body, EVENTS, USAGE, true), 5_000);
@@ -226,7 +229,8 @@ fn a_call_is_free_only_if_it_generates_nothing() {
 
 #[test]
 fn calls_that_cannot_be_counted_are_refused_unless_in_shadow_mode() {
-    let (node, shadow) = (budget(1_000, false), budget(1_000, true));
+    let node = budget(1_000, false);
+    let shadow = budget(1_000, true);
     let wide = format!("{{{}\"a\":1}}", "\"a\":1,".repeat(300));
     for (path, body) in [
         ("/v1/responses", r#"{"Background":"true"}"#),
@@ -314,7 +318,8 @@ fn every_spelling_of_a_path_asks_for_the_usage() {
         "/v1/Completions",
     ] {
         let prepare = |exchange: &mut Exchange<'_>| {
-            (exchange.now_us, exchange.path) = (clock::unix_us(), path);
+            exchange.now_us = clock::unix_us();
+            exchange.path = path;
             exchange
                 .headers
                 .insert("anthropic-version", HeaderValue::from_static("1"));
@@ -363,8 +368,9 @@ fn only_calls_that_are_surely_free_pass_an_overdrawn_budget() {
     let is_metered = |path: &'static str| {
         let mut is_metered = false;
         let prepare = |exchange: &mut Exchange<'_>| {
-            (exchange.now_us, exchange.path, exchange.query) =
-                (clock::unix_us(), path, Some("a=1".into()));
+            exchange.now_us = clock::unix_us();
+            exchange.path = path;
+            exchange.query = Some("a=1".into());
             *exchange.body = Some(Upload::from_bytes(Bytes::new()));
         };
         run_under(&node.world, &node.plan, &node.policy, prepare, |exchange| {

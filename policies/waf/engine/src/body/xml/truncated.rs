@@ -11,7 +11,8 @@ const REFERENCE_BYTES_MAX: usize = 10;
 /// values in it. Elements stay open.
 pub(super) async fn close(raw: &[u8]) -> Vec<u8> {
     let text = without_partial_character(raw);
-    let (mut at, mut yielding) = (0, YieldPoints::default());
+    let mut at = 0;
+    let mut yielding = YieldPoints::default();
     while let Some(start) = text
         .get(at..)
         .and_then(|rest| memchr(b'<', rest))

@@ -73,7 +73,8 @@ impl Scan {
         };
         loop {
             let transitions = tables.transitions(automaton);
-            let (rest, len) = (text.len() - self.position, work.left() / BYTE_COST);
+            let rest = text.len() - self.position;
+            let len = work.left() / BYTE_COST;
             let mut walk = Walk {
                 automaton,
                 transitions,
@@ -94,7 +95,8 @@ impl Scan {
                         .unwrap_or_default(),
                 );
             }
-            (state, self.position) = (walk.state, self.position + walk.read);
+            state = walk.state;
+            self.position = self.position + walk.read;
             work.add(walk.steps * BYTE_COST + STOP_COST);
 
             let byte = byte_at(self.position);
@@ -127,7 +129,8 @@ impl Scan {
             if transition & ENDS != 0 || (self.takes_first && self.end.is_some()) {
                 return Ok(self.end);
             }
-            (state, self.position) = (transition & !MATCHES, self.position + 1);
+            state = transition & !MATCHES;
+            self.position = self.position + 1;
             work.check()
                 .inspect_err(|_| self.suspended = Some(tables.key(automaton, state).to_vec()))?;
         }
@@ -232,7 +235,8 @@ impl Walk<'_> {
         [a, b, c, d]: [&[u8]; LANES],
     ) -> ([u32; LANES], usize) {
         let len = a.len().min(b.len()).min(c.len()).min(d.len());
-        let (classes, transitions) = (&self.automaton.classes, self.transitions);
+        let classes = &self.automaton.classes;
+        let transitions = self.transitions;
         for done in 0..len {
             let next = |state: u32, lane: &[u8]| {
                 let class = classes.get(usize::from(*lane.get(done)?))?;

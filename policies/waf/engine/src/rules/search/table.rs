@@ -145,7 +145,8 @@ impl DfaCache {
         {
             return *state;
         }
-        let (state, bytes) = (word(table.words.len()), table.bytes());
+        let state = word(table.words.len());
+        let bytes = table.bytes();
         table
             .words
             .extend(std::iter::repeat_n(UNKNOWN, automaton.class_count + 1));

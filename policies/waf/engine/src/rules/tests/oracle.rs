@@ -75,7 +75,8 @@ impl<'a> Oracle<'a> {
             self.variables
                 .insert(name.clone().into(), value.clone().into());
         }
-        let (mut texts, mut values) = (Texts::new(), Values::default());
+        let mut texts = Texts::new();
+        let mut values = Values::default();
         texts.work = WorkMeter::unlimited();
         values.begin(Phase::Head);
         values.advance(request, &mut texts).unwrap();

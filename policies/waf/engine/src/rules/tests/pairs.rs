@@ -46,7 +46,8 @@ fn build(pattern: &Hir, rng: &mut TestRng, text: &mut Vec<u8>) {
 }
 
 fn damage(text: &mut Vec<u8>, rng: &mut TestRng) {
-    let (at, byte) = (below(rng, text.len() + 1), rng.next_u32().to_le_bytes()[0]);
+    let at = below(rng, text.len() + 1);
+    let byte = rng.next_u32().to_le_bytes()[0];
     match below(rng, 4) {
         0 => text.truncate(at),
         1 => text.insert(at, byte),
@@ -76,9 +77,11 @@ fn no_match_of_a_regex_is_lost() {
         .collect();
     let rounds =
         std::env::var("PAIRS").map_or(10_000, |pairs| pairs.parse().unwrap()) / patterns.len();
-    let (mut rng, mut matches) = (TestRng::deterministic_rng(RngAlgorithm::XorShift), 0);
+    let mut rng = TestRng::deterministic_rng(RngAlgorithm::XorShift);
+    let mut matches = 0;
     for pattern in &patterns {
-        let (tree, other) = (pattern.tree().unwrap(), pattern.for_values().unwrap());
+        let tree = pattern.tree().unwrap();
+        let other = pattern.for_values().unwrap();
         let regex = Regex::new(&tree, Detail::Range, 0).unwrap();
         let filter = Filter::new(
             &[Condition::from_pattern(&tree, &Budget::default())],
@@ -86,7 +89,8 @@ fn no_match_of_a_regex_is_lost() {
         )
         .unwrap();
         let is_filtered = Condition::from_pattern(&tree, &Budget::default()) != Condition::Always;
-        let (mut tables, mut text) = (Default::default(), Vec::new());
+        let mut tables = Default::default();
+        let mut text = Vec::new();
         for _ in 0..rounds {
             text.clear();
             build(&tree, &mut rng, &mut text);

@@ -93,7 +93,8 @@ fn may_match(pattern: &Pattern, value: &[u8]) -> bool {
 pub(super) fn meets(filter: &Filter, value: &[u8]) -> bool {
     let mut wanted = ConditionSet::default();
     wanted.insert(0);
-    let (bytes, mut work) = (ByteSet::scan(value), WorkMeter::unlimited());
+    let bytes = ByteSet::scan(value);
+    let mut work = WorkMeter::unlimited();
     let met = filter
         .check_bytes(value.len(), bytes, &wanted, &mut work)
         .unwrap_or_else(|| {

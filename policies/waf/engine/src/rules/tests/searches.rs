@@ -17,7 +17,8 @@ pub(super) fn find(
     turn: usize,
     tables: &mut [DfaCache; 2],
 ) -> Option<FirstMatch> {
-    let (mut suspended, mut work) = (None, WorkMeter::unlimited());
+    let mut suspended = None;
+    let mut work = WorkMeter::unlimited();
     loop {
         work.begin_time_slice(turn);
         if let Ok(found) = regex.find(text, &mut suspended, &mut tables[0], &mut work) {
@@ -64,7 +65,8 @@ fn arguments(values: &[&str]) -> Request {
 fn take_turns(rules: &str, request: &Request, factor: usize) -> (Progress, usize, usize) {
     let mut inspection =
         Inspection::new(Arc::new(compile(rules).unwrap()), [].into(), 5).with_work_factor(factor);
-    let (mut scratch, mut longest) = (Scratch::default(), 0);
+    let mut scratch = Scratch::default();
+    let mut longest = 0;
     inspection.begin(Phase::Head);
     loop {
         let before = inspection.work();
@@ -220,18 +222,14 @@ fn a_long_name_is_compared_once_however_often_the_search_yields() {
         &format!("json{}", ".1".repeat(50_000)),
         &"a".repeat(100_000),
     )];
-    let (program, request) = (
-        Arc::new(compile(rule).unwrap()),
-        Request {
-            query,
-            ..Request::default()
-        },
-    );
+    let program = Arc::new(compile(rule).unwrap());
+    let request = Request {
+        query,
+        ..Request::default()
+    };
     let [yielding, whole] = [1_000, usize::MAX].map(|turn| {
-        let (mut inspection, mut scratch) = (
-            Inspection::new(program.clone(), [].into(), 5),
-            Scratch::default(),
-        );
+        let mut inspection = Inspection::new(program.clone(), [].into(), 5);
+        let mut scratch = Scratch::default();
         inspection.begin(Phase::Head);
         while inspection.advance(&request, &mut scratch, turn) == Progress::More {}
         assert_eq!(inspection.findings().len(), 1);
@@ -268,7 +266,8 @@ fn each_of_many_equal_values_is_found() {
 fn a_phase_that_begins_during_a_yield_keeps_its_values() {
     let rules =
         r#"SecRule ARGS "@rx attack" "id:1,phase:2,t:urlDecode,t:lowercase,t:removeWhitespace""#;
-    let (program, mut scratch) = (Arc::new(compile(rules).unwrap()), Scratch::default());
+    let program = Arc::new(compile(rules).unwrap());
+    let mut scratch = Scratch::default();
     let body = Body {
         arguments: Fields::from_iter([field("b", "AT+TACK")]),
         ..Body::default()
@@ -299,7 +298,8 @@ proptest! {
         turn in proptest::sample::select(&[900, usize::MAX]),
     ) {
         let pattern = Pattern::parse(pattern).unwrap();
-        let (regex, other) = (Regex::new(&pattern.tree().unwrap(), Detail::Range, 0).unwrap(), pattern.for_values().unwrap());
+        let regex = Regex::new(&pattern.tree().unwrap(), Detail::Range, 0).unwrap();
+        let other = pattern.for_values().unwrap();
         let mut tables = Default::default();
         // The second time, most transitions are known.
         for text in texts.iter().chain(&texts).map(String::as_bytes) {
@@ -313,7 +313,8 @@ proptest! {
         texts in proptest::collection::vec(r"(?:[abA \n]|b{20}| {9}){0,9}", 8),
     ) {
         let pattern = Pattern::parse(&pattern).unwrap();
-        let (tree, other) = (pattern.tree().unwrap(), pattern.for_values().unwrap());
+        let tree = pattern.tree().unwrap();
+        let other = pattern.for_values().unwrap();
         let exact = Regex::new(&tree, Detail::Groups, 0).unwrap();
         let rough = Regex::new(&tree, Detail::Existence, 1).unwrap();
         let mut tables = Default::default();

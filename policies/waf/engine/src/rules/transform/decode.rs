@@ -77,7 +77,8 @@ pub(super) fn two_digits(text: &[u8]) -> Option<u8> {
 /// Decodes a leading four-digit hexadecimal code point to one byte. Fullwidth forms (U+FF01 to
 /// U+FF5E) become ASCII, and other characters are truncated to their low byte.
 pub(super) fn four_digits(text: &[u8]) -> Option<u8> {
-    let (high, low) = (two_digits(text)?, two_digits(text.get(2..)?)?);
+    let high = two_digits(text)?;
+    let low = two_digits(text.get(2..)?)?;
     Some(narrow(high, low))
 }
 
@@ -166,7 +167,8 @@ fn entity(text: &[u8]) -> Option<(u8, usize)> {
         .get(start..)?
         .iter()
         .map_while(|byte| char::from(*byte).to_digit(radix));
-    let (mut number, mut len) = (0_u32, 0);
+    let mut number = 0_u32;
+    let mut len = 0;
     for digit in digits {
         number = number.wrapping_mul(radix).wrapping_add(digit);
         len += 1;
@@ -178,7 +180,8 @@ fn entity(text: &[u8]) -> Option<(u8, usize)> {
 #[inline]
 fn push_escape(code: u32, output: &mut Vec<u8>) {
     let [low, high, plane, _] = code.to_le_bytes();
-    let ([a, b], [c, d]) = (to_digits(high), to_digits(low));
+    let [a, b] = to_digits(high);
+    let [c, d] = to_digits(low);
     match (plane, to_digits(plane)) {
         (0, _) => output.extend(&[b'%', b'u', a, b, c, d]),
         (..16, [_, e]) => output.extend(&[b'%', b'u', e, a, b, c, d]),

@@ -41,7 +41,8 @@ fn map_and_filter(
     output: &mut Vec<u8>,
     mut change: impl FnMut(u8) -> (u8, bool),
 ) -> usize {
-    let (text, mut len) = (slice(value, chunk.clone()), output.len());
+    let text = slice(value, chunk.clone());
+    let mut len = output.len();
     output.extend(text);
     let slots = output.as_mut_slice();
     for byte in text {
@@ -148,11 +149,9 @@ pub(super) fn command_line(value: &[u8], chunk: Range<usize>, output: &mut Vec<u
         }
     });
     // As in `map_and_filter`, nothing here branches on the text.
-    let (text, mut len, mut after_space) = (
-        slice(value, chunk.clone()),
-        output.len(),
-        output.ends_with(b" "),
-    );
+    let text = slice(value, chunk.clone());
+    let mut len = output.len();
+    let mut after_space = output.ends_with(b" ");
     output.extend(text);
     let slots = output.as_mut_slice();
     for byte in text {

@@ -100,7 +100,8 @@ impl Clients {
 
     /// Sends one kind of traffic to the node. Returns the number of failed requests.
     pub(super) async fn run(&self, workload: &Workload) -> usize {
-        let (left, failed) = (Cell::new(workload.requests), Cell::new(0));
+        let left = Cell::new(workload.requests);
+        let failed = Cell::new(0);
         let send_all = async |mut client: Client| {
             while let Some(number) = left.get().checked_sub(1) {
                 left.set(number);

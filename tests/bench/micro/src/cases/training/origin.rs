@@ -72,7 +72,8 @@ async fn serve(listener: TcpListener, is_http2: bool) {
     while let Ok((stream, _)) = listener.accept().await {
         stream.set_nodelay(true).expect("configure the socket");
         tokio::spawn(async move {
-            let (io, service) = (TokioIo::new(stream), service_fn(answer));
+            let io = TokioIo::new(stream);
+            let service = service_fn(answer);
             // Errors are ignored here, because the node reports failed connections.
             if is_http2 {
                 let _ = http2::Builder::new(TokioExecutor::new())
