@@ -37,11 +37,15 @@ pub(crate) struct Claims(OrdSet<(u64, Name)>);
 
 impl Claims {
     pub(crate) fn insert(&mut self, name: &Name, hashes: &mut dyn Iterator<Item = u64>) {
-        hashes.for_each(|hash| drop(self.0.insert((hash, name.clone()))));
+        for hash in hashes {
+            self.0.insert((hash, name.clone()));
+        }
     }
 
     pub(crate) fn remove(&mut self, name: &Name, hashes: &mut dyn Iterator<Item = u64>) {
-        hashes.for_each(|hash| drop(self.0.remove(&(hash, name.clone()))));
+        for hash in hashes {
+            self.0.remove(&(hash, name.clone()));
+        }
     }
 
     /// Returns the names of the routes that have a claim with this hash.

@@ -174,10 +174,10 @@ impl Config {
             keys => self.insert_key(&name, &stored));
         match unreadable {
             Ok(()) => self.change_indexes(kind, &name, Claims::insert, Aliases::insert),
-            Err(error) => drop(
+            Err(error) => {
                 self.unreadable
-                    .insert((kind, name), UnreadableObject { stored, error }),
-            ),
+                    .insert((kind, name), UnreadableObject { stored, error });
+            }
         }
     }
 

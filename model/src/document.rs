@@ -235,7 +235,9 @@ impl Document {
                 rejected.rest
             });
             match Name::new(name) {
-                Ok(name) => drop(self.objects.insert((kind, name), doc)),
+                Ok(name) => {
+                    self.objects.insert((kind, name), doc);
+                }
                 Err(error) => violations.push(violation(path, error.to_string())),
             }
         }

@@ -364,7 +364,9 @@ mod tests {
                     ..record
                 };
             }
-            (0..10).for_each(|_| recorder.record(recorder.epoch(), record));
+            for _ in 0..10 {
+                recorder.record(recorder.epoch(), record);
+            }
             history.add(at_s, Some(&recorder.take()));
         }
         history

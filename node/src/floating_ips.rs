@@ -236,9 +236,9 @@ impl<'a> Driver<'a> {
         let machine =
             machine.get_or_insert_with(|| Machine::new(me.0, now_ms).with_timeout(timeout_ms));
         if let Some(Ok((at_ms, drained))) = self.search.try_join_next() {
-            drained
-                .into_iter()
-                .for_each(|ip| machine.record_drained(ip, at_ms));
+            for ip in drained {
+                machine.record_drained(ip, at_ms);
+            }
         }
         let before = machine.report().clone();
         (
@@ -259,8 +259,9 @@ impl<'a> Driver<'a> {
         }
         let (mut ages, long) = finished.and_then(Result::ok).unwrap_or_default();
         if let Some(machine) = &mut *self.node.floating.machine.lock() {
-            long.into_iter()
-                .for_each(|ip| machine.record_long_request(ip, now_ms));
+            for ip in long {
+                machine.record_long_request(ip, now_ms);
+            }
         }
         let ports = self.ports.clone();
         self.long_search.spawn(async move {

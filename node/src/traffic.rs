@@ -203,7 +203,9 @@ impl Traffic {
     fn count(&self, batch: Option<&Batch>, revisions: RangeInclusive<u64>, is_last: bool) {
         let now_s = clock::unix_s();
         let mut current = self.current.lock();
-        revisions.for_each(|revision| current.counts.install(revision, now_s));
+        for revision in revisions {
+            current.counts.install(revision, now_s);
+        }
         if let Some(batch) = batch {
             current.counts.add_batch(batch);
         }

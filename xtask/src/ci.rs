@@ -87,7 +87,9 @@ fn run_check(sh: &Shell, check: Check) -> Result<()> {
             cmd!(sh, "cargo-machete --with-metadata --skip-target-dir").run()?;
         }
         Check::Chart => dist::check_chart(sh)?,
-        Check::Lint => drop(build::debug(sh)?),
+        Check::Lint => {
+            build::debug(sh)?;
+        }
         Check::Doc => {
             let rustdoc = crate::root().join("xtask/check-docs");
             let check = cmd!(sh, "cargo test --locked --workspace --doc").env("RUSTDOC", rustdoc);

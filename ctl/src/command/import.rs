@@ -237,8 +237,9 @@ fn summary(file: &str, imported: &Imported, has_old_gateway: bool) -> String {
         if findings.peek().is_some() {
             text.push_str(&format!("\n{heading}\n"));
         }
-        findings
-            .for_each(|finding| text.push_str(&format!("- {}\n", sanitize(&finding.to_string()))));
+        for finding in findings {
+            text.push_str(&format!("- {}\n", sanitize(&finding.to_string())));
+        }
     }
     text
 }

@@ -259,9 +259,9 @@ impl RouteSpec {
         } else {
             return self.change_redirect_status(spec);
         };
-        ACTIONS
-            .into_iter()
-            .for_each(|other| field::drop_field(spec, other));
+        for other in ACTIONS {
+            field::drop_field(spec, other);
+        }
         field::put(spec, &[action], value);
         self.change_redirect_status(spec)
     }

@@ -111,7 +111,9 @@ fn describe_one(node: &str, report: &AttackReport) -> String {
             finding.message.clone(),
         ]);
         match exceptions.iter_mut().find(|one| one.target == target) {
-            Some(known) => drop(known.rules.insert(rule)),
+            Some(known) => {
+                known.rules.insert(rule);
+            }
             None => {
                 let policy = policy.clone();
                 let rules = [rule].into();

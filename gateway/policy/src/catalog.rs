@@ -172,8 +172,9 @@ impl Catalog {
     /// Collects the control plane parts of all types. `state` comes from the running data plane.
     pub fn connect(&self, state: &StateMap, cluster: &Arc<dyn Cluster>) -> ControlPlane {
         let mut control = ControlPlane::default();
-        self.iter()
-            .for_each(|one| (one.connect)(state, cluster, &mut control));
+        for one in self.iter() {
+            (one.connect)(state, cluster, &mut control);
+        }
         control
     }
 

@@ -88,7 +88,9 @@ fn open_connection(gateway: SocketAddr) -> TcpStream {
 fn count_allocations(client: &TcpStream) -> usize {
     let rounds = (0..ROUNDS).map(|_| {
         let region = Region::new(ALLOCATOR);
-        (0..REQUESTS_PER_ROUND).for_each(|_| get(client));
+        for _ in 0..REQUESTS_PER_ROUND {
+            get(client);
+        }
         let change = region.change();
         change.allocations + change.reallocations
     });

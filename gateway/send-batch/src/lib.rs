@@ -109,8 +109,9 @@ impl<S: AsRawFd> Batch<S> {
     /// partial.
     pub fn push(&mut self, socket: S, data: &[IoSlice<'_>]) {
         let start = self.bytes.len();
-        data.iter()
-            .for_each(|slice| self.bytes.extend_from_slice(slice));
+        for slice in data.iter() {
+            self.bytes.extend_from_slice(slice);
+        }
         self.sends.push(Send {
             socket,
             unsent: start..self.bytes.len(),
@@ -259,9 +260,9 @@ mod tests {
         batch.push(full.try_clone().unwrap(), &[IoSlice::new(&large)]);
         let sent = large.len() - submit(&mut batch)[0].unwrap();
         closed.shutdown(std::net::Shutdown::Write).unwrap();
-        [full, closed, good]
-            .into_iter()
-            .for_each(|socket| batch.push(socket, &[IoSlice::new(b"abc")]));
+        for socket in [full, closed, good] {
+            batch.push(socket, &[IoSlice::new(b"abc")]);
+        }
         assert_eq!(
             submit(&mut batch),
             [Ok(3), Err(io::ErrorKind::BrokenPipe), Ok(0)]

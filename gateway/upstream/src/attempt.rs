@@ -411,7 +411,9 @@ async fn send_on_http2(
     // A retry may need the head.
     let body = std::mem::replace(request.body_mut(), RequestBody::Empty);
     let head = request;
-    upload.iter().for_each(|upload| upload.offer());
+    for upload in upload.iter() {
+        upload.offer();
+    }
     if let Some(sender) = sender {
         sent.begin_upload(sender, body).await;
     }

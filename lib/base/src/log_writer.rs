@@ -202,7 +202,9 @@ mod tests {
     #[test]
     fn a_fatal_line_overtakes_a_full_queue_and_does_not_wait_for_a_blocked_log() {
         let (log, written) = blocked();
-        (0..5).for_each(|_| log.send(b"x\n".to_vec(), 1));
+        for _ in 0..5 {
+            log.send(b"x\n".to_vec(), 1);
+        }
         log.write_fatal(b"end\n".to_vec(), Duration::ZERO);
         // The thread may have begun to write one line.
         let before = written.iter().take_while(|line| line != b"end\n").count();

@@ -180,15 +180,21 @@ mod tests {
             tolerance: 1.0,
         };
         assert_eq!(gradient.limit(bounds), 5);
-        (1..200).for_each(|at| gradient.sample(bounds, 1_000, 1, at * 20_000));
+        for at in 1..200 {
+            gradient.sample(bounds, 1_000, 1, at * 20_000);
+        }
         assert_eq!(
             gradient.limit(bounds),
             5,
             "the limit must not rise while it is not used"
         );
-        (200..2_000).for_each(|at| gradient.sample(bounds, 1_000, 20, at * 20_000));
+        for at in 200..2_000 {
+            gradient.sample(bounds, 1_000, 20, at * 20_000);
+        }
         assert_eq!(gradient.limit(bounds), 20);
-        (2_000..4_000).for_each(|at| gradient.sample(bounds, 1_000 * at, 20, at * 20_000));
+        for at in 2_000..4_000 {
+            gradient.sample(bounds, 1_000 * at, 20, at * 20_000);
+        }
         assert!(gradient.limit(bounds) < 20);
     }
 }

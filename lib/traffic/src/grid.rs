@@ -51,7 +51,9 @@ mod tests {
     fn the_number_of_rows_is_limited_and_no_request_is_lost() {
         let mut grid = Grid::<2>::default();
         let requests = u32::try_from(3 * ROWS_MAX).unwrap();
-        (2..requests + 2).for_each(|id| grid.row([id, id]).tally.requests += 1);
+        for id in 2..requests + 2 {
+            grid.row([id, id]).tally.requests += 1;
+        }
         assert_eq!(grid.0.len(), 2 * ROWS_MAX + 1);
         assert_eq!(
             grid.0.values().map(Timed::requests).sum::<u64>(),

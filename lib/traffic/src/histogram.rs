@@ -260,9 +260,9 @@ mod tests {
     #[test]
     fn counts_take_two_bytes_until_their_sum_is_too_large() {
         let mut histogram = Histogram::default();
-        [(11, 65_533), (13, 1), (10, 1)]
-            .into_iter()
-            .for_each(|(bucket, count)| histogram.add(bucket, count));
+        for (bucket, count) in [(11, 65_533), (13, 1), (10, 1)] {
+            histogram.add(bucket, count);
+        }
         assert_eq!(
             histogram.counts,
             Buckets::Narrow {

@@ -383,8 +383,12 @@ pub(super) fn check(
     let mut deleted = BTreeSet::new();
     for op in &change.ops {
         match op {
-            Op::Put { kind, name, .. } => drop(put.insert((*kind, name))),
-            Op::Delete { kind, name } => drop(deleted.insert((*kind, name.clone()))),
+            Op::Put { kind, name, .. } => {
+                put.insert((*kind, name));
+            }
+            Op::Delete { kind, name } => {
+                deleted.insert((*kind, name.clone()));
+            }
             Op::SetCreated { .. } => {}
         }
     }

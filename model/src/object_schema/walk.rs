@@ -112,9 +112,9 @@ impl<'s> FieldSchema<'s> {
             parts: Vec::new(),
             ..*self
         };
-        schemas
-            .into_iter()
-            .for_each(|schema| narrowed.add(schema, value));
+        for schema in schemas {
+            narrowed.add(schema, value);
+        }
         // Each field of a struct needs its own mark, so that a new field is hidden.
         let is_struct = self
             .parts

@@ -145,7 +145,9 @@ fn merge_variants(fields: &mut Fields) {
     fields.remove("oneOf");
     match &mut forms[..] {
         [Value::Object(only)] => fields.append(only),
-        _ => drop(fields.insert("anyOf".to_owned(), forms.into())),
+        _ => {
+            fields.insert("anyOf".to_owned(), forms.into());
+        }
     }
 }
 

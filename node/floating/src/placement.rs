@@ -32,7 +32,9 @@ impl<'a> Placement<'a> {
             peers,
             loads: BTreeMap::new(),
         };
-        owners.for_each(|owner| placement.add(owner));
+        for owner in owners {
+            placement.add(owner);
+        }
         placement
     }
 

@@ -123,11 +123,15 @@ fn a_cut_between_two_nodes_or_between_all_nodes_moves_nothing() {
 fn the_last_node_holds_all_addresses_and_spreading_moves_only_the_surplus() {
     for (mut world, _, _) in clusters(3, 7) {
         assert_eq!(world.loads(), [2, 2, 3]);
-        (1..=3).for_each(|id| world.kill(id));
+        for id in 1..=3 {
+            world.kill(id);
+        }
         world.start(3);
         assert!(world.run_until(|world| world.loads() == [0, 0, 7]) <= 1_500);
         world.takes.clear();
-        (1..=2).for_each(|id| world.start(id));
+        for id in 1..=2 {
+            world.start(id);
+        }
         world.run(9_900);
         assert_eq!(world.takes, []);
         world.run(30_000);
@@ -175,7 +179,9 @@ fn a_stopping_node_keeps_its_address_while_no_other_node_can_hold_it() {
     for (mut world, ip, holder) in clusters(3, 1) {
         world.node(holder).obstacle = Some(Obstacle::Stopping);
         world.run(500);
-        (1..=3).for_each(|id| world.node(id).obstacle = Some(Obstacle::Stopping));
+        for id in 1..=3 {
+            world.node(id).obstacle = Some(Obstacle::Stopping);
+        }
         assert_eq!(
             world.run_until(|world| world.server(ip) != Some(holder)),
             60_000
@@ -246,7 +252,9 @@ fn a_longer_timeout_outlasts_a_pause_and_lost_frames() {
     for seed in 0..20 {
         let mut world = World::new(seed, 3, 3, 1);
         world.timeout_ms = 5_000;
-        (1..=3).for_each(|id| world.start(id));
+        for id in 1..=3 {
+            world.start(id);
+        }
         world.run(15_000);
         world.takes.clear();
         let ip = world.ips[0];

@@ -88,7 +88,9 @@ async fn only_a_few_handlers_compute_at_once_and_waiting_ones_do_not_count() {
             let (all_wait, computing) = &*shared;
             all_wait.wait().await;
             let _computing = computing.try_acquire().expect("few handlers compute");
-            (0..1_000).for_each(|_| std::thread::yield_now());
+            for _ in 0..1_000 {
+                std::thread::yield_now();
+            }
         })))
     });
     futures::future::try_join_all(handlers).await.unwrap();

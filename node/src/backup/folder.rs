@@ -65,10 +65,10 @@ impl Draft {
             Self::Unnamed(_open) => {
                 rustix::fs::linkat(CWD, &source, CWD, target, AtFlags::SYMLINK_FOLLOW)?
             }
-            Self::Hidden(file) => drop(
+            Self::Hidden(file) => {
                 file.persist_noclobber(target)
-                    .map_err(|error| error.error)?,
-            ),
+                    .map_err(|error| error.error)?;
+            }
         }
         base::file::sync_parent(target)
     }

@@ -92,9 +92,9 @@ impl HealthGossip {
         let results = wire::decode(body).ok_or(Malformed)?;
         self.hear(from, now);
         self.metrics.received.inc_by(results.len() as u64);
-        results
-            .into_iter()
-            .for_each(|result| self.checks.receive(from.0, result));
+        for result in results {
+            self.checks.receive(from.0, result);
+        }
         Ok(())
     }
 

@@ -120,7 +120,9 @@ mod tests {
         assert!(watcher.is_quiet());
         let mut writer = File::create(&path).unwrap();
         writer.write_all(b"first half").unwrap();
-        (0..10).for_each(|_| watcher.poll());
+        for _ in 0..10 {
+            watcher.poll();
+        }
         assert!(!watcher.is_quiet());
         drop(writer);
         // A child process of another test may hold a copy of the descriptor for a moment.

@@ -174,9 +174,13 @@ mod tests {
         };
         add(Some("ana"), "10.0.0.1");
         add(None, "10.0.0.2");
-        (0..2 * KEPT_MAX).for_each(|_| add(None, "10.0.0.3"));
+        for _ in 0..2 * KEPT_MAX {
+            add(None, "10.0.0.3");
+        }
         assert!(has("ana") && has("10.0.0.2"));
-        (0..2 * KEPT_MAX).for_each(|number| add(None, &format!("2001:db8::{number}")));
+        for number in 0..2 * KEPT_MAX {
+            add(None, &format!("2001:db8::{number}"));
+        }
         assert!(has("ana") && refusals.without_token.lock().counts.len() == KEPT_MAX);
     }
 }

@@ -55,13 +55,15 @@ pub(super) async fn respond(node: Arc<Node>, AwaitGoal(goal): AwaitGoal) -> Resu
 /// Returns once this node has reached the goal. Fails if the node is stopping.
 async fn reach(node: &Node, goal: Goal) -> Result<(), BoxError> {
     match goal {
-        Goal::Installed(revision) => drop(
+        Goal::Installed(revision) => {
             node.installed
                 .clone()
                 .wait_for(|now| *now >= revision)
-                .await?,
-        ),
-        Goal::Purged(number) => drop(node.purged.clone().wait_for(|now| *now >= number).await?),
+                .await?;
+        }
+        Goal::Purged(number) => {
+            node.purged.clone().wait_for(|now| *now >= number).await?;
+        }
         Goal::Reset { key, resets } => {
             let member = node.member.require()?;
             let key = NonZeroU64::new(key).ok_or("0 is not a key")?;

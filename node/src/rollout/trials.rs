@@ -251,7 +251,9 @@ impl Reports {
             .filter_map(|report| report.steps.get(route))
             .filter(|(own, _)| own == progress);
         let mut sum = Trial::default();
-        trials.clone().for_each(|(_, trial)| sum.merge(trial));
+        for (_, trial) in trials.clone() {
+            sum.merge(trial);
+        }
         // A node that restarts begins later, and must not delay the verdict of the others.
         Trial {
             from_s: trials

@@ -246,7 +246,9 @@ pub(super) async fn start(
         notify::keep_stored(notifier.clone(), node)
     }));
     tasks.spawn(purges::follow(purge_listeners, known_purges, purge));
-    policy_tasks.into_iter().for_each(|task| tasks.spawn(task));
+    for task in policy_tasks {
+        tasks.spawn(task);
+    }
     Ok((runner, collector))
 }
 

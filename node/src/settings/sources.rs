@@ -53,7 +53,9 @@ impl RawSettings {
             read_file(path).with_context(|| format!("read the settings {}", path.display()))?;
         for (key, value) in table {
             match read_entry(&key, value) {
-                Ok((name, texts)) => drop(self.input.entry(name).or_insert(texts)),
+                Ok((name, texts)) => {
+                    self.input.entry(name).or_insert(texts);
+                }
                 Err(reason) => self
                     .errors
                     .push(format!("{key}: {reason} in {}", path.display())),

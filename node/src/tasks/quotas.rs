@@ -132,9 +132,9 @@ mod tests {
             ..QuotaUsage::default()
         };
         let mut usage = Usage::default();
-        [of_day(1, 19), of_day(2, 1), of_day(3, 20)]
-            .into_iter()
-            .for_each(|used| usage.insert(used));
+        for used in [of_day(1, 19), of_day(2, 1), of_day(3, 20)] {
+            usage.insert(used);
+        }
         let unknown = Clocks::default();
         let now_s = 20 * DAY_S + 3_600;
         let confirmed = Clocks {
@@ -147,7 +147,9 @@ mod tests {
         };
         assert!(deletions(&usage, &confirmed, now_s).is_empty());
         assert_eq!(deletions(&usage, &settled, now_s), [2]);
-        (4..=KEYS_MAX as u64).for_each(|key| usage.insert(of_day(key, 20)));
+        for key in 4..=KEYS_MAX as u64 {
+            usage.insert(of_day(key, 20));
+        }
         assert!(deletions(&usage, &unknown, now_s).is_empty());
         assert_eq!(deletions(&usage, &confirmed, now_s), [2, 1]);
     }

@@ -121,7 +121,9 @@ pub(crate) async fn export(
     for (id, days) in members.into_iter().zip(listed) {
         match days {
             Some(days) => lists.push((id, days)),
-            None => drop(export.silent.insert(id)),
+            None => {
+                export.silent.insert(id);
+            }
         }
     }
     let mut sources = BTreeMap::<(u64, NodeId), Vec<(Day, NodeId)>>::new();
@@ -149,7 +151,9 @@ pub(crate) async fn export(
                 }
                 Ok(None) => {}
                 Err(error) if holder == me => return Err(error),
-                Err(_) => drop(export.silent.insert(holder)),
+                Err(_) => {
+                    export.silent.insert(holder);
+                }
             }
         }
     }

@@ -281,7 +281,9 @@ mod tests {
         assert!(
             copies.lacks(day(DAYS_MAX, 1), NOW_S) && !copies.lacks(day(DAYS_MAX + 1, 1), NOW_S)
         );
-        (0..4).for_each(|days_ago| copies.store(day(days_ago, 1), &[0; 1_000]).unwrap());
+        for days_ago in 0..4 {
+            copies.store(day(days_ago, 1), &[0; 1_000]).unwrap();
+        }
         assert_eq!(copies.days(), [day(2, 1), day(1, 1), day(0, 1)]);
         assert!(!copies.lacks(day(3, 1), NOW_S) && !copies.lacks(day(4, 1), NOW_S));
         let later = Copies::open(folder.path().to_owned(), 3_500);
@@ -306,7 +308,7 @@ mod tests {
             [TODAY + 1, TODAY + 2, u64::MAX].map(is_wanted),
             [true, false, false]
         );
-        (0..NODES_MAX as u64).for_each(|id| {
+        for id in 0..NODES_MAX as u64 {
             copies.insert(
                 Day {
                     node: NodeId(id),
@@ -314,7 +316,7 @@ mod tests {
                 },
                 1,
             )
-        });
+        }
         assert!(!copies.lacks(
             Day {
                 node: NodeId(999),

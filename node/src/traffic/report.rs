@@ -244,7 +244,9 @@ impl Traffic {
         let mut read = BTreeMap::new();
         for (id, answer) in answers {
             match receive(&answer) {
-                Some(received) => drop(read.insert(id, received)),
+                Some(received) => {
+                    read.insert(id, received);
+                }
                 None => silent.push(id),
             }
         }
@@ -390,7 +392,9 @@ pub(crate) fn summaries(
 /// Adds up the [`summaries`] of all nodes.
 pub(crate) fn add_up(answers: &BTreeMap<NodeId, Received>, index: usize) -> Counts {
     let mut counts = Counts::default();
-    summaries(answers, index).for_each(|(_, summary)| counts.add(summary));
+    for (_, summary) in summaries(answers, index) {
+        counts.add(summary);
+    }
     counts
 }
 
@@ -488,7 +492,9 @@ mod tests {
     #[test]
     fn a_small_answer_cannot_unpack_to_any_size() {
         let mut counts = Counts::default();
-        (0..2_000).for_each(|number| counts.count_attempt(0, "u", &format!("{number:0500}"), None));
+        for number in 0..2_000 {
+            counts.count_attempt(0, "u", &format!("{number:0500}"), None);
+        }
         let megabyte = STANDARD.encode(counts.summary(0, 60, Parts::ALL).encode());
         let answer = |steps: usize| TrafficAnswer {
             sums: Vec::new(),

@@ -210,9 +210,9 @@ impl ForwardAuth {
                     .map(|(name, value)| (name.clone(), value.clone()))
                     .collect();
                 if !added.is_empty() {
-                    added
-                        .into_iter()
-                        .for_each(|(name, value)| exchange.hooks.add_personal_header(name, value));
+                    for (name, value) in added {
+                        exchange.hooks.add_personal_header(name, value);
+                    }
                 } else if let (Some(decisions), Some(digest)) = (&self.decisions, digest) {
                     decisions.insert(digest, approval.clone());
                 }

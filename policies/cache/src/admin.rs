@@ -172,7 +172,9 @@ async fn pages(call: Call<GetStoredPages>) -> Result<StoredPages, Failure> {
         silent,
     } = call.cluster.ask_all(&GetCachedPages { url }).await;
     if !call.caller.role().may_see_values() {
-        answers.values_mut().for_each(|pages| hide_in_pages(pages));
+        for pages in answers.values_mut() {
+            hide_in_pages(pages);
+        }
     }
     Ok(StoredPages {
         nodes: answers,

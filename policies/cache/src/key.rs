@@ -167,7 +167,9 @@ pub(crate) fn write_identity(
             );
         }
         // A step can send them.
-        caller.hidden.values().for_each(|value| write(value, key));
+        for value in caller.hidden.values() {
+            write(value, key);
+        }
     }
 }
 
@@ -276,7 +278,9 @@ fn write_forwarded(headers: &HeaderMap, key: &mut KeyBytes) {
                 let pairs = element
                     .split(|byte| *byte == b';')
                     .filter(|pair| affects_url(pair));
-                pairs.for_each(|pair| write(pair, key));
+                for pair in pairs {
+                    write(pair, key);
+                }
                 write(b",", key);
             }
             write(b"\n", key);
@@ -304,5 +308,7 @@ fn write_lines(headers: &HeaderMap, name: &str, key: &mut KeyBytes) {
     // A message has at most 32,768 lines.
     let count = u16::try_from(lines.iter().count()).unwrap_or(u16::MAX);
     key.extend_from_slice(&count.to_le_bytes());
-    lines.iter().for_each(|line| write(line.as_bytes(), key));
+    for line in lines.iter() {
+        write(line.as_bytes(), key);
+    }
 }

@@ -283,8 +283,12 @@ fn weaken_etag(headers: &mut HeaderMap) {
     };
     let weak = [b"W/", start, ETAG_END.as_bytes()].concat();
     match HeaderValue::from_maybe_shared(bytes::Bytes::from(weak)) {
-        Ok(weak) => drop(headers.insert(header::ETAG, weak)),
-        Err(_) => drop(headers.remove(header::ETAG)),
+        Ok(weak) => {
+            headers.insert(header::ETAG, weak);
+        }
+        Err(_) => {
+            headers.remove(header::ETAG);
+        }
     }
 }
 

@@ -415,7 +415,9 @@ impl CorsSettings {
         for (names, requested, name, depends_on) in answers {
             match names {
                 Allowed::None => {}
-                Allowed::Listed(names) => drop(response.insert(name, names.clone())),
+                Allowed::Listed(names) => {
+                    response.insert(name, names.clone());
+                }
                 Allowed::Requested => {
                     vary::add(response, &depends_on);
                     if let Some(requested) =

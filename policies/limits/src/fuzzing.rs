@@ -19,8 +19,9 @@ pub fn read_usage(body: &[u8], is_stream: bool, chunk_bytes: usize) -> Option<Ve
         Format::Json
     };
     let mut reader = UsageReader::new(sources.into(), format, memory.reserve(None), memory);
-    body.chunks(chunk_bytes)
-        .for_each(|chunk| reader.read(chunk));
+    for chunk in body.chunks(chunk_bytes) {
+        reader.read(chunk);
+    }
     let usage = reader.finish();
     (!usage.is_partial).then(|| usage.to_value().to_json())
 }

@@ -49,14 +49,16 @@ pub(crate) fn check(
     let Ok(files) = unpack(&set.spec) else { return };
     let path = format!("schemas.{name}");
     match compile(&files) {
-        Err(problems) => problems
-            .into_iter()
-            .for_each(|problem| violations.add(path.clone(), problem)),
+        Err(problems) => {
+            for problem in problems {
+                violations.add(path.clone(), problem);
+            }
+        }
         Ok(unsupported) if unsupported.is_empty() || set.spec.skip_unsupported => {}
         Ok(unsupported) => {
-            unsupported
-                .into_iter()
-                .for_each(|problem| violations.add(format!("{path}.operations"), problem));
+            for problem in unsupported {
+                violations.add(format!("{path}.operations"), problem);
+            }
             violations.add(path, ADVICE.to_owned());
         }
     }

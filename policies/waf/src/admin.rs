@@ -165,7 +165,9 @@ fn merge_suggestions(
                 known.descriptions.extend(one.descriptions);
                 known.requests += one.requests;
             }
-            None => drop(by_target.insert((one.policy.clone(), one.target.clone()), one)),
+            None => {
+                by_target.insert((one.policy.clone(), one.target.clone()), one);
+            }
         }
     }
     let mut items: Vec<SuggestedException> = by_target.into_values().collect();

@@ -50,9 +50,9 @@ impl PolicyType for Waf {
                     has_responses: spec.responses,
                 };
                 Engine::Rules(programs::program(&set.spec, usage).map_err(|problems| {
-                    problems.iter().for_each(|problem| {
+                    for problem in problems.iter() {
                         violations.add("rules", format!("{rules}: {problem}"));
-                    });
+                    }
                     violations.into_vec()
                 })?)
             }

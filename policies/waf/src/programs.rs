@@ -71,9 +71,9 @@ pub(super) fn check(set: &FileSet) -> Result<(), Vec<String>> {
 fn compile(set: &FileSet, usage: RuleSetOptions) -> Result<Program, Vec<String>> {
     let unpacked = unpack(set).map_err(|problem| vec![problem])?;
     let mut files = Files::default();
-    unpacked
-        .into_iter()
-        .for_each(|(name, text)| files.insert(name, text));
+    for (name, text) in unpacked {
+        files.insert(name, text);
+    }
     let last_phase = if usage.has_responses {
         Phase::ResponseBody
     } else {

@@ -31,8 +31,12 @@ impl Store for MemoryStore {
         let mut pairs = self.0.lock();
         for step in batch {
             match step {
-                Step::Put(key, value) => drop(pairs.insert(key, value)),
-                Step::Delete(key) => drop(pairs.remove(&key)),
+                Step::Put(key, value) => {
+                    pairs.insert(key, value);
+                }
+                Step::Delete(key) => {
+                    pairs.remove(&key);
+                }
             }
         }
         Ok(())

@@ -148,8 +148,12 @@ pub(super) fn insert_cluster_part(
                 .nodes
                 .insert(NodeId(u64::from_be_bytes(id)), read_json(value)?);
         }
-        Some((b'j', id)) => drop(cluster.join_tokens.insert(text(id)?, read_json(value)?)),
-        Some((b't', id)) => drop(cluster.admin_tokens.insert(text(id)?, read_json(value)?)),
+        Some((b'j', id)) => {
+            cluster.join_tokens.insert(text(id)?, read_json(value)?);
+        }
+        Some((b't', id)) => {
+            cluster.admin_tokens.insert(text(id)?, read_json(value)?);
+        }
         Some((b'u', id)) => cluster.logins.insert(text(id)?, read_json(value)?),
         _ => return Err(bad("a part of the cluster that this version does not know")),
     }

@@ -128,7 +128,9 @@ impl State {
                 self.object_bytes += object_bytes(&name, Some(&stored));
                 self.config.insert(kind, name, stored);
             }
-            PART => drop(self.parts.insert(rest.to_vec(), payload.to_vec())),
+            PART => {
+                self.parts.insert(rest.to_vec(), payload.to_vec());
+            }
             CLUSTER => {
                 insert_cluster_part(Arc::make_mut(&mut self.cluster), rest, payload)?;
                 self.config.cluster_secrets = secrets(&self.cluster);

@@ -104,8 +104,12 @@ impl Machine {
         let response = self.state.apply(&entry, &mut steps);
         for step in steps {
             match step {
-                Step::Put(key, value) => drop(self.store.insert(key, value)),
-                Step::Delete(key) => drop(self.store.remove(&key)),
+                Step::Put(key, value) => {
+                    self.store.insert(key, value);
+                }
+                Step::Delete(key) => {
+                    self.store.remove(&key);
+                }
             }
         }
         response

@@ -218,7 +218,9 @@ impl Experiment {
             .impaired_periods
             .iter_mut()
             .filter(|period| period.node == node && period.to_us == u64::MAX);
-        open.for_each(|period| period.to_us = now_us);
+        for period in open {
+            period.to_us = now_us;
+        }
     }
 
     /// Waits until the leader is among these nodes, measures the time since `since`, and returns

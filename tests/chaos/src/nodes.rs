@@ -160,9 +160,9 @@ pub trait Nodes {
 
     /// Cuts the link from one node to another for all protocols.
     fn cut(&self, from: usize, to: usize) {
-        Protocol::ALL
-            .into_iter()
-            .for_each(|protocol| self.cut_protocol(protocol, from, to));
+        for protocol in Protocol::ALL {
+            self.cut_protocol(protocol, from, to);
+        }
     }
 
     /// Cuts a node off from all other nodes. Clients and this process still reach it.
@@ -192,7 +192,9 @@ pub trait Nodes {
 
     /// Starts several nodes, and waits until all of their admin sockets respond.
     fn start_all(&mut self, indexes: &[usize]) {
-        indexes.iter().for_each(|index| self.start(*index));
+        for index in indexes.iter() {
+            self.start(*index);
+        }
     }
 
     /// The indexes of all nodes.

@@ -43,7 +43,9 @@ fn routes(history: &History) -> BTreeSet<String> {
     for operation in &history.operations {
         match &operation.action {
             Action::Write { values, .. } => routes.extend(values.keys().cloned()),
-            Action::Read(route) => drop(routes.insert(route.clone())),
+            Action::Read(route) => {
+                routes.insert(route.clone());
+            }
             Action::ReadAll => {}
         }
     }

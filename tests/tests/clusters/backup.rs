@@ -395,7 +395,9 @@ fn a_change_without_a_revision_is_backed_up_and_a_new_cluster_keeps_the_old_back
         before,
         "an empty cluster writes no backup"
     );
-    (0..2).for_each(|_| wait_for_two_backups(&new, folder, ""));
+    for _ in 0..2 {
+        wait_for_two_backups(&new, folder, "");
+    }
     assert!(before.iter().all(|file| file.exists()));
 }
 
@@ -429,7 +431,9 @@ fn neither_a_restart_nor_a_removed_node_adds_a_backup() {
         (time != "0").then_some(())
     });
     // With the long interval, a backup would take longer than two of the other node.
-    (0..2).for_each(|_| wait_for_two_backups(&cluster, folder, second));
+    for _ in 0..2 {
+        wait_for_two_backups(&cluster, folder, second);
+    }
     assert_eq!(list_backups(folder, first), [only]);
 
     schedule(&mut cluster.nodes[0], folder, "1s");

@@ -251,7 +251,9 @@ fn no_node_uses_a_target_that_does_not_respond() {
     until("two nodes check the target", || {
         (checkers(&cluster, &all).len() == 2).then_some(())
     });
-    all.iter().for_each(|index| links.cut(*index, 3));
+    for index in all.iter() {
+        links.cut(*index, 3);
+    }
     until("no node uses the target", || {
         all.iter()
             .all(|index| target_health(&cluster, *index).0 == "unhealthy")

@@ -185,7 +185,9 @@ fn requests_of_a_dead_node_no_longer_count() {
         (status(&cluster, 0) == 200).then_some(())
     });
     origin.release();
-    clients.into_iter().for_each(|client| drop(client.join()));
+    for client in clients {
+        drop(client.join());
+    }
 }
 
 #[test]

@@ -146,7 +146,9 @@ fn no_wrong_clock_changes_the_usage_and_the_next_period_shows_it() {
         node.kill();
         preload.load(node, right_s);
     }
-    cluster.nodes.iter_mut().for_each(|node| node.start());
+    for node in cluster.nodes.iter_mut() {
+        node.start();
+    }
     wait_until_ready(&cluster);
     let [key, _] = apply_limits(&cluster, "UTC");
     let clients = PATHS.map(|path| (path, key.as_str()));
@@ -243,7 +245,9 @@ fn long_rate_limits_survive_restarts() {
     wait_until_ready(&cluster);
     let shared = ("/rate", key.as_str());
     let local = ("/local", key.as_str());
-    (0..3).for_each(|index| use_up(&cluster, index, shared, 5));
+    for index in 0..3 {
+        use_up(&cluster, index, shared, 5);
+    }
     assert_eq!(admits(&cluster, 0, local, 20), 20);
 
     // Nobody is left to ask, so each node reads its own counts.
@@ -251,7 +255,9 @@ fn long_rate_limits_survive_restarts() {
         .nodes
         .iter_mut()
         .for_each(|node| assert!(node.stop().success()));
-    cluster.nodes.iter_mut().for_each(|node| node.start());
+    for node in cluster.nodes.iter_mut() {
+        node.start();
+    }
     wait_until_ready(&cluster);
     assert_eq!(admits(&cluster, 0, local, 20), LIMIT - 20);
     assert_left(&cluster, shared, LIMIT - 15);
@@ -308,7 +314,9 @@ fn a_reset_applies_to_one_consumer_on_all_nodes_and_is_not_undone() {
             printed.contains("consumer acme") && printed.ends_with("reset 1 key\n"),
             "{printed}"
         );
-        (0..3).for_each(|index| use_up(&cluster, index, (path, &acme), 4));
+        for index in 0..3 {
+            use_up(&cluster, index, (path, &acme), 4);
+        }
     }
     until("only the new requests are committed", || {
         (usage(&cluster)["replicated"] == 12).then_some(())

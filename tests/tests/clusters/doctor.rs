@@ -274,13 +274,13 @@ fn a_slow_disk_a_lost_node_and_blocked_datagrams_are_found() {
     let mut batch = 0;
     until("the doctor finds the slow disk", || {
         batch += 1;
-        (0..20).for_each(|number| {
+        for number in 0..20 {
             drop(
                 cluster
                     .admin(0)
                     .put_route(&format!("r{batch}-{number}"), "10s"),
             )
-        });
+        }
         preload.set_sync_time(Duration::ZERO);
         subjects("DiskSlow").pop()
     });

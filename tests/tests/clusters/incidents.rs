@@ -104,7 +104,9 @@ fn simultaneous_incidents_each_have_their_own_cause() {
         &["/shop", "/old", "/pay", "/half", "/wp-login.php"],
     );
     // These requests are the baseline.
-    (0..150).for_each(|_| respond(&payments, "200 OK"));
+    for _ in 0..150 {
+        respond(&payments, "200 OK");
+    }
     drop(payments);
 
     let change = |line: &str| gwctl.json(line)["revision"].clone();

@@ -152,7 +152,9 @@ fn isolated_nodes_serve_clients_and_reject_writes() {
     let origin = Origin::start();
     cluster.route_to(&origin, 0);
     let load = Load::start(&cluster.proxies(&[0, 1, 2]), 2, 600, "/load");
-    (0..3).for_each(|index| cluster.isolate(index));
+    for index in 0..3 {
+        cluster.isolate(index);
+    }
     let mut refused: [Written; 3] = Default::default();
     for (index, written) in refused.iter_mut().enumerate() {
         assert_writes_fail(&cluster, written, index);

@@ -74,12 +74,16 @@ fn wait_until_connected(cluster: &Cluster, index: usize) {
 fn usage_is_shared_and_survives_a_restart_of_all_nodes() {
     let mut cluster = Cluster::form(3);
     apply_quota(&cluster, QUOTA);
-    (0..3).for_each(|index| wait_until_connected(&cluster, index));
+    for index in 0..3 {
+        wait_until_connected(&cluster, index);
+    }
     for index in 0..3 {
         assert_eq!(admits(&cluster, index, "a", 10), 10);
     }
     assert_eq!(admits(&cluster, 1, "b", 5), 5);
-    (0..3).for_each(|index| wait_for_usage(&cluster, index, "a", 30));
+    for index in 0..3 {
+        wait_for_usage(&cluster, index, "a", 30);
+    }
     let shown = usage(&cluster, 1, "a").expect("the tenant has a usage");
     assert_eq!(
         (&shown["requests"], &shown["used"]),
@@ -93,7 +97,9 @@ fn usage_is_shared_and_survives_a_restart_of_all_nodes() {
     wait_for_usage(&cluster, 2, "a", 30);
     wait_until_connected(&cluster, 2);
     assert_eq!(admits(&cluster, 2, "a", 10), 10);
-    (0..3).for_each(|index| wait_for_usage(&cluster, index, "a", 40));
+    for index in 0..3 {
+        wait_for_usage(&cluster, index, "a", 40);
+    }
     // All nodes restart. One of them shuts down gracefully, and so reports its last requests.
     assert_eq!(admits(&cluster, 0, "b", 7), 7);
     cluster.nodes[0].stop();
@@ -101,9 +107,15 @@ fn usage_is_shared_and_survives_a_restart_of_all_nodes() {
         wait_for_usage(&cluster, index, "b", 12);
         cluster.nodes[index].kill();
     }
-    (0..3).for_each(|index| cluster.nodes[index].start());
-    (0..3).for_each(|index| wait_for_usage(&cluster, index, "a", 40));
-    (0..3).for_each(|index| wait_until_connected(&cluster, index));
+    for index in 0..3 {
+        cluster.nodes[index].start();
+    }
+    for index in 0..3 {
+        wait_for_usage(&cluster, index, "a", 40);
+    }
+    for index in 0..3 {
+        wait_until_connected(&cluster, index);
+    }
     let mut left = 0;
     let mut refused = 0;
     until("all nodes reject requests", || {
@@ -145,7 +157,9 @@ fn usage_is_shared_and_survives_a_restart_of_all_nodes() {
 fn the_others_report_the_usage_of_a_dead_node() {
     let mut cluster = Cluster::form(3);
     apply_quota(&cluster, QUOTA);
-    (0..3).for_each(|index| wait_until_connected(&cluster, index));
+    for index in 0..3 {
+        wait_until_connected(&cluster, index);
+    }
     let admitted = admits(&cluster, 2, "a", 2 * QUOTA);
     until("another node knows that the quota is used up", || {
         (admits(&cluster, 0, "a", 1) == 0).then_some(())
@@ -183,7 +197,9 @@ fn a_refunded_request_never_uses_up_the_quota_at_another_node() {
         "/v1/apply?wait=all",
         &json!({"document": document.to_string()}),
     );
-    (0..3).for_each(|index| wait_until_connected(&cluster, index));
+    for index in 0..3 {
+        wait_until_connected(&cluster, index);
+    }
 
     for node in cluster.nodes.iter().cycle().take(60) {
         let answer = http::get(node.proxy, "/", &[]).expect("the node responds");

@@ -151,7 +151,9 @@ fn check_empty_answers_are_held(site: &Site, api: &ApiServer) {
     site.wait_for_targets("brief", &[]);
     site.wait_for_targets("orders", &both);
     // One of these requests tries the address at which nothing listens.
-    (0..40).for_each(|_| drop(site.statuses("orders.example")));
+    for _ in 0..40 {
+        drop(site.statuses("orders.example"));
+    }
     site.wait_for_targets("orders", &both[..1]);
     site.assert_served_by("orders.example", &[&pod]);
 
@@ -237,7 +239,9 @@ fn replace_pods(site: &Site, api: &ApiServer, consul: &Consul, old: &[Origin]) -
     addresses
         .iter()
         .for_each(|address| consul.register("billing", *address, &["v2", "eu"], "passing"));
-    old.iter().for_each(|pod| consul.deregister(pod.address));
+    for pod in old.iter() {
+        consul.deregister(pod.address);
+    }
     let states: Vec<_> = addresses
         .iter()
         .map(|address| (*address, "in_use"))
@@ -283,13 +287,17 @@ fn check_start_without_registries(site: &mut Site, pods: &[Origin]) {
             },
         );
     }
-    site.cluster.nodes.iter_mut().for_each(|node| node.kill());
+    for node in site.cluster.nodes.iter_mut() {
+        node.kill();
+    }
     let files = STORED_TARGETS.map(|name| site.cluster.nodes[2].data.join(name));
     files
         .iter()
         .filter(|file| file.exists())
         .for_each(|file| fs::remove_file(file).unwrap());
-    site.cluster.nodes.iter_mut().for_each(|node| node.start());
+    for node in site.cluster.nodes.iter_mut() {
+        node.start();
+    }
     for node in &site.cluster.nodes {
         until("the node is ready", || node.admin.is_ready().then_some(()));
         for url in ["orders.example", "billing.example"] {
@@ -316,9 +324,13 @@ fn no_request_fails_when_pods_change_or_nodes_start_without_registries() {
             add_registries(&site, &api, &consul, [relays[0].address, relays[1].address]);
             let pods = check_replacements(&site, &api, &consul);
 
-            relays.iter().for_each(|relay| relay.reset(Mode::Cut));
+            for relay in relays.iter() {
+                relay.reset(Mode::Cut);
+            }
             check_start_without_registries(&mut site, &pods);
-            relays.iter().for_each(|relay| relay.reset(Mode::Forward));
+            for relay in relays.iter() {
+                relay.reset(Mode::Forward);
+            }
             replace_pods(&site, &api, &consul, &pods);
         },
     );

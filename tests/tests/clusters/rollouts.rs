@@ -223,7 +223,9 @@ impl Shop {
     }
 
     fn wait_until_all_serve(&self, response: &str) {
-        (0..self.cluster.nodes.len()).for_each(|index| self.wait_until_serves(index, response));
+        for index in 0..self.cluster.nodes.len() {
+            self.wait_until_serves(index, response);
+        }
     }
 
     /// Waits until all nodes are ready, and see each other as healthy.

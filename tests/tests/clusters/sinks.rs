@@ -136,7 +136,9 @@ fn the_next_leader_sends_the_audit_records_of_an_outage_and_no_earlier_ones() {
         });
     };
     let first = cluster.leader();
-    (0..120).for_each(|number| change(&cluster, first, &format!("r{number}")));
+    for number in 0..120 {
+        change(&cluster, first, &format!("r{number}"));
+    }
     cluster.nodes[first].kill();
     let second = cluster.leader_among(&cluster.others(first));
     let received = audit_receiver(address);

@@ -198,7 +198,9 @@ fn a_burst_on_all_nodes_keeps_to_the_budget() {
 
 fn refunds_reach_all_nodes_and_survive_a_restart(fields: &Value) {
     let mut budget = Budget::start(fields);
-    (0..3).for_each(|turn| assert!(send(budget.proxy(turn), "a", 10)));
+    for turn in 0..3 {
+        assert!(send(budget.proxy(turn), "a", 10));
+    }
     budget.wait_for_usage("a", 30);
 
     // An open reservation counts, but is not in the Raft log.
@@ -217,8 +219,12 @@ fn refunds_reach_all_nodes_and_survive_a_restart(fields: &Value) {
 
     assert!(send(budget.proxy(2), "a", RESERVED + 100));
     budget.wait_for_usage("a", RESERVED + 135);
-    (0..3).for_each(|index| budget.cluster.nodes[index].kill());
-    (0..3).for_each(|index| budget.cluster.nodes[index].start());
+    for index in 0..3 {
+        budget.cluster.nodes[index].kill();
+    }
+    for index in 0..3 {
+        budget.cluster.nodes[index].start();
+    }
     budget.wait_for_usage("a", RESERVED + 135);
     budget.wait_until_connected();
     assert!(send(budget.proxy(0), "a", 1));

@@ -54,7 +54,9 @@ fn every_request_is_counted_once_and_any_node_knows_it() {
         &json!({"document": document.to_string()}),
     );
     for (at, proxy) in cluster.proxies(&[0, 1, 2]).into_iter().enumerate() {
-        (0..=at).for_each(|_| assert_eq!(http::get(proxy, "/orders/1", &[]).unwrap().status, 200));
+        for _ in 0..=at {
+            assert_eq!(http::get(proxy, "/orders/1", &[]).unwrap().status, 200);
+        }
         assert!(http::get(proxy, "/broken", &[]).unwrap().status >= 500);
         assert_eq!(
             http::get(proxy, &format!("/users/{at}"), &[])
@@ -159,7 +161,9 @@ fn the_numbers_outlive_the_nodes_that_have_counted_them() {
     cluster.route_to(&origin, 0);
     let ids: Vec<u64> = (0..3).map(|index| cluster.admin(index).id()).collect();
     for (at, proxy) in cluster.proxies(&[0, 1, 2]).into_iter().enumerate() {
-        (0..=at).for_each(|_| assert_eq!(http::get(proxy, "/", &[]).unwrap().status, 200));
+        for _ in 0..=at {
+            assert_eq!(http::get(proxy, "/", &[]).unwrap().status, 200);
+        }
     }
     let expected: Vec<(String, u64)> = (0..3)
         .rev()

@@ -140,7 +140,9 @@ fn each_problem_arrives_once_while_the_leader_and_the_quorum_are_lost() {
         cluster.nodes[index].kill();
         keys.push(format!("NodeDown/{}", ids[index]));
     }
-    keys.iter().for_each(|key| receiver.wait_for(key, "found"));
+    for key in keys.iter() {
+        receiver.wait_for(key, "found");
+    }
     for key in &keys {
         assert_eq!(receiver.count(key, "found"), 1, "{key}");
     }

@@ -40,7 +40,9 @@ fn change_headers(config: &Node, message: &str, headers: &mut Headers) -> BTreeS
         let mut values = BTreeMap::new();
         for (name, value) in pairs(config, verb, "headers") {
             match template::translate(&value) {
-                Some(expression) => drop(values.insert(name, expression)),
+                Some(expression) => {
+                    values.insert(name, expression);
+                }
                 None => unknown.extend([name]),
             }
         }

@@ -291,7 +291,9 @@ impl<'n> Nginx<'n> {
             }
             match super::value::translate_header(&value, scope) {
                 Some(text) if text.is_empty() => rule.treatment.request.remove.push(name),
-                Some(text) => drop(rule.treatment.request.set.insert(name, text)),
+                Some(text) => {
+                    rule.treatment.request.set.insert(name, text);
+                }
                 None if FORWARDING_HEADERS.contains(&name.as_str()) => {
                     let text = format!(
                         "`{}` is left out: targets get the gateway's own value in `{name}`, and not `{value}`",

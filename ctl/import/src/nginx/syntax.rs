@@ -81,7 +81,9 @@ impl Lexer<'_> {
             match self.rest.peek() {
                 None => return Ok(None),
                 Some('#') => while self.next().is_some_and(|char| char != '\n') {},
-                Some(char) if char.is_whitespace() => drop(self.next()),
+                Some(char) if char.is_whitespace() => {
+                    self.next();
+                }
                 Some(_) => break,
             }
         }

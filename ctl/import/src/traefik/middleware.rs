@@ -75,9 +75,9 @@ impl Traefik<'_> {
             }
             _ => by,
         };
-        source
-            .into_iter()
-            .for_each(|source| self.report_options(source, &[IP_STRATEGY], rule));
+        for source in source {
+            self.report_options(source, &[IP_STRATEGY], rule);
+        }
         let name = format!("{}-{name}", rule.name);
         self.output.attach(rule, &name, policy, &config.position);
     }
@@ -264,11 +264,11 @@ impl Traefik<'_> {
                 match value.as_text().unwrap_or_default() {
                     "" => headers.remove.push(name.to_owned()),
                     host if name == "host" => treatment.host = Some(host.to_ascii_lowercase()),
-                    value => drop(
+                    value => {
                         headers
                             .set
-                            .insert(name.to_owned(), model::template::escape(value)),
-                    ),
+                            .insert(name.to_owned(), model::template::escape(value));
+                    }
                 }
             }
         }

@@ -270,7 +270,9 @@ impl State {
                 self.is_typing = false;
             }
             Key::Char('\n') => self.is_typing = false,
-            Key::Backspace => drop(self.filter.pop()),
+            Key::Backspace => {
+                self.filter.pop();
+            }
             Key::Char(letter) if !letter.is_control() && self.filter.len() < FILTER_BYTES_MAX => {
                 self.filter.push(letter);
             }

@@ -88,8 +88,9 @@ impl Month {
             &report,
             &client.node_names().await.with_former(&report.former),
         );
-        gaps.iter()
-            .for_each(|gap| output::note(&format!("Warning: {gap}")));
+        for gap in gaps.iter() {
+            output::note(&format!("Warning: {gap}"));
+        }
         if gaps.is_empty() {
             Ok(())
         } else {

@@ -223,11 +223,11 @@ mod tests {
             (&["10.0.0.3, 10.0.0.2"], "10.0.0.3", true),
         ] {
             let mut headers = HeaderMap::new();
-            lines.iter().for_each(|line| {
+            for line in lines.iter() {
                 headers
                     .try_append(X_FORWARDED_FOR, HeaderValue::from_static(line))
                     .unwrap();
-            });
+            }
             let client = ClientAddress::behind(proxy, &headers, &trusted);
             let want = (nearest.parse().unwrap(), is_exact);
             assert_eq!((client.nearest, client.is_exact), want, "{lines:?}");

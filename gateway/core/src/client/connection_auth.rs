@@ -170,7 +170,9 @@ mod tests {
     fn a_client_connection_keeps_its_latest_logins() {
         let logins = Logins::default();
         assert!(logins.is_empty());
-        (0..20).chain([15]).for_each(|target| logins.add(target));
+        for target in (0..20).chain([15]) {
+            logins.add(target);
+        }
         assert!(logins.has(15) && logins.has(12) && !logins.has(11));
         assert_eq!(logins.targets.borrow().last(), Some(&15));
         let [one, two] = [1, 2].map(|last| IpAddr::from([192, 0, 2, last]));

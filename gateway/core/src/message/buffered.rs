@@ -121,7 +121,9 @@ fn append(buffer: &mut Vec<u8>, parts: [Bytes; 2], announced: Option<u64>, bytes
         };
         buffer.reserve_exact(wanted.min(bytes_max).max(needed) - buffer.len());
     }
-    parts.iter().for_each(|part| buffer.extend_from_slice(part));
+    for part in parts.iter() {
+        buffer.extend_from_slice(part);
+    }
 }
 
 impl<B> Buffered<B> {

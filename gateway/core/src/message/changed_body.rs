@@ -206,8 +206,12 @@ pub fn map_tags(
     }
     let mapped: Vec<String> = tags.into_iter().filter_map(&mut map).collect();
     match HeaderValue::try_from(mapped.join(", ")) {
-        Ok(value) if !mapped.is_empty() => drop(headers.insert(name, value)),
-        _ => drop(headers.remove(name)),
+        Ok(value) if !mapped.is_empty() => {
+            headers.insert(name, value);
+        }
+        _ => {
+            headers.remove(name);
+        }
     }
 }
 

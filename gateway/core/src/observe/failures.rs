@@ -94,7 +94,9 @@ impl FailureRecorder {
         let Some(mut store) = self.to.0.try_lock() else {
             return;
         };
-        pending.drain(..).for_each(|failure| store.add(failure));
+        for failure in pending.drain(..) {
+            store.add(failure);
+        }
     }
 }
 
@@ -269,7 +271,9 @@ mod tests {
     fn a_worker_does_not_wait_for_a_reader() {
         let recorder = FailureRecorder::new(Arc::default());
         let reading = recorder.to.0.lock();
-        (0..2 * PENDING_MAX).for_each(|_| send(&recorder, ["a", "", ""], (500, None, 0)));
+        for _ in 0..2 * PENDING_MAX {
+            send(&recorder, ["a", "", ""], (500, None, 0));
+        }
         assert_eq!(recorder.pending.borrow().len(), PENDING_MAX);
         drop(reading);
         assert_eq!(ids(&recorder, r#"{"limit": 2}"#), "aa");

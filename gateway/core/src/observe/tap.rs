@@ -233,7 +233,9 @@ impl Taps {
     /// Gives a finished request to the taps that want it.
     pub fn record(&self, line: &Line<'_>) {
         if self.is_active() {
-            self.all.load().iter().for_each(|tap| tap.record(line));
+            for tap in self.all.load().iter() {
+                tap.record(line);
+            }
         }
     }
 }

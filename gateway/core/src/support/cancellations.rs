@@ -137,7 +137,9 @@ mod tests {
         assert_eq!(spent(&allowance, 1_000), 50);
         assert!(allowance.may_be_cancelled());
         assert_eq!(spent(&allowance, 2_050), 10);
-        (0..7).for_each(|_| allowance.earn());
+        for _ in 0..7 {
+            allowance.earn();
+        }
         assert_eq!(spent(&allowance, 2_050), 7);
         assert_eq!(
             spent(&allowance, 2_100),

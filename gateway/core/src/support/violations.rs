@@ -31,8 +31,9 @@ impl Violations {
 
     /// Adds several violations.
     pub fn extend(&mut self, more: Vec<Violation>) {
-        more.into_iter()
-            .for_each(|Violation { path, message }| self.add(path, message));
+        for Violation { path, message } in more {
+            self.add(path, message);
+        }
     }
 
     /// Returns the number of violations.

@@ -110,7 +110,9 @@ impl Certificates {
                 .get(key)
                 .and_then(|candidates| without(candidates, name))
             {
-                Some(left) => drop(map.insert(key.into(), left)),
+                Some(left) => {
+                    map.insert(key.into(), left);
+                }
                 None => {
                     map.remove(key);
                     let lost = LostHost {

@@ -33,7 +33,9 @@ impl<T, E: fmt::Display> FromIterator<(NodeId, Result<T, E>)> for Answers<T> {
         let mut silent = Vec::new();
         for (node, result) in results {
             match result {
-                Ok(answer) => drop(answers.insert(node, answer)),
+                Ok(answer) => {
+                    answers.insert(node, answer);
+                }
                 Err(reason) => {
                     tracing::debug!(%node, %reason, "a member has not answered a query");
                     silent.push(node);

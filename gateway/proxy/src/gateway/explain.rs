@@ -95,7 +95,9 @@ pub(super) fn explain(
             .policies
             .iter_mut()
             .filter_map(|policy| policy.why.as_mut());
-        reasons.for_each(|why| *why = credential::hide_in_urls(why));
+        for why in reasons {
+            *why = credential::hide_in_urls(why);
+        }
     }
     explanation
 }

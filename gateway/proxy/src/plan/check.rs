@@ -65,9 +65,9 @@ pub fn check_applied(
             );
             continue;
         }
-        catalog.iter().for_each(|policy_type| {
+        for policy_type in catalog.iter() {
             (policy_type.check_object)(*kind, name, after, &mut violations)
-        });
+        }
         match kind {
             Kind::Upstream => check_upstream(after, name, &mut violations),
             Kind::Policy => policies.extend([name]),
@@ -114,9 +114,9 @@ pub fn check_applied(
             | Kind::Sso => {}
         }
     }
-    policies
-        .into_iter()
-        .for_each(|name| check_policy(catalog, after, name, &mut violations));
+    for name in policies {
+        check_policy(catalog, after, name, &mut violations);
+    }
     violations.extend(review_policies(catalog, config, after, &change.ops));
     if has_changed_sinks {
         // Headers of sinks can contain secrets.

@@ -340,10 +340,12 @@ impl Plan {
                 Diff::Removed(name, old) => (name, Some(old), None),
                 Diff::Put(name, old, new) => (name, old, Some(new)),
             };
-            old.into_iter()
-                .for_each(|old| self.revocations.remove(name, &old.spec));
-            new.into_iter()
-                .for_each(|new| self.revocations.insert(name, &new.spec));
+            for old in old {
+                self.revocations.remove(name, &old.spec);
+            }
+            for new in new {
+                self.revocations.insert(name, &new.spec);
+            }
         }
     }
 
@@ -488,7 +490,9 @@ impl Plan {
         for item in self.config.certificates.diff(&config.certificates) {
             match item {
                 Diff::Removed(name, _) => self.certificates.remove(name),
-                Diff::Put(name, ..) => drop(renewed.insert(name.clone())),
+                Diff::Put(name, ..) => {
+                    renewed.insert(name.clone());
+                }
             }
         }
         // A compiled certificate contains the secret of its session tickets.

@@ -142,15 +142,17 @@ mod tests {
     #[test]
     fn keys_of_one_bucket_change_independently_and_keep_their_last_use() {
         let mut old = Config::default();
-        (1..=3).for_each(|number| put(&mut old, number, 1));
+        for number in 1..=3 {
+            put(&mut old, number, 1);
+        }
         let mut known = KnownKeys::new(RandomState::new());
         known.update(&Keys::default(), &old.keys);
-        (1..=3).for_each(|number| {
+        for number in 1..=3 {
             known
                 .get(&digest(number))
                 .unwrap()
                 .record_use(number.into())
-        });
+        }
 
         let mut new = old.clone();
         new.remove(Kind::Key, &Name::new("k1").unwrap());

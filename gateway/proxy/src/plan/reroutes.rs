@@ -83,7 +83,9 @@ impl Plan {
                 tally.add(request, is_real);
             }
         };
-        requests.iter().for_each(|request| compare(request, true));
+        for request in requests.iter() {
+            compare(request, true);
+        }
         invented::for_each(before, after, |request| compare(request, false));
 
         let total: f64 = requests.iter().map(RecentRequest::weight).sum();

@@ -293,8 +293,9 @@ mod tests {
 
     fn routes(all: &[(&str, &str)]) -> TcpRoutes {
         let mut routes = TcpRoutes::new(RandomState::new());
-        all.iter()
-            .for_each(|(name, spec)| routes.insert(&compiled(name, spec)));
+        for (name, spec) in all.iter() {
+            routes.insert(&compiled(name, spec));
+        }
         routes
     }
 

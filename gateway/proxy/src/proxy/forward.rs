@@ -346,8 +346,9 @@ impl Flow<'_> {
         let (mut head, body) = response.into_parts();
         clean_head(&mut head, version);
         if has_secrets {
-            self.added_secrets(route)
-                .for_each(|added| added.remove_from_urls(&mut head.headers));
+            for added in self.added_secrets(route) {
+                added.remove_from_urls(&mut head.headers);
+            }
         }
         if public_urls::may_need_rewrite(head.status, public_urls) {
             let headers = &mut head.headers;

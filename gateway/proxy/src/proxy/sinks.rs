@@ -78,7 +78,9 @@ impl Buffer {
 impl Buffers {
     fn flush(&mut self) {
         for (sink, buffers) in self.sinks.iter().zip(&mut self.buffers) {
-            buffers.iter_mut().for_each(|buffer| buffer.flush(sink));
+            for buffer in buffers.iter_mut() {
+                buffer.flush(sink);
+            }
         }
     }
 

@@ -56,8 +56,9 @@ fn trailers(status: &str, text: &str, more: Option<&HeaderValue>) -> Frame<Bytes
     let mut trailers = HeaderMap::new();
     trailers.insert("grpc-status", HeaderValue::try_from(status).unwrap());
     trailers.insert("grpc-message", HeaderValue::try_from(text).unwrap());
-    more.into_iter()
-        .for_each(|value| drop(trailers.insert("x-trailing-bin", value.clone())));
+    if let Some(value) = more {
+        trailers.insert("x-trailing-bin", value.clone());
+    }
     Frame::trailers(trailers)
 }
 
@@ -249,9 +250,9 @@ async fn call_method(
     messages: Vec<Frame<Bytes>>,
 ) -> (HeaderMap, Vec<Bytes>, HeaderMap) {
     let (parts, request) = call(method, headers);
-    messages
-        .into_iter()
-        .for_each(|message| parts.send(message).unwrap());
+    for message in messages {
+        parts.send(message).unwrap();
+    }
     drop(parts);
     let response = with_timeout(sender.send_request(request)).await.unwrap();
     assert_eq!(response.status(), 200);

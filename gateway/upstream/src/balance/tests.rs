@@ -458,7 +458,9 @@ fn lower_priorities_take_over_what_the_first_can_t_handle() {
     let first = |upstream: &CompiledUpstream| counts(upstream, 10_000)[..4].iter().sum::<usize>();
     let with = |ejected: usize| {
         let upstream = compiled(json!({"balance": "random", "targets": targets}));
-        (0..ejected).for_each(|at| eject(&upstream, at));
+        for at in 0..ejected {
+            eject(&upstream, at);
+        }
         first(&upstream)
     };
     assert_eq!((with(0), with(1)), (10_000, 10_000));
@@ -472,7 +474,9 @@ fn lower_priorities_take_over_what_the_first_can_t_handle() {
 fn in_panic_mode_unavailable_endpoints_get_requests() {
     let with = |ejected: usize| {
         let upstream = compiled(json!({"panic_percent": 50, "targets": targets(0..4)}));
-        (0..ejected).for_each(|at| eject(&upstream, at));
+        for at in 0..ejected {
+            eject(&upstream, at);
+        }
         counts(&upstream, 400)
     };
     assert_eq!(with(2), [0, 0, 200, 200]);

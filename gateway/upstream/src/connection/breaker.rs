@@ -121,7 +121,9 @@ impl<'a> WaitingGuard<'a> {
             .waiting
             .fetch_update(Relaxed, Relaxed, more)
             .ok()?;
-        here.into_iter().for_each(|here| here.set(here.get() + 1));
+        for here in here {
+            here.set(here.get() + 1);
+        }
         Some(Self { connections, here })
     }
 }
@@ -129,9 +131,9 @@ impl<'a> WaitingGuard<'a> {
 impl Drop for WaitingGuard<'_> {
     fn drop(&mut self) {
         self.connections.waiting.fetch_sub(1, Relaxed);
-        self.here
-            .into_iter()
-            .for_each(|here| here.set(here.get() - 1));
+        for here in self.here {
+            here.set(here.get() - 1);
+        }
     }
 }
 

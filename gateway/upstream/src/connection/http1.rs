@@ -548,7 +548,9 @@ mod tests {
             };
             let connection = Http1Connection::new(io, None, None, Duration::ZERO);
             let (sender, mut receiver) = tokio::sync::mpsc::unbounded_channel();
-            (0..10_000).for_each(|number| sender.send(number).unwrap());
+            for number in 0..10_000 {
+                sender.send(number).unwrap();
+            }
             let quiet = std::future::poll_fn(|cx| {
                 // Uses up the task's cooperative budget, so that tokio reports all sockets as
                 // pending.

@@ -355,9 +355,9 @@ mod tests {
         let reservations = [None, Some(login.clone()), Some(for_host("a"))];
         let (links, _targets): (Vec<_>, Vec<_>) =
             reservations.iter().cloned().map(connection).unzip();
-        links
-            .into_iter()
-            .for_each(|connection| pool.put(connection));
+        for connection in links {
+            pool.put(connection);
+        }
         let other = Reservation {
             login: Some(Logins::default().owner(CLIENT)),
             ..Reservation::default()

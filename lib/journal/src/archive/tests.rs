@@ -53,7 +53,9 @@ fn segments(folder: &Path) -> Vec<PathBuf> {
 fn records_are_found_by_their_time_after_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let mut archive = open(dir.path());
-    (0..60).for_each(|time_s| archive.append(0, time_s, &record(time_s)).unwrap());
+    for time_s in 0..60 {
+        archive.append(0, time_s, &record(time_s)).unwrap();
+    }
     // The last day arrives late.
     [1_000, 1_300, 1_200]
         .iter()
@@ -71,9 +73,13 @@ fn records_are_found_by_their_time_after_a_restart() {
 fn a_late_record_is_found_behind_a_newer_segment() {
     let dir = tempfile::tempdir().unwrap();
     let mut archive = open(dir.path());
-    (0..40).for_each(|day| archive.append(1, 100 * day, &record(100 * day)).unwrap());
+    for day in 0..40 {
+        archive.append(1, 100 * day, &record(100 * day)).unwrap();
+    }
     archive.append(1, 3_850, &record(3_850)).unwrap();
-    (40..50).for_each(|day| archive.append(1, 100 * day, &record(100 * day)).unwrap());
+    for day in 40..50 {
+        archive.append(1, 100 * day, &record(100 * day)).unwrap();
+    }
     assert_eq!(times(&archive, 1, 3_801..3_900), [3_850]);
 }
 
@@ -128,7 +134,9 @@ fn if_the_archive_is_full_the_oldest_records_of_the_first_series_are_deleted() {
     );
     assert_eq!(times(&archive, 1, 0..1_000).len(), 50);
     // Then the days fill the archive, but each series keeps its newest segment.
-    (1_000..2_000).for_each(|time_s| archive.append(1, time_s, &record(time_s)).unwrap());
+    for time_s in 1_000..2_000 {
+        archive.append(1, time_s, &record(time_s)).unwrap();
+    }
     assert!(times(&archive, 0, 0..1_000).contains(&999) && archive.bytes() <= BYTES_MAX);
     let refused = archive
         .append(0, 1_000, &vec![0; usize::try_from(BYTES_MAX / 16).unwrap()])
@@ -140,7 +148,9 @@ fn if_the_archive_is_full_the_oldest_records_of_the_first_series_are_deleted() {
 fn expired_records_are_deleted() {
     let dir = tempfile::tempdir().unwrap();
     let mut archive = open(dir.path());
-    (0..60).for_each(|time_s| archive.append(0, time_s, &record(time_s)).unwrap());
+    for time_s in 0..60 {
+        archive.append(0, time_s, &record(time_s)).unwrap();
+    }
     archive.append(0, 20_000, &record(20_000)).unwrap();
     assert_eq!(
         times(&archive, 0, 0..60).len(),
@@ -157,7 +167,9 @@ fn expired_records_are_deleted() {
 fn damage_costs_only_the_records_behind_it_in_the_same_segment() {
     let dir = tempfile::tempdir().unwrap();
     let mut archive = open(dir.path());
-    (0..30).for_each(|time_s| archive.append(0, time_s, &record(time_s)).unwrap());
+    for time_s in 0..30 {
+        archive.append(0, time_s, &record(time_s)).unwrap();
+    }
     let damaged = segments(&dir.path().join("minutes")).remove(1);
     let mut bytes = fs::read(&damaged).unwrap();
     let middle = bytes.len() / 2;

@@ -251,7 +251,9 @@ impl OpenFile for EncryptedFile {
         self.stored.write_at(&stored, tail.position)?;
         *tail = next;
         let mut index = self.index.lock();
-        extents.into_iter().for_each(|extent| index.add(extent));
+        for extent in extents {
+            index.add(extent);
+        }
         Ok(())
     }
 

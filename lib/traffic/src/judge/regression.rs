@@ -34,7 +34,9 @@ impl Regression {
     #[must_use]
     pub fn find(series: &Responses, now_s: u64, earlier: &[Range<u64>]) -> Option<Self> {
         let mut ended = series.during(&(0..now_s / SLICE_S * SLICE_S));
-        earlier.iter().for_each(|times_s| ended.remove(times_s));
+        for times_s in earlier.iter() {
+            ended.remove(times_s);
+        }
         let windows = WINDOWS
             .into_iter()
             .filter_map(|window| ended.last_periods(window));

@@ -117,9 +117,9 @@ pub fn compare_stored(before: (&Counts, u64), after: (&Counts, u64)) -> BTreeMap
     let judge = |(route, responses): (&&str, &Responses)| {
         let mut baseline = responses.clone();
         if !new.contains_key(route) {
-            old.get(NONE)
-                .into_iter()
-                .for_each(|unrouted| baseline.merge(unrouted));
+            for unrouted in old.get(NONE) {
+                baseline.merge(unrouted);
+            }
         }
         let candidate = new.get(route).or(new.get(NONE))?;
         let harms = compare(

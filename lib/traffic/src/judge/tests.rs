@@ -117,7 +117,9 @@ impl Route {
                     policy,
                     ..load.record(recorder.route_id(ROUTE), consumer)
                 };
-                (0..load.count).for_each(|_| recorder.record(recorder.epoch(), record));
+                for _ in 0..load.count {
+                    recorder.record(recorder.epoch(), record);
+                }
             }
             self.history.add(self.now_s, Some(&recorder.take()));
             self.now_s += 1;
@@ -328,7 +330,9 @@ fn stored(seconds: u32, loads: &[Load]) -> Counts {
             }),
             0,
         );
-        (0..load.count * seconds).for_each(|_| counts.count(&record));
+        for _ in 0..load.count * seconds {
+            counts.count(&record);
+        }
     }
     counts
 }

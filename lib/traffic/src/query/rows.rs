@@ -31,7 +31,9 @@ fn passes(filter: Option<&str>, name: &str) -> bool {
 /// Adds up the rows that have the same key.
 fn add_up<'a, K: Ord>(rows: impl Iterator<Item = (K, &'a Timed)>) -> BTreeMap<K, Timed> {
     let mut sums = BTreeMap::<K, Timed>::new();
-    rows.for_each(|(key, row)| sums.entry(key).or_default().merge(row));
+    for (key, row) in rows {
+        sums.entry(key).or_default().merge(row);
+    }
     sums
 }
 
@@ -242,7 +244,9 @@ impl Query {
             self.route.is_some() || self.consumer.is_some() || self.upstream.is_some();
         let rows = nodes.iter().map(|(name, summaries)| {
             let mut counts = Counts::default();
-            summaries.iter().for_each(|summary| counts.add(summary));
+            for summary in summaries.iter() {
+                counts.add(summary);
+            }
             let mut selected = self.select(&counts);
             if !is_filtered {
                 selected.times = counts.totals.response_times;

@@ -31,7 +31,9 @@ impl FrequentColumns {
     fn new(frequent: &Frequent) -> Self {
         let (rows, others) = frequent.top(NAMES_MAX);
         let mut names = StringColumn::default();
-        rows.iter().for_each(|(name, _)| names.push(name));
+        for (name, _) in rows.iter() {
+            names.push(name);
+        }
         Self {
             names,
             requests: rows.iter().map(|(_, requests)| *requests).collect(),

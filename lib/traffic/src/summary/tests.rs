@@ -36,7 +36,9 @@ fn counts() -> Counts {
 /// Uses a summary in all ways. It may have any content, but must not panic.
 fn use_summary(summary: &Summary) {
     let mut sum = Sum::default();
-    (0..2).for_each(|_| sum.add("one", summary));
+    for _ in 0..2 {
+        sum.add("one", summary);
+    }
     for by in [
         By::Route,
         By::RouteConsumer,

@@ -155,13 +155,13 @@ fn beyond_the_limit_the_quietest_consumers_count_as_others_of_their_route() {
                 0..100 => 3,
                 _ => 1,
             };
-            (0..requests).for_each(|_| {
+            for _ in 0..requests {
                 counts.count(&Record {
                     route,
                     consumer,
                     ..Record::default()
                 })
-            });
+            }
         }
     }
     let mut sum = traffic::Sum::default();

@@ -76,7 +76,9 @@ impl World {
             in_flight: Vec::new(),
             random: seed,
         };
-        (1..=nodes).for_each(|id| world.start(id));
+        for id in 1..=nodes {
+            world.start(id);
+        }
         world
     }
 
@@ -152,7 +154,9 @@ impl World {
     }
 
     pub(super) fn run(&mut self, duration_ms: u64) {
-        (0..duration_ms / STEP_MS).for_each(|_| self.step());
+        for _ in 0..duration_ms / STEP_MS {
+            self.step();
+        }
     }
 
     /// Runs until the condition holds. Returns how long that took, at most a minute.
@@ -176,7 +180,9 @@ impl World {
         for (_, from, to, message) in self.in_flight.extract_if(.., is_due).collect::<Vec<_>>() {
             self.deliver(from, to, message);
         }
-        (1..=self.nodes.len() as u64).for_each(|id| self.run_node(id));
+        for id in 1..=self.nodes.len() as u64 {
+            self.run_node(id);
+        }
     }
 
     fn deliver(&mut self, from: NodeId, to: NodeId, message: Message) {

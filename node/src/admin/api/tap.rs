@@ -268,7 +268,9 @@ fn lines(
                     });
                 }
             }
-            Err(error) => drop(now_missing.insert(node, error.to_string())),
+            Err(error) => {
+                now_missing.insert(node, error.to_string());
+            }
         }
     }
     for (&node, reason) in now_missing

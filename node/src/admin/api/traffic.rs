@@ -173,7 +173,9 @@ fn select_node(
 /// Adds up the first span of all nodes, for a [`Query`].
 fn sum_by_node(answers: &BTreeMap<NodeId, Received>) -> Sum {
     let mut sum = Sum::default();
-    summaries(answers, 0).for_each(|(id, summary)| sum.add(&id.to_string(), summary));
+    for (id, summary) in summaries(answers, 0) {
+        sum.add(&id.to_string(), summary);
+    }
     sum
 }
 

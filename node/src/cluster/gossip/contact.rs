@@ -128,7 +128,9 @@ mod tests {
     #[test]
     fn on_a_good_link_a_silent_member_is_suspect_after_a_second_and_down_after_ten() {
         let mut contact = contact();
-        (0..100).for_each(|_| hear_after(&mut contact, INTERVAL));
+        for _ in 0..100 {
+            hear_after(&mut contact, INTERVAL);
+        }
         let health = |ms| contact.health(contact.at + Duration::from_millis(ms));
         let expected = [
             Health::Healthy,
@@ -162,7 +164,9 @@ mod tests {
         let mut contact = contact();
         hear_after(&mut contact, Duration::from_secs(3));
         assert_eq!(contact.timeout(), PEER_TIMEOUT_MAX);
-        (0..240).for_each(|_| hear_after(&mut contact, INTERVAL));
+        for _ in 0..240 {
+            hear_after(&mut contact, INTERVAL);
+        }
         assert_eq!(contact.timeout(), PEER_TIMEOUT);
     }
 

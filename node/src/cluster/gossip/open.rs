@@ -44,7 +44,9 @@ impl Opener {
             .senders
             .values_mut()
             .flat_map(|sender| &mut sender.inboxes);
-        inboxes.for_each(|inbox| inbox.keys.clear());
+        for inbox in inboxes {
+            inbox.keys.clear();
+        }
     }
 
     /// Stores the session that a member confirmed.

@@ -53,7 +53,9 @@ pub(in crate::doctor) async fn find_outliers(doctor: &Doctor, node: &Node, membe
     .await
     .answers;
     let mut sum = Sum::default();
-    summaries(&answers, 0).for_each(|(_, summary)| sum.add("", summary));
+    for (_, summary) in summaries(&answers, 0) {
+        sum.add("", summary);
+    }
     for incident in doctor
         .incidents
         .lock()

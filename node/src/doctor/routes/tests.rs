@@ -19,7 +19,7 @@ fn series(before: [u32; 3], after: [u32; 3]) -> Responses {
             (500, errors),
             (404, client_errors),
         ] {
-            (0..count).for_each(|_| {
+            for _ in 0..count {
                 recorder.record(
                     recorder.epoch(),
                     Record {
@@ -27,7 +27,7 @@ fn series(before: [u32; 3], after: [u32; 3]) -> Responses {
                         ..Record::default()
                     },
                 )
-            });
+            }
         }
         history.add(from_s, Some(&recorder.take()));
     }

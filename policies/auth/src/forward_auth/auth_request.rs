@@ -129,7 +129,9 @@ impl Service {
                 HeaderValue::try_from(client.to_string()),
             )),
             // Don't fall back to a proxy's address, which could be more privileged than the client.
-            None => drop(headers.remove(X_FORWARDED_FOR)),
+            None => {
+                headers.remove(X_FORWARDED_FOR);
+            }
         }
         Ok(request)
     }

@@ -92,7 +92,9 @@ impl Decisions {
                     let values = headers.get_all(name);
                     has_header |= values.iter().next().is_some();
                     add(&values.iter().count().to_le_bytes());
-                    values.iter().for_each(|value| add(value.as_bytes()));
+                    for value in values.iter() {
+                        add(value.as_bytes());
+                    }
                 }
                 KeyPart::Method => add(exchange.method.as_str().as_bytes()),
                 KeyPart::Path => {

@@ -97,7 +97,9 @@ impl ResponseHook for Invalidate {
             });
         let mut marks: SmallVec<[Mark; 3]> =
             SmallVec::from_iter([Mark::url(&self.host, &self.path)]);
-        named.for_each(|page| marks.extend(page.page()));
+        for page in named {
+            marks.extend(page.page());
+        }
         for mark in marks {
             self.cache.purges.add(mark, PurgeKind::Hard);
             // If the queue is full, the other nodes keep the page until it expires.

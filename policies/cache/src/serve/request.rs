@@ -96,7 +96,9 @@ impl Cache {
                 Ok(value) if !value.is_empty() => {
                     drop(exchange.headers.insert(header::ACCEPT_ENCODING, value))
                 }
-                _ => drop(exchange.headers.remove(header::ACCEPT_ENCODING)),
+                _ => {
+                    exchange.headers.remove(header::ACCEPT_ENCODING);
+                }
             }
         }
         let owners = &self.settings.owners;

@@ -176,7 +176,9 @@ impl Entry {
             let of_content = DIGEST_HEADERS
                 .into_iter()
                 .filter(|name| !matches!(name.as_str(), "repr-digest" | "digest"));
-            of_content.for_each(|name| drop(headers.remove(name)));
+            for name in of_content {
+                headers.remove(name);
+            }
         }
         let body = match body {
             Some(body) => body,

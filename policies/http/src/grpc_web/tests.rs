@@ -18,13 +18,13 @@ fn prepare_request(exchange: &mut Exchange<'_>, kind: &'static str, accept: Opti
     exchange
         .headers
         .insert("content-type", HeaderValue::from_static(kind));
-    accept.into_iter().for_each(|kind| {
+    if let Some(kind) = accept {
         drop(
             exchange
                 .headers
                 .insert("accept", HeaderValue::from_static(kind)),
         )
-    });
+    }
 }
 
 #[test]

@@ -13,7 +13,9 @@ fn reader(format: Format, memory: &Arc<Memory>) -> UsageReader {
 
 fn read<'c>(format: Format, chunks: impl IntoIterator<Item = &'c [u8]>) -> Usage {
     let mut reader = reader(format, &testkit::MEMORY);
-    chunks.into_iter().for_each(|chunk| reader.read(chunk));
+    for chunk in chunks {
+        reader.read(chunk);
+    }
     reader.finish()
 }
 
@@ -121,7 +123,9 @@ fn the_copy_is_limited_and_released() {
         for (budget, fitting) in [(usize::MAX, 16), (2 << 20, 2)] {
             let memory = Memory::new(budget);
             let mut reader = reader(format, &memory);
-            (0..fitting).for_each(|_| reader.read(&chunk));
+            for _ in 0..fitting {
+                reader.read(&chunk);
+            }
             assert_eq!(memory.used_bytes(), fitting << 20);
             reader.read(b" ");
             assert_eq!(memory.used_bytes(), 0);

@@ -260,7 +260,9 @@ fn convert_limit(schema: &mut Map<String, Value>, limit: &str, exclusive: &str) 
                 schema.insert(exclusive.to_owned(), limit);
             }
         }
-        Some(Value::Bool(false)) => drop(schema.remove(exclusive)),
+        Some(Value::Bool(false)) => {
+            schema.remove(exclusive);
+        }
         _ => {}
     }
 }

@@ -91,7 +91,9 @@ impl Shape {
                 .and_then(Value::as_array)
                 .into_iter()
                 .flatten();
-            schemas.for_each(|schema| self.add(schema, bundle, (levels, depth), left));
+            for schema in schemas {
+                self.add(schema, bundle, (levels, depth), left);
+            }
         }
         for branch in ["then", "else"]
             .into_iter()

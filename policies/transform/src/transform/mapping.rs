@@ -544,9 +544,11 @@ fn compile_edit(spec: EditSpec, scope: &Scope, path: &str, violations: &mut Viol
         let path = format!("{path}.set.{member}");
         match Program::compile(text, scope) {
             Ok(program) => add(path, edit.set(member, program)),
-            Err(problems) => problems
-                .into_iter()
-                .for_each(|problem| add(path.clone(), Err(problem))),
+            Err(problems) => {
+                for problem in problems {
+                    add(path.clone(), Err(problem));
+                }
+            }
         }
     }
     edit

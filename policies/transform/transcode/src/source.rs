@@ -70,7 +70,9 @@ pub(crate) fn parse(sources: &[(&str, &str)]) -> Result<HashMap<String, File>, V
             Ok(file) if scanner.rewriter.is_edition => {
                 files.insert((*name).to_owned(), editions::lower(file.into()).into());
             }
-            Ok(file) => drop(files.insert((*name).to_owned(), file)),
+            Ok(file) => {
+                files.insert((*name).to_owned(), file);
+            }
             Err(problem) => problems.push(problem),
         }
     }

@@ -76,7 +76,9 @@ mod tests {
     #[test]
     fn the_number_of_rules_is_limited() {
         let counts = RuleCounts::default();
-        (1..=5000).for_each(|rule| counts.add(rule));
+        for rule in 1..=5000 {
+            counts.add(rule);
+        }
         assert_eq!(counts.all().count(), RULES.len() + RULES_MAX);
     }
 }

@@ -41,7 +41,9 @@ type Versions = BTreeMap<(Kind, Name), Option<StoredObject>>;
 fn put_back(config: &mut Config, kind: Kind, name: Name, old: Option<StoredObject>) {
     match old {
         Some(old) => config.insert(kind, name, old),
-        None => drop(config.remove(kind, &name)),
+        None => {
+            config.remove(kind, &name);
+        }
     }
 }
 

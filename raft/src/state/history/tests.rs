@@ -270,8 +270,12 @@ fn old_changes_and_events_are_dropped_and_the_records_follow() {
         log.change(vec![put(Kind::Upstream, "a", value + 1)]);
         for key in log.touched.drain(..) {
             match log.history.payload(&key) {
-                Some(payload) => drop(store.insert(key.to_bytes(), payload)),
-                None => drop(store.remove(&key.to_bytes())),
+                Some(payload) => {
+                    store.insert(key.to_bytes(), payload);
+                }
+                None => {
+                    store.remove(&key.to_bytes());
+                }
             }
         }
     }

@@ -76,7 +76,9 @@ fn ranges_of_entries_are_limited_in_bytes() {
     let journal = begin_in(dir.path());
     // All these entries have the same size.
     journal.write(&[Record::Purged(id(1, 9))]).unwrap();
-    (10..50).for_each(|index| append(&journal, 1, index..=index));
+    for index in 10..50 {
+        append(&journal, 1, index..=index);
+    }
     let one = journal.entry_bytes(10, 11);
     assert_eq!(
         (journal.entry_bytes(0, 99), journal.entry_bytes(20, 23)),
@@ -101,7 +103,9 @@ fn ranges_of_entries_are_limited_in_bytes() {
 fn entries_in_many_segments_are_read_back() {
     let dir = tempfile::tempdir().unwrap();
     let journal = begin_in(dir.path());
-    (0..40).for_each(|index| append(&journal, 1, index..=index));
+    for index in 0..40 {
+        append(&journal, 1, index..=index);
+    }
     journal
         .write(&[Record::Vote(VoteRecord {
             term: 3,
@@ -139,7 +143,9 @@ fn segments_of_purged_entries_are_removed_and_the_vote_remains() {
             committed: true,
         })])
         .unwrap();
-    (0..40).for_each(|index| append(&journal, 1, index..=index));
+    for index in 0..40 {
+        append(&journal, 1, index..=index);
+    }
     journal.write(&[Record::Purged(id(1, 39))]).unwrap();
     journal.barrier().unwrap();
     journal.remove_purged_segments().unwrap();
@@ -162,7 +168,9 @@ fn segments_of_purged_entries_are_removed_and_the_vote_remains() {
 fn a_missing_segment_is_detected() {
     let dir = tempfile::tempdir().unwrap();
     let journal = begin_in(dir.path());
-    (0..40).for_each(|index| append(&journal, 1, index..=index));
+    for index in 0..40 {
+        append(&journal, 1, index..=index);
+    }
     drop(journal);
     fs::remove_file(segments(dir.path()).remove(1)).unwrap();
     assert!(matches!(open_in(dir.path()), Err(Error::Storage { .. })));

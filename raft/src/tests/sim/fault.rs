@@ -51,7 +51,9 @@ impl Simulation {
             }
             5 => {
                 self.group.log("all power fails");
-                ids.iter().for_each(|id| self.group.end(*id, End::Power));
+                for id in ids.iter() {
+                    self.group.end(*id, End::Power);
+                }
             }
             6 => self.fill(one),
             7 | 8 => self.partition(&ids),
@@ -145,13 +147,16 @@ impl Simulation {
             }
             2 => {
                 self.group.log(format!("calls to {some:?} are lost"));
-                some.iter().for_each(|id| self.group.net.block_port(*id));
+                for id in some.iter() {
+                    self.group.net.block_port(*id);
+                }
             }
             3 => {
                 self.group
                     .log(format!("large messages from {some:?} are lost"));
-                some.iter()
-                    .for_each(|id| self.group.net.drop_large_messages(*id));
+                for id in some.iter() {
+                    self.group.net.drop_large_messages(*id);
+                }
             }
             // Two nodes can't reach each other, but all others reach both.
             _ => {

@@ -72,7 +72,9 @@ impl Edit {
 impl Naming {
     fn play(&self, names: &mut Names) {
         match self {
-            Self::Made(path, file) => drop(names.insert(path.clone(), *file)),
+            Self::Made(path, file) => {
+                names.insert(path.clone(), *file);
+            }
             Self::Renamed(from, to, file) => {
                 if names.get(from) == Some(file) {
                     names.remove(from);
@@ -168,8 +170,9 @@ impl Folder {
             .partition(|naming| naming.folder() == Some(folder));
         self.unsynced = elsewhere;
         let here: Vec<Naming> = here;
-        here.iter()
-            .for_each(|naming| naming.play(&mut self.durable));
+        for naming in here.iter() {
+            naming.play(&mut self.durable);
+        }
     }
 
     pub(super) fn bytes(&self, file: u64) -> &[u8] {

@@ -167,15 +167,20 @@ fn disks_that_are_all_slow_or_all_hang_cause_no_election_and_no_outdated_node() 
         let before = term(group);
         let ids = group.ids();
         let faults = async {
-            ids.iter()
-                .for_each(|id| disk(group, *id).set_sync_ms(2_000));
+            for id in ids.iter() {
+                disk(group, *id).set_sync_ms(2_000);
+            }
             sleep(Duration::from_secs(25)).await;
             for _ in 0..5 {
                 change(group, leader).await;
             }
-            ids.iter().for_each(|id| disk(group, *id).set_sync_ms(0));
+            for id in ids.iter() {
+                disk(group, *id).set_sync_ms(0);
+            }
             sleep(Duration::from_secs(25)).await;
-            ids.iter().for_each(|id| disk(group, *id).set_hanging(true));
+            for id in ids.iter() {
+                disk(group, *id).set_hanging(true);
+            }
             sleep(Duration::from_secs(25)).await;
         };
         let any_outdated = || ids.iter().any(|id| node(group, *id).outdated().is_some());

@@ -39,8 +39,12 @@ pub(super) struct Records {
 fn play(map: &mut Map, batch: &[Step]) {
     for step in batch {
         match step {
-            Step::Put(key, value) => drop(map.insert(key.clone(), value.clone())),
-            Step::Delete(key) => drop(map.remove(key)),
+            Step::Put(key, value) => {
+                map.insert(key.clone(), value.clone());
+            }
+            Step::Delete(key) => {
+                map.remove(key);
+            }
         }
     }
 }

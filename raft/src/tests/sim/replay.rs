@@ -78,7 +78,9 @@ impl History {
                 continue;
             };
             match request.answer {
-                Answer::Done(revision) => drop(replay.made.insert(revision, write)),
+                Answer::Done(revision) => {
+                    replay.made.insert(revision, write);
+                }
                 Answer::Unchanged(revision) => replay.unchanged.push((revision, write)),
                 Answer::Unknown => replay.unknown.push((self.known_before(request), write)),
                 Answer::Refused => {}

@@ -61,8 +61,12 @@ impl Content for Names {
     fn apply(&mut self, change: &NameChange) {
         for (name, inode) in &change.0 {
             match inode {
-                Some(inode) => drop(self.0.insert(name.clone(), *inode)),
-                None => drop(self.0.remove(name)),
+                Some(inode) => {
+                    self.0.insert(name.clone(), *inode);
+                }
+                None => {
+                    self.0.remove(name);
+                }
             }
         }
     }

@@ -136,8 +136,8 @@ fn make_adjustable(experiment: &mut Experiment) -> [usize; 2] {
 }
 
 fn correct(experiment: &mut Experiment, indexes: [usize; 2]) {
-    indexes
-        .into_iter()
-        .for_each(|index| set(experiment, index, "+0"));
+    for index in indexes {
+        set(experiment, index, "+0");
+    }
     experiment.measure_convergence(Instant::now());
 }

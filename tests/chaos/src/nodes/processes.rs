@@ -72,7 +72,9 @@ impl Nodes for Cluster {
     }
 
     fn kill(&mut self, indexes: &[usize]) {
-        indexes.iter().for_each(|index| self.nodes[*index].kill());
+        for index in indexes.iter() {
+            self.nodes[*index].kill();
+        }
     }
 
     fn stop(&mut self, index: usize) -> i32 {

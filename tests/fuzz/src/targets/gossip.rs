@@ -294,7 +294,9 @@ impl World {
 
     fn rekey(&mut self) {
         self.keyring = Keyring::new(CLUSTER, &self.keys);
-        self.nodes.iter_mut().for_each(|node| node.sealer.rekey());
+        for node in self.nodes.iter_mut() {
+            node.sealer.rekey();
+        }
         let nodes = &self.nodes;
         self.opener
             .rekey(|node| (0..nodes.len()).any(|at| id(at) == node && nodes[at].is_member));

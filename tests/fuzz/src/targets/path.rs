@@ -94,7 +94,9 @@ fn remove_dots(path: &[u8]) -> Vec<u8> {
     for segment in &segments {
         match *segment {
             b"." => {}
-            b".." => drop(kept.pop()),
+            b".." => {
+                kept.pop();
+            }
             _ => kept.push(segment),
         }
     }

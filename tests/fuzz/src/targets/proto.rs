@@ -125,9 +125,9 @@ fn append(bytes: &[u8]) {
 
 fn cluster_change_request(bytes: &[u8]) {
     let message = round_trip::<forward::ClusterChangeRequest>(bytes);
-    message
-        .into_iter()
-        .for_each(|message| cluster_change(&message.change));
+    for message in message {
+        cluster_change(&message.change);
+    }
 }
 
 fn membership(bytes: &[u8]) {

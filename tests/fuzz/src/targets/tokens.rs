@@ -44,29 +44,29 @@ fn check_text(text: &str, at: usize, to: u8) {
         let read = tokens::Join::parse(&token.text())
             .expect("a parsed token can be printed and parsed again");
         assert!(read == token && read.text() == token.text());
-        damaged.iter().for_each(|other| {
+        for other in damaged.iter() {
             assert!(
                 tokens::Join::parse(other).is_err(),
                 "{other:?} for {text:?}"
             )
-        });
+        }
     }
     if let Ok(token) = tokens::Admin::parse(text) {
         assert_eq!(token.text(), text.trim(), "the printed token differs");
-        damaged.iter().for_each(|other| {
+        for other in damaged.iter() {
             assert!(
                 tokens::Admin::parse(other).is_err(),
                 "{other:?} for {text:?}"
             )
-        });
+        }
         check_admin_token(&token, text);
     }
     if model::key::is_well_formed(text) {
         assert!(text.len() == 44 && text.is_ascii());
         let damaged = self::damaged(text, at, to);
-        damaged.iter().for_each(|other| {
+        for other in damaged.iter() {
             assert!(!model::key::is_well_formed(other), "{other:?} for {text:?}")
-        });
+        }
     }
     if let Some(bytes) = hex::decode(text) {
         assert_eq!(hex::encode(&bytes), text.to_ascii_lowercase());

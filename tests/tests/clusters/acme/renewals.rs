@@ -106,8 +106,12 @@ fn orders_run_side_by_side_through_any_node_and_a_wait_outlasts_all_processes() 
     let log = std::fs::read_to_string(authority.dir.path().join("log")).unwrap();
     assert!(!log.contains("now 2 accounts"), "{log}");
 
-    cluster.nodes.iter_mut().for_each(|node| node.kill());
-    cluster.nodes.iter_mut().for_each(|node| node.start());
+    for node in cluster.nodes.iter_mut() {
+        node.kill();
+    }
+    for node in cluster.nodes.iter_mut() {
+        node.start();
+    }
     let other = cluster.others(cluster.leader())[0];
     until("another node leads", || {
         let request = json!({"to": cluster.admin(other).id()});

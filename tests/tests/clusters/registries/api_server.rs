@@ -263,9 +263,9 @@ impl ApiServer {
                 self.apply(&object, minimal_crd(kind, plural));
             }
         }
-        kinds().for_each(|(_, version, plural)| {
+        for (_, version, plural) in kinds() {
             self.wait_for_path(&format!("/apis/{version}/{plural}"))
-        });
+        }
     }
 
     /// Returns the number of requests for the status of objects of this kind, also those that

@@ -101,7 +101,9 @@ pub(super) fn check_last_targets_stay(site: &Site, api: &ApiServer, consul: &Con
 
     api.grant("other", "discovery");
     site.feed("secret set consul-refused", &kept.secret);
-    relays.iter().for_each(|relay| relay.reset(Mode::Forward));
+    for relay in relays.iter() {
+        relay.reset(Mode::Forward);
+    }
     check_all_use(site, &new);
     site.wait_for_no_problem("RegistryDown");
 }

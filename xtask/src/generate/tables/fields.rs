@@ -196,7 +196,9 @@ impl<'d> FieldTables<'d> {
         if fields(object).any(|(_, field)| self.schemas.nested(field).is_none()) {
             paths.push(path.to_owned());
         }
-        fields(object).for_each(|(name, _)| self.add_parts(&format!("{path}.{name}"), paths));
+        for (name, _) in fields(object) {
+            self.add_parts(&format!("{path}.{name}"), paths);
+        }
     }
 }
 

@@ -186,7 +186,9 @@ fn word(text: &str, to: &mut Vec<u8>) {
     if text.is_empty() {
         to.push(b'-');
     }
-    utf8_percent_encode(text, ESCAPED).for_each(|part| to.extend_from_slice(part.as_bytes()));
+    for part in utf8_percent_encode(text, ESCAPED) {
+        to.extend_from_slice(part.as_bytes());
+    }
 }
 
 fn number(value: u64, to: &mut Vec<u8>) {

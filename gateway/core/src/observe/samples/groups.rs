@@ -40,7 +40,9 @@ impl PendingGroups {
     fn key(&self, head: &Head<'_>, route: Option<&Name>) -> u64 {
         let mut hasher = self.hasher.build_hasher();
         (route.map(Name::as_str), head.method.as_str(), head.host).hash(&mut hasher);
-        shape_segments(head.path).for_each(|segment| segment.hash(&mut hasher));
+        for segment in shape_segments(head.path) {
+            segment.hash(&mut hasher);
+        }
         hasher.finish()
     }
 

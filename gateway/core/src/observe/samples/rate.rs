@@ -111,7 +111,9 @@ mod tests {
     #[test]
     fn a_quiet_worker_counts_exactly() {
         let rate = SamplingRate::default();
-        (0..3).for_each(|_| assert_eq!(second(&rate, 150), (150, 150, 15)));
+        for _ in 0..3 {
+            assert_eq!(second(&rate, 150), (150, 150, 15));
+        }
     }
 
     #[test]

@@ -58,7 +58,9 @@ impl HookQueue {
     pub fn responded(&self, now_us: impl FnOnce() -> u64) {
         if !self.guards.is_empty() {
             let now_us = now_us();
-            self.guards.iter().for_each(|guard| guard.responded(now_us));
+            for guard in self.guards.iter() {
+                guard.responded(now_us);
+            }
         }
     }
 

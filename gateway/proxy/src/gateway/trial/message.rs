@@ -53,8 +53,12 @@ pub(super) fn strip_forwarding_entries(headers: &mut HeaderMap) {
             .collect();
         entries.pop_if(|last| *last == own);
         match HeaderValue::try_from(entries.join(", ")) {
-            Ok(value) if !value.is_empty() => drop(headers.insert(name, value)),
-            _ => drop(headers.remove(name)),
+            Ok(value) if !value.is_empty() => {
+                headers.insert(name, value);
+            }
+            _ => {
+                headers.remove(name);
+            }
         }
     }
 }

@@ -203,7 +203,9 @@ mod tests {
     #[test]
     fn routes_above_the_limit_share_counts_until_others_are_deleted() {
         let mut config = Config::default();
-        (0..ROUTES_MAX + 2).for_each(|number| put(&mut config, number));
+        for number in 0..ROUTES_MAX + 2 {
+            put(&mut config, number);
+        }
         let plan = Arc::new(ArcSwap::from_pointee(
             Plan::empty().install(&config).unwrap(),
         ));

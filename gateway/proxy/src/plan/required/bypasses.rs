@@ -97,8 +97,9 @@ pub(in crate::plan) fn warnings(plan: &Plan, is_new: &dyn Fn(Kind, &Name) -> boo
             continue;
         }
         let mut by_start = BTreeMap::<&str, Vec<&Way<'_>>>::new();
-        ways.clone()
-            .for_each(|way| by_start.entry(way.start()).or_default().push(way));
+        for way in ways.clone() {
+            by_start.entry(way.start()).or_default().push(way);
+        }
         for path in target_paths(ways, &prefixes) {
             let starts = path
                 .match_indices('/')

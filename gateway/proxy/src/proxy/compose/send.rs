@@ -267,7 +267,9 @@ impl Upstreams<'_> {
             }
         };
         match length {
-            Some(length) => drop(headers.insert(header::CONTENT_LENGTH, HeaderValue::from(length))),
+            Some(length) => {
+                headers.insert(header::CONTENT_LENGTH, HeaderValue::from(length));
+            }
             // Some servers refuse a POST without a length (RFC 9110, section 8.6).
             None if matches!(step.method, Method::POST | Method::PUT | Method::PATCH) => {
                 headers.insert(header::CONTENT_LENGTH, NOTHING);

@@ -52,10 +52,18 @@ impl<const KIND: usize> Policy for Changer<KIND> {
             .to_owned();
         let value = HeaderValue::from_str(&who).unwrap();
         match exchange.path {
-            "/set" => drop(exchange.headers.insert("x-user", value)),
-            "/confirm" => drop(exchange.headers.insert("x-who", value)),
-            "/remove" => drop(exchange.headers.remove("x-who")),
-            "/host" => drop(exchange.headers.insert("host", value)),
+            "/set" => {
+                exchange.headers.insert("x-user", value);
+            }
+            "/confirm" => {
+                exchange.headers.insert("x-who", value);
+            }
+            "/remove" => {
+                exchange.headers.remove("x-who");
+            }
+            "/host" => {
+                exchange.headers.insert("host", value);
+            }
             "/query" => exchange.query = Some(who.into()),
             "/path" => exchange.new_path = Some(format!("/{who}")),
             "/method" => exchange.new_method = Some(Method::DELETE),

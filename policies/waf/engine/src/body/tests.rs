@@ -464,10 +464,14 @@ fn xml_with_definitions_or_errors_is_refused() {
 fn values(json: &serde_json::Value, found: &mut Vec<String>) {
     match json {
         serde_json::Value::Array(elements) if !elements.is_empty() => {
-            elements.iter().for_each(|element| values(element, found));
+            for element in elements.iter() {
+                values(element, found);
+            }
         }
         serde_json::Value::Object(members) if !members.is_empty() => {
-            members.values().for_each(|member| values(member, found));
+            for member in members.values() {
+                values(member, found);
+            }
         }
         serde_json::Value::String(text) => found.push(text.clone()),
         serde_json::Value::Array(_) | serde_json::Value::Object(_) => found.push(String::new()),

@@ -109,7 +109,7 @@ impl ByteSet {
 
     /// Calls a function for each byte. It is faster than [`iter`](Self::iter).
     #[inline]
-    pub(super) fn for_each(self, mut visit: impl FnMut(u8)) {
+    pub(super) fn for_each_byte(self, mut visit: impl FnMut(u8)) {
         for (word, first) in self.0.into_iter().zip([0, 64, 128, 192]) {
             for bit in bits(word) {
                 visit(first + bit);

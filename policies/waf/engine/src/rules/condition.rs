@@ -170,7 +170,11 @@ impl Condition {
             Self::Always => *bytes = ByteSet::ALL,
             Self::Literal(text) => literals.push(text),
             Self::Byte(set) => *bytes = bytes.union(*set),
-            Self::Any(inner) => inner.iter().for_each(|one| one.key(literals, bytes)),
+            Self::Any(inner) => {
+                for one in inner.iter() {
+                    one.key(literals, bytes);
+                }
+            }
             Self::All(inner) => {
                 if let Some(rarest) = inner.iter().min_by_key(|one| one.frequency()) {
                     rarest.key(literals, bytes);

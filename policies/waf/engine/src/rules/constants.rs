@@ -283,7 +283,9 @@ impl Constants {
                     .all()
                     .filter(|(_, name)| name.starts_with(&prefix));
                 let ids: Vec<_> = names.map(|(id, _)| id).collect();
-                ids.into_iter().for_each(|id| self.set(id, TxValue::No));
+                for id in ids {
+                    self.set(id, TxValue::No);
+                }
             }
         }
     }

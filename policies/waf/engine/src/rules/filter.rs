@@ -72,7 +72,7 @@ impl ConditionSet {
     }
 
     #[inline]
-    pub(super) fn for_each(&self, mut visit: impl FnMut(usize)) {
+    pub(super) fn for_each_bit(&self, mut visit: impl FnMut(usize)) {
         for (index, word) in self.0.iter().enumerate() {
             for bit in bits(*word) {
                 visit(index * 64 + usize::from(bit));
@@ -170,7 +170,9 @@ impl<'a> LiteralInterner<'a> {
                 .groups
                 .get_mut(number)
                 .filter(|groups| groups.last() != Some(&group));
-            groups.into_iter().for_each(|groups| groups.push(group));
+            if let Some(groups) = groups {
+                groups.push(group);
+            }
         }
     }
 
@@ -250,7 +252,7 @@ impl Filter {
     /// Returns the conditions whose keys contain a byte of this set.
     fn candidates(&self, bytes: ByteSet) -> ConditionSet {
         let mut candidates = ConditionSet::default();
-        bytes.intersection(self.key_bytes).for_each(|byte| {
+        bytes.intersection(self.key_bytes).for_each_byte(|byte| {
             if let Some(bits) = self.by_byte.get(usize::from(byte)) {
                 candidates.add(bits);
             }
@@ -332,7 +334,7 @@ impl Filter {
         work: &mut WorkMeter,
     ) -> ConditionSet {
         let mut met = ConditionSet::default();
-        candidates.for_each(|bit| {
+        candidates.for_each_bit(|bit| {
             if self
                 .checks
                 .get(bit)

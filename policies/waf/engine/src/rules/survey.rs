@@ -137,7 +137,7 @@ impl Survey {
             self.all.add(&met);
             let first = self.len / WORD_VALUES * self.width;
             let flag = 1 << (self.len % WORD_VALUES);
-            met.for_each(|bit| {
+            met.for_each_bit(|bit| {
                 self.words
                     .get_mut(first + bit)
                     .into_iter()

@@ -104,7 +104,9 @@ impl Counts {
     fn add(&mut self, other: Self) {
         for (window, counts) in other.0 {
             let sum = self.0.entry(window).or_default();
-            (0..2).for_each(|at| sum[at] += counts[at]);
+            for at in 0..2 {
+                sum[at] += counts[at];
+            }
         }
     }
 }
@@ -147,9 +149,9 @@ fn send_requests(proxies: &[SocketAddr], rate: f64, is_even: bool, windows: Wind
     });
     stop.store(true, Relaxed);
     let mut counted = Counts::default();
-    clients
-        .into_iter()
-        .for_each(|client| counted.add(client.join().expect("the thread does not panic")));
+    for client in clients {
+        counted.add(client.join().expect("the thread does not panic"));
+    }
     counted.0.retain(|window, _| (first..end).contains(window));
     counted
 }

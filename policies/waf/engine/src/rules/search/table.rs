@@ -118,7 +118,9 @@ impl DfaCache {
                 let state = self.state(automaton, key, work);
                 let table = self.tables.get_mut(automaton.number);
                 let slot = table.and_then(|table| table.first.get_mut(before as usize));
-                slot.into_iter().for_each(|slot| *slot = Some(state));
+                for slot in slot {
+                    *slot = Some(state);
+                }
                 state
             })
     }
@@ -227,7 +229,9 @@ impl DfaCache {
             is_match = beginning & MATCHES != 0;
             if beginning & ENDS == 0 {
                 let begun = table.key(automaton, beginning & !MATCHES).iter().skip(1);
-                begun.for_each(|state| self.step.reach(*state));
+                for state in begun {
+                    self.step.reach(*state);
+                }
             }
         }
         work.add(TRANSITION_COST + self.step.visits * VISIT_COST + self.step.reached.len());
@@ -244,7 +248,9 @@ impl DfaCache {
             .tables
             .get_mut(automaton.number)
             .and_then(|table| table.words.get_mut(index));
-        slot.into_iter().for_each(|slot| *slot = transition);
+        for slot in slot {
+            *slot = transition;
+        }
         transition
     }
 

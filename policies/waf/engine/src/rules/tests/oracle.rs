@@ -135,7 +135,9 @@ impl<'a> Oracle<'a> {
 
     fn run_link(&mut self, rule: &Rule, link: &'a Link) -> usize {
         if link.is_always() {
-            link.effects.iter().for_each(|effect| self.apply(effect));
+            for effect in link.effects.iter() {
+                self.apply(effect);
+            }
             return 1;
         }
         if link.unsupported.is_some() {
@@ -217,7 +219,9 @@ impl<'a> Oracle<'a> {
                 };
             }
         }
-        link.effects.iter().for_each(|effect| self.apply(effect));
+        for effect in link.effects.iter() {
+            self.apply(effect);
+        }
         true
     }
 

@@ -35,11 +35,16 @@ fn build(pattern: &Hir, rng: &mut TestRng, text: &mut Vec<u8>) {
         }
         HirKind::Repetition(repetition) => {
             let count = repetition.min + [0, 0, 1, 2][below(rng, 4)];
-            (0..count.min(repetition.max.unwrap_or(count)))
-                .for_each(|_| build(&repetition.sub, rng, text));
+            for _ in 0..count.min(repetition.max.unwrap_or(count)) {
+                build(&repetition.sub, rng, text);
+            }
         }
         HirKind::Capture(capture) => build(&capture.sub, rng, text),
-        HirKind::Concat(parts) => parts.iter().for_each(|part| build(part, rng, text)),
+        HirKind::Concat(parts) => {
+            for part in parts.iter() {
+                build(part, rng, text);
+            }
+        }
         HirKind::Alternation(parts) => build(&parts[below(rng, parts.len())], rng, text),
         HirKind::Empty | HirKind::Look(_) | HirKind::Class(_) => {}
     }

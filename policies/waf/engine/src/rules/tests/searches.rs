@@ -279,7 +279,9 @@ fn a_phase_that_begins_during_a_yield_keeps_its_values() {
     for turns in 0..40 {
         let mut inspection = Inspection::new(program.clone(), [].into(), 5);
         inspection.begin(Phase::Head);
-        (0..turns).for_each(|_| _ = inspection.advance(&request, &mut scratch, 1));
+        for _ in 0..turns {
+            _ = inspection.advance(&request, &mut scratch, 1);
+        }
         inspection.begin(Phase::Body);
         while inspection.advance(&request, &mut scratch, 1) == Progress::More {}
         assert_eq!(inspection.findings().len(), 1, "after {turns} turns");

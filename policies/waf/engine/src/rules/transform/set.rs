@@ -40,7 +40,9 @@ impl TransformSet {
     pub(in crate::rules) fn triggered_by(bytes: ByteSet) -> Self {
         let (always, by_byte) = &*TRIGGERED;
         let mut set = *always;
-        bytes.for_each(|byte| set.0 |= by_byte.get(usize::from(byte)).map_or(0, |more| more.0));
+        bytes.for_each_byte(|byte| {
+            set.0 |= by_byte.get(usize::from(byte)).map_or(0, |more| more.0);
+        });
         set
     }
 
