@@ -134,8 +134,8 @@ pub fn cluster_change(json: &[u8]) -> Result<ClusterChange, Error> {
     serde_json::from_slice(json).map_err(|error| unknown("cluster change", error))
 }
 
-/// Serializes an optional part of a request as JSON, such as the action of an admin. Returns no bytes
-/// if there is none.
+/// Serializes an optional part of a request as JSON, such as the action of an admin. Returns no
+/// bytes if there is none.
 ///
 /// # Panics
 ///

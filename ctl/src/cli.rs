@@ -68,7 +68,8 @@ enum Command {
     /// Upstreams: groups of servers to which routes forward requests.
     #[command(subcommand)]
     Upstream(upstream::Command),
-    /// Registries: Kubernetes clusters and Consul datacenters from which upstreams take their targets.
+    /// Registries: Kubernetes clusters and Consul datacenters from which upstreams take their
+    /// targets.
     #[command(subcommand)]
     Registry(Verbs<RegistrySpec>),
     /// Consumers: clients that have API keys.
@@ -363,7 +364,8 @@ mod tests {
             .collect()
     }
 
-    /// Splits a command into words as a shell does, up to a comment or a file for the standard input.
+    /// Splits a command into words as a shell does, up to a comment or a file for the standard
+    /// input.
     fn words(command: &str) -> Vec<&str> {
         let parts = command
             .split(['<', '#'])
@@ -463,9 +465,11 @@ mod tests {
     #[test]
     fn commands_parse() {
         for line in [
-            "route add orders --host api.example --path /orders --to http://10.0.1.11:8080 --to http://10.0.1.12:8080",
+            "route add orders --host api.example --path /orders --to http://10.0.1.11:8080 --to \
+             http://10.0.1.12:8080",
             "route explain GET https://api.example/x -H a:b -H c:d",
-            "route try POST https://api.example/x -H a:b -d {} --response a.json --response user=b.json --write -f -",
+            "route try POST https://api.example/x -H a:b -d {} --response a.json --response \
+             user=b.json --write -f -",
             "route set a --canary b",
             "route set a --respond 404:no",
             "doctor --accept orders",

@@ -428,7 +428,8 @@ pub(crate) fn roots(ca: &str) -> Result<rustls::RootCertStore, Failure> {
     }
     if roots.is_empty() {
         return Err(Failure::usage("there is no CA certificate for verifying the nodes").hint(
-            "set PHALANX_CA to the cluster's CA certificate (PEM, or a file that contains it), or use a context",
+            "set PHALANX_CA to the cluster's CA certificate (PEM, or a file that contains it), or \
+             use a context",
         ));
     }
     Ok(roots)

@@ -132,7 +132,8 @@ impl Global {
                     .map(|(_, option)| *option);
                 let missing = missing.collect::<Vec<_>>().join(", ");
                 return Err(Failure::usage(format!("missing: {missing}")).hint(
-                    "PHALANX_TOKEN and PHALANX_CA are used if they are set: unset them to paste a line instead",
+                    "PHALANX_TOKEN and PHALANX_CA are used if they are set: unset them to paste a \
+                     line instead",
                 ));
             }
         };

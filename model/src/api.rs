@@ -61,8 +61,8 @@ pub struct Object {
     /// The revision that last changed the object. In quotes, it is the object's ETag.
     pub changed: Revision,
     /// The fields of the object. Secrets are omitted: the digest of a key and the private key of a
-    /// certificate. For a certificate, `leaf` describes the first certificate of the chain, and `crls`
-    /// the revocation lists.
+    /// certificate. For a certificate, `leaf` describes the first certificate of the chain, and
+    /// `crls` the revocation lists.
     pub spec: Value,
     /// In a list with the parameter `traffic`: the requests of this route or consumer, if it had
     /// any.
@@ -135,7 +135,8 @@ pub struct WriteResult {
     /// Requests that lose a protection by this change, the most frequent first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unprotected: Vec<Unprotected>,
-    /// True if the change has a guard. `GET /v1/history/{revision}` has the verdict when it has ended.
+    /// True if the change has a guard. `GET /v1/history/{revision}` has the verdict when it has
+    /// ended.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub guarded: bool,
 }

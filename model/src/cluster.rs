@@ -24,8 +24,9 @@ use crate::{
 };
 
 /// How a removed node becomes a member again, for all messages about its removal.
-pub const REJOIN_ADVICE: &str = "With `join` and a join secret, the node joins again by itself, or at its \
-    next start if an admin has removed it. Without them, stop it, empty its data directory, start it and join";
+pub const REJOIN_ADVICE: &str = "With `join` and a join secret, the node joins again by itself, \
+    or at its next start if an admin has removed it. Without them, stop it, empty its data \
+    directory, start it and join";
 /// The maximum number of nodes in a cluster.
 pub const NODES_MAX: usize = 256;
 /// The maximum number of join tokens, and also of admin tokens besides those from logins.
@@ -252,8 +253,8 @@ impl Cluster {
             return Ok(());
         }
         Err(format!(
-            "the cluster uses features of level {used}, and the new node supports {level}: install the version that \
-             the members have, at least {version}"
+            "the cluster uses features of level {used}, and the new node supports {level}: \
+             install the version that the members have, at least {version}"
         ))
     }
 

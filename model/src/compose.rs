@@ -142,8 +142,8 @@ pub struct Step {
     /// If the step fails, the client gets the status and body of this target.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub pass_errors: bool,
-    /// Policies for each request and response of this step. They have the types `cache`, `validate`,
-    /// `transform`, `soap` or `transcode`.
+    /// Policies for each request and response of this step. They have the types `cache`,
+    /// `validate`, `transform`, `soap` or `transcode`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = POLICIES_MAX))]
     pub policies: Vec<Name>,

@@ -248,7 +248,8 @@ impl Config {
         }
     }
 
-    /// True if this policy is a rate limit or quota of `tokens`. All limits of a policy have one unit.
+    /// True if this policy is a rate limit or quota of `tokens`. All limits of a policy have one
+    /// unit.
     pub fn counts_tokens(&self, policy: &str) -> bool {
         let field = |name: &str| self.policies.get(policy)?.spec.body.get(name);
         let limit = field("limit").filter(|limit| limit.is_object());

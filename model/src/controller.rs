@@ -55,7 +55,8 @@ pub struct GatewayListener {
 }
 
 impl KubernetesOrigin {
-    /// Returns the rank among equally specific routes. The lowest wins (Gateway API, HTTPRouteRule).
+    /// Returns the rank among equally specific routes. The lowest wins (Gateway API,
+    /// HTTPRouteRule).
     pub fn rank(&self) -> (u64, &str, u16) {
         (self.created_s, &self.name, self.rule)
     }
@@ -72,7 +73,8 @@ impl KubernetesOrigin {
 }
 
 impl GatewayListener {
-    /// Returns a number that is higher for a more specific hostname, or `None` if it does not match.
+    /// Returns a number that is higher for a more specific hostname, or `None` if it does not
+    /// match.
     fn specificity(&self, host: &str) -> Option<usize> {
         let Some(hostname) = &self.hostname else {
             return Some(0);

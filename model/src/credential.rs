@@ -206,17 +206,29 @@ mod tests {
     #[test]
     fn values_are_hidden_whatever_their_names_are_and_the_structure_stays() {
         let route = json!({
-            "match": [{"path": {"regex": "/a?b=c"}, "headers": {"set": {"exact": "%"}, "a": {"present": true}}}],
+            "match": [
+                {
+                    "path": {"regex": "/a?b=c"},
+                    "headers": {"set": {"exact": "%"}, "a": {"present": true}},
+                },
+            ],
             "request": {
-                "headers": {"remove": ["authorization"], "set": {"secret": "%", "x-user": "{caller.subject}"}},
+                "headers": {
+                    "remove": ["authorization"],
+                    "set": {"secret": "%", "x-user": "{caller.subject}"},
+                },
                 "path": {"full": "/a/{request.params.id}?b=%"},
             },
-            "compose": {"steps": {"query": {
-                "upstream": "u",
-                "query": {"remove": "%"},
-                "body": "{'client': '%'}",
-                "default": {"a": ["%"]},
-            }}},
+            "compose": {
+                "steps": {
+                    "query": {
+                        "upstream": "u",
+                        "query": {"remove": "%"},
+                        "body": "{'client': '%'}",
+                        "default": {"a": ["%"]},
+                    },
+                },
+            },
             "respond": {"status": 200, "headers": {"a": "%"}, "body": "%"},
         });
         let sink =

@@ -1,4 +1,5 @@
-//! Finds the objects that a route uses, also through other objects, and the routes that a change affects.
+//! Finds the objects that a route uses, also through other objects, and the routes that a change
+//! affects.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -79,7 +80,8 @@ impl<'c> Dependencies<'c> {
         }
         let mut found = BTreeSet::from([(kind, name.clone())]);
         while let Some((kind, name)) = open.pop() {
-            // Other kinds lead away from the route: a group references each policy that it overrides.
+            // Other kinds lead away from the route: a group references each policy that it
+            // overrides.
             let is_followed = matches!(kind, Kind::Requirement | Kind::Policy | Kind::Upstream);
             if found.insert((kind, name.clone())) && is_followed {
                 let read = || check::references_of(config, kind, &name, catalog);

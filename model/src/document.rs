@@ -244,7 +244,8 @@ impl Document {
     }
 
     /// Exports the configuration as a document that [`Document::read`] accepts. Only
-    /// the kinds of objects that people write in documents are included, and no objects of controllers.
+    /// the kinds of objects that people write in documents are included, and no objects of
+    /// controllers.
     pub fn export(config: &Config) -> Value {
         let mut top = Map::from_iter([("version".to_owned(), Value::from(DOCUMENT_VERSION))]);
         for kind in DOCUMENT_KINDS {
@@ -378,7 +379,8 @@ keys: {}
     #[test]
     fn the_placeholder_for_hidden_credentials_is_refused() {
         let text = format!(
-            "version: 1\nroutes: {{r: {{upstream: u, request: {{headers: {{set: {{authorization: '{}'}}}}}}}}}}",
+            "version: 1\nroutes: {{r: {{upstream: u, request: {{headers: {{set: {{authorization: \
+             '{}'}}}}}}}}}}",
             credential::HIDDEN
         );
         assert_eq!(paths(&text), ["routes.r.request.headers.set.authorization"]);

@@ -1,7 +1,8 @@
 //! Finds the references of `secret('NAME')` in expressions and templates, without compiling them.
 //!
-//! No reference is missed: all texts of a policy are read, and the compiler accepts only the secrets
-//! that [`base::secret_calls`] finds. A missed reference would escape the rules for trials and freezes.
+//! No reference is missed: all texts of a policy are read, and the compiler accepts only the
+//! secrets that [`base::secret_calls`] finds. A missed reference would escape the rules for trials
+//! and freezes.
 
 use serde_json::Value;
 
@@ -21,8 +22,8 @@ pub(crate) fn secrets_in_text(field: &str, text: &str) -> Vec<Reference> {
     references
 }
 
-/// Returns the references of `secret('NAME')` in all texts of an object. The marks in the schema don't
-/// matter, because the compiler does not know them.
+/// Returns the references of `secret('NAME')` in all texts of an object. The marks in the schema
+/// don't matter, because the compiler does not know them.
 pub fn secret_references(schema: &ObjectSchema, object: &Value) -> Vec<Reference> {
     let mut references = Vec::new();
     schema

@@ -3,7 +3,8 @@
 //!
 //! A member that cannot read a log entry cannot apply any further entries. So the leader refuses to
 //! use a level until all members support it. Everything up to version 0.2.0 has level 1.
-//! Level 2 adds `on_partition: local` to quotas, and gives each role its own limits in the audit log.
+//! Level 2 adds `on_partition: local` to quotas, and gives each role its own limits in the audit
+//! log.
 
 use std::sync::LazyLock;
 
@@ -43,7 +44,8 @@ pub struct FeatureLevel {
 /// This version is too old to read a record or message of a newer version.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the cluster uses features of level {}, and this build of gwnode supports {}: install version {} or newer",
+    "the cluster uses features of level {}, and this build of gwnode supports {}: install version \
+     {} or newer",
     .0.level, supported_level(), .0.version
 )]
 pub struct TooOld(FeatureLevel);

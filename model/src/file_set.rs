@@ -1,5 +1,5 @@
-//! Files that policies need and that are too large for documents, such as API descriptions and the rules
-//! of a firewall.
+//! Files that policies need and that are too large for documents, such as API descriptions and the
+//! rules of a firewall.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -8,7 +8,8 @@ use serde::{Deserialize, Deserializer, Serialize, de::Error};
 /// The maximum number of floating IPs in a cluster.
 pub const FLOATING_IPS_MAX: usize = 64;
 
-/// An IP address that one node at a time answers for. If that node fails, another node takes it over.
+/// An IP address that one node at a time answers for. If that node fails, another node takes it
+/// over.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct FloatingIp {
     /// An unused IPv4 or IPv6 address in a subnet of the nodes, without a prefix length.

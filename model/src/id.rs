@@ -77,7 +77,8 @@ pub struct Name(Arc<str>);
 /// The text is not a valid [`Name`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{0:?} is not a name: 1 to 253 of a-z, 0-9, '-', '_' and '.', with a letter or digit at both ends"
+    "{0:?} is not a name: 1 to 253 of a-z, 0-9, '-', '_' and '.', with a letter or digit at both \
+     ends"
 )]
 pub struct InvalidName(pub String);
 

@@ -112,8 +112,8 @@ pub(crate) use with_type;
 
 impl Kind {
     /// All kinds. Objects of a kind refer only to objects of earlier kinds, except that upstreams
-    /// refer to certificates and registries, upstreams and policies to secrets, and policies to groups,
-    /// consumers and file sets.
+    /// refer to certificates and registries, upstreams and policies to secrets, and policies to
+    /// groups, consumers and file sets.
     pub const ALL: [Self; Kind::VARIANTS.len()] =
         *Self::VARIANTS.first_chunk().expect("the same length");
 
@@ -170,7 +170,8 @@ impl Kind {
         matches!(self, Self::Key | Self::Revocation | Self::RotatingKey) || self.has_files()
     }
 
-    /// True if objects of this kind are [`FileSet`](crate::FileSet)s, which can be larger than others.
+    /// True if objects of this kind are [`FileSet`](crate::FileSet)s, which can be larger than
+    /// others.
     pub fn has_files(self) -> bool {
         matches!(self, Self::Schema | Self::RuleSet)
     }
@@ -180,8 +181,8 @@ impl Kind {
         self.has_files() || self == Self::Certificate
     }
 
-    /// Returns the maximum size of an object of this kind, in bytes of canonical JSON. The revocation
-    /// lists of a certificate don't count.
+    /// Returns the maximum size of an object of this kind, in bytes of canonical JSON. The
+    /// revocation lists of a certificate don't count.
     pub fn bytes_max(self) -> usize {
         if self.has_files() {
             file_set::PACKED_BYTES_MAX

@@ -8,8 +8,8 @@ use crate::redacted::Secret;
 /// The maximum number of secrets in a cluster.
 pub const SECRETS_MAX: usize = 1_000;
 
-/// A secret, for example the client secret of an identity provider. It is replicated and stored, but
-/// never shown.
+/// A secret, for example the client secret of an identity provider. It is replicated and stored,
+/// but never shown.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NamedSecret {
     /// The secret.

@@ -61,8 +61,8 @@ impl ObjectSchema {
         AccessList::deserialize(mark).ok()
     }
 
-    /// Returns a violation for each value that is outside its range, or has the wrong length. `path`
-    /// is the path of the object. Wrong types and unknown fields are left to the parser.
+    /// Returns a violation for each value that is outside its range, or has the wrong length.
+    /// `path` is the path of the object. Wrong types and unknown fields are left to the parser.
     pub fn check(&self, path: &str, object: &Value) -> Vec<Violation> {
         let mut violations = Vec::new();
         self.root(object)

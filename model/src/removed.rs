@@ -27,15 +27,16 @@ static FEATURES: [Feature; 4] = [
         kind: Kind::Policy,
         field: &["type"],
         is_used: |kind| *kind == "body-digest",
-        message: "the policy type body-digest was removed in version 0.2.0: remove the policy from its routes \
-                  and delete it, and let the target check Content-Digest",
+        message: "the policy type body-digest was removed in version 0.2.0: remove the policy \
+                  from its routes and delete it, and let the target check Content-Digest",
         effect: Some("get 503 on the routes with this policy"),
     },
     Feature {
         kind: Kind::Upstream,
         field: &["hedge", "after"],
         is_used: |after| after.as_str().is_some_and(|after| after.starts_with('p')),
-        message: "hedging after a percentile was removed in version 0.2.0: write a duration, such as 50ms",
+        message: "hedging after a percentile was removed in version 0.2.0: write a duration, such \
+                  as 50ms",
         effect: Some("are served without hedging"),
     },
     Feature {
@@ -50,8 +51,8 @@ static FEATURES: [Feature; 4] = [
         kind: Kind::Policy,
         field: &["on_partition"],
         is_used: |value| *value == "share",
-        message: "the value share was removed in version 0.3.0: remove this field, so that a partitioned node \
-                  admits the rest of each limit (local), or write deny",
+        message: "the value share was removed in version 0.3.0: remove this field, so that a \
+                  partitioned node admits the rest of each limit (local), or write deny",
         effect: None,
     },
 ];

@@ -1,5 +1,5 @@
-//! Keys that the cluster creates and rotates itself: the signing keys of token issuers, and the keys
-//! that encrypt login sessions.
+//! Keys that the cluster creates and rotates itself: the signing keys of token issuers, and the
+//! keys that encrypt login sessions.
 //!
 //! The leader rotates them: see [`rotation`](crate::rotation).
 

@@ -297,8 +297,8 @@ pub struct SplitUpstream {
     #[serde(default = "WeightedUpstream::weight_default")]
     pub weight: u16,
     /// A condition, such as `body.model == 'large'`, that is evaluated after the policies. The
-    /// upstreams whose condition is true share the request. If there are none, the upstreams without
-    /// a condition do, or else the client gets 404.
+    /// upstreams whose condition is true share the request. If there are none, the upstreams
+    /// without a condition do, or else the client gets 404.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("x-text" = "expression"))]
     pub when: Option<Box<str>>,

@@ -13,9 +13,9 @@ use self::parse::Parser;
 /// Declares a struct of settings, and implements [`Group`] and `Default` for it.
 ///
 /// Each field has a [`Field`] after its type. The doc comment is the help text of the setting, and
-/// its links are relative to docs/reference/settings.md. The help text ends with the default, unless
-/// the comment has its own `[default: …]`. The optional `check` gets the complete struct and the
-/// [`Reader`], for rules about several settings.
+/// its links are relative to docs/reference/settings.md. The help text ends with the default,
+/// unless the comment has its own `[default: …]`. The optional `check` gets the complete struct and
+/// the [`Reader`], for rules about several settings.
 ///
 /// ```
 /// use model::settings::{Heading, parse, setting};

@@ -23,8 +23,8 @@ pub struct Sink {
     pub kind: SinkType,
     /// The upstream of the receiver, with its TLS, targets and health checks.
     pub upstream: Name,
-    /// The part of the URL before `/v1/traces` and `/v1/logs`, as `/otlp`. For a webhook, the whole path
-    /// and query. A text, or `{secret: NAME}`.
+    /// The part of the URL before `/v1/traces` and `/v1/logs`, as `/otlp`. For a webhook, the whole
+    /// path and query. A text, or `{secret: NAME}`.
     #[serde(default = "empty_path", skip_serializing_if = "is_empty_path")]
     pub path: TextOrSecret,
     /// Headers that the receiver wants, for example with a key. A value is a text, or

@@ -62,7 +62,8 @@ pub(crate) fn to_text(value: Value, expected: &str) -> Result<String, String> {
     })
 }
 
-/// Deserializes a value that can be written as a string or a number. Other values become their JSON.
+/// Deserializes a value that can be written as a string or a number. Other values become their
+/// JSON.
 pub(crate) fn read_scalar<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error> {
     Ok(match Value::deserialize(from)? {
         Value::String(text) => text,

@@ -1,10 +1,11 @@
 //! The replicated usage of quotas. Each period of a quota has its own key, so no clock can replace
 //! the usage of one period with another. A key has one count for each process of each node.
 //!
-//! A [`Count`] only grows in its order, and two reports are merged by taking the maximum. So a report may
-//! be repeated, delayed or forwarded by another node (a state-based CRDT: Shapiro, Preguiça, Baquero
-//! and Zawirski, "A comprehensive study of convergent and commutative replicated data types", 2011).
-//! A reset raises the number of resets, and reports with a lower number are ignored.
+//! A [`Count`] only grows in its order, and two reports are merged by taking the maximum. So a
+//! report may be repeated, delayed or forwarded by another node (a state-based CRDT: Shapiro,
+//! Preguiça, Baquero and Zawirski, "A comprehensive study of convergent and commutative replicated
+//! data types", 2011). A reset raises the number of resets, and reports with a lower number are
+//! ignored.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -36,8 +37,8 @@ pub struct NodeProcess {
     pub at_ms: u64,
 }
 
-/// The usage of a key by one process. Only a refund lowers it, so the greater of two counts is the later
-/// one (docs/adr/0123).
+/// The usage of a key by one process. Only a refund lowers it, so the greater of two counts is the
+/// later one (docs/adr/0123).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Count {
     /// How often the process has refunded a cost of the key.

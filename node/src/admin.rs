@@ -83,8 +83,9 @@ impl Api for Arc<Node> {
             panics::catch_future(route(self, request, origin, &request_id, &body_bytes)).await.unwrap_or_else(|panic| {
             let panic = panic.label("method", method.as_str()).label("path", &path);
             panic.label("request_id", &request_id).report(panics::Operation::Admin);
-            let detail = "a bug has ended this call. If it was a change, check whether it was made. Please \
-                          report the line with this request id in the log of the node";
+            let detail = "a bug has ended this call. If it was a change, check whether it was \
+                          made. Please report the line with this request id in the log of the \
+                          node";
             Err(Refusal::from_code(Code::Internal, detail))
         })
         });
@@ -105,7 +106,8 @@ impl Api for Arc<Node> {
             () = stopped => Err(Refusal::new(
                 StatusCode::SERVICE_UNAVAILABLE,
                 "unknown_outcome",
-                "the node has stopped. Repeat the request at another node with the same idempotency key",
+                "the node has stopped. Repeat the request at another node with the same \
+                 idempotency key",
             )),
         };
         let mut response = answered

@@ -21,7 +21,8 @@ impl Tasks {
             .spawn(self.stop.clone().run_until_cancelled_owned(Box::pin(task)));
     }
 
-    /// Runs a task that [`Self::stop`] does not cancel, such as a server that finishes its requests.
+    /// Runs a task that [`Self::stop`] does not cancel, such as a server that finishes its
+    /// requests.
     pub(crate) fn spawn_graceful(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.running.spawn(task);
     }

@@ -1,6 +1,8 @@
-//! Decides whether a revision can be the cause of harm, for guards, `doctor` and `traffic --compare`.
+//! Decides whether a revision can be the cause of harm, for guards, `doctor` and
+//! `traffic --compare`.
 //!
-//! Closeness in time is not enough. The revision must have changed something that leads to this failure.
+//! Closeness in time is not enough. The revision must have changed something that leads to this
+//! failure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -37,7 +39,8 @@ pub(crate) struct Change {
     pub(crate) message: String,
     /// False if `gwctl revert` can't undo it, as for a secret or a key.
     pub(crate) can_revert: bool,
-    /// The objects whose behaviour has changed, before and after. Kinds without a history have no versions.
+    /// The objects whose behaviour has changed, before and after. Kinds without a history have no
+    /// versions.
     objects: BTreeMap<(Kind, Name), [Option<Value>; 2]>,
     /// True if it has changed or removed a consumer, a group or a key, or has revoked tokens.
     affects_callers: bool,
@@ -155,8 +158,9 @@ impl Change {
         }
     }
 
-    /// True if the harm may come from targets that have changed by themselves after this change. That is no
-    /// excuse if the harm was already there between the two. `sides` are the baseline and the harmed responses.
+    /// True if the harm may come from targets that have changed by themselves after this change.
+    /// That is no excuse if the harm was already there between the two. `sides` are the baseline
+    /// and the harmed responses.
     pub(crate) fn is_excused_by_targets(
         &self,
         node: &Node,
@@ -173,8 +177,8 @@ impl Change {
             && !harm.began_with(self.revision.0, sides)
     }
 
-    /// True if the change was meant to have this effect: it names the refused consumer, or the route's own
-    /// action is to redirect.
+    /// True if the change was meant to have this effect: it names the refused consumer, or the
+    /// route's own action is to redirect.
     pub(crate) fn intends(
         &self,
         config: &Config,
@@ -235,8 +239,8 @@ impl Change {
         used.iter().any(|object| self.objects.contains_key(object))
     }
 
-    /// True if requests may have left a changed route, for another route or none. A new route only takes
-    /// requests.
+    /// True if requests may have left a changed route, for another route or none. A new route only
+    /// takes requests.
     pub(crate) fn moves_requests(&self) -> bool {
         let mut known = self
             .objects

@@ -40,7 +40,8 @@ struct Arguments {
 enum Command {
     /// Serve a config file on this machine, and apply each save
     #[command(
-        before_help = "Examples:\n  gwnode serve -f gateway.yaml\n  gwnode serve -f config/ --proxy 0.0.0.0:80"
+        before_help = "Examples:\n  gwnode serve -f gateway.yaml\n  gwnode serve -f config/ \
+                       --proxy 0.0.0.0:80"
     )]
     Serve {
         #[command(flatten)]
@@ -53,7 +54,8 @@ enum Command {
     },
     /// Check config files without a cluster: exit code 0 or 1
     #[command(
-        before_help = "Examples:\n  gwnode check -f gateway.yaml\n  gwnode check -f config/ --values staging.yaml"
+        before_help = "Examples:\n  gwnode check -f gateway.yaml\n  gwnode check -f config/ \
+                       --values staging.yaml"
     )]
     Check {
         #[command(flatten)]
@@ -70,8 +72,8 @@ enum Command {
         #[command(flatten)]
         given: RawSettings,
     },
-    /// Run the helper that adds floating IPs to this machine for its node. It needs CAP_NET_ADMIN and
-    /// CAP_NET_RAW
+    /// Run the helper that adds floating IPs to this machine for its node. It needs CAP_NET_ADMIN
+    /// and CAP_NET_RAW
     Announcer {
         /// Unix socket to create for the node, whose setting `announcer` has the same path
         #[arg(long, env = "PHALANX_ANNOUNCER_SOCKET", value_name = "SOCKET")]

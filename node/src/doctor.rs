@@ -1,5 +1,5 @@
-//! Runs diagnostic checks on this node once a minute, on demand, and every 3 s while traffic is worse.
-//! Each check has its own file.
+//! Runs diagnostic checks on this node once a minute, on demand, and every 3 s while traffic is
+//! worse. Each check has its own file.
 //!
 //! A new check needs a row in `ProblemKind` and in [`CHECKS`]. Only `settings` compares the answers
 //! of several nodes.
@@ -258,7 +258,8 @@ impl Doctor {
         }
     }
 
-    /// Adds the first-seen time to each problem, adds the incidents and ended outages, and updates the metrics.
+    /// Adds the first-seen time to each problem, adds the incidents and ended outages, and updates
+    /// the metrics.
     fn remember(&self, mut found: Vec<FoundProblem>, me: NodeId, now_ms: u64) -> Vec<FoundProblem> {
         let mut since = self.since_ms.lock();
         let is_found = |(problem, subject): &(ProblemKind, String)| {

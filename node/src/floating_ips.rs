@@ -59,7 +59,8 @@ impl Outputs {
         self.handovers.subscribe()
     }
 
-    /// Waits until a draining node has handed over its addresses, as far as other nodes can hold them.
+    /// Waits until a draining node has handed over its addresses, as far as other nodes can hold
+    /// them.
     pub(crate) async fn handed_over(&self) {
         // The sender is a field, so this can't fail.
         let _ = self
@@ -101,7 +102,8 @@ struct Driver<'a> {
     /// True if a listener accepts connections to any IPv4 address, and to any IPv6 address.
     listens: [bool; 2],
     ports: Vec<u16>,
-    /// The running search for open connections. It returns its start, and the addresses without any.
+    /// The running search for open connections. It returns its start, and the addresses without
+    /// any.
     search: JoinSet<(u64, BTreeSet<IpAddr>)>,
     /// The running search for long requests. It returns the addresses that have any.
     long_search: JoinSet<(Ages, BTreeSet<IpAddr>)>,
@@ -249,8 +251,8 @@ impl<'a> Driver<'a> {
         )
     }
 
-    /// Reports long requests to the state machine while a handover is in its first step. Each response
-    /// closes its connection then, so an old connection is idle or has a long request.
+    /// Reports long requests to the state machine while a handover is in its first step. Each
+    /// response closes its connection then, so an old connection is idle or has a long request.
     fn wait_for_long_requests(&mut self, is_notifying: bool) {
         let now_ms = self.node.floating.now_ms();
         let finished = self.long_search.try_join_next();

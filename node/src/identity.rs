@@ -55,7 +55,8 @@ pub(crate) enum Error {
     Token(#[from] tokens::BadToken),
     /// The server's CA does not match the join token. Nothing was sent to the server.
     #[error(
-        "the CA at {address} is not the token's: wrong address or someone in between; nothing was sent"
+        "the CA at {address} is not the token's: wrong address or someone in between; nothing was \
+         sent"
     )]
     WrongCa { address: String },
     /// The server can't be reached, or the connection broke.

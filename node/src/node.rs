@@ -307,7 +307,8 @@ impl Node {
         }
     }
 
-    /// Announces the current state of this node by gossip, and passes on the revisions of the others.
+    /// Announces the current state of this node by gossip, and passes on the revisions of the
+    /// others.
     pub(crate) fn announce(&self, member: &Member) {
         if self.phase() == Phase::Starting && member.consensus.status().leader.is_some() {
             self.set_phase(Phase::Ready);

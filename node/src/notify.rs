@@ -1,7 +1,8 @@
-//! Notifies webhooks of problems and reverted changes, once for the cluster and without Raft (ADR 0120).
+//! Notifies webhooks of problems and reverted changes, once for the cluster and without Raft (ADR
+//! 0120).
 //!
-//! The reachable node with the lowest id is the sender. `tracker` decides what is due, `ledger` is the
-//! shared record of deliveries, and `message` is the format. This file does the I/O.
+//! The reachable node with the lowest id is the sender. `tracker` decides what is due, `ledger` is
+//! the shared record of deliveries, and `message` is the format. This file does the I/O.
 
 mod ledger;
 mod message;
@@ -220,7 +221,8 @@ struct Sender {
     tracker: Tracker,
     /// The sinks with a delivery in flight.
     busy: BTreeSet<Name>,
-    /// Each delivery is a task, so that a slow receiver delays no other. It returns the name of its sink.
+    /// Each delivery is a task, so that a slow receiver delays no other. It returns the name of its
+    /// sink.
     deliveries: JoinSet<Name>,
 }
 
@@ -370,7 +372,11 @@ async fn deliver(
         .unwrap_or_default();
     let outcome = outcome.map_err(|failure| failure.reason);
     if let Err(reason) = &outcome {
-        tracing::warn!(sink = %webhook.name, %reason, "notifications were not delivered, and are sent again");
+        tracing::warn!(
+            sink = %webhook.name,
+            %reason,
+            "notifications were not delivered, and are sent again"
+        );
     } else {
         notifier
             .ledger

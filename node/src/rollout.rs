@@ -1,7 +1,8 @@
 //! Guards and canaries (docs/adr/0119, docs/adr/0135).
 //!
-//! Each node decides which config its data plane serves, and keeps a trial for each row of a guarded change
-//! and each step of a canary. The leader adds up these trials, judges them, and commits the result.
+//! Each node decides which config its data plane serves, and keeps a trial for each row of a
+//! guarded change and each step of a canary. The leader adds up these trials, judges them, and
+//! commits the result.
 
 mod canary;
 mod fallback;
@@ -40,7 +41,8 @@ use crate::{
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The judge needs three whole slices, so no phase or step ends before them.
 const JUDGED_MIN_S: u64 = 3 * SLICE_S;
-/// The maximum time for which a phase or step waits for these slices. A clock may have been set back.
+/// The maximum time for which a phase or step waits for these slices. A clock may have been set
+/// back.
 const OVERTIME_MAX: Duration = Duration::from_secs(30);
 
 /// The rollouts as this process takes part in them.
@@ -101,8 +103,8 @@ pub(crate) fn add_responders(
     responders.add(&(rollouts.clone(), node.clone()), trials::respond);
 }
 
-/// Judges the guarded change and the canaries while this node is the leader. A new leader begins the time of
-/// each phase and step again.
+/// Judges the guarded change and the canaries while this node is the leader. A new leader begins
+/// the time of each phase and step again.
 pub(crate) async fn lead(
     (rollouts, doctor): (Arc<Rollouts>, Arc<Doctor>),
     node: Arc<Node>,
@@ -162,8 +164,8 @@ pub(crate) async fn status(member: &Member) -> (Option<OpenChange>, Vec<CanarySt
     )
 }
 
-/// True if a phase or step has lasted for `duration`, and the slices from `from_s` to `now_s` were enough
-/// to judge it.
+/// True if a phase or step has lasted for `duration`, and the slices from `from_s` to `now_s` were
+/// enough to judge it.
 fn is_over(began: Instant, duration: Duration, from_s: u64, now_s: u64) -> bool {
     let is_judged = now_s >= from_s.saturating_add(JUDGED_MIN_S);
     began.elapsed()
@@ -174,7 +176,8 @@ fn is_over(began: Instant, duration: Duration, from_s: u64, now_s: u64) -> bool 
         }
 }
 
-/// Says why harm decides nothing, as the end of a sentence. `others` names the side that is no better.
+/// Says why harm decides nothing, as the end of a sentence. `others` names the side that is no
+/// better.
 fn explain(doubt: &Doubt, others: &str) -> String {
     match doubt {
         Doubt::OneClient(client) => format!("only for {client}"),

@@ -145,7 +145,10 @@ fn warn_of_plain_tokens(settings: &Settings) {
             .parent()
             .is_some_and(|folder| data_key::is_inside(folder, &settings.data));
         if is_inside && settings.data_key.is_some() {
-            tracing::warn!(file = %file.display(), "a token file is not encrypted: move it out of the data directory");
+            tracing::warn!(
+                file = %file.display(),
+                "a token file is not encrypted: move it out of the data directory"
+            );
         }
     }
 }
@@ -186,8 +189,8 @@ impl Runner {
                 .is_err()
             {
                 tracing::error!(
-                    "the disk accepts no writes. The node still serves clients, and stops once the disk \
-                     accepts writes, so that it can be restarted"
+                    "the disk accepts no writes. The node still serves clients, and stops once \
+                     the disk accepts writes, so that it can be restarted"
                 );
                 writable.await;
             }
@@ -200,8 +203,8 @@ impl Runner {
     }
 
     /// Hands over the floating IPs, and gives load balancers time to notice that the node is not
-    /// ready. Then closes the listeners, finishes open requests, hands over the leadership and closes
-    /// the storage. `collector` is the thread that collects the traffic statistics.
+    /// ready. Then closes the listeners, finishes open requests, hands over the leadership and
+    /// closes the storage. `collector` is the thread that collects the traffic statistics.
     async fn stop(&self, collector: JoinHandle<()>) {
         let node = &self.node;
         let _ = node.with_gateway(Gateway::announce_end);

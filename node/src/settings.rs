@@ -45,7 +45,8 @@ model::declare_settings! {
         pub(crate) data: PathBuf = setting(Node, values::data_dir(), "phalanx-data"),
         /// File outside the data directory with the key that
         /// [encrypts it](../recipes/encryption-at-rest.md): 64 hexadecimal digits. For a rotation,
-        /// the second line has the old key [default: the systemd credential `data-key`, if it exists]
+        /// the second line has the old key [default: the systemd credential `data-key`, if it
+        /// exists]
         pub(crate) data_key: Option<DataKey> = optional(Node, values::data_key()).named("data_key_file"),
         /// Name of the node in messages and lists [default: the host's name]
         pub(crate) name: String = optional(Node, text("NAME")).map(|name| name.unwrap_or_else(host_name)),
@@ -102,7 +103,8 @@ model::declare_settings! {
         /// Public keys (`age1…`) whose private keys open the backups, at most 32. Required with
         /// `backup_dir`. A list: repeat the flag, or use commas
         pub(crate) backup_encrypt_to: Vec<PublicKey> = list(Backups, values::public_key()),
-        /// Minimum time between two backups, at least 1s. Without changes, the node writes one a day
+        /// Minimum time between two backups, at least 1s. Without changes, the node writes one a
+        /// day
         pub(crate) backup_every: Duration = setting(Backups, duration(), "1h"),
         /// The node keeps this many of its newest backups, and also the last backup of this many
         /// days. 1 to 1,000,000
@@ -133,8 +135,8 @@ model::declare_settings! {
         pub(crate) join_token_file: Option<PathBuf> = optional(Forming, values::token_file()),
         /// File into which `init` writes the first admin token
         pub(crate) admin_token_file: Option<PathBuf> = optional(Forming, values::token_file()),
-        /// The maximum number of [voters](#voters): `3`, `5` or `7`. The highest value that a member
-        /// sets counts [default: 3 if `cluster_size` is below 5, and else 5]
+        /// The maximum number of [voters](#voters): `3`, `5` or `7`. The highest value that a
+        /// member sets counts [default: 3 if `cluster_size` is below 5, and else 5]
         pub(crate) voters_max: Option<u32> = optional(Forming, one_of("3|5|7", &[("3", 3_u32), ("5", 5), ("7", 7)])),
         /// With `off`, the node serves clients, but never votes or leads
         pub(crate) may_vote: bool = setting(Forming, switch(), "on"),
@@ -217,7 +219,8 @@ impl Settings {
             Bootstrap::Join
                 if self.join.is_empty() || (!has_secret && self.join_token_file.is_none()) =>
             {
-                let reason = "join needs join (a member's HOST:PORT), and join_token_file or join_secret_file";
+                let reason = "join needs join (a member's HOST:PORT), and join_token_file or \
+                              join_secret_file";
                 reader.reject("bootstrap", reason);
             }
             Bootstrap::None | Bootstrap::Init if !self.join.is_empty() => {

@@ -34,7 +34,8 @@ pub enum Error {
     NoQuorum,
     /// There was no answer in time. The change may have happened, or may still happen.
     #[error(
-        "no answer within {0:?}: the change may have happened, or may still happen. To find out, send it again with the same idempotency key"
+        "no answer within {0:?}: the change may have happened, or may still happen. To find out, \
+         send it again with the same idempotency key"
     )]
     TimedOut(Duration),
     /// The change violates rules. Nothing was proposed.

@@ -52,8 +52,8 @@ use crate::{
 ///   snapshot if it is damaged or mostly unused, or if the machine has restarted.
 /// - `store-boot`: the boot id of the machine under which the store was built.
 ///
-/// If a [`Cipher`] is mounted on the directory, it encrypts the log, the snapshots and the values in
-/// the store.
+/// If a [`Cipher`] is mounted on the directory, it encrypts the log, the snapshots and the values
+/// in the store.
 pub struct Storage {
     pub(crate) log: Log,
     pub(crate) state_machine: StateMachine,
@@ -91,7 +91,8 @@ impl Storage {
         ))
     }
 
-    /// Deletes the storage in `dir` if it exists and has never had a log entry. Returns whether it did.
+    /// Deletes the storage in `dir` if it exists and has never had a log entry. Returns whether it
+    /// did.
     ///
     /// # Errors
     /// The same as for [`Storage::open`].
@@ -175,7 +176,8 @@ impl Storage {
         })
     }
 
-    /// The config that a new process of this node serves. Writes nothing, so this also works on a full disk.
+    /// The config that a new process of this node serves. Writes nothing, so this also works on a
+    /// full disk.
     ///
     /// # Errors
     /// The same as for [`Storage::open`].
@@ -276,7 +278,8 @@ impl Storage {
         self.state_machine.config()
     }
 
-    /// The applied config with its history. It signals changes of the config and of the open change.
+    /// The applied config with its history. It signals changes of the config and of the open
+    /// change.
     pub fn past(&self) -> watch::Receiver<Past> {
         self.state_machine.past()
     }
@@ -338,7 +341,8 @@ impl StateLoader<'_> {
             Ok(())
         })?;
         if next <= upto {
-            let reason = "it is missing. This node had applied it, but neither the snapshot nor the store contains it";
+            let reason = "it is missing. This node had applied it, but neither the snapshot nor \
+                          the store contains it";
             return Err(Error::damaged(
                 self.journal.folder(),
                 format!("log entry {next}"),

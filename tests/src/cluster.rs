@@ -161,8 +161,8 @@ impl Cluster {
         Self::empty(program, environment, None, Vec::new()).grow(count)
     }
 
-    /// Forms a cluster whose nodes have the names `node1`, `node2` and so on. In other clusters, all
-    /// nodes have the name of the host.
+    /// Forms a cluster whose nodes have the names `node1`, `node2` and so on. In other clusters,
+    /// all nodes have the name of the host.
     pub fn form_named(
         count: usize,
         environment: BTreeMap<String, String>,

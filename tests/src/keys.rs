@@ -71,9 +71,13 @@ impl Keys {
             "version": 1,
             "policies": {"keys": {"type": "api-key"}},
             "consumers": {"ann": {}},
-            "routes": {"keyed": {
-                "match": [{"path": {"prefix": PATH}}], "policies": ["keys"], "respond": {"status": 200},
-            }},
+            "routes": {
+                "keyed": {
+                    "match": [{"path": {"prefix": PATH}}],
+                    "policies": ["keys"],
+                    "respond": {"status": 200},
+                },
+            },
         });
         admin.must(
             "POST",

@@ -80,8 +80,8 @@ pub struct Node {
     pub program: PathBuf,
     /// The number of workers. Changes take effect at the next start.
     pub workers: usize,
-    /// The words before the path of `gwnode` in its command, such as `nsenter` with its options. That
-    /// program must replace itself with the node, so that signals reach the node.
+    /// The words before the path of `gwnode` in its command, such as `nsenter` with its options.
+    /// That program must replace itself with the node, so that signals reach the node.
     pub prefix: Vec<String>,
     /// The command of `gwnode`, with its own options. Changes take effect at the next start.
     pub subcommand: Vec<String>,

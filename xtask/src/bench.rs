@@ -1,7 +1,7 @@
 //! `cargo xtask bench`: lists and runs the benchmarks.
 //!
-//! Each file in `tests/bench/micro/src/cases` (Rust) and in `tests/bench/cases` (Python) is a benchmark. The
-//! first line of its doc comment or docstring is its summary.
+//! Each file in `tests/bench/micro/src/cases` (Rust) and in `tests/bench/cases` (Python) is a
+//! benchmark. The first line of its doc comment or docstring is its summary.
 
 use std::{
     path::Path,

@@ -105,11 +105,13 @@ enum Step {
 enum Suite {
     /// Check the checksums, signature and SBOM of a whole release, and start its image archive
     Files,
-    /// Look up names with the static binaries, on another glibc with NSS modules; needs root or sudo
+    /// Look up names with the static binaries, on another glibc with NSS modules; needs root or
+    /// sudo
     Names,
     /// Kill, freeze and partition nodes in containers, under traffic
     Containers,
-    /// Install, upgrade and remove the packages and the archive on clean Debian systems; needs root or sudo
+    /// Install, upgrade and remove the packages and the archive on clean Debian systems; needs root
+    /// or sudo
     Packages,
     /// Reschedule, scale and upgrade the pods of the Helm chart, under traffic
     Chart,

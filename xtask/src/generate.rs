@@ -21,7 +21,8 @@ const IMPORT_CASES: [(&str, &[&str]); 6] = [
     ("traefik.yml", &["traefik"]),
 ];
 
-/// Write the schema of the config, the console's types, the tables of the docs, and the importer's expected documents
+/// Write the schema of the config, the console's types, the tables of the docs, and the importer's
+/// expected documents
 #[derive(clap::Args)]
 pub(crate) struct Args {
     /// Change nothing, and fail if a file is out of date

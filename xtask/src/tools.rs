@@ -184,7 +184,8 @@ impl Tool {
     }
 }
 
-/// Installs the tools that are missing, and sets the environment of `sh` so that commands find them.
+/// Installs the tools that are missing, and sets the environment of `sh` so that commands find
+/// them.
 pub(crate) fn install(sh: &Shell, tools: &[Tool]) -> Result<()> {
     sh.create_dir(tools_dir().join("bin"))?;
     // Make a concurrent xtask wait, so that it does not use a partial installation.

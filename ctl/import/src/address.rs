@@ -32,7 +32,8 @@ impl Address {
         })
     }
 
-    /// Returns an upstream for this server. `verifies` is true if it checks the server's certificate.
+    /// Returns an upstream for this server. `verifies` is true if it checks the server's
+    /// certificate.
     pub(crate) fn upstream(&self, verifies: bool) -> Value {
         let mut upstream = json!({"targets": [{"address": self.target()}]});
         if is_tls(&self.scheme) {

@@ -1,5 +1,5 @@
-//! Translates manifests of the Kubernetes Gateway API. The crate `kubernetes` translates each rule, as
-//! it does for the controller. This module adds names, DNS targets, the order and the report.
+//! Translates manifests of the Kubernetes Gateway API. The crate `kubernetes` translates each rule,
+//! as it does for the controller. This module adds names, DNS targets, the order and the report.
 
 mod attached;
 mod fields;
@@ -46,7 +46,8 @@ pub fn gateway_api(file: &str, text: &str, options: &Options) -> Result<Imported
     if !objects.iter().any(|(kind, _)| kind.ends_with("Route")) {
         let message = match objects.iter().any(|(kind, _)| *kind == "Ingress") {
             true => {
-                "an Ingress can't be imported directly. Convert it to the Gateway API with `ingress2gateway print`"
+                "an Ingress can't be imported directly. Convert it to the Gateway API with \
+                 `ingress2gateway print`"
             }
             false => "there is no HTTPRoute or other route of the Gateway API",
         };

@@ -1,5 +1,5 @@
-//! Host patterns: `api.example`, `*.example` for one or more labels before `.example`, and `*` for all
-//! hosts.
+//! Host patterns: `api.example`, `*.example` for one or more labels before `.example`, and `*` for
+//! all hosts.
 
 /// The pattern for all hosts.
 pub(crate) const ANY: &str = "*";

@@ -102,7 +102,8 @@ impl Listener {
     }
 }
 
-/// True if the clients of some listener in `all` may have been unable to reach any listener in `own`.
+/// True if the clients of some listener in `all` may have been unable to reach any listener in
+/// `own`.
 pub(crate) fn is_internal(own: &[Listener], all: &[Listener]) -> bool {
     !own.is_empty()
         && all

@@ -37,8 +37,8 @@ struct Nginx<'n> {
     map_routes: usize,
 }
 
-/// Translates a config of nginx: `nginx.conf`, a file with only servers, or the output of `nginx -T`.
-/// `file` is its name for messages.
+/// Translates a config of nginx: `nginx.conf`, a file with only servers, or the output of
+/// `nginx -T`. `file` is its name for messages.
 ///
 /// # Errors
 ///
@@ -92,8 +92,8 @@ pub fn nginx(
         .filter(|directive| directive.name == "stream")
     {
         for server in stream.all("server") {
-            let text = "TCP needs a listener on each node, which must be no more public than `listen`: see \
-                        `gwctl tcp-route add`";
+            let text = "TCP needs a listener on each node, which must be no more public than \
+                        `listen`: see `gwctl tcp-route add`";
             nginx.output.skip(&server.position, "stream", text);
         }
     }
@@ -127,7 +127,8 @@ impl Nginx<'_> {
             )
         });
         if let Some(forwarding) = forwarding {
-            let text = "to forward headers with `_` or `.`, set on each node: `underscores_in_headers: on`";
+            let text = "to forward headers with `_` or `.`, set on each node: \
+                        `underscores_in_headers: on`";
             self.output.report_step(&forwarding.position, text);
         }
     }

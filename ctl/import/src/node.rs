@@ -28,7 +28,8 @@ pub(crate) struct Node {
 struct Usage {
     /// True if the node was found by its key.
     is_read: Cell<bool>,
-    /// True if a key was looked up in the node. Then its keys are options, and not the user's names.
+    /// True if a key was looked up in the node. Then its keys are options, and not the user's
+    /// names.
     is_searched: Cell<bool>,
 }
 

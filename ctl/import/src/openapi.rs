@@ -19,8 +19,8 @@ const METHODS: [&str; 8] = [
     "get", "head", "post", "put", "patch", "delete", "options", "trace",
 ];
 
-/// Translates an OpenAPI document. All routes forward to `upstream`, which is not part of the result.
-/// `file` is the name of the document for messages.
+/// Translates an OpenAPI document. All routes forward to `upstream`, which is not part of the
+/// result. `file` is the name of the document for messages.
 ///
 /// # Errors
 ///
@@ -285,8 +285,8 @@ fn report_security(root: &Node, output: &mut Output) {
             _ => "`jwt`",
         };
         let text = format!(
-            "the API expects credentials (`{name}`). The upstream still has to check them, unless you add a policy such \
-             as {policy}"
+            "the API expects credentials (`{name}`). The upstream still has to check them, unless \
+             you add a policy such as {policy}"
         );
         output.report_step(&scheme.position, text);
     }

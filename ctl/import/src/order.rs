@@ -1,7 +1,7 @@
 //! Makes Phalanx choose the same route for each request as the old gateway.
 //!
-//! The old gateway tries its rules in a certain order. Phalanx prefers the most specific route: by its
-//! host, then by its path (exact, template, longest prefix or literal beginning of a regular
+//! The old gateway tries its rules in a certain order. Phalanx prefers the most specific route: by
+//! its host, then by its path (exact, template, longest prefix or literal beginning of a regular
 //! expression), then by the other conditions. Where both orders differ, the rules are changed:
 //!
 //! - A prefix that must lose against a regular expression becomes one as well.
@@ -271,7 +271,8 @@ impl Conflict {
         if loser.problems.is_empty() && !loser.refused.contains(&expression) {
             loser.refused.push(expression);
             let text = format!(
-                "some requests for the route at {position} go to a route that Phalanx prefers. They get 403"
+                "some requests for the route at {position} go to a route that Phalanx prefers. \
+                 They get 403"
             );
             findings.add_rule(Effect::Changed, &loser.position, &text, loser.origin());
         }

@@ -269,7 +269,8 @@ impl Output {
                 None => "write them to a script with `--credentials FILE`, and run it".to_owned(),
             };
             let text = format!(
-                "keys and certificates ({count}) are not part of the document: {step} after `gwctl apply`"
+                "keys and certificates ({count}) are not part of the document: {step} after \
+                 `gwctl apply`"
             );
             self.findings.add(Effect::Step, &self.start, text);
         }
@@ -299,7 +300,8 @@ impl Output {
         let mut credentials = String::new();
         if !self.script.is_empty() {
             credentials.push_str(
-                "#!/bin/sh\n# Stores keys and certificates. Run this after `gwctl apply`.\nset -eu\n",
+                "#!/bin/sh\n# Stores keys and certificates. Run this after `gwctl apply`.\n\
+                 set -eu\n",
             );
             self.script
                 .iter()

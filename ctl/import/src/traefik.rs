@@ -120,8 +120,9 @@ pub fn traefik(
         }
         if exposure.entry_points.is_empty() || is_internal(router) {
             let text = format!(
-                "this router {INTERNAL}. To open it, import a static config in which its entry point has \
-                 the address `:80` or `:443`. Add `ipAllowList` unless it is for all clients"
+                "this router {INTERNAL}. To open it, import a static config in which its entry \
+                 point has the address `:80` or `:443`. Add `ipAllowList` unless it is for all \
+                 clients"
             );
             traefik
                 .output
@@ -228,7 +229,8 @@ impl<'t> Traefik<'t> {
                         "the router has no `rule`. Give it one".to_owned()
                     }
                     None => format!(
-                        "{part} in the rule of the router has no equivalent. Set its variables, or write the rule without it"
+                        "{part} in the rule of the router has no equivalent. Set its variables, \
+                         or write the rule without it"
                     ),
                 };
                 self.output.skip(&router.position, &base.name, &text);
@@ -345,7 +347,8 @@ impl<'t> Traefik<'t> {
     fn check_tls(&mut self, router: &str, tls: &Node, rule: &mut Rule) {
         let name = tls.text("options").filter(|name| *name != "default");
         let name = qualify(name.unwrap_or("default@file"), router);
-        let advice = "For client certificates, use `gwctl certificate set --client-ca` and the policy `client-certificate`";
+        let advice = "For client certificates, use `gwctl certificate set --client-ca` and the \
+                      policy `client-certificate`";
         let sources = self.sources;
         match sources.tls.at(&["options", &name]) {
             Some(options) if options.get("clientauth").is_some() => {

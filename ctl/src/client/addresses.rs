@@ -116,7 +116,14 @@ mod tests {
     #[test]
     fn members_are_added_and_only_failed_addresses_are_removed() {
         let members = ["n1:9000", "n2:9000", "n3:9000"].map(|admin| {
-            serde_json::json!({"id": 1, "name": "n", "address": "a:1", "admin": admin, "role": "voter", "health": "healthy"})
+            serde_json::json!({
+                "id": 1,
+                "name": "n",
+                "address": "a:1",
+                "admin": admin,
+                "role": "voter",
+                "health": "healthy",
+            })
         });
         let status: ClusterStatus = serde_json::from_value(serde_json::json!({
             "node_id": 1, "quorum": true, "tolerates": 1, "revision": 7, "members": members,

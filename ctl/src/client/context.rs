@@ -30,12 +30,13 @@ pub(crate) fn select<'c>(
         let first = match local::is_socket_denied() {
             true => "run gwctl with `sudo` to use the node on this machine",
             false => {
-                "for a node on this machine, such as `gwnode serve`, use `gwctl --socket DATA/admin.sock`"
+                "for a node on this machine, such as `gwnode serve`, use `gwctl --socket \
+                 DATA/admin.sock`"
             }
         };
         Failure::usage("no context is selected").hint(format!(
-            "{first}; `gwctl context use NAME` selects a context; or set PHALANX_ADDRESS, PHALANX_TOKEN \
-             and PHALANX_CA"
+            "{first}; `gwctl context use NAME` selects a context; or set PHALANX_ADDRESS, \
+             PHALANX_TOKEN and PHALANX_CA"
         ))
     })?;
     let found = contexts.contexts.get_key_value(name);

@@ -29,23 +29,26 @@ pub(super) fn refused(failure: Failure, method: &Method, path: &str, is_local: b
     let kind =
         object.and_then(|(plural, _)| Kind::ALL.into_iter().find(|kind| kind.plural() == plural));
     match (&*failure.code, kind) {
-        ("no_quorum", _) => {
-            failure.hint("a majority of the voters must be running: `gwctl cluster status` shows the others")
-        }
+        ("no_quorum", _) => failure.hint(
+            "a majority of the voters must be running: `gwctl cluster status` shows the others",
+        ),
         // The message says why the login was refused.
         ("unauthenticated", _) if path.starts_with("/v1/login") => failure,
         // Requests over the local socket need no admin token, so the refused token is a join token.
         ("unauthenticated", _) if !is_local => failure.hint(
-            "with single sign-on, log in again: gwctl login. Otherwise, to create a new token, run this on the machine \
-             of a node: gwctl --socket DIR/admin.sock token create --role admin --label NAME",
+            "with single sign-on, log in again: gwctl login. Otherwise, to create a new token, \
+             run this on the machine of a node: gwctl --socket DIR/admin.sock token create --role \
+             admin --label NAME",
         ),
-        // If a part of the object is missing, such as a target, the message names the right command.
-        ("not_found", Some(kind)) if !failure.text.contains("`gwctl ") => {
-            failure.hint(format!("`gwctl {} list` shows the existing objects", kind.singular().replace('_', "-")))
-        }
-        ("unknown_outcome" | "timeout", _) if method != Method::GET => {
-            failure.hint("the change may have been made: check the current state before you repeat the command")
-        }
+        // If a part of the object is missing, such as a target, the message names the right
+        // command.
+        ("not_found", Some(kind)) if !failure.text.contains("`gwctl ") => failure.hint(format!(
+            "`gwctl {} list` shows the existing objects",
+            kind.singular().replace('_', "-")
+        )),
+        ("unknown_outcome" | "timeout", _) if method != Method::GET => failure.hint(
+            "the change may have been made: check the current state before you repeat the command",
+        ),
         _ => failure,
     }
 }
@@ -67,9 +70,9 @@ pub(super) fn unreachable(reasons: &[String], is_local: bool) -> Failure {
     // The new CA of a cluster has the same name as the old one, so only the signature differs.
     if says(&["UnknownIssuer", "BadSignature"]) {
         return failure.hint(
-            "the certificate was issued by an untrusted CA. Is this the admin port of a node? If the cluster's CA \
-             was replaced or restored: gwctl context trust FILE. To create FILE, run on a node: gwctl --socket \
-             DIR/admin.sock cluster ca > FILE",
+            "the certificate was issued by an untrusted CA. Is this the admin port of a node? If \
+             the cluster's CA was replaced or restored: gwctl context trust FILE. To create FILE, \
+             run on a node: gwctl --socket DIR/admin.sock cluster ca > FILE",
         );
     }
     if says(&["not valid for name"]) {
@@ -91,7 +94,13 @@ mod tests {
     #[test]
     fn only_errors_with_a_known_solution_have_a_hint() {
         let hint = |status: u16, code: &str, method: Method, path: &str, is_local: bool| {
-            let body = serde_json::json!({"type": "", "title": "", "status": status, "detail": "", "code": code});
+            let body = serde_json::json!({
+                "type": "",
+                "title": "",
+                "status": status,
+                "detail": "",
+                "code": code,
+            });
             let failure = Failure::from_response(status, body.to_string().as_bytes());
             refused(failure, &method, path, is_local).hint
         };

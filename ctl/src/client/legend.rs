@@ -14,8 +14,8 @@ use crate::{
 pub(crate) struct Legend(Vec<ReasonHelp>);
 
 impl Client {
-    /// Fetches the texts of the reasons. The legend is empty if the output is for programs, or if the
-    /// request fails.
+    /// Fetches the texts of the reasons. The legend is empty if the output is for programs, or if
+    /// the request fails.
     pub(crate) async fn legend(&self, format: Format) -> Legend {
         if format != Format::Table {
             return Legend::default();

@@ -62,8 +62,8 @@ impl Progress {
 }
 
 impl Client {
-    /// Counts the node's work on a large change as progress. So do transfers between nodes, because a
-    /// change is only committed once it has reached a majority. Never returns.
+    /// Counts the node's work on a large change as progress. So do transfers between nodes, because
+    /// a change is only committed once it has reached a majority. Never returns.
     pub(super) async fn watch_status(&self, address: &str, progress: &Progress) {
         let mut known = Vec::new();
         loop {

@@ -155,14 +155,15 @@ async fn renew(global: &Global, name: Name, message: Option<String>) -> Result<(
         let left = global.timeout.saturating_sub(begun.elapsed());
         if status.wait_s > left.as_secs() {
             return Err(Failure::unknown(format!(
-                "certificate {name} is not renewed yet{reason}. The authority has asked for a wait, so the \
-                 cluster orders it in {}",
+                "certificate {name} is not renewed yet{reason}. The authority has asked for a \
+                 wait, so the cluster orders it in {}",
                 format_span(status.wait_s)
             )));
         }
         if left.is_zero() {
             return Err(Failure::unknown(format!(
-                "certificate {name} is not renewed yet{reason}. The cluster keeps trying: see `gwctl doctor`"
+                "certificate {name} is not renewed yet{reason}. The cluster keeps trying: see \
+                 `gwctl doctor`"
             )));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -243,8 +244,8 @@ pub(crate) struct CertificateSpec {
     /// Require client certificates (mTLS) that a CA in this file (PEM) has signed.
     #[arg(long, value_name = "FILE")]
     client_ca: Option<String>,
-    /// Refuse the client certificates that the revocation lists (CRL) in this file name: PEM with one
-    /// or more lists, or DER. Replaces all lists.
+    /// Refuse the client certificates that the revocation lists (CRL) in this file name: PEM with
+    /// one or more lists, or DER. Replaces all lists.
     #[arg(long, value_name = "FILE")]
     client_crl: Option<String>,
     /// Remove all revocation lists.
@@ -403,7 +404,13 @@ mod tests {
     fn certificates_that_expire_soon_are_marked() {
         for (end_day, words) in [(9, "0 EXPIRED"), (18, "8 EXPIRES SOON"), (70, "60 valid")] {
             let spec = json!({"leaf": {"not_after_s": end_day * 86_400, "hosts": ["a.example"]}});
-            let item = json!({"kind": "certificate", "name": "a", "created": 1, "changed": 1, "spec": spec});
+            let item = json!({
+                "kind": "certificate",
+                "name": "a",
+                "created": 1,
+                "changed": 1,
+                "spec": spec,
+            });
             let text = format_expiries(&[serde_json::from_value(item).unwrap()], 10 * 86_400);
             let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
             assert!(

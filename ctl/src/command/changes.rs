@@ -219,9 +219,27 @@ mod tests {
     #[test]
     fn a_plan_shows_the_effects_on_requests() {
         let planned = json!({
-            "revision": 7, "changed": false, "counts": {"create": 1, "update": 0, "delete": 0},
-            "unprotected": [{"from": "pay", "to": "cards", "policies": ["keys"], "share": 0.021, "examples": ["GET a/pay"]}],
-            "reroutes": [{"from": "legacy", "to": null, "samples": 2, "share": 0.004, "examples": ["GET a/v1", "GET a/v2"]}],
+            "revision": 7,
+            "changed": false,
+            "counts": {"create": 1, "update": 0, "delete": 0},
+            "unprotected": [
+                {
+                    "from": "pay",
+                    "to": "cards",
+                    "policies": ["keys"],
+                    "share": 0.021,
+                    "examples": ["GET a/pay"],
+                },
+            ],
+            "reroutes": [
+                {
+                    "from": "legacy",
+                    "to": null,
+                    "samples": 2,
+                    "share": 0.004,
+                    "examples": ["GET a/v1", "GET a/v2"],
+                },
+            ],
         });
         let want = "Requests that would lose a protection:
   pay -> cards loses the policy keys: 2.1 % of recent requests, such as GET a/pay
@@ -235,9 +253,15 @@ Recent requests that would get another route:
     #[test]
     fn a_plan_omits_unknown_shares_and_repeated_names() {
         let planned = json!({
-            "revision": 7, "changed": false, "counts": {"create": 1, "update": 0, "delete": 0},
-            "unprotected": [{"from": "pay", "to": "pay", "policies": ["keys"], "share": 0.5, "examples": []}],
-            "reroutes": [{"from": "legacy", "to": null, "samples": 2, "share": 0, "examples": ["GET a/v1"]}],
+            "revision": 7,
+            "changed": false,
+            "counts": {"create": 1, "update": 0, "delete": 0},
+            "unprotected": [
+                {"from": "pay", "to": "pay", "policies": ["keys"], "share": 0.5, "examples": []},
+            ],
+            "reroutes": [
+                {"from": "legacy", "to": null, "samples": 2, "share": 0, "examples": ["GET a/v1"]},
+            ],
         });
         let text = format_plan(&serde_json::from_value(planned).unwrap());
         assert!(text.contains("  pay loses the policy keys: "), "{text}");

@@ -166,7 +166,8 @@ impl Command {
                 }
                 let names = client.node_names().await;
                 output::write(&format!(
-                    "These members responded: {}. The others will receive the new addresses automatically.\n",
+                    "These members responded: {}. The others will receive the new addresses \
+                     automatically.\n",
                     names.list(&reached)
                 ))
             }

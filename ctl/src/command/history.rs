@@ -233,7 +233,8 @@ fn describe(report: &HistoryReport, now_ms: u64) -> String {
         let left = model::duration::format(Duration::from_secs(left_ms / 1_000));
         let author = sanitize(author);
         text.push_str(&format!(
-            "Revision {revision} by {author} is reverted in {left}, unless somebody runs: gwctl confirm\n"
+            "Revision {revision} by {author} is reverted in {left}, unless somebody runs: gwctl \
+             confirm\n"
         ));
     }
     if report.since.0 > 0 {

@@ -276,9 +276,13 @@ mod tests {
             spec.as_object_mut()
                 .unwrap()
                 .extend(more.as_object().unwrap().clone());
-            serde_json::from_value(
-                serde_json::json!({"kind": "key", "name": "k1", "created": 1, "changed": 1, "spec": spec}),
-            )
+            serde_json::from_value(serde_json::json!({
+                "kind": "key",
+                "name": "k1",
+                "created": 1,
+                "changed": 1,
+                "spec": spec,
+            }))
             .unwrap()
         };
         let used = key(serde_json::json!({"last_used_s": 951_782_430}));

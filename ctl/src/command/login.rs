@@ -65,7 +65,8 @@ impl Login {
         let login = client.call_with(&LogIn {}, &request).await?;
         context.token = login.token;
         contexts.contexts.insert(name.clone(), context);
-        // Later commands with the same options must use this token, and not that of another cluster.
+        // Later commands with the same options must use this token, and not that of another
+        // cluster.
         if global.context.is_none() || contexts.current.is_none() {
             contexts.current = Some(name.clone());
         }
@@ -77,7 +78,12 @@ impl Login {
         }
         let label = login.label;
         let role = format!("{:?}", login.role).to_lowercase();
-        let shown = json!({"context": name, "label": label, "role": role, "expires_at_ms": login.expires_at_ms});
+        let shown = json!({
+            "context": name,
+            "label": label,
+            "role": role,
+            "expires_at_ms": login.expires_at_ms,
+        });
         output::print(global.output, &shown, |_| {
             format!(
                 "Logged in as {} with the role {role}.\nContext: {}\nExpires: {}\n",
@@ -112,13 +118,14 @@ pub(crate) async fn log_out(global: &Global) -> Result<(), Failure> {
     output::write(&format!("Context {} was logged out.\n", sanitize(&name)))
 }
 
-/// Deletes the token of the client in the cluster. Fails if an admin has created the token: it would
-/// stay valid, and the context may have its only copy.
+/// Deletes the token of the client in the cluster. Fails if an admin has created the token: it
+/// would stay valid, and the context may have its only copy.
 async fn delete_token(client: &Client) -> Result<(), Failure> {
     // The label of a login is `NAME:EMAIL` or `NAME:SUB`.
     if !client.call(&GetSession {}).await?.name.contains(':') {
         return Err(Failure::refused("the token of this context is not from a login").hint(
-            "`gwctl token delete ID` deletes it in the cluster, and `gwctl context delete NAME` here",
+            "`gwctl token delete ID` deletes it in the cluster, and `gwctl context delete NAME` \
+             here",
         ));
     }
     client.call(&LogOut {}).await
@@ -151,7 +158,10 @@ fn context_name(
             "the context {:?} belongs to a cluster with another CA",
             name.unwrap_or("default")
         ))
-        .hint("name a new context with --context NAME. If the CA was replaced: gwctl context trust FILE")),
+        .hint(
+            "name a new context with --context NAME. If the CA was replaced: gwctl context trust \
+             FILE",
+        )),
     }
 }
 

@@ -111,7 +111,8 @@ impl Requests {
         };
         let found = client.call(&filter).await?;
         if found.items.is_empty() {
-            // A mistyped name is an error, but the requests of a deleted object can still be listed.
+            // A mistyped name is an error, but the requests of a deleted object can still be
+            // listed.
             for (kind, text) in [
                 (Kind::Route, &filter.route),
                 (Kind::Consumer, &filter.consumer),

@@ -396,13 +396,16 @@ mod tests {
 
     #[test]
     fn the_option_to_creates_an_upstream() {
-        let flags = "--host api.example --path /orders --to http://10.0.1.11:8080 --to http://10.0.1.12:8080 \
-            --protocol http2";
+        let flags = "--host api.example --path /orders --to http://10.0.1.11:8080 --to \
+                     http://10.0.1.12:8080 --protocol http2";
         let route = json!({
-            "hosts": ["api.example"], "match": [{"path": {"prefix": "/orders"}}], "upstream": "orders",
+            "hosts": ["api.example"],
+            "match": [{"path": {"prefix": "/orders"}}],
+            "upstream": "orders",
         });
         let upstream = json!({
-            "targets": [{"address": "10.0.1.11:8080"}, {"address": "10.0.1.12:8080"}], "protocol": "http2",
+            "targets": [{"address": "10.0.1.11:8080"}, {"address": "10.0.1.12:8080"}],
+            "protocol": "http2",
         });
         assert_eq!(change(flags, json!({}), json!({})), Ok((route, upstream)));
     }
@@ -415,17 +418,23 @@ mod tests {
         );
         assert_eq!(
             new("--redirect https://new.example:8443/x --redirect-status 301"),
-            Ok(
-                json!({"redirect": {"status": 301, "scheme": "https", "host": "new.example", "port": 8443,
-                "path": {"full": "/x"}}})
-            )
+            Ok(json!({
+                "redirect": {
+                    "status": 301,
+                    "scheme": "https",
+                    "host": "new.example",
+                    "port": 8443,
+                    "path": {"full": "/x"},
+                },
+            }))
         );
         assert_eq!(
             new("--upstream u --exact /a --header a=b --rewrite-path /c"),
-            Ok(
-                json!({"match": [{"path": {"exact": "/a"}, "headers": {"a": {"exact": "b"}}}], "upstream": "u",
-                "request": {"path": {"full": "/c"}}})
-            )
+            Ok(json!({
+                "match": [{"path": {"exact": "/a"}, "headers": {"a": {"exact": "b"}}}],
+                "upstream": "u",
+                "request": {"path": {"full": "/c"}},
+            }))
         );
         assert_eq!(
             new("--upstream u --access-log on"),
@@ -458,7 +467,9 @@ mod tests {
     fn options_keep_all_other_fields() {
         let route = json!({
             "hosts": ["api.example"],
-            "match": [{"path": {"prefix": "/a"}, "methods": ["GET"], "headers": {"x": {"present": true}}}],
+            "match": [
+                {"path": {"prefix": "/a"}, "methods": ["GET"], "headers": {"x": {"present": true}}},
+            ],
             "https_redirect": true,
             "access_log": true,
             "policies": ["cors"],
@@ -512,7 +523,10 @@ mod tests {
 
         // A route can only have one action. The existing targets of the upstream keep their
         // weights.
-        let pool = json!({"targets": [{"address": "a:80", "weight": 2}, {"address": "b:80"}], "retry": {"attempts": 1}});
+        let pool = json!({
+            "targets": [{"address": "a:80", "weight": 2}, {"address": "b:80"}],
+            "retry": {"attempts": 1},
+        });
         let composed = json!({"compose": {"steps": {"a": {"upstream": "u"}}}});
         let (moved, _) = change("--upstream u", composed, json!({})).unwrap();
         assert_eq!(moved, json!({"upstream": "u"}));

@@ -84,7 +84,8 @@ impl Command {
     }
 }
 
-/// Reads the value of a secret. A `file` that does not exist may be the value, so no error repeats it.
+/// Reads the value of a secret. A `file` that does not exist may be the value, so no error repeats
+/// it.
 fn read_value(name: &str, file: &str) -> Result<String, Failure> {
     if file != "-" && !Path::new(file).exists() {
         return Err(Failure::usage(

@@ -28,9 +28,10 @@ const NODE_WIDTH_MAX: usize = 20;
 const INDENT: &str = "  ";
 /// The fields shown below a request that failed or is printed with its content.
 const DETAILS: &str = "reason policy host client target retries request_id trace_id";
-/// The other fields that the proxy writes. Any further field comes from a policy, and follows the details.
-const OTHER_FIELDS: &str = "timestamp method path status code bytes_in bytes_out duration_ms route consumer \
-                            auth upstream target_ms hedges hedge_won steps revision headers";
+/// The other fields that the proxy writes. Any further field comes from a policy, and follows the
+/// details.
+const OTHER_FIELDS: &str = "timestamp method path status code bytes_in bytes_out duration_ms \
+    route consumer auth upstream target_ms hedges hedge_won steps revision headers";
 
 /// The options of the command.
 #[derive(Debug, Args)]
@@ -335,8 +336,15 @@ mod tests {
     fn described_within(more: &Value, width: Option<usize>) -> String {
         let layout = Layout::new(NodeNames::from_iter([(model::NodeId(2), "gw-2")]), width);
         let mut request = json!({
-            "node_id": 2, "timestamp": "2026-03-01T12:03:07.123Z", "client": "10.0.0.9", "method": "GET",
-            "path": "/orders/17", "status": 200, "duration_ms": 4.21, "route": "orders", "retries": 0,
+            "node_id": 2,
+            "timestamp": "2026-03-01T12:03:07.123Z",
+            "client": "10.0.0.9",
+            "method": "GET",
+            "path": "/orders/17",
+            "status": 200,
+            "duration_ms": 4.21,
+            "route": "orders",
+            "retries": 0,
             "request_id": "7f3a",
         });
         request

@@ -132,8 +132,14 @@ mod tests {
     #[test]
     fn unused_targets_are_shown_with_the_reason_and_nodes_by_name() {
         let ejected = json!({
-            "upstream": "u", "target": "a:1", "state": "ejected", "summary": "ejected", "why": "reset",
-            "back_in_ms": 9_100, "failures": 5, "checked": true,
+            "upstream": "u",
+            "target": "a:1",
+            "state": "ejected",
+            "summary": "ejected",
+            "why": "reset",
+            "back_in_ms": 9_100,
+            "failures": 5,
+            "checked": true,
             "found": [{"node_id": 1, "healthy": false, "age_ms": 10}],
         });
         let drained = json!({
@@ -150,7 +156,8 @@ mod tests {
             words.contains("ejected for 10s fail on gw-1 reset u b:1 2 7 drained"),
             "{text}"
         );
-        let end = "1 more are not shown\n1 of 3 targets are unavailable, 1 drained; no answer from gw-2\n";
+        let end = "1 more are not shown\n1 of 3 targets are unavailable, 1 drained; no answer \
+                   from gw-2\n";
         assert!(text.ends_with(end), "{text}");
     }
 

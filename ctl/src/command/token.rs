@@ -52,7 +52,8 @@ struct TokenWithContext {
 
 fn text(made: &TokenWithContext, addresses: &[String]) -> String {
     let mut text = format!(
-        "id:    {}\ntoken: {}\nThe token is only shown once. To use it with gwctl on another machine, run there:\n\n\
+        "id:    {}\ntoken: {}\nThe token is only shown once. To use it with gwctl on another \
+         machine, run there:\n\n\
          echo {} | gwctl context add\n",
         sanitize(&made.id),
         sanitize(&made.token),
@@ -68,8 +69,8 @@ fn text(made: &TokenWithContext, addresses: &[String]) -> String {
     };
     if addresses.iter().all(is_local) {
         text.push_str(&format!(
-            "\nThis works only on this machine: the nodes serve the admin API at {}. To change that, start them \
-             with --admin ADDRESS:9000.\n",
+            "\nThis works only on this machine: the nodes serve the admin API at {}. To change \
+             that, start them with --admin ADDRESS:9000.\n",
             sanitize(&addresses.join(", "))
         ));
     }

@@ -231,7 +231,11 @@ mod tests {
         let response =
             serde_json::json!({"status": 403, "headers": [], "body": "", "body_bytes": 0});
         let trial = serde_json::json!({
-            "route": "r", "policy": "office", "reason": "address_denied", "calls": [], "response": response
+            "route": "r",
+            "policy": "office",
+            "reason": "address_denied",
+            "calls": [],
+            "response": response,
         });
         let text = text(&serde_json::from_value(trial).unwrap());
         assert!(

@@ -33,7 +33,8 @@ const STRATEGIES: [&str; 4] = ["round_robin", "random", "least_requests", "p2c"]
 pub(crate) enum Command {
     #[command(flatten)]
     Object(Verbs<UpstreamSpec>),
-    /// Send no new requests to a target, and wait until its open requests have completed on all nodes.
+    /// Send no new requests to a target, and wait until its open requests have completed on all
+    /// nodes.
     #[command(before_help = drain::DRAIN_EXAMPLES)]
     Drain(Drain),
     /// Send requests to a drained target again.
@@ -323,8 +324,8 @@ mod tests {
     #[test]
     fn options_set_the_fields_of_an_upstream() {
         let spec = built(
-            "--to https://a --to https://b:8443 --balance least_requests --protocol auto --retries 1 \
-             --request-timeout 10s --health-path /healthz",
+            "--to https://a --to https://b:8443 --balance least_requests --protocol auto \
+             --retries 1 --request-timeout 10s --health-path /healthz",
         );
         let want = json!({
             "targets": [{"address": "a:443"}, {"address": "b:8443"}],

@@ -21,7 +21,8 @@ use crate::{
     text::sanitize,
 };
 
-/// A field that this many rules have matched probably has free text, which further rules will match.
+/// A field that this many rules have matched probably has free text, which further rules will
+/// match.
 const FREE_TEXT_RULES: usize = 4;
 /// The ids of the rules of the Core Rule Set.
 const CRS_RULES: std::ops::Range<u32> = 900_000..1_000_000;
@@ -136,8 +137,8 @@ fn describe_one(node: &str, report: &AttackReport) -> String {
         advice.push(format!("except: [{}]", exceptions.join(", ")));
     }
     format!(
-        "{outcome} {policy} on node {node}, {age} ago, route {route}: score {score}, threshold {threshold}\n{}To let it \
-         pass: {}\n",
+        "{outcome} {policy} on node {node}, {age} ago, route {route}: score {score}, threshold \
+         {threshold}\n{}To let it pass: {}\n",
         table.text(),
         sanitize(&advice.join(", and "))
     )

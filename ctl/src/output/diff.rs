@@ -275,11 +275,17 @@ mod tests {
     #[test]
     fn changed_fields_are_listed_with_their_old_and_new_values() {
         let before = json!({
-            "hosts": ["a"], "match": [{"path": {"prefix": "/a"}}], "timeout": {"request": "5s"}, "upstream": "u",
+            "hosts": ["a"],
+            "match": [{"path": {"prefix": "/a"}}],
+            "timeout": {"request": "5s"},
+            "upstream": "u",
             "balance": "p2c",
         });
         let after = json!({
-            "hosts": ["a", "no"], "match": [{"path": {"prefix": "/b"}}], "policies": ["keys"], "upstream": "u",
+            "hosts": ["a", "no"],
+            "match": [{"path": {"prefix": "/b"}}],
+            "policies": ["keys"],
+            "upstream": "u",
             "balance": {"maglev": {"by": "address"}},
         });
         let want = [
@@ -307,7 +313,11 @@ mod tests {
     #[test]
     fn a_summary_shortens_lists_and_long_values() {
         let policy = json!({
-            "type": "x", "by": "consumer", "limit": {"per": "1s"}, "list": [1, 2, 3, 4, 5], "page": "a".repeat(99),
+            "type": "x",
+            "by": "consumer",
+            "limit": {"per": "1s"},
+            "list": [1, 2, 3, 4, 5],
+            "page": "a".repeat(99),
         });
         let want = "by=consumer, limit.per=1s, list=1, 2, 3, 4 and 1 more, page=(99 characters)";
         assert_eq!(summary(&policy, "type"), want);

@@ -1,7 +1,7 @@
 //! The building blocks of the data plane. They know no routes, upstreams or policies.
 //!
-//! Each module uses only those after it: [`outside`], [`observe`], [`client`], [`tls`], [`message`],
-//! [`support`].
+//! Each module uses only those after it: [`outside`], [`observe`], [`client`], [`tls`],
+//! [`message`], [`support`].
 
 #![warn(clippy::too_many_lines)]
 

@@ -40,7 +40,8 @@ impl Outcome {
     #[inline]
     fn fault(&self) -> Option<Fault> {
         match self.reason? {
-            // The response had begun, so its status counts. Clients often don't read the body of a 5xx.
+            // The response had begun, so its status counts. Clients often don't read the body of a
+            // 5xx.
             Reason::ClientGone if self.status != StatusCode::REQUEST_TIMEOUT => None,
             reason => Some(reason.fault()),
         }

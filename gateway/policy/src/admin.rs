@@ -34,7 +34,8 @@ pub struct Call<O: Operation> {
 /// The caller of an operation. The node implements it.
 #[async_trait]
 pub trait AdminCaller: Send + Sync {
-    /// Returns the caller's role. Hide the content of clients' requests unless [`Role::may_see_values`].
+    /// Returns the caller's role. Hide the content of clients' requests unless
+    /// [`Role::may_see_values`].
     fn role(&self) -> Role;
 
     /// Appends to the purge log in the caller's name, and waits as the parameter `wait` says.

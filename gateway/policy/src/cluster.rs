@@ -38,7 +38,8 @@ pub trait Cluster: Send + Sync {
     /// Returns the name of a node for messages, or its id if it is not a member.
     fn name_of(&self, node: NodeId) -> String;
 
-    /// Sends an encoded question to a member, which may be this node. Use `ask` or `ask_all` instead.
+    /// Sends an encoded question to a member, which may be this node. Use `ask` or `ask_all`
+    /// instead.
     async fn send(
         &self,
         node: NodeId,
@@ -111,7 +112,8 @@ pub type PurgeListener = Box<dyn Fn(Option<&[Purge]>) + Send + Sync>;
 pub struct ControlPlane {
     /// The functions that answer questions of members.
     pub responders: Responders,
-    /// Tasks that run until the node stops. A panic in one aborts the node, unless the task catches it.
+    /// Tasks that run until the node stops. A panic in one aborts the node, unless the task catches
+    /// it.
     pub tasks: Vec<BoxFuture<'static, ()>>,
     /// A purge counts as applied on this node after all these functions have returned.
     pub purge_listeners: Vec<PurgeListener>,

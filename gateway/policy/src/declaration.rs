@@ -15,32 +15,36 @@ use crate::caller::CallerFact;
 /// With the default, all changes of the policy count as personal. See [`complete`](Self::complete).
 #[derive(Debug, Clone, Default)]
 pub struct Declaration {
-    /// True if the other fields cover everything by which the policy's changes differ between clients.
-    /// Otherwise the chain compares each request before and after the policy, and an earlier cache stores
-    /// nothing (docs/adr/0130).
+    /// True if the other fields cover everything by which the policy's changes differ between
+    /// clients. Otherwise the chain compares each request before and after the policy, and an
+    /// earlier cache stores nothing (docs/adr/0130).
     pub is_complete: bool,
-    /// True if the policy's hooks call `make_private` for each response that they make personal. Without
-    /// this or `is_complete`, each response for which the policy registers a hook or header is `private`.
+    /// True if the policy's hooks call `make_private` for each response that they make personal.
+    /// Without this or `is_complete`, each response for which the policy registers a hook or header
+    /// is `private`.
     pub marks_personal_responses: bool,
-    /// The request headers that the policy reads, besides credentials. `cors` allows them, and they are
-    /// not dropped for an underscore in their name.
+    /// The request headers that the policy reads, besides credentials. `cors` allows them, and they
+    /// are not dropped for an underscore in their name.
     pub reads: Vec<HeaderName>,
-    /// Where the policy looks for credentials. Their headers count as read. Taps hide them, and responses
-    /// vary by them.
+    /// Where the policy looks for credentials. Their headers count as read. Taps hide them, and
+    /// responses vary by them.
     pub credentials: Vec<CredentialSource>,
     /// True if the policy refuses each request without such a credential.
     pub requires_credential: bool,
-    /// True if each request needs the consent of another service, which decides which credentials it needs.
+    /// True if each request needs the consent of another service, which decides which credentials
+    /// it needs.
     pub delegates_authentication: bool,
     /// True if the policy removes the credential that it has accepted.
     pub hides_credential: bool,
-    /// The request headers in which the policy describes the caller to targets. The policy must remove
-    /// the client's values. They are part of a caller's cache key, and steps of compositions get them.
+    /// The request headers in which the policy describes the caller to targets. The policy must
+    /// remove the client's values. They are part of a caller's cache key, and steps of compositions
+    /// get them.
     pub identity_headers: Vec<HeaderName>,
     /// The facts about the caller that the policy can set. With `None`, a policy that authenticates
     /// may set all of them, and another policy sets none.
     pub gives: Option<Vec<CallerFact>>,
-    /// The facts about the caller that the policy uses. `apply` warns if no earlier policy gives one.
+    /// The facts about the caller that the policy uses. `apply` warns if no earlier policy gives
+    /// one.
     pub needs: Vec<CallerFact>,
     /// The facts among `needs` without which a rule lets all requests pass. If the policy
     /// [controls access](crate::Stage::controls_access), `apply` refuses a route that lacks one.
@@ -50,8 +54,8 @@ pub struct Declaration {
     pub variables: Vec<expression::Name>,
     /// True if the policy makes requests that need HTTP/2 to the targets of its route or step.
     pub needs_http2: bool,
-    /// The upstreams that the policy itself calls with HTTP/2. They must be among its references, and
-    /// `apply` requires `protocol: http2` of them.
+    /// The upstreams that the policy itself calls with HTTP/2. They must be among its references,
+    /// and `apply` requires `protocol: http2` of them.
     pub http2_upstreams: Vec<Name>,
     /// The headers that the policy writes into responses. `cors` exposes them.
     pub response_headers: Vec<HeaderName>,
@@ -59,19 +63,19 @@ pub struct Declaration {
     pub varies_by: Vec<HeaderName>,
     /// What the policy's changes to messages depend on, besides the URL.
     pub dependence: Dependence,
-    /// True if the policy neither changes nor judges the content of messages. Otherwise, a change of
-    /// the policy invalidates the responses that an earlier cache has stored.
+    /// True if the policy neither changes nor judges the content of messages. Otherwise, a change
+    /// of the policy invalidates the responses that an earlier cache has stored.
     pub is_transparent: bool,
-    /// True if the policy checks or changes the method, the path, the query or the body. `apply` warns
-    /// if another policy lets clients send the same request in a form that bypasses this one.
+    /// True if the policy checks or changes the method, the path, the query or the body. `apply`
+    /// warns if another policy lets clients send the same request in a form that bypasses this one.
     pub reads_content: bool,
     /// How the policy finds query parameters and members of the body.
     pub field_names: FieldNames,
-    /// The size above which the policy refuses request bodies. Policies that decide by the body read
-    /// this much of it.
+    /// The size above which the policy refuses request bodies. Policies that decide by the body
+    /// read this much of it.
     pub body_bytes_max: Option<u64>,
-    /// True for a limit that runs before authentication, and not at the position of its type. It must
-    /// not need the caller, and no client may use up the limit of others (docs/adr/0083).
+    /// True for a limit that runs before authentication, and not at the position of its type. It
+    /// must not need the caller, and no client may use up the limit of others (docs/adr/0083).
     pub is_early_limit: bool,
     /// True for a limit that counts the requests of all clients together. `apply` warns if it seems
     /// to be meant for each caller.
@@ -102,7 +106,8 @@ impl Declaration {
         }
     }
 
-    /// Returns the dependence that an earlier cache must assume, or `None` if the policy is transparent.
+    /// Returns the dependence that an earlier cache must assume, or `None` if the policy is
+    /// transparent.
     pub fn assumed_dependence(&self) -> Option<Dependence> {
         if self.is_complete {
             (!self.is_transparent).then_some(self.dependence)

@@ -41,9 +41,9 @@ pub fn body_scope() -> &'static Scope {
     &BODY
 }
 
-/// Returns the value of a response header. Several lines become one, separated by commas. `Set-Cookie`
-/// is a list, because its values contain commas (RFC 9110, section 5.3). Bytes that are not UTF-8
-/// become U+FFFD.
+/// Returns the value of a response header. Several lines become one, separated by commas.
+/// `Set-Cookie` is a list, because its values contain commas (RFC 9110, section 5.3). Bytes that
+/// are not UTF-8 become U+FFFD.
 pub fn header(headers: &HeaderMap, name: &str) -> Option<Value> {
     let mut lines = headers
         .get_all(name)

@@ -27,8 +27,8 @@ pub trait Policy: Send + Sync + std::fmt::Debug {
         None
     }
 
-    /// Returns the operations of a policy that offers a service in another protocol. Only called for
-    /// the stage `Transform`.
+    /// Returns the operations of a policy that offers a service in another protocol. Only called
+    /// for the stage `Transform`.
     fn operations(&self) -> Option<&dyn Operations> {
         None
     }

@@ -12,8 +12,8 @@ use parking_lot::Mutex;
 
 use crate::StateMap;
 
-/// The statistics of a policy. The chain counts the decisions about requests. A policy itself counts
-/// only what it decides later, such as about a response.
+/// The statistics of a policy. The chain counts the decisions about requests. A policy itself
+/// counts only what it decides later, such as about a response.
 #[derive(Debug, Default)]
 pub struct PolicyStats {
     // Separate cache lines, so that threads rarely write to the same one.

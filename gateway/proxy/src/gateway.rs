@@ -234,8 +234,8 @@ impl Gateway {
         })
     }
 
-    /// Returns when the API keys in this range of names were last accepted, in seconds since the Unix
-    /// epoch. Keys that this process has never accepted are left out.
+    /// Returns when the API keys in this range of names were last accepted, in seconds since the
+    /// Unix epoch. Keys that this process has never accepted are left out.
     pub fn key_uses(&self, names: RangeInclusive<Name>) -> BTreeMap<Name, u64> {
         self.plan.load().key_uses(names)
     }
@@ -310,8 +310,8 @@ impl Gateway {
     }
 
     /// Notifies clients that the node will stop soon, so that they open connections to other nodes:
-    /// responses say `Connection: close`, and HTTP/2 connections get a GOAWAY. Requests are served as
-    /// before.
+    /// responses say `Connection: close`, and HTTP/2 connections get a GOAWAY. Requests are served
+    /// as before.
     pub fn announce_end(&self) {
         self.server.announce_end();
     }
@@ -409,8 +409,8 @@ fn register_request_memory(
 ) -> Result<(), prometheus::Error> {
     const MEMORY: (&str, &str) = (
         "phalanx_request_memory_bytes",
-        "Memory of open HTTP/2 requests and their unsent data. From half of the setting `request_memory` on, \
-         busy clients are refused.",
+        "Memory of open HTTP/2 requests and their unsent data. From half of the setting \
+         `request_memory` on, busy clients are refused.",
     );
     registry.add(MetricType::GAUGE, MEMORY, &[], move || {
         vec![gauge(&[], budget.used_bytes() as f64)]
@@ -501,8 +501,8 @@ impl Installer {
         self.plan.store(Arc::new(new));
     }
 
-    /// Makes one new Plan for all answers that have arrived and all holds that have ended. Notifies the
-    /// requests that wait for the first addresses.
+    /// Makes one new Plan for all answers that have arrived and all holds that have ended. Notifies
+    /// the requests that wait for the first addresses.
     fn refresh(&self) {
         let old = self.plan.load_full();
         let outdated = self.sources.take_outdated();
@@ -544,7 +544,11 @@ impl Installer {
         };
         self.failures.inc();
         self.failed_revision.set(config.revision.0);
-        tracing::error!(revision = %config.revision, %error, "can't install a config; the previous one stays in use");
+        tracing::error!(
+            revision = %config.revision,
+            %error,
+            "can't install a config; the previous one stays in use"
+        );
         self.publish.send_replace(Installed {
             revision: old.revision(),
             error: Some(error),

@@ -74,8 +74,8 @@ pub(crate) use route::{Action, CompiledRoute};
 #[derive(Clone)]
 pub struct Plan {
     pub(crate) config: Config,
-    // An ordered map: with many small entries, it needs a quarter of the memory of a persistent hash
-    // map, and each request needs at most one look-up in it.
+    // An ordered map: with many small entries, it needs a quarter of the memory of a persistent
+    // hash map, and each request needs at most one look-up in it.
     pub(crate) routes: OrdMap<Name, Arc<CompiledRoute>>,
     keys: KnownKeys,
     /// A hash map of the config's consumers. The config's ordered map would compare names at each
@@ -279,8 +279,8 @@ impl Plan {
             .filter_map(|name| self.upstreams.get(name))
     }
 
-    /// Returns when the API keys in this range of names were last used, in seconds since the Unix epoch.
-    /// Keys that this node has not seen are left out.
+    /// Returns when the API keys in this range of names were last used, in seconds since the Unix
+    /// epoch. Keys that this node has not seen are left out.
     pub(crate) fn key_uses(&self, names: RangeInclusive<Name>) -> BTreeMap<Name, u64> {
         let keys = self.config.keys.range((
             Bound::Included(names.start().as_str()),

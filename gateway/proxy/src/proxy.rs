@@ -437,7 +437,8 @@ impl<'a> Flow<'a> {
         let mut response = Response::new(ResponseBody::full(fixed.body.clone()));
         *response.status_mut() = fixed.status;
         *response.headers_mut() = fixed.headers.clone();
-        // gRPC clients would report 500 as `UNKNOWN`. GRPCRoute of the Gateway API needs `UNAVAILABLE`.
+        // gRPC clients would report 500 as `UNKNOWN`. GRPCRoute of the Gateway API needs
+        // `UNAVAILABLE`.
         if let Some(call) = self
             .call
             .as_ref()

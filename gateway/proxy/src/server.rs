@@ -211,7 +211,11 @@ fn choose_io_uring(wanted: Option<bool>, workers: usize) -> Result<bool, Error> 
         }
         Err(error) if wanted.is_some() => Err(Error::IoUring(error)),
         Err(error) => {
-            tracing::info!(workers, %error, "using epoll alone: seccomp or sysctl forbids io_uring, or Linux is older than 6.1");
+            tracing::info!(
+                workers,
+                %error,
+                "using epoll alone: seccomp or sysctl forbids io_uring, or Linux is older than 6.1"
+            );
             Ok(false)
         }
     }

@@ -27,7 +27,8 @@ const IDLE_BYTES_MAX: usize = 2_048;
 /// Both ends of these connections fit into the usual limit of 1,024 file descriptors.
 const CONNECTIONS: usize = 400;
 const ROUNDS: usize = 100;
-/// A worker copies 20 requests a second for plans. On a busy machine, only short rounds fit in between.
+/// A worker copies 20 requests a second for plans. On a busy machine, only short rounds fit in
+/// between.
 const REQUESTS_PER_ROUND: usize = 10;
 
 #[global_allocator]
@@ -126,12 +127,14 @@ async fn requests_and_idle_connections_keep_to_their_heap_budgets() {
     println!("{allocations} allocations per request, {idle_bytes} bytes per idle connection");
     assert!(
         allocations <= ALLOCATIONS_MAX,
-        "A plain request makes {allocations} allocations. Allocate only for the requests that use your \
-         feature, or reuse a buffer. If that is impossible, raise ALLOCATIONS_MAX and say why in the commit."
+        "A plain request makes {allocations} allocations. Allocate only for the requests that use \
+         your feature, or reuse a buffer. If that is impossible, raise ALLOCATIONS_MAX and say \
+         why in the commit."
     );
     assert!(
         idle_bytes <= IDLE_BYTES_MAX,
-        "An idle connection holds {idle_bytes} bytes. Box the state that only a request needs, and release \
-         buffers between requests. If that is impossible, raise IDLE_BYTES_MAX and say why in the commit."
+        "An idle connection holds {idle_bytes} bytes. Box the state that only a request needs, \
+         and release buffers between requests. If that is impossible, raise IDLE_BYTES_MAX and \
+         say why in the commit."
     );
 }

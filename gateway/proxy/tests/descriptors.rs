@@ -121,7 +121,8 @@ async fn open_too_many_streams() -> TestGateway {
     let gateway = start_with_routes(few(), origin.upstream());
     let mut client = FrameClient::connect_from(&gateway, "127.0.0.2").await;
     let streams = client.open_many(128, "GET", "/held", &[]).await;
-    // A network gets a sixth of the descriptors. The first request of a connection needs none of them.
+    // A network gets a sixth of the descriptors. The first request of a connection needs none of
+    // them.
     let admitted = usize::try_from(END).unwrap() / 6 + 1;
     let count = |client: &FrameClient, status: u64| {
         streams

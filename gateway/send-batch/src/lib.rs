@@ -1,8 +1,8 @@
 //! Sends on many sockets at once: with one system call of io_uring (docs/adr/0117), or else with a
 //! loop of `send` (docs/adr/0134).
 //!
-//! The sends never wait, so all have ended when [`Batch::submit`] returns. The kernel keeps no buffer, and
-//! nothing has to be cancelled.
+//! The sends never wait, so all have ended when [`Batch::submit`] returns. The kernel keeps no
+//! buffer, and nothing has to be cancelled.
 //!
 //! ```no_run
 //! # fn main() -> std::io::Result<()> {
@@ -82,7 +82,8 @@ impl<S> Default for Batch<S> {
 }
 
 impl<S: AsRawFd> Batch<S> {
-    /// Creates an empty batch that uses io_uring. The ring fails if another thread submits the batch.
+    /// Creates an empty batch that uses io_uring. The ring fails if another thread submits the
+    /// batch.
     ///
     /// # Errors
     /// If Linux is older than 6.1, or if seccomp or `kernel.io_uring_disabled` forbids io_uring.
@@ -105,8 +106,8 @@ impl<S: AsRawFd> Batch<S> {
         self.sends.len() >= SENDS_MAX.into() || self.bytes.len() >= BYTES_MAX
     }
 
-    /// Adds a send with a copy of the data. A socket should have one send at most, because a send may be
-    /// partial.
+    /// Adds a send with a copy of the data. A socket should have one send at most, because a send
+    /// may be partial.
     pub fn push(&mut self, socket: S, data: &[IoSlice<'_>]) {
         let start = self.bytes.len();
         for slice in data.iter() {
@@ -119,11 +120,12 @@ impl<S: AsRawFd> Batch<S> {
         });
     }
 
-    /// Sends as much as each socket accepts at once, and empties the batch. `report` gets each socket with
-    /// its unsent bytes, or with its error.
+    /// Sends as much as each socket accepts at once, and empties the batch. `report` gets each
+    /// socket with its unsent bytes, or with its error.
     ///
     /// # Errors
-    /// If io_uring itself has failed. No data is lost: this submission and all later ones use `send`.
+    /// If io_uring itself has failed. No data is lost: this submission and all later ones use
+    /// `send`.
     pub fn submit(&mut self, mut report: impl FnMut(S, io::Result<&[u8]>)) -> io::Result<()> {
         // If `run` unwinds, the kernel may still read the bytes, so they must not be freed.
         let bytes = mem::ManuallyDrop::new(mem::take(&mut self.bytes));
@@ -159,8 +161,9 @@ fn run<S: AsRawFd>(mut ring: IoUring, bytes: &[u8], sends: &mut [Send<S>]) -> io
             .build()
             .user_data(index);
         #[expect(unsafe_code, reason = "the kernel gets a pointer")]
-        // SAFETY: The kernel only reads `data`, and only until the entry's completion. This function succeeds
-        // only after all completions. Otherwise `bytes` is never changed or freed.
+        // SAFETY: The kernel only reads `data`, and only until the entry's completion. This
+        // function succeeds only after all completions. Otherwise `bytes` is never changed or
+        // freed.
         unsafe { ring.submission().push(&entry) }.map_err(io::Error::other)?;
     }
     let mut pending = sends.len();

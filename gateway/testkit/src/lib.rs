@@ -89,7 +89,8 @@ impl Kit {
     /// The errors in the config of the policy.
     ///
     /// # Panics
-    /// If the text is not JSON with a `type`, or if the policy compiles but violates its JSON schema.
+    /// If the text is not JSON with a `type`, or if the policy compiles but violates its JSON
+    /// schema.
     pub fn policy(&self, doc: &str) -> CompileResult {
         self.build(self.compiler(), doc)
     }

@@ -242,8 +242,8 @@ pub(crate) async fn attempt(
     }
 }
 
-/// Charges an HTTP/1.1 connection to the client's network, if the attempt may need one. That comes before the
-/// connection is opened, because many streams may open one at the same time.
+/// Charges an HTTP/1.1 connection to the client's network, if the attempt may need one. That comes
+/// before the connection is opened, because many streams may open one at the same time.
 fn reserve_descriptor(
     to: Destination<'_>,
     caller: &Caller<'_>,
@@ -357,7 +357,12 @@ async fn send_on_http1(
         }
         Err(ExchangeError::RequestBody(_)) => Err(body_failure(client, caller, upload.as_deref())),
         Err(error) => {
-            tracing::debug!(upstream = %upstream.name, target = %target.label, %error, "an attempt at a target failed");
+            tracing::debug!(
+                upstream = %upstream.name,
+                target = %target.label,
+                %error,
+                "an attempt at a target failed"
+            );
             let (reason, why) = classify(to, &pool, error);
             let (request, unsent) = exchange.into_request();
             Err(FailedAttempt::resendable(reason, why, request, unsent))
@@ -465,7 +470,12 @@ async fn send_on_http2(
     if unsent.is_none() && is_client_fault {
         return Err(body_failure(client, caller, upload.as_deref()));
     }
-    tracing::debug!(upstream = %upstream.name, target = %target.label, %error, "an attempt at a target failed");
+    tracing::debug!(
+        upstream = %upstream.name,
+        target = %target.label,
+        %error,
+        "an attempt at a target failed"
+    );
     let is_unsent = unsent.is_some();
     let failed = FailedAttempt::reset(unsent.unwrap_or(head), is_unsent);
     let needs_http1 = not_processed == Some(NotProcessed::NeedsHttp1);

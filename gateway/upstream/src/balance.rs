@@ -23,8 +23,8 @@ pub(crate) use load::Load;
 /// weight.
 const DRAWS_MAX: usize = 16;
 
-/// An extension of a response: the `Set-Cookie` value that binds the client to the target. It is no header
-/// yet, so that a cache can store the response for other clients.
+/// An extension of a response: the `Set-Cookie` value that binds the client to the target. It is no
+/// header yet, so that a cache can store the response for other clients.
 #[derive(Debug, Clone)]
 pub struct StickyCookie(pub HeaderValue);
 
@@ -116,8 +116,8 @@ impl<'u> Choice<'u> {
         (0..self.upstream.endpoints.count_in_levels()).any(|at| !self.tried.contains(&at))
     }
 
-    /// Adds this endpoint's [`StickyCookie`] to its response, if the upstream uses sticky cookies and
-    /// the client lacks this one. A response that counts as a failure gets no cookie.
+    /// Adds this endpoint's [`StickyCookie`] to its response, if the upstream uses sticky cookies
+    /// and the client lacks this one. A response that counts as a failure gets no cookie.
     pub(crate) fn bind<B>(&self, answered: &Endpoint, response: &mut Response<B>) {
         let is_failure = matches!(response.status().as_u16(), 502..=504);
         if let Some(cookie) = self.cookie(answered).filter(|_| !is_failure) {

@@ -54,8 +54,8 @@ pub struct CompiledUpstream {
     pub is_resolving: bool,
     /// True if a source has neither answered nor failed yet.
     pub(crate) has_pending_source: bool,
-    /// When the endpoints last changed without a change of the config, in milliseconds since the Unix
-    /// epoch. 0 if they never did. The first answer of a source is no change.
+    /// When the endpoints last changed without a change of the config, in milliseconds since the
+    /// Unix epoch. 0 if they never did. The first answer of a source is no change.
     pub targets_changed_ms: u64,
     /// Set while a source holds targets.
     hold: Option<Box<Hold>>,
@@ -193,7 +193,8 @@ impl CompiledUpstream {
         certificate.is_some_and(|certificate| certificates.contains(certificate))
     }
 
-    /// Returns [`Self::targets_changed_ms`] for the next version, which has this config and these endpoints.
+    /// Returns [`Self::targets_changed_ms`] for the next version, which has this config and these
+    /// endpoints.
     fn next_targets_changed_ms(&self, spec: &Arc<model::Upstream>, endpoints: &Endpoints) -> u64 {
         let [old, new] =
             [&self.endpoints, endpoints].map(|one| one.all().iter().map(|one| one.state.id));
@@ -227,7 +228,8 @@ pub struct CompileContext {
     pub drains: Drains,
     /// The leases of the cluster.
     pub leases: Leases,
-    /// Gets the access tokens of upstreams. Without it, upstreams that need a token refuse requests.
+    /// Gets the access tokens of upstreams. Without it, upstreams that need a token refuse
+    /// requests.
     pub tokens: Option<Arc<dyn TokenSource>>,
     /// The way to outside servers, with the HTTP proxy of this node.
     pub connector: Arc<Connector>,

@@ -61,8 +61,8 @@ pub fn admit(
         })
 }
 
-/// Marks a request of the gateway whose body is sent while its response arrives. Its sender limits the
-/// time, and it is not sent again once a target may have processed it.
+/// Marks a request of the gateway whose body is sent while its response arrives. Its sender limits
+/// the time, and it is not sent again once a target may have processed it.
 #[derive(Debug, Clone, Copy)]
 pub struct Duplex;
 

@@ -1,9 +1,9 @@
-//! The table from the sources of targets to their answers. A source is a DNS name, or a service in a
-//! registry.
+//! The table from the sources of targets to their answers. A source is a DNS name, or a service in
+//! a registry.
 //!
 //! A separate thread sends the DNS queries, and the node's clients of registries publish their
-//! answers; workers never wait for them. Compiling an upstream subscribes it to its sources, and the
-//! upstream is compiled again when one of them has another answer.
+//! answers; workers never wait for them. Compiling an upstream subscribes it to its sources, and
+//! the upstream is compiled again when one of them has another answer.
 
 mod answers;
 mod failure;
@@ -146,7 +146,8 @@ impl WatchedSource {
 #[derive(Debug)]
 pub struct Sources {
     known: Mutex<HashMap<Source, Weak<WatchedSource>>>,
-    /// The upstreams that must be compiled again, each from a time on, in milliseconds since the Unix epoch.
+    /// The upstreams that must be compiled again, each from a time on, in milliseconds since the
+    /// Unix epoch.
     outdated: Mutex<BTreeSet<(u64, Name)>>,
     unresolved: mpsc::UnboundedSender<Weak<WatchedSource>>,
     service_added: watch::Sender<()>,
@@ -225,8 +226,8 @@ impl Sources {
         });
     }
 
-    /// Replaces an answer with the result of `next`, unless that is `None` or equal. The upstreams that
-    /// use the source are then outdated.
+    /// Replaces an answer with the result of `next`, unless that is `None` or equal. The upstreams
+    /// that use the source are then outdated.
     fn update(
         &self,
         watched: &WatchedSource,

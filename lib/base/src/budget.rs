@@ -77,8 +77,9 @@ impl Budget {
         }
     }
 
-    /// Returns an empty permit for an unauthenticated client. Such permits together get at most half
-    /// of the budget. An eighth of that half is kept for small permits, which large ones can't starve.
+    /// Returns an empty permit for an unauthenticated client. Such permits together get at most
+    /// half of the budget. An eighth of that half is kept for small permits, which large ones can't
+    /// starve.
     pub fn unauthenticated_permit(self: &Arc<Self>, client: Option<IpAddr>) -> Permit {
         let mut permit = self.empty_permit(client);
         permit.is_unauthenticated = true;
@@ -115,11 +116,12 @@ impl Permit {
         true
     }
 
-    /// Like [`grow`](Self::grow), but leaves room for other networks, even if hundreds take all they can.
+    /// Like [`grow`](Self::grow), but leaves room for other networks, even if hundreds take all
+    /// they can.
     ///
-    /// While fewer than `open` units are used, a network can get a third of `open`. After that, only networks
-    /// that hold little get more: the less is left, the less they may hold. A permit without a network
-    /// can grow until `open` units are used.
+    /// While fewer than `open` units are used, a network can get a third of `open`. After that,
+    /// only networks that hold little get more: the less is left, the less they may hold. A permit
+    /// without a network can grow until `open` units are used.
     pub fn grow_fairly(&mut self, amount: usize, open: usize) -> bool {
         let Budget {
             max,
@@ -136,7 +138,8 @@ impl Permit {
         (holds_little || used < open && own.is_none_or(|own| own < open / 3)) && self.grow(amount)
     }
 
-    /// Returns the counters that include this permit, and their limits for a permit of `amount` units.
+    /// Returns the counters that include this permit, and their limits for a permit of `amount`
+    /// units.
     fn counters(&self, amount: usize) -> impl Iterator<Item = (&AtomicUsize, usize)> {
         let Budget {
             max,

@@ -59,8 +59,8 @@ pub fn flush() {
     }
 }
 
-/// Writes the reason why the process ends as a line, even if other lines are being dropped. Waits up
-/// to two seconds until the line is written.
+/// Writes the reason why the process ends as a line, even if other lines are being dropped. Waits
+/// up to two seconds until the line is written.
 pub fn write_fatal(reason: impl Display) {
     let line = format!("{reason}\n").into_bytes();
     match WRITER.get() {

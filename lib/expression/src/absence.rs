@@ -349,8 +349,8 @@ mod tests {
     use super::*;
     use crate::{Program, Scope};
 
-    /// Checks an expression in which `a` can be null, `s.status` and `s.headers` can be missing, and
-    /// `l` has null elements.
+    /// Checks an expression in which `a` can be null, `s.status` and `s.headers` can be missing,
+    /// and `l` has null elements.
     fn effect(text: &str) -> AbsenceEffect {
         let scope = ["a", "b", "l", "s.status"]
             .iter()

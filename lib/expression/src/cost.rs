@@ -139,7 +139,8 @@ impl<'f> Cost<'f> {
         self.spend_fixed_memory(bytes)
     }
 
-    /// As [`spend_memory`](Self::spend_memory), for bytes that are allocated at once and don't grow.
+    /// As [`spend_memory`](Self::spend_memory), for bytes that are allocated at once and don't
+    /// grow.
     #[inline]
     pub(crate) fn spend_fixed_memory(&mut self, bytes: usize) -> Result<(), Failure> {
         self.spend(bytes as u64 / 8 + 1)?;

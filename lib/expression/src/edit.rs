@@ -105,8 +105,8 @@ impl Edit {
     ///
     /// # Errors
     ///
-    /// If an expression fails, or a value on the path of [`set`](Self::set) is neither an object nor
-    /// missing.
+    /// If an expression fails, or a value on the path of [`set`](Self::set) is neither an object
+    /// nor missing.
     pub fn apply(
         &self,
         document: &Value,

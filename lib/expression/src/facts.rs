@@ -5,13 +5,13 @@ use crate::{Failure, Name, Value, cost::Supervisor};
 /// Provides the values that an expression reads. A running expression asks for a value when it
 /// needs it, possibly more than once.
 pub trait Facts {
-    /// Returns the value of a name that was added with [`Scope::value`](crate::Scope::value), such as `body` or
-    /// `request.method`, or `None` if the name has no value now. Then `has(…)` is false, and other
-    /// uses fail.
+    /// Returns the value of a name that was added with [`Scope::value`](crate::Scope::value), such
+    /// as `body` or `request.method`, or `None` if the name has no value now. Then `has(…)` is
+    /// false, and other uses fail.
     fn value(&self, name: &Name) -> Option<Value>;
 
-    /// Returns one entry of a name that was added with [`Scope::lookup`](crate::Scope::lookup), such as the header
-    /// `accept` of `request.headers`, or `None` if it is missing.
+    /// Returns one entry of a name that was added with [`Scope::lookup`](crate::Scope::lookup),
+    /// such as the header `accept` of `request.headers`, or `None` if it is missing.
     ///
     /// # Errors
     ///
@@ -35,8 +35,8 @@ pub trait Facts {
         false
     }
 
-    /// Reserves memory for the results of a run, in steps of at least 64 KiB. If this returns `false`,
-    /// the run fails with [`Reason::Cost`](crate::Reason::Cost).
+    /// Reserves memory for the results of a run, in steps of at least 64 KiB. If this returns
+    /// `false`, the run fails with [`Reason::Cost`](crate::Reason::Cost).
     fn reserve(&self, bytes: usize) -> bool {
         let _ = bytes;
         true

@@ -288,7 +288,8 @@ mod tests {
             ),
             (
                 "'a' + body.id",
-                "! `'a' + body.id`: a text and a number can't be added; write string(x) for a number",
+                "! `'a' + body.id`: a text and a number can't be added; write string(x) for a \
+                 number",
             ),
             (
                 "body.customer.mail > 3",
@@ -340,11 +341,14 @@ mod tests {
             ),
             (
                 "request",
-                "! column 1: `request` has no value; use one of its members: method, scheme, host, port, authority, path, query_string, address, id, query, headers, params, cookies",
+                "! column 1: `request` has no value; use one of its members: method, scheme, \
+                 host, port, authority, path, query_string, address, id, query, headers, params, \
+                 cookies",
             ),
             (
                 "request.query",
-                "! column 1: `request.query` is only for one entry at a time: request.query['NAME']",
+                "! column 1: `request.query` is only for one entry at a time: \
+                 request.query['NAME']",
             ),
             (
                 "gold == 1",
@@ -387,7 +391,8 @@ mod tests {
             ("", "! column 1: the expression is empty"),
             (
                 "a + b * 2.0",
-                "! column 1: unknown name `a`; a text needs quotes: 'a'; column 5: unknown name `b`; a text needs quotes: 'b'",
+                "! column 1: unknown name `a`; a text needs quotes: 'a'; column 5: unknown name \
+                 `b`; a text needs quotes: 'b'",
             ),
         ] {
             assert_eq!(evaluate(text), expected, "{text}");
@@ -492,7 +497,8 @@ mod tests {
         for text in [
             "lists.range(1000000000)",
             "lists.range(1000).map(a, lists.range(1000).map(b, b)).size()",
-            "cel.bind(a, 'xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx'.replace('', 'yyyyyyyyyyyyyyy'), a.replace('', a).replace('', a)).size()",
+            "cel.bind(a, 'xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx'.replace('', 'yyyyyyyyyyyyyyy'), \
+             a.replace('', a).replace('', a)).size()",
             "lists.range(1000).map(i, body.customer.merge(body)).map(i, [i, i, i, i])",
             "lists.range(3000).exists(i, lists.range(100).exists(j, i == -1))",
         ] {

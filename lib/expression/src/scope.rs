@@ -118,8 +118,8 @@ impl Scope {
         self.value("response.status").lookup("response.headers")
     }
 
-    /// Allows `secret('NAME')`. `find` returns the value of a secret. It is called when an expression
-    /// is compiled, so a new value needs a new program.
+    /// Allows `secret('NAME')`. `find` returns the value of a secret. It is called when an
+    /// expression is compiled, so a new value needs a new program.
     #[must_use]
     pub fn secrets(self, find: impl Fn(&str) -> Option<Vec<u8>> + Send + Sync + 'static) -> Self {
         Self {

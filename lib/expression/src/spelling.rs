@@ -2,14 +2,15 @@
 
 /// The rules by which targets compare names.
 ///
-/// All rules ignore case, as Go's `encoding/json` and ASP.NET do. They also ignore `_` and `-` within
-/// a name, because Protocol Buffers read `isAdmin` as `is_admin`. A name ends at a null byte.
+/// All rules ignore case, as Go's `encoding/json` and ASP.NET do. They also ignore `_` and `-`
+/// within a name, because Protocol Buffers read `isAdmin` as `is_admin`. A name ends at a null
+/// byte.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Spelling {
     /// Members of JSON objects.
     Json,
-    /// Parameters of queries and fields of forms, decoded. PHP, Rack and Express read `a[]` and `a[0]`
-    /// as `a`, and the last two also `[a]`. PHP reads `.`, `[` and a space as `_`.
+    /// Parameters of queries and fields of forms, decoded. PHP, Rack and Express read `a[]` and
+    /// `a[0]` as `a`, and the last two also `[a]`. PHP reads `.`, `[` and a space as `_`.
     Parameter,
     /// Elements of XML, and attributes as `@name`. Many readers ignore namespaces, and treat
     /// attributes like elements.

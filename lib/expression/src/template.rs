@@ -9,8 +9,8 @@ use crate::{
     syntax::{SourceError, find_closing_brace},
 };
 
-/// Text with expressions in braces, such as `/users/{body.id}`. A literal brace is written twice. So
-/// an expression that begins with a brace needs a space before it.
+/// Text with expressions in braces, such as `/users/{body.id}`. A literal brace is written twice.
+/// So an expression that begins with a brace needs a space before it.
 #[derive(Debug, Clone)]
 pub struct Template {
     parts: Vec<Part>,
@@ -135,8 +135,8 @@ impl Template {
         )
     }
 
-    /// Returns the query of a URL. Each value is percent-encoded, so that it stays within its name or
-    /// value.
+    /// Returns the query of a URL. Each value is percent-encoded, so that it stays within its name
+    /// or value.
     ///
     /// # Errors
     ///
@@ -326,7 +326,8 @@ mod tests {
         assert_eq!(
             problem("{id}"),
             format!(
-                "column 2: unknown name `id`; for a variable of the path, write request.params.id; {known}"
+                "column 2: unknown name `id`; for a variable of the path, write \
+                 request.params.id; {known}"
             )
         );
         assert_eq!(

@@ -78,8 +78,8 @@ impl Value {
         Document::parse(json.into(), false).map(|document| View::new(&document, 0).to_value())
     }
 
-    /// Returns the memory that [`from_json`](Self::from_json) needs in addition to the document: at most
-    /// 8 times its size.
+    /// Returns the memory that [`from_json`](Self::from_json) needs in addition to the document: at
+    /// most 8 times its size.
     pub fn json_memory(json: &[u8]) -> usize {
         count_tokens(json) * size_of::<Token>()
     }

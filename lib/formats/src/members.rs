@@ -15,8 +15,8 @@ pub(crate) struct Members<'a, V> {
     indexes: HashMap<Cow<'a, str>, usize>,
 }
 
-/// The memory for a member with a new name, and for a further value of a name, in bytes. Both include
-/// the copies of growing lists.
+/// The memory for a member with a new name, and for a further value of a name, in bytes. Both
+/// include the copies of growing lists.
 pub(crate) const NAME_BYTES: usize = 256;
 pub(crate) const VALUE_BYTES: usize = 64;
 

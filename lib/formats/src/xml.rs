@@ -111,8 +111,8 @@ impl Xml {
         Ok(())
     }
 
-    /// Names elements that are lists, even if there is only one. In the path `order.item`, `item` is
-    /// an element within `order`, which is within the root element.
+    /// Names elements that are lists, even if there is only one. In the path `order.item`, `item`
+    /// is an element within `order`, which is within the root element.
     ///
     /// # Errors
     ///

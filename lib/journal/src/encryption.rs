@@ -1,7 +1,7 @@
 //! Encryption at rest: a layer of [`Files`] below chains, spools and snapshots (docs/adr/0145).
 //!
-//! A process [mounts](Cipher::mount) a key on a directory. Code that opens a file asks for the key of
-//! its path, so no caller has to pass keys around.
+//! A process [mounts](Cipher::mount) a key on a directory. Code that opens a file asks for the key
+//! of its path, so no caller has to pass keys around.
 
 mod file;
 #[cfg(test)]
@@ -40,8 +40,9 @@ static MOUNTS: Mutex<Vec<(PathBuf, Cipher)>> = Mutex::new(Vec::new());
 
 /// A key that encrypts messages with AES-256-GCM. Cheap to clone.
 ///
-/// Each message has its own key, derived from a random salt with HMAC-SHA-256. So there is no counter
-/// that a truncated file or a copied disk could repeat, and no limit on the number of messages.
+/// Each message has its own key, derived from a random salt with HMAC-SHA-256. So there is no
+/// counter that a truncated file or a copied disk could repeat, and no limit on the number of
+/// messages.
 #[derive(Debug, Clone)]
 pub struct Cipher(Arc<hmac::Key>);
 
@@ -52,8 +53,8 @@ impl Cipher {
         Self(Arc::new(hmac::Key::new(hmac::HMAC_SHA256, key)))
     }
 
-    /// Makes this the cipher of all paths that begin with `folder`, until the process ends. Paths are
-    /// compared as they are written.
+    /// Makes this the cipher of all paths that begin with `folder`, until the process ends. Paths
+    /// are compared as they are written.
     pub fn mount(&self, folder: &Path) {
         MOUNTS.lock().push((folder.to_owned(), self.clone()));
     }
@@ -73,8 +74,8 @@ impl Cipher {
         LessSafeKey::new(key.expect("SHA-256 has the size of an AES-256 key"))
     }
 
-    /// Returns `[salt][ciphertext][tag]`, which is 32 bytes longer than `plain`. The tag also covers
-    /// `context`.
+    /// Returns `[salt][ciphertext][tag]`, which is 32 bytes longer than `plain`. The tag also
+    /// covers `context`.
     #[must_use]
     pub fn encrypt(&self, context: &[u8], plain: &[u8]) -> Vec<u8> {
         let mut salt = [0; SALT_BYTES];
@@ -90,8 +91,8 @@ impl Cipher {
         [&salt[..], &sealed[..]].concat()
     }
 
-    /// Reverses [`Cipher::encrypt`]. Returns `None` if the message is damaged, or has another key or
-    /// context.
+    /// Reverses [`Cipher::encrypt`]. Returns `None` if the message is damaged, or has another key
+    /// or context.
     #[must_use]
     pub fn decrypt(&self, context: &[u8], message: &[u8]) -> Option<Vec<u8>> {
         let (salt, sealed) = message.split_at_checked(SALT_BYTES)?;
@@ -165,7 +166,8 @@ impl Files for EncryptedFiles {
     }
 }
 
-/// Returns the bytes to store for a small file at `path`: `content`, encrypted if the path has a cipher.
+/// Returns the bytes to store for a small file at `path`: `content`, encrypted if the path has a
+/// cipher.
 ///
 /// # Errors
 /// If the content is too large for a file.

@@ -1,7 +1,7 @@
 //! Stores bytes in append-only files with checksums.
 //!
-//! - A [`Chain`] never loses a record that was made durable, or reports that it did. The Raft log is
-//!   one.
+//! - A [`Chain`] never loses a record that was made durable, or reports that it did. The Raft log
+//!   is one.
 //! - An [`Archive`] keeps as many records as fit, and deletes the oldest. Damage costs only the
 //!   records behind it. Summaries of traffic are stored in one.
 //! - A [`Spool`] is a queue: it keeps records until their reader has confirmed them. Log lines wait

@@ -43,8 +43,8 @@ pub fn install_hook() {
     }));
 }
 
-/// True if objects with certain names cause faults, for cluster tests. Requires a debug build and the
-/// environment variable `PHALANX_TEST_FAULTS`.
+/// True if objects with certain names cause faults, for cluster tests. Requires a debug build and
+/// the environment variable `PHALANX_TEST_FAULTS`.
 #[inline]
 pub fn has_test_faults() -> bool {
     static IS_SET: LazyLock<bool> =

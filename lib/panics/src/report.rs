@@ -127,8 +127,9 @@ impl Panic {
         }
     }
 
-    /// Returns `file:line:column` of the panic. Empty without [`install_hook`](crate::install_hook).
-    /// Unlike the message of a panic, this never contains data of a request or a config.
+    /// Returns `file:line:column` of the panic. Empty without
+    /// [`install_hook`](crate::install_hook). Unlike the message of a panic, this never contains
+    /// data of a request or a config.
     pub fn location(&self) -> &str {
         &self.0.location
     }

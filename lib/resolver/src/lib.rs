@@ -2,8 +2,8 @@
 //!
 //! The C library must not do this. Its `getaddrinfo` loads the NSS modules of the machine, and a
 //! static binary crashes if they belong to another glibc
-//! ([ADR 0129](../../../docs/adr/0129-one-resolver-and-one-http-client.md)). So never pass a name to
-//! `TcpStream::connect` or to `bind`: use [`Resolver::connect`].
+//! ([ADR 0129](../../../docs/adr/0129-one-resolver-and-one-http-client.md)). So never pass a name
+//! to `TcpStream::connect` or to `bind`: use [`Resolver::connect`].
 
 mod race;
 mod sources;
@@ -92,8 +92,8 @@ impl Resolver {
         }
     }
 
-    /// Returns the resolver for the names of nodes. It uses the name servers of the machine, so that
-    /// the setting `dns_servers` can't split a cluster.
+    /// Returns the resolver for the names of nodes. It uses the name servers of the machine, so
+    /// that the setting `dns_servers` can't split a cluster.
     pub fn system() -> &'static Self {
         static SYSTEM: LazyLock<Resolver> = LazyLock::new(Resolver::default);
         &SYSTEM

@@ -43,9 +43,15 @@ impl Sources {
         let modified = read_modified();
         let (config, mut options) = if servers.is_empty() {
             read_system_config().unwrap_or_else(|error| {
-                tracing::warn!(%error, "can't use /etc/resolv.conf; using the DNS server on this machine");
+                tracing::warn!(
+                    %error,
+                    "can't use /etc/resolv.conf; using the DNS server on this machine"
+                );
                 // The default of the C library, see resolv.conf(5).
-                (config_for(&[SocketAddr::from(([127, 0, 0, 1], 53))]), ResolverOpts::default())
+                (
+                    config_for(&[SocketAddr::from(([127, 0, 0, 1], 53))]),
+                    ResolverOpts::default(),
+                )
             })
         } else {
             (config_for(servers), ResolverOpts::default())
@@ -111,8 +117,8 @@ fn read_system_config() -> Result<(ResolverConfig, ResolverOpts), NetError> {
     Ok(system_conf::read_system_conf()?)
 }
 
-/// Returns `resolv.conf` without comments and invalid search domains. hickory alone rejects the whole
-/// file for one such domain, and a whole line for one byte that is not UTF-8.
+/// Returns `resolv.conf` without comments and invalid search domains. hickory alone rejects the
+/// whole file for one such domain, and a whole line for one byte that is not UTF-8.
 #[cfg(not(target_vendor = "apple"))]
 fn without_invalid_domains(bytes: &[u8]) -> String {
     let clean = |line: &str| {

@@ -122,8 +122,8 @@ pub fn shape_segments(path: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// True for numbers, UUIDs, tokens, mail addresses, escaped text and segments with parameters. False
-/// for `v2` and `oauth2`.
+/// True for numbers, UUIDs, tokens, mail addresses, escaped text and segments with parameters.
+/// False for `v2` and `oauth2`.
 fn is_id(segment: &str) -> bool {
     let digits = segment.bytes().filter(u8::is_ascii_digit).count();
     let is_plain = |byte: u8| byte.is_ascii_graphic() && !matches!(byte, b'%' | b'@' | b';');

@@ -8,8 +8,8 @@ use crate::{
     stats::{Mergeable, Timed},
 };
 
-/// Rows that are keyed by the ids of `N` names. Beyond [`ROWS_MAX`] rows, the last name of a new row
-/// counts as "others". Beyond twice as many rows, all names do.
+/// Rows that are keyed by the ids of `N` names. Beyond [`ROWS_MAX`] rows, the last name of a new
+/// row counts as "others". Beyond twice as many rows, all names do.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Grid<const N: usize>(HashMap<[u32; N], Timed>);
 

@@ -75,8 +75,8 @@ impl Default for Buckets {
     }
 }
 
-/// Returns `length` counts from bucket `from` on. `counts` begins at bucket `first`, and is extended
-/// if it lacks some of these buckets.
+/// Returns `length` counts from bucket `from` on. `counts` begins at bucket `first`, and is
+/// extended if it lacks some of these buckets.
 fn cover<'c, T: Copy + Default>(
     first: &mut usize,
     counts: &'c mut Vec<T>,

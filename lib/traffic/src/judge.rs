@@ -1,7 +1,7 @@
 //! Decides whether clients get fewer successes than they did (docs/adr/0135).
 //!
-//! One comparison serves guards, canaries, `doctor` and `traffic --compare`. They only differ in their
-//! baseline, and in how long the harm must last.
+//! One comparison serves guards, canaries, `doctor` and `traffic --compare`. They only differ in
+//! their baseline, and in how long the harm must last.
 
 mod compare;
 mod history;

@@ -1,11 +1,13 @@
-//! Counts requests by route, consumer, upstream and target, and finds the routes that have become worse.
+//! Counts requests by route, consumer, upstream and target, and finds the routes that have become
+//! worse.
 //!
 //! - A [`Recorder`] collects the [`Record`]s of the requests of one thread in a [`Batch`].
 //! - [`Counts`] adds up batches, and the summaries of other minutes and nodes.
 //! - A [`Summary`] is what a node stores of a minute, an hour or a day, and sends to other nodes.
 //! - A [`Query`] returns the rows of `gwctl traffic`, for example the errors of each route.
-//! - A [`History`] has the recent [`Responses`] of each route, in which [`Regression::find`] detects that it
-//!   has become worse. A [`Trial`] judges a guarded change or a canary by the same comparison.
+//! - A [`History`] has the recent [`Responses`] of each route, in which [`Regression::find`]
+//!   detects that it has become worse. A [`Trial`] judges a guarded change or a canary by the same
+//!   comparison.
 //!
 //! ```
 //! use traffic::{Counts, Parts, Query, Record, Sum, Summary};

@@ -22,7 +22,8 @@ pub enum Verdict {
 /// Whose fault it is that the gateway has refused or failed a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
-    /// The client's: its request is invalid or not allowed, or exceeds the client's share of a limit.
+    /// The client's: its request is invalid or not allowed, or exceeds the client's share of a
+    /// limit.
     Client,
     /// A server's, or the gateway's. A request may have provoked it, such as a timeout or a crash.
     Server,
@@ -58,7 +59,8 @@ pub struct Record {
     pub bytes_out: u64,
     /// The cost that a policy has reported, or 0.
     pub cost: u64,
-    /// The revision of the config, or 0 if the targets of the upstream have changed since it was installed.
+    /// The revision of the config, or 0 if the targets of the upstream have changed since it was
+    /// installed.
     pub revision: u64,
     /// The matched route.
     pub route: u32,
@@ -66,8 +68,8 @@ pub struct Record {
     pub consumer: u32,
     /// The upstream that the route has chosen.
     pub upstream: u32,
-    /// The policy that has refused or failed the request. For a request that succeeds, the policy that has
-    /// taken most of its time, if one has.
+    /// The policy that has refused or failed the request. For a request that succeeds, the policy
+    /// that has taken most of its time, if one has.
     pub policy: u32,
     /// The client's IPv4 address, or the /64 network of its IPv6 address.
     pub address: Option<IpAddr>,
@@ -93,10 +95,11 @@ pub struct Record {
 }
 
 impl Record {
-    /// True for 5xx and incomplete responses, and for the gRPC statuses that count as server errors: unknown,
-    /// internal, unavailable, data loss, and deadline exceeded unless it was the client's deadline.
-    /// Unlike in OpenTelemetry, "unimplemented" is a client error: any client can call an unknown method.
-    /// For the same reason, a 5xx is no error if it is the [client's fault](Fault::Client).
+    /// True for 5xx and incomplete responses, and for the gRPC statuses that count as server
+    /// errors: unknown, internal, unavailable, data loss, and deadline exceeded unless it was the
+    /// client's deadline. Unlike in OpenTelemetry, "unimplemented" is a client error: any client
+    /// can call an unknown method. For the same reason, a 5xx is no error if it is the [client's
+    /// fault](Fault::Client).
     #[must_use]
     pub fn is_error(&self) -> bool {
         match self.grpc_status {

@@ -33,7 +33,8 @@ pub struct Batch {
 }
 
 impl Batch {
-    /// Returns the requests. Batches that were put back have only sums, so their requests are missing.
+    /// Returns the requests. Batches that were put back have only sums, so their requests are
+    /// missing.
     pub(crate) fn requests(&self) -> &[Record] {
         &self.records.requests
     }

@@ -76,7 +76,8 @@ pub fn list(
             .any(|ending| name.contains(&format!(".{ending}")))
         {
             problems.push(format!(
-                "{}: is this a document? Rename it to end with .yaml, .yml or .json, or to begin with a dot if not",
+                "{}: is this a document? Rename it to end with .yaml, .yml or .json, or to begin \
+                 with a dot if not",
                 path.display()
             ));
         }

@@ -92,7 +92,8 @@ impl Resolver<'_, '_> {
             || reference.kind.as_deref() != Some(expected)
         {
             let message = format!(
-                "{name} has an unsupported group or kind: use a Service, or {expected} of {PHALANX_GROUP}"
+                "{name} has an unsupported group or kind: use a Service, or {expected} of \
+                 {PHALANX_GROUP}"
             );
             return Err(Fault::new("InvalidKind", message));
         }
@@ -114,7 +115,10 @@ impl Resolver<'_, '_> {
         let key = backend.key(ResourceKind::Service, self.route);
         self.context.check_grant(self.route, &key)?;
         let port = find_port(self.context, &key, backend.port)?;
-        let mut target = json!({"registry": self.context.registry, "service": format!("{}/{}", key.namespace, key.name)});
+        let mut target = json!({
+            "registry": self.context.registry,
+            "service": format!("{}/{}", key.namespace, key.name),
+        });
         if !port.name.is_empty() {
             target["port"] = json!(port.name);
         }

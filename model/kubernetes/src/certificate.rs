@@ -24,7 +24,8 @@ const HOSTS_MAX: usize = 100;
 const NO_HOST: &str = "default.invalid";
 const INVALID: &str = "InvalidCertificateRef";
 
-/// The checked certificate of a Secret. Thousands of references can name it, so it is read only once.
+/// The checked certificate of a Secret. Thousands of references can name it, so it is read only
+/// once.
 struct Certificate {
     draft: Value,
     names: Vec<String>,

@@ -90,7 +90,10 @@ impl Gateways {
             if spec.controller_name == context.settings.controller {
                 let fault = parameters_fault(&spec.parameters_ref);
                 let features = FEATURES.map(|name| json!({"name": name}));
-                let status = json!({"conditions": [condition("Accepted", fault.as_ref())], "supportedFeatures": features});
+                let status = json!({
+                    "conditions": [condition("Accepted", fault.as_ref())],
+                    "supportedFeatures": features,
+                });
                 all.classes
                     .push((key.clone(), Status::new(&object.version, status)));
                 class_faults.insert(&key.name, fault);
@@ -154,9 +157,9 @@ impl Gateways {
         };
         if let Some(field) = field {
             let message = format!(
-                "{field} can't be applied, because all Gateways share one load balancer: remove it. For an \
-                 internal load balancer, install a second Helm release with its own gatewayApi.className \
-                 and gatewayApi.controller"
+                "{field} can't be applied, because all Gateways share one load balancer: remove \
+                 it. For an internal load balancer, install a second Helm release with its own \
+                 gatewayApi.className and gatewayApi.controller"
             );
             return Some(Fault::new("Invalid", message));
         }
@@ -214,7 +217,11 @@ impl Gateways {
             .map(|at| self.listeners[at].status(attached[at]))
             .collect();
         let conditions = [accepted, condition("Programmed", outage.as_ref())];
-        let status = json!({"addresses": Value::from_iter(addresses), "conditions": conditions, "listeners": listeners});
+        let status = json!({
+            "addresses": Value::from_iter(addresses),
+            "conditions": conditions,
+            "listeners": listeners,
+        });
         Status::new(&gateway.version, status)
     }
 }

@@ -135,7 +135,12 @@ impl Listener {
             .iter()
             .map(|kind| json!({"group": GATEWAY_GROUP, "kind": kind.kind()}))
             .collect();
-        json!({"name": self.spec.name, "supportedKinds": kinds, "attachedRoutes": attached_routes, "conditions": conditions})
+        json!({
+            "name": self.spec.name,
+            "supportedKinds": kinds,
+            "attachedRoutes": attached_routes,
+            "conditions": conditions,
+        })
     }
 }
 

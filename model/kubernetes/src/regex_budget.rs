@@ -20,7 +20,8 @@ const CLASS_COSTS: [(&str, u64); 6] = [
 ];
 /// With one of these parts, a class can contain most of Unicode.
 const WIDE_PARTS: [&str; 9] = ["[", r"\W", r"\S", r"\D", r"\p", r"\P", r"\x", r"\u", r"\U"];
-/// The cost for each byte of such a class under the flag `i`, which folds its characters one by one.
+/// The cost for each byte of such a class under the flag `i`, which folds its characters one by
+/// one.
 const FOLD_COST: u64 = 8_000;
 
 /// The cost of the matches that a route has so far.
@@ -52,8 +53,8 @@ impl RegexBudget {
     }
 }
 
-/// Uses only the syntax tree, because the next stage of the parser can already take seconds. The checks
-/// refuse an expression that can't be parsed.
+/// Uses only the syntax tree, because the next stage of the parser can already take seconds. The
+/// checks refuse an expression that can't be parsed.
 fn cost(regex: &str) -> u64 {
     let has_flag = |rest: &str| {
         rest.chars()

@@ -163,8 +163,8 @@ impl TranslatedRoute {
         faults
     }
 
-    /// Adds the objects of a rule. An invalid rule refuses the requests of its valid matches, so that no
-    /// other route gets them.
+    /// Adds the objects of a rule. An invalid rule refuses the requests of its valid matches, so
+    /// that no other route gets them.
     fn add_rule(
         &mut self,
         resolver: &mut Resolver<'_, '_>,
@@ -243,8 +243,8 @@ fn find_wildcard(entry: &Value) -> Option<String> {
         .or(entry["path"]["exact"].as_str())?;
     foreign_syntax::check_literal(path).is_err().then(|| {
         format!(
-            "{path:?} is compared literally: a PathPrefix without wildcards takes all paths below it, and \
-             other patterns need the type RegularExpression"
+            "{path:?} is compared literally: a PathPrefix without wildcards takes all paths below \
+             it, and other patterns need the type RegularExpression"
         )
     })
 }

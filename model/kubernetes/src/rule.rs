@@ -1,5 +1,5 @@
-//! Translates one rule of a route to fields of a route of Phalanx. It needs no other object, and the
-//! defaults of the CRDs may be missing.
+//! Translates one rule of a route to fields of a route of Phalanx. It needs no other object, and
+//! the defaults of the CRDs may be missing.
 
 mod filter;
 mod matching;
@@ -15,7 +15,8 @@ const RETRIES_MAX: u32 = 10;
 /// Finds or creates the objects to which a rule refers, and returns their names.
 pub trait References {
     /// Returns the upstream for a backend, or `None` if the backend is invalid. `settings` is an
-    /// object with the fields that the rule needs in the upstream: `protocol`, `retry` and `timeout`.
+    /// object with the fields that the rule needs in the upstream: `protocol`, `retry` and
+    /// `timeout`.
     fn upstream(&mut self, backend: &Reference, settings: &Value) -> Option<String>;
 
     /// Returns the policy for an `ExtensionRef`, or `None` if the reference is invalid.
@@ -63,7 +64,8 @@ struct Retry {
     backoff: Option<String>,
 }
 
-/// Returns the fields of a route, or of a TCP route, that say what happens to the requests of a rule.
+/// Returns the fields of a route, or of a TCP route, that say what happens to the requests of a
+/// rule.
 ///
 /// # Errors
 ///

@@ -16,8 +16,9 @@ const OWN_TYPES: [&str; 6] = [
 ];
 /// The condition of a route that loses requests to another route, or takes protected ones.
 const LOST_REQUESTS: &str = "phalanx.internal/LostRequests";
-const PENDING_MESSAGE: &str = "not all nodes serve this generation yet. Possible reasons: a freeze, an \
-    unconfirmed change, a late node, or a refused change. See gwctl cluster status and gwctl doctor";
+const PENDING_MESSAGE: &str = "not all nodes serve this generation yet. Possible reasons: a \
+    freeze, an unconfirmed change, a late node, or a refused change. See gwctl cluster status and \
+    gwctl doctor";
 
 /// Why a condition reports a failure.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -302,7 +302,8 @@ pub struct ClusterStatus {
     pub leaving: Vec<NodeId>,
     /// All members, including this node.
     pub members: Vec<MemberStatus>,
-    /// True while this node works on a large change. Clients should keep waiting for their responses.
+    /// True while this node works on a large change. Clients should keep waiting for their
+    /// responses.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_busy: bool,
 }

@@ -69,7 +69,8 @@ problems! {
     TargetsHeld "An upstream keeps targets that have all vanished at once from their source.";
     ProviderDown "An identity provider can't be reached, or refuses the gateway.";
     RegistryDown "A registry can't be reached, hangs, refuses the node, or sends unreadable answers.";
-    ErrorsUp "Errors, 4xx, redirects or slow responses have replaced the successful responses of routes.";
+    ErrorsUp "Errors, 4xx, redirects or slow responses have replaced the successful responses of \
+              routes.";
     LimitRefuses "A limit refuses most requests of a route, or most new connections of a node.";
     RouteBypassed "A regular expression takes requests from a protected route, and lacks its protection.";
     CanaryFailed "The canary of a route was worse than its upstream, or was aborted.";
@@ -77,7 +78,8 @@ problems! {
     LimitsCutOff "The rate limits of another node do not arrive.";
     LimitKeysFull "Rate limits or quotas are counted less exactly, because the table of keys is full.";
     SinkBehind "A sink does not take its data, or not fast enough.";
-    CertificateEnds "A certificate expires soon, has expired or is refused by clients, or a host has lost it.";
+    CertificateEnds "A certificate expires soon, has expired or is refused by clients, or a host \
+                     has lost it.";
     FewVoters "The cluster has several nodes, but too few may vote to tolerate a failure.";
     BackupFailed "A node can't write its scheduled backup.";
     DiskFull "Little space is left on a disk.";
@@ -102,7 +104,8 @@ pub enum Severity {
 /// The requests to a problem's routes that fail, are refused or are slow. Shares are from 0 to 1.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Impact {
-    /// The responses that have replaced successes: `errors`, `client_errors`, `redirects` or `slow`.
+    /// The responses that have replaced successes: `errors`, `client_errors`, `redirects` or
+    /// `slow`.
     pub symptom: Reason,
     /// The share before the problem.
     pub usual: f64,
@@ -151,7 +154,8 @@ pub struct FoundProblem {
 }
 
 impl FoundProblem {
-    /// Creates a warning without routes, time and nodes. `subject` distinguishes problems of one kind.
+    /// Creates a warning without routes, time and nodes. `subject` distinguishes problems of one
+    /// kind.
     pub fn new(
         problem: ProblemKind,
         subject: impl ToString,

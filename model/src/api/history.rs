@@ -42,8 +42,8 @@ crate::operations! {
         pub registry: Option<Name>,
     }: GET "/v1/history", Viewer => 200 HistoryReport, common = CONFIG_READ;
 
-    /// Show the author and the objects of a change. With `wait=all`, a verdict is returned when the nodes
-    /// serve its result, or after a second.
+    /// Show the author and the objects of a change. With `wait=all`, a verdict is returned when the
+    /// nodes serve its result, or after a second.
     GetChange {
         /// The revision that the change has made.
         pub revision: Revision,
@@ -235,8 +235,8 @@ pub struct Unprotected {
     pub to: Name,
     /// The policies that give this protection now.
     pub policies: Vec<Name>,
-    /// Their share of all requests of the last one to two hours, from 0 to 1. It is 0 for paths that
-    /// nobody has called.
+    /// Their share of all requests of the last one to two hours, from 0 to 1. It is 0 for paths
+    /// that nobody has called.
     pub share: f64,
     /// Some of the requests, as `GET api.example/orders/{id}`. The most frequent is first.
     pub examples: Vec<String>,

@@ -103,8 +103,8 @@ impl ListObjects {
         "changed", "requests", "4xx", "errors", "p99", "average", "last_use",
     ];
 
-    /// Returns the searchable string fields of a kind. Other fields may contain credentials, which a
-    /// viewer could guess character by character.
+    /// Returns the searchable string fields of a kind. Other fields may contain credentials, which
+    /// a viewer could guess character by character.
     pub fn text_fields(kind: Kind) -> &'static [&'static str] {
         match kind {
             Kind::Route => &["name", "host", "path", "upstream", "policy", "label"],

@@ -108,7 +108,9 @@ impl Schemas {
     fn describe_responses(&mut self, operation: &Signature) -> Value {
         let problem = json!({
             "description": "The request failed (RFC 9457)",
-            "content": {"application/problem+json": {"schema": self.responses.subschema_for::<Problem>()}},
+            "content": {
+                "application/problem+json": {"schema": self.responses.subschema_for::<Problem>()},
+            },
         });
         let mut responses = json!({"4XX": problem, "5XX": problem});
         let mut schema = (operation.response)(&mut self.responses).to_value();
@@ -152,10 +154,17 @@ fn describe_parameters(declaration: &Declaration, schema: &Value) -> Vec<Value> 
             "schema": property,
         }));
     }
-    let header = |name: &str, description: &str| json!({"name": name, "in": "header", "description": description, "schema": {"type": "string"}});
+    let header = |name: &str, description: &str| {
+        json!({
+            "name": name,
+            "in": "header",
+            "description": description,
+            "schema": {"type": "string"},
+        })
+    };
     if declaration.takes_if_match {
-        let description = "The revision that the change is based on, such as \"17\" with the quotes. If it is no \
-                           longer the current one, the status is 412.";
+        let description = "The revision that the change is based on, such as \"17\" with the \
+                           quotes. If it is no longer the current one, the status is 412.";
         parameters.push(header("If-Match", description));
     }
     if declaration.common.contains(&"message") && !declaration.creates_secret {

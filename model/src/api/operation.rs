@@ -159,8 +159,9 @@ impl Declaration {
         }
     }
 
-    /// Returns the maximum size of the body of a request for this path, in bytes. One operation writes
-    /// all kinds of objects, but only certificates need its limit, for their revocation lists.
+    /// Returns the maximum size of the body of a request for this path, in bytes. One operation
+    /// writes all kinds of objects, but only certificates need its limit, for their revocation
+    /// lists.
     pub fn body_bytes_max_at(&self, path: &str) -> usize {
         if self.is_in_path("kind") && !self.has_kind_at(path, Kind::Certificate) {
             return self.body_bytes_max.min(BODY_BYTES_MAX);

@@ -47,8 +47,8 @@ pub struct CommonParameters {
     /// worse. `off` makes the change without the cluster's default guard.
     #[schemars(with = "Option<String>")]
     pub guard: Option<GuardChoice>,
-    /// Serve a guarded change on one node first: `true` for the healthy node with the most requests,
-    /// the name or id of a node, or `false`.
+    /// Serve a guarded change on one node first: `true` for the healthy node with the most
+    /// requests, the name or id of a node, or `false`.
     pub one_node_first: Option<String>,
 }
 
@@ -143,8 +143,8 @@ impl Declaration {
         segments.next().is_none().then_some(values)
     }
 
-    /// Returns the role that a request for this path needs. An `sso` grants roles, so all operations
-    /// on it need the highest one.
+    /// Returns the role that a request for this path needs. An `sso` grants roles, so all
+    /// operations on it need the highest one.
     pub fn role_at(&self, path: &str) -> Option<Role> {
         if self.has_kind_at(path, Kind::Sso) {
             Some(Role::Admin)

@@ -64,7 +64,8 @@ pub struct PolicyCounts {
     pub refused: u64,
     /// The number of requests that passed only because of `shadow`.
     pub would_refuse: u64,
-    /// The refusals by reason, also those in shadow mode. Only policies that check callers have these.
+    /// The refusals by reason, also those in shadow mode. Only policies that check callers have
+    /// these.
     pub reasons: BTreeMap<String, u64>,
 }
 

@@ -16,10 +16,11 @@ crate::operations! {
         pub route: Option<String>,
         /// Only requests of this consumer. `(none)` selects requests without a consumer.
         pub consumer: Option<String>,
-        /// Only requests with this reason. `(target)` selects responses of targets and of `respond`.
+        /// Only requests with this reason. `(target)` selects responses of targets and of
+        /// `respond`.
         pub reason: Option<String>,
-        /// Only requests with this status, such as `429`, or with this class, such as `5xx`. A class
-        /// includes gRPC errors.
+        /// Only requests with this status, such as `429`, or with this class, such as `5xx`. A
+        /// class includes gRPC errors.
         pub status: Option<String>,
         /// The maximum number of requests: 50 by default, and 1,000 at most.
         pub limit: Option<usize>,

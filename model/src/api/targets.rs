@@ -92,9 +92,9 @@ pub struct TargetHealth {
     /// The weight of the target.
     #[serde(default)]
     pub weight: u32,
-    /// `unhealthy` (health checks failed), `ejected` (requests failed), `unresolved` (the source has
-    /// not answered), `drained` (by a drain or the weight 0), `not_ready` or `terminating` (as the
-    /// registry says) or `in_use`. If nodes differ, the first of these that a node reports.
+    /// `unhealthy` (health checks failed), `ejected` (requests failed), `unresolved` (the source
+    /// has not answered), `drained` (by a drain or the weight 0), `not_ready` or `terminating` (as
+    /// the registry says) or `in_use`. If nodes differ, the first of these that a node reports.
     pub state: String,
     /// The states on all nodes in words, such as `ejected on gw-3, in use on 2 nodes`.
     #[serde(default)]

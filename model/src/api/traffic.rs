@@ -15,9 +15,9 @@ crate::operations! {
         /// The period of the report.
         #[serde(flatten)]
         pub period: TrafficPeriod,
-        /// How the rows are grouped: `route` (the default), `consumer`, `route,consumer`, `upstream`,
-        /// `target`, `node`, `status`, `reason`, `reason,policy`, `address`, `path`, `label:NAME` or
-        /// `label:NAME,consumer`. `code` is the same as `reason`.
+        /// How the rows are grouped: `route` (the default), `consumer`, `route,consumer`,
+        /// `upstream`, `target`, `node`, `status`, `reason`, `reason,policy`, `address`, `path`,
+        /// `label:NAME` or `label:NAME,consumer`. `code` is the same as `reason`.
         pub by: Option<String>,
         /// The maximum number of rows. The default is 20.
         #[schemars(range(min = 1, max = 1_000))]
@@ -133,7 +133,8 @@ pub struct TrafficTotal {
     pub errors: u64,
     /// The size of the bodies of requests and responses.
     pub bytes: u64,
-    /// The sum of the costs that policies have reported, such as the tokens of an LLM. Missing if 0.
+    /// The sum of the costs that policies have reported, such as the tokens of an LLM. Missing
+    /// if 0.
     #[serde(default, skip_serializing_if = "is_default")]
     pub cost: u64,
     /// From the request head to the end of the response. Missing without requests.

@@ -20,7 +20,8 @@ fn check_acme(certificate: &Certificate, acme: &Acme, violations: &mut Violation
         .iter()
         .position(|host| host.starts_with('*'))
     {
-        let message = "authorities check wildcards only by DNS: set acme.dns (--acme-dns-server or --acme-dns-webhook)";
+        let message = "authorities check wildcards only by DNS: set acme.dns (--acme-dns-server \
+                       or --acme-dns-webhook)";
         violations.add(format!("hosts[{at}]"), message);
     }
     if !acme.directory.starts_with("https://") {
@@ -112,7 +113,8 @@ pub(super) fn check(certificate: &Certificate, violations: &mut Violations) {
         } else if host.parse::<std::net::Ipv4Addr>().is_ok() || host.starts_with('[') {
             violations.add(
                 format!("hosts[{at}]"),
-                "is an IP address, but clients only request certificates by name: use default: true instead",
+                "is an IP address, but clients only request certificates by name: use default: \
+                 true instead",
             );
         }
     }

@@ -80,8 +80,8 @@ pub(super) fn check(compose: &Compose, route: &Route, violations: &mut Violation
             violations.add(
                 &location,
                 format!(
-                    "writes with {}, but {of} also takes GET, which must change nothing: set match[{at}].methods to \
-                     [POST], or safe to true if this request only reads",
+                    "writes with {}, but {of} also takes GET, which must change nothing: set \
+                     match[{at}].methods to [POST], or safe to true if this request only reads",
                     step.method
                 ),
             );
@@ -94,7 +94,10 @@ pub(super) fn check(compose: &Compose, route: &Route, violations: &mut Violation
     if requests > REQUESTS_MAX {
         violations.add(
             "compose.steps",
-            format!("can cause {requests} requests, but at most {REQUESTS_MAX} are allowed: lower max_calls"),
+            format!(
+                "can cause {requests} requests, but at most {REQUESTS_MAX} are allowed: lower \
+                 max_calls"
+            ),
         );
     }
     if let Some(respond) = &compose.respond {
@@ -169,7 +172,8 @@ fn check_name(name: &str, taken: &BTreeMap<&str, String>) -> Result<(), String> 
             .map(|c| if c.is_ascii_alphanumeric() { c } else { '_' })
             .collect();
         return Err(format!(
-            "{name:?} can't be used in expressions: write letters, digits and _, beginning with a letter, as {:?}",
+            "{name:?} can't be used in expressions: write letters, digits and _, beginning with a \
+             letter, as {:?}",
             meant
                 .trim_start_matches(|c: char| !c.is_ascii_alphabetic())
                 .chars()
@@ -198,7 +202,8 @@ fn check_step(location: &str, step: &Step, violations: &mut Violations) {
     // Few servers read the body of a GET request (RFC 9110, section 9.3.1).
     if step.body.is_some() && matches!(step.method.as_str(), "GET" | "HEAD") {
         let message = format!(
-            "can't be sent with {}: also set method, as POST, and safe to true if the request changes nothing",
+            "can't be sent with {}: also set method, as POST, and safe to true if the request \
+             changes nothing",
             step.method
         );
         violations.add(format!("{location}.body"), message);

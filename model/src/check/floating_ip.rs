@@ -87,7 +87,8 @@ pub fn member_addresses(node: &Node, config: &Config) -> Result<(), String> {
         .find(|(_, entry)| has_address(node, entry.spec.ip))
     {
         Some((name, entry)) => Err(format!(
-            "{} is the floating IP {name}, which moves between nodes: advertise the node's own address",
+            "{} is the floating IP {name}, which moves between nodes: advertise the node's own \
+             address",
             entry.spec.ip
         )),
         None => Ok(()),

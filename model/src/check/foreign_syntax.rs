@@ -92,8 +92,8 @@ pub fn check_literal(path: &str) -> Result<(), String> {
 pub fn check_template(path: &str) -> Result<(), String> {
     check_literal(&template::without_expressions(path)).map_err(|_| {
         format!(
-            "{path:?} would be compared literally outside of braces: write {{name}} for one segment, and \
-             {{name...}} for the rest of the path. Other patterns need a `regex`"
+            "{path:?} would be compared literally outside of braces: write {{name}} for one \
+             segment, and {{name...}} for the rest of the path. Other patterns need a `regex`"
         )
     })
 }
@@ -116,11 +116,13 @@ pub fn check_regex(regex: &str) -> Result<(), String> {
     } else if regex.starts_with('~') {
         "begins with the marker of nginx or Kong: remove it, and write `(?i)` for `~*`"
     } else if GLOB_IN_REGEX.is_match(regex) {
-        "repeats only the character before `*`: write `.*` for any text, or `/?` for an optional slash"
+        "repeats only the character before `*`: write `.*` for any text, or `/?` for an optional \
+         slash"
     } else if PLACEHOLDER_IN_REGEX.is_match(regex) {
         "has a literal colon: write `(?<id>[^/]+)` for a path parameter, or `[:]` for a colon"
     } else if regex.ends_with('/') || (has_start_anchor && !covers_end(regex)) {
-        "must fit the whole path: append `.*` to take longer paths too, or `$` if the path ends here"
+        "must fit the whole path: append `.*` to take longer paths too, or `$` if the path ends \
+         here"
     } else {
         return Ok(());
     };
@@ -137,7 +139,8 @@ pub fn condition_warning(expression: &str) -> Option<&'static str> {
     } else if found.name("glob").is_some() {
         "`*` is not a wildcard here: use startsWith or endsWith without it"
     } else {
-        "headers and parameters are texts, which equal no number or boolean: put the value in quotes"
+        "headers and parameters are texts, which equal no number or boolean: put the value in \
+         quotes"
     })
 }
 
@@ -182,7 +185,8 @@ pub fn value_warnings(route: &Route) -> Vec<String> {
     {
         if matches!(value, TextOrSecret::Text(text) if text.is_empty()) {
             warnings.push(format!(
-                "an empty value does not remove header {name}: use `remove`, or \"{{''}}\" to send it empty"
+                "an empty value does not remove header {name}: use `remove`, or \"{{''}}\" to \
+                 send it empty"
             ));
         }
     }
@@ -318,9 +322,10 @@ mod tests {
     #[test]
     fn a_placeholder_in_a_new_path_is_refused() {
         let rewrite = |path: &str| {
-            errors(
-                json!({"match": [{"path": {"template": "/{id}"}}], "request": {"path": {"full": path}}}),
-            )
+            errors(json!({
+                "match": [{"path": {"template": "/{id}"}}],
+                "request": {"path": {"full": path}},
+            }))
         };
         for path in ["/$1", "/${1}", "/a?b=$2", "/:id", "/a/*", "/$id"] {
             assert_eq!(rewrite(path).len(), 1, "{path}");

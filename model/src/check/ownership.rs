@@ -18,12 +18,13 @@ pub fn ownership(ops: &[Op], controller: Option<&str>) -> Vec<Violation> {
         let message = match controller {
             Some(registry) => {
                 format!(
-                    "this controller may only change names that begin with `{NAME_PREFIX}{registry}.`"
+                    "this controller may only change names that begin with \
+                     `{NAME_PREFIX}{registry}.`"
                 )
             }
             None => format!(
-                "names that begin with `{NAME_PREFIX}` belong to controllers: make the change in Kubernetes, or \
-                 choose another name"
+                "names that begin with `{NAME_PREFIX}` belong to controllers: make the change in \
+                 Kubernetes, or choose another name"
             ),
         };
         violations.set_object(kind, name);
@@ -37,7 +38,8 @@ pub fn ownership(ops: &[Op], controller: Option<&str>) -> Vec<Violation> {
 pub(super) fn check_reference(user: &Name, target: &Name) -> Result<(), String> {
     if target.belongs_to_controller() && target.controller() != user.controller() {
         return Err(format!(
-            "{target} belongs to a controller, which can delete it at any time: create an object of your own"
+            "{target} belongs to a controller, which can delete it at any time: create an object \
+             of your own"
         ));
     }
     Ok(())

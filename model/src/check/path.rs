@@ -90,8 +90,9 @@ pub(super) fn check_rewrite(
             violations.report(&location, check_path(&path, route.raw_path));
             violations.report(&location, check_placeholders(text, route));
             if !route.raw_path && inserts_whole_path(text) {
-                let message = "can't contain request.path, whose slashes would be encoded: write `prefix` \
-                               instead of `full`. The rest of the path and the query then follow";
+                let message = "can't contain request.path, whose slashes would be encoded: write \
+                               `prefix` instead of `full`. The rest of the path and the query \
+                               then follow";
                 violations.add(&location, message);
             }
             if let Some(bad) = query
@@ -112,8 +113,8 @@ pub(super) fn check_rewrite(
             if route.kubernetes.is_none()
                 && (path.contains('{') || check_placeholders(path, route).is_err())
             {
-                let message = "can't have variables: the rest of the path follows by itself. For expressions, \
-                               write `full`";
+                let message = "can't have variables: the rest of the path follows by itself. For \
+                               expressions, write `full`";
                 violations.add(format!("{location}.prefix"), message);
             }
             let prefix =
@@ -121,7 +122,8 @@ pub(super) fn check_rewrite(
             if !route.matches.iter().all(prefix) {
                 violations.add(
                     format!("{location}.prefix"),
-                    "replaces the matched prefix, so every match of the route must have a prefix path",
+                    "replaces the matched prefix, so every match of the route must have a prefix \
+                     path",
                 );
             }
         }
@@ -135,7 +137,8 @@ fn inserts_whole_path(text: &str) -> bool {
     path.contains("{request.path}") || path.contains("{request.path+")
 }
 
-/// Refuses `$1`, `:id` and `*` in a new path, which other proxies replace with parts of the old path.
+/// Refuses `$1`, `:id` and `*` in a new path, which other proxies replace with parts of the old
+/// path.
 pub(super) fn check_placeholders(text: &str, route: &Route) -> Result<(), String> {
     // In the Gateway API, all values are literal.
     if route.kubernetes.is_some() {
@@ -157,8 +160,8 @@ pub(super) fn check_placeholders(text: &str, route: &Route) -> Result<(), String
     };
     if let Some(segment) = path.split('/').find(is_placeholder) {
         return Err(format!(
-            "{segment} is not replaced: write {{request.params.NAME}} for a variable of the match's \
-             template, or percent-encode the character"
+            "{segment} is not replaced: write {{request.params.NAME}} for a variable of the \
+             match's template, or percent-encode the character"
         ));
     }
     Ok(())
@@ -185,7 +188,8 @@ pub(super) fn check_numbered_groups(literal: &str) -> Result<(), String> {
         return Ok(());
     };
     Err(format!(
-        "${digit} is not replaced: write {{request.params['{digit}']}} for a group of the match's regex"
+        "${digit} is not replaced: write {{request.params['{digit}']}} for a group of the match's \
+         regex"
     ))
 }
 
@@ -205,13 +209,13 @@ fn check_regex(regex: &str, is_raw: bool) -> Result<(), String> {
     };
     match PathMatches::from_hir(&parsed, is_raw) {
         None if PathMatches::from_hir(&parsed, true).is_some() => Err(format!(
-            "{regex:?} fits no path: double slashes, encoded slashes and encoded control characters only \
-             occur in routes with raw_path"
+            "{regex:?} fits no path: double slashes, encoded slashes and encoded control \
+             characters only occur in routes with raw_path"
         )),
         None => Err(format!(
-            "{regex:?} fits no path: paths have spaces, characters outside ASCII and \\ # ? < > ` only in \
-             their encoded form, such as %20 and %C3%BC. Escapes are in upper case, and letters, digits \
-             and - . _ ~ are never encoded"
+            "{regex:?} fits no path: paths have spaces, characters outside ASCII and \\ # ? < > ` \
+             only in their encoded form, such as %20 and %C3%BC. Escapes are in upper case, and \
+             letters, digits and - . _ ~ are never encoded"
         )),
         Some(PathMatches {
             is_absolute: false, ..

@@ -356,15 +356,23 @@ pub fn upstreams_only_for_sinks(config: &Config, catalog: &dyn PolicyCatalog) ->
 /// from `config`.
 fn missing_object_message(kind: Kind, name: &Name, config: Option<&Config>) -> String {
     match kind {
-        // A UUID is probably the secret itself, such as a token of Consul, and this message is logged.
+        // A UUID is probably the secret itself, such as a token of Consul, and this message is
+        // logged.
         Kind::Secret if name.as_str().split('-').map(str::len).eq([8, 4, 4, 4, 12]) => {
-            "must be the name of a secret, not its value: store the value with `gwctl secret set NAME`"
+            "must be the name of a secret, not its value: store the value with `gwctl secret set \
+             NAME`"
                 .to_owned()
         }
-        Kind::Secret => format!("there is no secret {name}: store it with `gwctl secret set {name}`"),
-        Kind::Schema => format!("there is no schema {name}: store it with `gwctl schema set {name} -f FILE`"),
+        Kind::Secret => {
+            format!("there is no secret {name}: store it with `gwctl secret set {name}`")
+        }
+        Kind::Schema => {
+            format!("there is no schema {name}: store it with `gwctl schema set {name} -f FILE`")
+        }
         Kind::RuleSet => {
-            format!("there is no rule set {name}: store it with `gwctl rule-set set {name} -f FILE`")
+            format!(
+                "there is no rule set {name}: store it with `gwctl rule-set set {name} -f FILE`"
+            )
         }
         kind => match config {
             Some(config) => suggest::unknown_object(config, kind, name),
@@ -451,7 +459,9 @@ pub(super) fn check(
                             format!("first run `gwctl registry set {target} --remove gateway_api`")
                         }
                         _ if name.belongs_to_controller() => {
-                            "first remove it from the registry's `gateway_api.uses`, or from the route in Kubernetes".to_owned()
+                            "first remove it from the registry's `gateway_api.uses`, or from the \
+                             route in Kubernetes"
+                                .to_owned()
                         }
                         _ => "remove the reference first, or in the same change".to_owned(),
                     };

@@ -71,8 +71,8 @@ fn check_gateway_api(
 ) {
     if name.as_str().contains('.') || name.as_str().len() > CONTROLLER_NAME_BYTES_MAX {
         let message = format!(
-            "needs a registry whose name has no dot and at most {CONTROLLER_NAME_BYTES_MAX} characters, \
-             because the names of generated objects contain it"
+            "needs a registry whose name has no dot and at most {CONTROLLER_NAME_BYTES_MAX} \
+             characters, because the names of generated objects contain it"
         );
         violations.add("gateway_api", message);
     }

@@ -1,4 +1,5 @@
-//! Finds headers and hosts of routes and sinks that have no effect, because an upstream replaces them.
+//! Finds headers and hosts of routes and sinks that have no effect, because an upstream replaces
+//! them.
 
 use super::Violations;
 use crate::{Change, Config, Kind, Name, Route, Upstream, route::HeaderChanges};

@@ -22,7 +22,8 @@ pub(super) fn check(requirement: &Requirement, violations: &mut Violations) {
             }
             if field == "for" && requirement.exempts_share(share) {
                 let message = format!(
-                    "{share:?} has no effect, because `except` contains it and wins: narrow `except`"
+                    "{share:?} has no effect, because `except` contains it and wins: narrow \
+                     `except`"
                 );
                 violations.add(format!("{field}[{at}]"), message);
             }
@@ -52,8 +53,8 @@ fn check_share(share: &str) -> Result<(), String> {
         || share.contains("//")
     {
         return Err(format!(
-            "{share:?} must have a plain prefix, without wildcards, placeholders, a query, `;` and `//`: \
-             it includes all paths below it"
+            "{share:?} must have a plain prefix, without wildcards, placeholders, a query, `;` \
+             and `//`: it includes all paths below it"
         ));
     }
     let is_needed = |escape: &str| {
@@ -65,8 +66,8 @@ fn check_share(share: &str) -> Result<(), String> {
     };
     if !prefix.split('%').skip(1).all(is_needed) {
         return Err(format!(
-            "{share:?} may have escapes only for spaces and characters outside ASCII, in upper case, as \
-             %20 and %C3%BC"
+            "{share:?} may have escapes only for spaces and characters outside ASCII, in upper \
+             case, as %20 and %C3%BC"
         ));
     }
     if prefix.is_empty() {
@@ -124,8 +125,8 @@ mod tests {
                 "{share}"
             );
         }
-        let bad = "//admin **/a */a/* A.example a:443/b https://a/b a. a/b/* a/{id} a/b;c a//b a// a/b/.. \
-                   a/%61 a/b%2Fc a/%c3%a9 a/% a/b?c a/:id /a$ /a/.+ /v[0-9] a/\u{e9}";
+        let bad = "//admin **/a */a/* A.example a:443/b https://a/b a. a/b/* a/{id} a/b;c a//b \
+                   a// a/b/.. a/%61 a/b%2Fc a/%c3%a9 a/% a/b?c a/:id /a$ /a/.+ /v[0-9] a/\u{e9}";
         for share in bad.split(' ').chain([""]) {
             assert!(check_share(share).is_err(), "{share}");
         }

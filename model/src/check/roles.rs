@@ -12,7 +12,8 @@ use crate::{
 /// A change needs the role admin.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "this needs the role admin, because {subject} affects {protected}: ask an admin. Nothing was changed"
+    "this needs the role admin, because {subject} affects {protected}: ask an admin. Nothing was \
+     changed"
 )]
 pub struct NeedsAdmin {
     /// The refused part of the change.
@@ -180,7 +181,12 @@ mod tests {
     }
 
     fn sink(object: &str, upstream: &str, audit: bool) -> Op {
-        let spec = json!({"type": "otlp", "upstream": upstream, "audit": audit, "path": {"secret": object}});
+        let spec = json!({
+            "type": "otlp",
+            "upstream": upstream,
+            "audit": audit,
+            "path": {"secret": object},
+        });
         put(Kind::Sink, object, &spec)
     }
 

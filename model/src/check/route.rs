@@ -262,10 +262,14 @@ fn check_action(route: &Route, violations: &mut Violations) {
     ];
     match actions.iter().filter(|there| **there).count() {
         1 => {}
-        0 => violations.add("", "has no action: set upstream, upstreams, redirect, respond or compose"),
+        0 => violations.add(
+            "",
+            "has no action: set upstream, upstreams, redirect, respond or compose",
+        ),
         _ => violations.add(
             "",
-            "has several actions: set only one of upstream, upstreams, redirect, respond and compose",
+            "has several actions: set only one of upstream, upstreams, redirect, respond and \
+             compose",
         ),
     }
     if !route.upstreams.is_empty() && route.upstreams.iter().all(|upstream| upstream.weight == 0) {
@@ -332,8 +336,8 @@ fn check_redirect(redirect: &Redirect, route: &Route, violations: &mut Violation
     {
         violations.add(
             "redirect",
-            "leads back to the same URL: change the scheme, host, port or path, or match only methods that the \
-             redirect changes, as status 303 does with POST",
+            "leads back to the same URL: change the scheme, host, port or path, or match only \
+             methods that the redirect changes, as status 303 does with POST",
         );
     }
     path::check_rewrite("redirect.path", redirect.path.as_ref(), route, violations);

@@ -72,7 +72,8 @@ pub(super) fn check_upstreams(after: &Config, change: &Change, violations: &mut 
                     violations.add(
                         "upstream",
                         format!(
-                            "upstream {upstream} has tls settings, but TCP routes forward the client's own TLS connection: use an upstream without tls"
+                            "upstream {upstream} has tls settings, but TCP routes forward the \
+                             client's own TLS connection: use an upstream without tls"
                         ),
                     );
                 }
@@ -95,7 +96,13 @@ pub(super) fn check_upstreams(after: &Config, change: &Change, violations: &mut 
                 if !users.is_empty() {
                     violations.set_object(Kind::Upstream, name);
                     let users = users.join(", ");
-                    violations.add("tls", format!("must not be set, because these TCP routes use the upstream and forward the client's own TLS connection: {users}"));
+                    violations.add(
+                        "tls",
+                        format!(
+                            "must not be set, because these TCP routes use the upstream and \
+                             forward the client's own TLS connection: {users}"
+                        ),
+                    );
                 }
             }
             _ => {}

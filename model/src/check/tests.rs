@@ -49,7 +49,11 @@ fn a_setting_that_all_its_upstreams_replace_is_refused_whichever_comes_last() {
     let host = json!({"host": "b.example"});
     let team = json!({"headers": {"set": {"X-Team": "b"}}});
     let both = json!([{"upstream": "t"}, {"upstream": "u"}]);
-    let step = |field: &str, value: Value| json!({"compose": {"steps": {"a": {"upstream": "t", field: value}}}});
+    let step = |field: &str, value: Value| {
+        json!({
+            "compose": {"steps": {"a": {"upstream": "t", field: value}}},
+        })
+    };
     let fixing = upstream_with(json!({"headers": {"x-key": {"secret": "s"}, "x-team": "a"}}));
     for (route, location) in [
         (
@@ -132,7 +136,12 @@ fn valid_config() -> Config {
             put(
                 Kind::Route,
                 "r",
-                &json!({"hosts": ["a.example"], "match": [{"path": {"prefix": "/a"}}], "policies": ["p"], "upstream": "u"}),
+                &json!({
+                    "hosts": ["a.example"],
+                    "match": [{"path": {"prefix": "/a"}}],
+                    "policies": ["p"],
+                    "upstream": "u",
+                }),
             ),
         ],
     );
@@ -307,11 +316,17 @@ fn errors_in_upstreams_are_reported() {
         ),
         (json!({"targets": 7}), "upstreams.x"),
         (
-            json!({"targets": [{"address": "a:1"}], "balance": {"maglev": {"by": {"header": "a b"}}}}),
+            json!({
+                "targets": [{"address": "a:1"}],
+                "balance": {"maglev": {"by": {"header": "a b"}}},
+            }),
             "upstreams.x.balance.maglev.by.header",
         ),
         (
-            json!({"targets": [{"address": "a:1"}], "balance": {"maglev": {"by": {"cookie": "a=b"}}}}),
+            json!({
+                "targets": [{"address": "a:1"}],
+                "balance": {"maglev": {"by": {"cookie": "a=b"}}},
+            }),
             "upstreams.x.balance.maglev.by.cookie",
         ),
         (
@@ -335,7 +350,10 @@ fn errors_in_upstreams_are_reported() {
             "upstreams.x.sticky.path",
         ),
         (
-            json!({"targets": [{"address": "a:1"}], "sticky": {"cookie": "a", "same_site": "none"}}),
+            json!({
+                "targets": [{"address": "a:1"}],
+                "sticky": {"cookie": "a", "same_site": "none"},
+            }),
             "upstreams.x.sticky.same_site",
         ),
         (
@@ -549,7 +567,11 @@ fn errors_in_routes_are_reported() {
             "routes.x.response.headers.remove[0]",
         ),
         (
-            json!({"upstream": "u", "match": [{"path": {"exact": "/e"}}], "request": {"path": {"prefix": "/b"}}}),
+            json!({
+                "upstream": "u",
+                "match": [{"path": {"exact": "/e"}}],
+                "request": {"path": {"prefix": "/b"}},
+            }),
             "routes.x.request.path.prefix",
         ),
         (
@@ -900,7 +922,13 @@ fn an_alias_belongs_to_one_consumer_or_group() {
 
 #[test]
 fn routes_for_the_same_requests_are_refused() {
-    let route = |path: &str| json!({"hosts": ["a.example", "b.example"], "match": [{"path": {"prefix": path}}], "upstream": "u"});
+    let route = |path: &str| {
+        json!({
+            "hosts": ["a.example", "b.example"],
+            "match": [{"path": {"prefix": path}}],
+            "upstream": "u",
+        })
+    };
     assert_eq!(
         violation_paths(vec![put(Kind::Route, "x", &route("/a/"))]),
         ["routes.x.match"]
@@ -1017,8 +1045,16 @@ fn errors_in_tcp_routes_are_reported() {
     let tcp = |spec: serde_json::Value| violation_paths(vec![put(Kind::TcpRoute, "t", &spec)]);
     for good in [
         json!({"hosts": ["db.example", "*.db.example"], "upstream": "u"}),
-        json!({"listeners": ["postgres"], "upstreams": [{"upstream": "u"}, {"upstream": "u", "weight": 0}]}),
-        json!({"listeners": ["proxy-tls"], "upstream": "u", "idle_timeout": "0s", "connections_max": 10}),
+        json!({
+            "listeners": ["postgres"],
+            "upstreams": [{"upstream": "u"}, {"upstream": "u", "weight": 0}],
+        }),
+        json!({
+            "listeners": ["proxy-tls"],
+            "upstream": "u",
+            "idle_timeout": "0s",
+            "connections_max": 10,
+        }),
     ] {
         assert!(tcp(good.clone()).is_empty(), "{good}");
     }
@@ -1052,7 +1088,13 @@ fn errors_in_tcp_routes_are_reported() {
 
 #[test]
 fn tcp_routes_for_the_same_connections_are_refused() {
-    let tcp = |listener: &str, hosts: &[&str]| json!({"listeners": [listener], "hosts": hosts, "upstream": "u"});
+    let tcp = |listener: &str, hosts: &[&str]| {
+        json!({
+            "listeners": [listener],
+            "hosts": hosts,
+            "upstream": "u",
+        })
+    };
     let mut config = valid_config();
     let first = json!({"hosts": ["a.example", "*.example"], "upstream": "u"});
     config.apply(&change(&config, vec![put(Kind::TcpRoute, "first", &first)]));

@@ -88,7 +88,8 @@ pub(super) fn check_host_pattern(text: &str) -> Result<(), String> {
 pub(super) fn check_address(text: &str) -> Result<(), String> {
     let wrong = || {
         format!(
-            "{text:?} is not an address: write host:port, as 10.0.1.11:8080, or the name of a service, as _http._tcp.orders"
+            "{text:?} is not an address: write host:port, as 10.0.1.11:8080, or the name of a \
+             service, as _http._tcp.orders"
         )
     };
     // A fully qualified name may end with a dot.
@@ -134,7 +135,8 @@ pub(super) fn check_header_is_changeable(text: &str) -> Result<(), String> {
     match PROTECTED_HEADERS.contains(&name.as_str()) {
         true if name == "host" => Err("use request.host to change the Host header".to_owned()),
         true => Err(format!(
-            "{text:?} cannot be changed, because it defines the length of the message or belongs to a connection"
+            "{text:?} cannot be changed, because it defines the length of the message or belongs \
+             to a connection"
         )),
         false => Ok(()),
     }

@@ -67,7 +67,10 @@ fn check_names(names: &[String], violations: &mut Violations) {
         if !is_uri && !is_name_or_address(name) {
             violations.add(
                 format!("tls.names[{at}]"),
-                format!("{name:?} is neither a DNS name, an IP address nor a URI, as spiffe://example/shop"),
+                format!(
+                    "{name:?} is neither a DNS name, an IP address nor a URI, as \
+                     spiffe://example/shop"
+                ),
             );
         }
     }
@@ -75,7 +78,11 @@ fn check_names(names: &[String], violations: &mut Violations) {
 
 fn check_http2(http2: &Http2, upstream: &Upstream, violations: &mut Violations) {
     if !upstream.can_use_http2() {
-        violations.add("http2", "has no effect, because the targets are not used with HTTP/2: set protocol: http2, or protocol: auto with tls");
+        violations.add(
+            "http2",
+            "has no effect, because the targets are not used with HTTP/2: set protocol: http2, or \
+             protocol: auto with tls",
+        );
     }
     if http2
         .stream_window

@@ -77,6 +77,12 @@ fn check_hedge(hedge: &Hedge, upstream: &Upstream, violations: &mut Violations) 
     }
     if hedge.max > upstream.retry.attempts {
         let attempts = upstream.retry.attempts;
-        violations.add("hedge.max", format!("must be at most retry.attempts ({attempts}), because each additional request counts as a retry"));
+        violations.add(
+            "hedge.max",
+            format!(
+                "must be at most retry.attempts ({attempts}), because each additional request \
+                 counts as a retry"
+            ),
+        );
     }
 }

@@ -51,8 +51,8 @@ pub(super) fn check(
             _ => return,
         };
         if matches!(field.text_kind(), TextKind::Path) && text.contains("$request_uri") {
-let message = "$request_uri is not replaced: write the new path as a `prefix`, such as `prefix: /`. \
-                           The rest of the path and the query then follow";
+let message = "$request_uri is not replaced: write the new path as a `prefix`, such as `prefix: \
+               /`. The rest of the path and the query then follow";
 return violations.add(location, message);
 }
         // A page or a script can have variables of its own.
@@ -67,8 +67,8 @@ return violations.add(location, message);
     });
 }
 
-/// Says what to write instead, or returns `None` for an ordinary word such as `$filter`. The text can
-/// be a credential, so the message quotes only well-known names.
+/// Says what to write instead, or returns `None` for an ordinary word such as `$filter`. The text
+/// can be a credential, so the message quotes only well-known names.
 fn describe(found: &Captures<'_>, has_expressions: bool) -> Option<String> {
     if found.name("environment").is_some() {
         let advice =

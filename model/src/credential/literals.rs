@@ -124,7 +124,8 @@ fn hide_token_like_words(text: &str) -> String {
     LONG_WORD.replace_all(text, hide).into_owned()
 }
 
-/// Replaces the parts between the expressions of a template, and hides the literals in the expressions.
+/// Replaces the parts between the expressions of a template, and hides the literals in the
+/// expressions.
 fn map_template(text: &str, mut replace: impl FnMut(&str) -> String) -> String {
     let mut shown = String::new();
     let mut start = 0;

@@ -89,13 +89,17 @@ mod tests {
 
     #[test]
     fn yaml_and_json_have_the_same_result() {
-        let want = json!({"version": 1, "routes": {"a": {"respond": {"status": 200, "body": "\u{1f600}"}}}});
+        let want = json!({
+            "version": 1,
+            "routes": {"a": {"respond": {"status": 200, "body": "\u{1f600}"}}},
+        });
         for text in [
             "version: 1\nroutes: {a: {respond: {status: 200, body: \u{1f600}}}}",
             "\u{feff}version: 1\r\nroutes:\r\n  a: {respond: {status: 200, body: \u{1f600}}}\r\n",
             "{version: 1, routes: {a: {respond: {status: 200, body: \u{1f600}}}}}",
             "{\"version\": 1, routes: {a: {respond: {status: 200, body: \"\u{1f600}\"}}}}",
-            "\u{feff} {\"version\":1,\"routes\":{\"a\":{\"respond\":{\"status\":200,\"body\":\"\\ud83d\\ude00\"}}}}",
+            "\u{feff} \
+             {\"version\":1,\"routes\":{\"a\":{\"respond\":{\"status\":200,\"body\":\"\\ud83d\\ude00\"}}}}",
         ] {
             assert_eq!(parse(text), Ok(want.clone()), "{text}");
         }

@@ -145,8 +145,8 @@ impl<'s> FieldSchema<'s> {
             .for_each(|part| self.add(part, value));
     }
 
-    /// True if the value has the type, the constants and the required fields that identify a variant
-    /// of an enum, or a type of policy.
+    /// True if the value has the type, the constants and the required fields that identify a
+    /// variant of an enum, or a type of policy.
     fn fits(&self, schema: &Value, value: &Value) -> bool {
         if schema.get("$ref").is_some() {
             return target(self.definitions, schema).is_some_and(|target| self.fits(target, value));

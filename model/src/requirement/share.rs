@@ -36,7 +36,8 @@ impl<'t> Share<'t> {
         prefix: "",
     };
 
-    /// Splits the text of a share. `*/admin` is the same as `/admin`. It does not validate the parts.
+    /// Splits the text of a share. `*/admin` is the same as `/admin`. It does not validate the
+    /// parts.
     pub(crate) fn parse(text: &'t str) -> Self {
         let (host, prefix) = text.split_at(text.find('/').unwrap_or(text.len()));
         Self {

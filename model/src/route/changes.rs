@@ -34,9 +34,9 @@ pub struct ResponseChanges {
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(with = "ResponseHeaderChanges")]
     pub headers: HeaderChanges,
-    /// Replace the target's own URLs and paths in redirects, links and cookies by public ones, which
-    /// the client can request. By default, only redirects to the address of the target are replaced;
-    /// `false` leaves them unchanged too.
+    /// Replace the target's own URLs and paths in redirects, links and cookies by public ones,
+    /// which the client can request. By default, only redirects to the address of the target are
+    /// replaced; `false` leaves them unchanged too.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub public_urls: Option<bool>,
 }

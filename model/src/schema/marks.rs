@@ -42,8 +42,8 @@ impl Marks {
         marks
     }
 
-    /// Returns the level that a build needs for these operations. Only documents of kinds with marks
-    /// are parsed.
+    /// Returns the level that a build needs for these operations. Only documents of kinds with
+    /// marks are parsed.
     pub fn feature_level(&self, ops: &[Op]) -> FeatureLevel {
         let levels = ops.iter().filter_map(|op| match op {
             Op::Put { kind, doc, .. } => self.document_level(*kind, doc),

@@ -31,7 +31,8 @@ pub(super) fn tidy(schema: &mut Schema) {
     }
 }
 
-/// Like [`tidy`], for a response. Newer nodes may add fields, and only required fields can be `null`.
+/// Like [`tidy`], for a response. Newer nodes may add fields, and only required fields can be
+/// `null`.
 pub(super) fn tidy_response(schema: &mut Schema) {
     let Some(fields) = schema.as_object_mut() else {
         return;
@@ -140,7 +141,12 @@ fn merge_variants(fields: &mut Fields) {
         );
     }
     if !contents.is_empty() {
-        forms.push(json!({"type": "object", "properties": contents, "minProperties": 1, "maxProperties": 1}));
+        forms.push(json!({
+            "type": "object",
+            "properties": contents,
+            "minProperties": 1,
+            "maxProperties": 1,
+        }));
     }
     fields.remove("oneOf");
     match &mut forms[..] {

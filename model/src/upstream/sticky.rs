@@ -6,8 +6,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Sends all requests of a client to the same target. The gateway sets a cookie that contains a
-/// digest of the target and is valid on all nodes. If the target is unhealthy or removed, another one
-/// is chosen, and the client gets a new cookie.
+/// digest of the target and is valid on all nodes. If the target is unhealthy or removed, another
+/// one is chosen, and the client gets a new cookie.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Sticky {
     /// The name of the cookie.

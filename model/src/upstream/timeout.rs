@@ -32,8 +32,8 @@ pub struct Timeout {
     )]
     #[schemars(extend("x-maximum" = "1h"))]
     pub attempt: Duration,
-    /// Without data in either direction, after the response header. Then the response is aborted. 0s
-    /// means no limit. A longer `request` replaces the default.
+    /// Without data in either direction, after the response header. Then the response is aborted.
+    /// 0s means no limit. A longer `request` replaces the default.
     #[serde(
         with = "crate::duration::OptionalText",
         skip_serializing_if = "Option::is_none"

@@ -7,15 +7,16 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Name, TextOrSecret, defaults::is_default};
 
-/// An access token that the gateway gets from an identity provider for itself, and sends to the targets
-/// (OAuth 2.0, client credentials).
+/// An access token that the gateway gets from an identity provider for itself, and sends to the
+/// targets (OAuth 2.0, client credentials).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct UpstreamToken {
     /// The address of the identity provider.
     #[schemars(length(min = 1), extend("x-text" = "plain"))]
     pub issuer: String,
-    /// The address at which the gateway reaches the provider, as `http://keycloak:8080`. It replaces the
-    /// scheme, host and port of `issuer` in requests of the gateway, and may use plain HTTP.
+    /// The address at which the gateway reaches the provider, as `http://keycloak:8080`. It
+    /// replaces the scheme, host and port of `issuer` in requests of the gateway, and may use plain
+    /// HTTP.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("x-text" = "plain"))]
     pub internal_url: Option<String>,
@@ -42,8 +43,8 @@ pub struct UpstreamToken {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(inline)]
 pub struct ProviderTls {
-    /// The certificate authorities that may sign the provider's certificate, in PEM format. The default
-    /// is the trust store of the node's operating system.
+    /// The certificate authorities that may sign the provider's certificate, in PEM format. The
+    /// default is the trust store of the node's operating system.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("x-text" = "plain"))]
     pub ca: Option<String>,

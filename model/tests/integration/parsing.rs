@@ -106,7 +106,8 @@ proptest! {
 
     #[test]
     fn any_yaml_is_parsed_or_refused(
-        lines in collection::vec("[ ]{0,6}(- )?([a-z]{1,6}|version|routes|\\*a|<<|&a [a-z]|!!map|\\? )?: ?(\\*a|&a|\\[|\\{|1|~|\"|'|\\|)?", 0..12),
+        lines in collection::vec("[ ]{0,6}(- )?([a-z]{1,6}|version|routes|\\*a|<<|&a \
+            [a-z]|!!map|\\? )?: ?(\\*a|&a|\\[|\\{|1|~|\"|'|\\|)?", 0..12),
         text in "(.|\n){0,80}",
     ) {
         for text in [lines.join("\n"), format!("version: 1\n{}", lines.join("\n")), text] {

@@ -1,5 +1,5 @@
-//! Socket filters in classic BPF (`Documentation/networking/filter.rst` of Linux). On TCP and ICMPv6
-//! sockets, offset 0 is the first byte after the IP header.
+//! Socket filters in classic BPF (`Documentation/networking/filter.rst` of Linux). On TCP and
+//! ICMPv6 sockets, offset 0 is the first byte after the IP header.
 
 use std::net::IpAddr;
 
@@ -80,8 +80,8 @@ pub(crate) fn advertisements() -> [SockFilter; 6] {
     ]
 }
 
-/// Returns a filter for a packet socket on the interface with this index. It drops the frames of the
-/// VLANs on that interface, in which the same address belongs to another network.
+/// Returns a filter for a packet socket on the interface with this index. It drops the frames of
+/// the VLANs on that interface, in which the same address belongs to another network.
 pub(crate) fn own_network(index: u32) -> [SockFilter; 6] {
     [
         statement(LOAD_WORD, PACKET_TYPE),

@@ -113,7 +113,8 @@ impl<'a> Host<'a> {
         if !self.is_allowed(ip) {
             return Err(Obstacle::NotAllowed);
         }
-        // This machine would not answer its own probe, and adding the address would shorten its life.
+        // This machine would not answer its own probe, and adding the address would shorten its
+        // life.
         if watched.added.is_none() && self.interfaces.has_ip(ip) {
             return Err(Obstacle::Configured);
         }
@@ -205,7 +206,10 @@ impl<'a> Host<'a> {
             .into_iter()
             .try_for_each(|listener| Socket::from(listener).attach_filter(&program));
         if let Err(error) = attached {
-            tracing::error!(%error, "can't attach a filter to a listener: the handover may reset connections");
+            tracing::error!(
+                %error,
+                "can't attach a filter to a listener: the handover may reset connections"
+            );
         }
     }
 

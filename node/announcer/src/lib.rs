@@ -1,6 +1,6 @@
 //! `gwnode announcer`: the helper that has the privileges for floating IPs, so that the node needs
-//! none. It adds addresses to an interface, sends and reads ARP and neighbour discovery, and attaches
-//! filters to the node's listeners. The node decides everything (ADR 0121).
+//! none. It adds addresses to an interface, sends and reads ARP and neighbour discovery, and
+//! attaches filters to the node's listeners. The node decides everything (ADR 0121).
 //!
 //! | module | contents |
 //! |---|---|

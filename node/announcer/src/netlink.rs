@@ -30,7 +30,8 @@ pub(crate) fn add(index: u32, ip: IpAddr) -> io::Result<()> {
         .attributes
         .push(AddressAttribute::CacheInfo(lifetimes));
     if ip.is_ipv6() {
-        // Duplicate address detection would take a second, and fail while the former holder answers.
+        // Duplicate address detection would take a second, and fail while the former holder
+        // answers.
         message.attributes.push(AddressAttribute::Flags(
             AddressFlags::Nodad | AddressFlags::Noprefixroute,
         ));

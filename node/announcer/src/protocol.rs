@@ -26,8 +26,8 @@ use tokio::{io::Interest, net::UnixStream};
 
 /// The maximum time between two [`Request::Update`]s.
 pub const UPDATE_INTERVAL: Duration = Duration::from_millis(250);
-/// Each side closes the connection if the other is silent for this long, unless an [`Update`] sets a
-/// longer timeout.
+/// Each side closes the connection if the other is silent for this long, unless an [`Update`] sets
+/// a longer timeout.
 pub const TIMEOUT: Duration = Duration::from_millis(floating::PAUSE_MS);
 /// The longest timeout.
 pub const TIMEOUT_MAX: Duration = Duration::from_secs(30);

@@ -27,8 +27,8 @@ use crate::{
 pub enum Error {
     /// A capability is missing.
     #[error(
-        "the announcer needs the capability {0} ({1}). Use the unit phalanx-announcer, run it as root, or \
-         give its container the capabilities NET_ADMIN and NET_RAW"
+        "the announcer needs the capability {0} ({1}). Use the unit phalanx-announcer, run it as \
+         root, or give its container the capabilities NET_ADMIN and NET_RAW"
     )]
     Capability(&'static str, io::Error),
     /// The socket for the node does not work.
@@ -36,7 +36,8 @@ pub enum Error {
     Listen(PathBuf, io::Error),
     /// A restarted container has a new network namespace. The restart of the announcer joins it.
     #[error(
-        "the node runs in another network namespace. Start the announcer in the namespace of the node"
+        "the node runs in another network namespace. Start the announcer in the namespace of the \
+         node"
     )]
     Namespace,
 }

@@ -105,7 +105,12 @@ impl Reporter {
             .take()
             .filter(|last| last.ended.is_none_or(|at| at.elapsed() < RELAPSE_WINDOW));
         if previous.is_none() {
-            tracing::warn!(registry = %self.0.registry, part = %self.0.name, %reason, "a registry fails");
+            tracing::warn!(
+                registry = %self.0.registry,
+                part = %self.0.name,
+                %reason,
+                "a registry fails"
+            );
         }
         let began = previous.map_or_else(Instant::now, |last| last.began);
         *outage = Some(Outage {

@@ -11,8 +11,8 @@ use crate::{
 
 /// The time between two calls of [`Machine::tick`].
 pub const TICK_MS: u64 = 50;
-/// The default and shortest timeout. After the timeout without a tick, the announcer has removed the
-/// node's addresses, and the other nodes have taken them.
+/// The default and shortest timeout. After the timeout without a tick, the announcer has removed
+/// the node's addresses, and the other nodes have taken them.
 pub const PAUSE_MS: u64 = 1_000;
 
 /// What the node knows about itself and the config.
@@ -55,7 +55,8 @@ impl Machine {
         }
     }
 
-    /// Stores the report of another member. Returns `true` if it has changed, so that a tick is due.
+    /// Stores the report of another member. Returns `true` if it has changed, so that a tick is
+    /// due.
     pub fn receive(&mut self, from: NodeId, report: Report, now: u64) -> bool {
         self.peers.receive(from, report, now)
     }

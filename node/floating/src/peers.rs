@@ -92,7 +92,8 @@ impl Peers {
         self.majority_since = has_majority.then(|| self.majority_since.unwrap_or(now));
     }
 
-    /// True if a silent node has just been heard again. It may have announced any address meanwhile.
+    /// True if a silent node has just been heard again. It may have announced any address
+    /// meanwhile.
     pub(crate) fn has_new_arrival(&self) -> bool {
         self.now < self.arrival_at + MAJORITY_WINDOW_MS
     }

@@ -6,8 +6,9 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// `mi_option_purge_delay`, which libmimalloc-sys does not name.
 const PURGE_DELAY: libmimalloc_sys::mi_option_t = 15;
-/// How long freed pages are kept for reuse. With the default of a second, a node keeps 25 MB more after it has
-/// applied 10,000 routes, because only later frees return the pages. With 10 ms, requests cause page faults.
+/// How long freed pages are kept for reuse. With the default of a second, a node keeps 25 MB more
+/// after it has applied 10,000 routes, because only later frees return the pages. With 10 ms,
+/// requests cause page faults.
 const PURGE_DELAY_MS: std::ffi::c_long = 100;
 
 fn main() -> std::process::ExitCode {

@@ -221,7 +221,10 @@ async fn a_node_is_formed_and_configured_over_its_socket() {
             .contains("did you mean dry_run?"),
         "{problem}"
     );
-    let dangling = json!({"version": 1, "routes": {"r": {"match": [{"path": {"prefix": "/"}}], "upstream": "none"}}});
+    let dangling = json!({
+        "version": 1,
+        "routes": {"r": {"match": [{"path": {"prefix": "/"}}], "upstream": "none"}},
+    });
     assert_eq!(
         apply(dangling, false).await.unwrap().0,
         StatusCode::UNPROCESSABLE_ENTITY

@@ -30,8 +30,9 @@ pub(super) struct Folder {
     path: PathBuf,
     /// The name of the node, which is the start of the names of its backups.
     node_name: String,
-    /// `CLUSTER-ID-JOINED`, which is the end of these names. A new cluster reuses names and node ids.
-    /// Two restores of one backup also have the same cluster id and epoch, but not the same time.
+    /// `CLUSTER-ID-JOINED`, which is the end of these names. A new cluster reuses names and node
+    /// ids. Two restores of one backup also have the same cluster id and epoch, but not the same
+    /// time.
     owner: String,
 }
 
@@ -98,7 +99,8 @@ impl Folder {
         )
     }
 
-    /// Returns the time in the name of a backup, or `None` if the file is not a backup of this node.
+    /// Returns the time in the name of a backup, or `None` if the file is not a backup of this
+    /// node.
     fn parse_name(&self, name: &str) -> Option<Timestamp> {
         let (time, _) = name
             .strip_prefix(self.node_name.as_str())?
@@ -136,8 +138,8 @@ impl Folder {
         Ok(backups)
     }
 
-    /// Deletes this node's backups up to `now`, except for the newest `keep`, and the last backup of
-    /// each of the newest `keep` days (UTC). So a busy day does not displace the days before it.
+    /// Deletes this node's backups up to `now`, except for the newest `keep`, and the last backup
+    /// of each of the newest `keep` days (UTC). So a busy day does not displace the days before it.
     pub(super) fn prune(&self, now: Timestamp, keep: usize) -> anyhow::Result<()> {
         let mut days = BTreeSet::new();
         for (newer, (time, name)) in self.scan(now)?.into_iter().rev().enumerate() {

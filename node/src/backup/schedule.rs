@@ -1,5 +1,5 @@
-//! Writes a backup if the newest one in `backup_dir` is older than `backup_every`, and the state has
-//! changed. The names of the files have their times, so a restart skips no backup.
+//! Writes a backup if the newest one in `backup_dir` is older than `backup_every`, and the state
+//! has changed. The names of the files have their times, so a restart skips no backup.
 
 use std::{path::Path, pin::pin, sync::Arc, time::Duration};
 
@@ -119,7 +119,8 @@ impl Scheduler<'_> {
     }
 
     /// Waits until the node has the state, and the changes that it has missed. Otherwise its first
-    /// backup would lack them for a whole `backup_every`. A removed node learns of its removal here.
+    /// backup would lack them for a whole `backup_every`. A removed node learns of its removal
+    /// here.
     async fn catch_up(&self) {
         while !self.may_back_up() {
             tokio::time::sleep(MEMBER_INTERVAL).await;
@@ -128,7 +129,8 @@ impl Scheduler<'_> {
         let _ = Box::pin(self.member.consensus.read_barrier(CATCH_UP_TIMEOUT)).await;
     }
 
-    /// Returns the time until the next backup may be due. `written` is the last backup of this process.
+    /// Returns the time until the next backup may be due. `written` is the last backup of this
+    /// process.
     async fn back_up_if_due(
         &self,
         path: &Path,
@@ -149,7 +151,8 @@ impl Scheduler<'_> {
         self.status.last_success.set(newest_s);
         let config = self.member.consensus.config().borrow().clone();
         let cluster = self.member.consensus.cluster().borrow().clone();
-        // After a disaster, the newest file must not be from a new cluster that has formed by itself.
+        // After a disaster, the newest file must not be from a new cluster that has formed by
+        // itself.
         let is_empty = Kind::ALL.into_iter().all(|kind| config.count(kind) == 0);
         let is_unchanged = *written == Some((newest_s, config.clone(), cluster.clone()));
         let interval = if is_unchanged {

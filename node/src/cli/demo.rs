@@ -364,25 +364,27 @@ fn explain(nodes: &[Node], leader: usize, key: &str) -> anyhow::Result<()> {
         ));
     }
     terminal::print(format_args!(
-        "\nTry:\n  curl -i http://127.0.0.1:8081/orders/7\n  \
-         curl -i -H 'x-api-key: {key}' http://127.0.0.1:8082/private\n  \
-         curl -i http://127.0.0.1:8083/overview/7   # one response from two requests\n  \
-         curl -i http://127.0.0.1:8081/short        # a response that the gateway shortens\n  \
-         curl -i http://127.0.0.1:8081/greetings/ana   # a gRPC service as a JSON API\n  \
-         curl -i http://127.0.0.1:8081/news         # again, and it comes from the cache: cache-status\n  \
-         {gwctl} cache purge --route news --wait all   # now the next request reaches the target\n  \
-         curl -i \"http://127.0.0.1:8081/search?q=1'+or+1=1--\"   # an attack that the gateway refuses\n  \
-         TOKEN=$(curl -s -u 'alice:{key}' -d grant_type=client_credentials http://127.0.0.1:8081/.auth/demo-tokens/token | cut -d '\"' -f 4)\n  \
-         curl -i -H \"Authorization: Bearer $TOKEN\" http://127.0.0.1:8082/machines   # with this short-lived token\n  \
-         {gwctl} traffic   # who calls what, and what fails: the demo also sends requests of its own\n  \
-         {gwctl} console   # the same in a browser\n  \
-         {gwctl} rollout status   # the route cart moves to a new version, one step a minute\n  \
-         {gwctl} cluster status\n  \
-         kill -9 {pid}   # the leader; then: curl -i http://127.0.0.1:{left}/hello\n\n\
-         Break something, and watch the console or `gwctl doctor` find the cause:\n  \
-         {gwctl} policy set keys --set in.header=x-apikey -m 'a typo'\n\n\
+        "\nTry:\n  curl -i http://127.0.0.1:8081/orders/7\n  curl -i -H 'x-api-key: {key}' \
+         http://127.0.0.1:8082/private\n  curl -i http://127.0.0.1:8083/overview/7   # one \
+         response from two requests\n  curl -i http://127.0.0.1:8081/short        # a response \
+         that the gateway shortens\n  curl -i http://127.0.0.1:8081/greetings/ana   # a gRPC \
+         service as a JSON API\n  curl -i http://127.0.0.1:8081/news         # again, and it \
+         comes from the cache: cache-status\n  {gwctl} cache purge --route news --wait all   # \
+         now the next request reaches the target\n  curl -i \
+         \"http://127.0.0.1:8081/search?q=1'+or+1=1--\"   # an attack that the gateway refuses\n  \
+         TOKEN=$(curl -s -u 'alice:{key}' -d grant_type=client_credentials \
+         http://127.0.0.1:8081/.auth/demo-tokens/token | cut -d '\"' -f 4)\n  curl -i -H \
+         \"Authorization: Bearer $TOKEN\" http://127.0.0.1:8082/machines   # with this \
+         short-lived token\n  {gwctl} traffic   # who calls what, and what fails: the demo also \
+         sends requests of its own\n  {gwctl} console   # the same in a browser\n  {gwctl} \
+         rollout status   # the route cart moves to a new version, one step a minute\n  {gwctl} \
+         cluster status\n  kill -9 {pid}   # the leader; then: curl -i \
+         http://127.0.0.1:{left}/hello\n\n\
+         Break something, and watch the console or `gwctl doctor` find the cause:\n  {gwctl} \
+         policy set keys --set in.header=x-apikey -m 'a typo'\n\n\
          Or break something with a guard, and the cluster reverts it within about 15 s:\n  \
-         {gwctl} route set orders --add policies=demo-machines --guard 1m -m 'clients have no token'\n\n\
+         {gwctl} route set orders --add policies=demo-machines --guard 1m -m 'clients have no \
+         token'\n\n\
          Ctrl-C ends it.",
         pid = nodes.get(leader).map_or(0, |node| node.child.id()),
         left = if leader == 1 { PROXY + 3 } else { PROXY + 2 },

@@ -124,16 +124,21 @@ pub(crate) async fn run(
         .to_string();
     let _ = writeln!(
         io::stdout(),
-        "{} is now the data directory of node {} in the restored cluster, with epoch {} and revision {revision}.\n\n\
-         1. Make no more changes in the old cluster. Its members serve the old config until they join this one.\n\
+        "{} is now the data directory of node {} in the restored cluster, with epoch {} and \
+         revision {revision}.\n\n\
+         1. Make no more changes in the old cluster. Its members serve the old config until they \
+         join this one.\n\
          2. Start this node: gwnode run --data {} ...\n\
-         3. Delete the admin tokens that were revoked since {since}: gwctl --socket {socket} token list\n\
-         4. Rotate the old secrets, which are valid again: gwctl --socket {socket} cluster rotate-secrets\n\
-         5. Let the other nodes join, one at a time: gwctl --socket {socket} cluster token create --uses 16\n\n\
-         Settings are not restored. Give each node its settings again, above all backup_dir and backup_encrypt_to: \
-         without them, it writes no backups.\n\n\
-         All changes and traffic statistics since {since} are lost. API keys and admin tokens that were revoked since then are valid again: \
-         revoke them once more.",
+         3. Delete the admin tokens that were revoked since {since}: gwctl --socket {socket} \
+         token list\n\
+         4. Rotate the old secrets, which are valid again: gwctl --socket {socket} cluster \
+         rotate-secrets\n\
+         5. Let the other nodes join, one at a time: gwctl --socket {socket} cluster token create \
+         --uses 16\n\n\
+         Settings are not restored. Give each node its settings again, above all backup_dir and \
+         backup_encrypt_to: without them, it writes no backups.\n\n\
+         All changes and traffic statistics since {since} are lost. API keys and admin tokens \
+         that were revoked since then are valid again: revoke them once more.",
         data.display(),
         identity.node_id,
         identity.epoch,
@@ -157,7 +162,8 @@ fn describe(
         .context("this node was never part of a cluster")?;
     let _ = writeln!(
         io::stdout(),
-        "{} is sound: cluster {}, epoch {}, revision {revision}, {} objects, {} members, {} admin tokens",
+        "{} is sound: cluster {}, epoch {}, revision {revision}, {} objects, {} members, {} admin \
+         tokens",
         from.display(),
         founding.cluster_id.escape_default(),
         founding.epoch,
@@ -198,8 +204,8 @@ fn lock_member(folder: &Path) -> anyhow::Result<File> {
     }
 }
 
-/// Accepts an empty directory, or the directory of a node that has run without a cluster, as after the
-/// installation of a package. Deletes the empty storage of such a node.
+/// Accepts an empty directory, or the directory of a node that has run without a cluster, as after
+/// the installation of a package. Deletes the empty storage of such a node.
 fn must_be_unused(data: &Path) -> anyhow::Result<()> {
     let has_cluster = ["identity.json", "forming.json"]
         .iter()

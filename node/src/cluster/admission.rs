@@ -297,8 +297,16 @@ mod tests {
     fn limits(on_partition: &str) -> [serde_json::Value; 3] {
         [
             json!({"type": "concurrency", "limit": 1, "on_partition": on_partition}),
-            json!({"type": "rate-limit", "limit": {"requests": 1, "per": "1s"}, "on_partition": on_partition}),
-            json!({"type": "quota", "limit": {"requests": 1, "per": "day"}, "on_partition": on_partition}),
+            json!({
+                "type": "rate-limit",
+                "limit": {"requests": 1, "per": "1s"},
+                "on_partition": on_partition,
+            }),
+            json!({
+                "type": "quota",
+                "limit": {"requests": 1, "per": "day"},
+                "on_partition": on_partition,
+            }),
         ]
     }
 

@@ -1,5 +1,5 @@
-//! The state machine of the floating IPs, as gossip, the task that drives it, and the admin API share
-//! it. Its reports travel in the heartbeats.
+//! The state machine of the floating IPs, as gossip, the task that drives it, and the admin API
+//! share it. Its reports travel in the heartbeats.
 
 use std::{net::IpAddr, time::Instant};
 

@@ -76,8 +76,8 @@ pub(crate) struct Gossip {
 impl Gossip {
     /// Starts gossiping on this UDP socket with the members of the cluster, which may change at any
     /// time. Sends nothing while there is no gossip key. `ask` asks other members for their
-    /// [`Session`]. Counters of rate limits, results of health checks and the reports about floating
-    /// IPs use the same socket.
+    /// [`Session`]. Counters of rate limits, results of health checks and the reports about
+    /// floating IPs use the same socket.
     #[expect(
         clippy::too_many_arguments,
         reason = "the parts that a node is made of"

@@ -122,7 +122,14 @@ async fn expire_due(member: &Member, timers: &mut Timers) -> Result<(), raft::Er
             .consensus
             .act(change, AUTHOR, Some(action), None, COMMIT_TIMEOUT)
             .await?;
-        tracing::info!(target: "audit", author = AUTHOR, %upstream, count, reason = message, "leases have expired");
+        tracing::info!(
+            target: "audit",
+            author = AUTHOR,
+            %upstream,
+            count,
+            reason = message,
+            "leases have expired"
+        );
     }
     Ok(())
 }

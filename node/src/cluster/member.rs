@@ -243,7 +243,10 @@ impl Member {
     pub(crate) async fn stop(&self) {
         self.draining.cancel();
         if let Err(error) = self.consensus.announce(Presence::Stopped).await {
-            tracing::warn!(%error, "the cluster has not confirmed the shutdown, and may treat it like a crash");
+            tracing::warn!(
+                %error,
+                "the cluster has not confirmed the shutdown, and may treat it like a crash"
+            );
         }
         if let Err(error) = self.consensus.clone().shutdown().await {
             tracing::warn!(%error, "consensus did not stop cleanly");

@@ -110,8 +110,8 @@ impl Peer for PeerService {
         let caller = self.consensus.caller(&extensions, header)?;
         if is_own_id && caller_nonce != self.boot.boot().nonce {
             tracing::error!(
-                "another process was started with the identity of this node, probably from a copy of its data \
-                 directory. It should stop by itself"
+                "another process was started with the identity of this node, probably from a copy \
+                 of its data directory. It should stop by itself"
             );
         }
         let Session {
@@ -126,8 +126,8 @@ impl Peer for PeerService {
     }
 }
 
-/// Sends an encoded question to another member. `limit` is the time that the member may take to find
-/// the answer. The time for the distance and for the transfer of large data is added.
+/// Sends an encoded question to another member. `limit` is the time that the member may take to
+/// find the answer. The time for the distance and for the transfer of large data is added.
 pub(crate) async fn send(
     consensus: &Consensus,
     node: NodeId,

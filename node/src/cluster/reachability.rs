@@ -1,5 +1,5 @@
-//! Judges which members can be reached, and whether the cluster has a quorum. `gwctl cluster status`
-//! and `gwctl doctor` both show this judgement.
+//! Judges which members can be reached, and whether the cluster has a quorum.
+//! `gwctl cluster status` and `gwctl doctor` both show this judgement.
 //!
 //! Members reach each other in two ways: over TCP for the Raft group, and over UDP for gossip. Only
 //! the leader knows which members it can replicate to.
@@ -29,7 +29,8 @@ pub(crate) struct Reachability {
 }
 
 impl Reachability {
-    /// `silence` is the time since the member's last gossip. Contacts older than `limit` don't count.
+    /// `silence` is the time since the member's last gossip. Contacts older than `limit` don't
+    /// count.
     pub(crate) fn new(
         id: NodeId,
         silence: Option<Duration>,

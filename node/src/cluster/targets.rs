@@ -185,8 +185,13 @@ mod tests {
         ] {
             let reports = (1..).map(NodeId).zip(states).map(|(id, state)| {
                 let item = json!({
-                    "upstream": "u", "target": "a:1", "state": state, "open_requests": 2, "failures": 0,
-                    "checked": true, "found": [{"node_id": 0, "healthy": true, "age_ms": 1}],
+                    "upstream": "u",
+                    "target": "a:1",
+                    "state": state,
+                    "open_requests": 2,
+                    "failures": 0,
+                    "checked": true,
+                    "found": [{"node_id": 0, "healthy": true, "age_ms": 1}],
                     "why": (id == NodeId(3)).then_some("refused"),
                 });
                 let empty = json!([{"upstream": "u", "target": "registered", "why": "no lease"}]);

@@ -20,6 +20,7 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
             folder.display()
         ),
         "not affected",
-        "check that backup_dir exists and has space, and that the node may write there. The node tries again by itself",
+        "check that backup_dir exists and has space, and that the node may write there. The node \
+         tries again by itself",
     )]
 }

@@ -1,5 +1,5 @@
-//! Checks for certificates and revocation lists that expire soon or have expired, for failed ACME orders,
-//! for certificates that clients refuse, and for hosts that have lost their certificate.
+//! Checks for certificates and revocation lists that expire soon or have expired, for failed ACME
+//! orders, for certificates that clients refuse, and for hosts that have lost their certificate.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,8 @@ use crate::tasks::{acme, certificates::EXPIRY_WARNING_S};
 
 /// Warn if the node certificate expires within this many milliseconds. Renewal is due much earlier.
 const NODE_EXPIRY_WARNING_MS: u64 = 5 * 86_400_000;
-/// A host without its certificate is a problem for this many seconds after a client has asked for it.
+/// A host without its certificate is a problem for this many seconds after a client has asked for
+/// it.
 const LOST_HOST_S: u64 = 300;
 /// The maximum number of certificates that are reported.
 const REPORTED_MAX: usize = 20;
@@ -105,7 +106,8 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
             ProblemKind::CertificateEnds,
             "",
             "the node's own certificate expires soon, and could not be renewed",
-            "not affected; the node loses its connection to the others when the certificate expires",
+            "not affected; the node loses its connection to the others when the certificate \
+             expires",
             "the log of the node has the reason",
         ));
     }
@@ -131,8 +133,8 @@ fn find_refused<'p>(visit: &CheckContext<'_>, plan: &'p Plan) -> BTreeMap<&'p Na
         };
 
         let next = format!(
-            "check its intermediate certificates, min_version and client.ca. To replace the chain: gwctl \
-             certificate set {name} --chain fullchain.pem --key FILE"
+            "check its intermediate certificates, min_version and client.ca. To replace the \
+             chain: gwctl certificate set {name} --chain fullchain.pem --key FILE"
         );
         let problem = FoundProblem::new(
             ProblemKind::CertificateEnds,
@@ -222,7 +224,8 @@ fn served_hosts(plan: &Plan, name: &Name) -> Vec<String> {
 fn describe_order(name: &Name, error: &str, is_valid: bool, wait_s: u64) -> FoundProblem {
     let next = match wait_s.div_ceil(60) {
         0 => format!(
-            "remove the cause. The cluster retries with a backoff from 5 s to 1 h. To retry now: gwctl certificate renew {name}"
+            "remove the cause. The cluster retries with a backoff from 5 s to 1 h. To retry now: \
+             gwctl certificate renew {name}"
         ),
         minutes => {
             format!("the authority has asked for a wait. The cluster tries again in {minutes} min")
@@ -241,8 +244,8 @@ fn describe_order(name: &Name, error: &str, is_valid: bool, wait_s: u64) -> Foun
     )
 }
 
-/// Reports the list that expires first, of those that are due. Many lists are valid for only a week, so
-/// a list is due in the last sixth of its lifetime, as an ACME certificate is.
+/// Reports the list that expires first, of those that are due. Many lists are valid for only a
+/// week, so a list is due in the last sixth of its lifetime, as an ACME certificate is.
 fn describe_crls(name: &Name, lists: &[CrlInfo], now_s: u64) -> Option<FoundProblem> {
     let due = lists.iter().filter(|list| {
         let lifetime_s = list.next_update_s.saturating_sub(list.this_update_s);

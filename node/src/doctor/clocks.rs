@@ -23,7 +23,8 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
         ProblemKind::ClockOff,
         me,
         format!("the clock of node {name} is {seconds} s {word} the clocks of most voters"),
-        "nodes use the time of most voters; without such a majority, limits and expiry dates are wrong",
+        "nodes use the time of most voters; without such a majority, limits and expiry dates are \
+         wrong",
         "synchronize the clocks, for example with NTP",
     )]
 }

@@ -44,7 +44,8 @@ pub(crate) async fn report(node: &Node, member: &Member) -> ProblemReport {
     }
 }
 
-/// Orders problems by urgency: open before ended, critical before warnings, and then by the harm to clients.
+/// Orders problems by urgency: open before ended, critical before warnings, and then by the harm to
+/// clients.
 fn rank(one: &FoundProblem, other: &FoundProblem) -> Ordering {
     let class = |found: &FoundProblem| (found.ended_ms.map(Reverse), found.severity);
     let harm = |found: &FoundProblem| found.impact.map_or(-1.0, |impact| impact.harmed_per_s);
@@ -55,14 +56,15 @@ fn rank(one: &FoundProblem, other: &FoundProblem) -> Ordering {
         .then(names)
 }
 
-/// Merges the problems of all nodes into one for each cause, with the most urgent description. Problems
-/// without a subject are node-specific.
+/// Merges the problems of all nodes into one for each cause, with the most urgent description.
+/// Problems without a subject are node-specific.
 fn merge(answers: &BTreeMap<NodeId, CheckReport>) -> Vec<FoundProblem> {
     let mut all: Vec<&FoundProblem> = answers
         .values()
         .flat_map(|examined| examined.problems.iter().take(PROBLEMS_MAX))
         .collect();
-    // A node may see the errors of routes before it knows their cause, which another node has found.
+    // A node may see the errors of routes before it knows their cause, which another node has
+    // found.
     let lacks_cause =
         |found: &FoundProblem| found.problem == ProblemKind::ErrorsUp && found.revision.is_none();
     all.sort_by(|one, other| {

@@ -51,12 +51,12 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
     let (what, next) = match (panic_location(visit.node), newest) {
         (Some(location), _) => (
             format!(
-                "the node serves clients with revision {installed}, because installing a newer one has \
-                 panicked at {location}"
+                "the node serves clients with revision {installed}, because installing a newer \
+                 one has panicked at {location}"
             ),
             format!(
-                "undo the change that gwctl diff {installed} shows, and please report the bug. Don't restart \
-                 the node until then: it would start without routes"
+                "undo the change that gwctl diff {installed} shows, and please report the bug. \
+                 Don't restart the node until then: it would start without routes"
             ),
         ),
         (None, Some(newest)) => (
@@ -64,8 +64,8 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
                 "the node serves clients with revision {installed}, and the newest is {newest}"
             ),
             format!(
-                "gwctl cluster status or the log of the node has the reason. gwctl diff {installed} shows what \
-                 it lacks"
+                "gwctl cluster status or the log of the node has the reason. gwctl diff \
+                 {installed} shows what it lacks"
             ),
         ),
         (None, None) => return Vec::new(),

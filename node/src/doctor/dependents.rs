@@ -113,7 +113,11 @@ mod tests {
             (
                 Kind::Route,
                 "mirrored",
-                json!({"hosts": ["d.example"], "upstream": "app", "mirror": [{"upstream": "auth"}]}),
+                json!({
+                    "hosts": ["d.example"],
+                    "upstream": "app",
+                    "mirror": [{"upstream": "auth"}],
+                }),
             ),
             (
                 Kind::Route,

@@ -76,7 +76,8 @@ fn find_faults(member: &Member, has_quorum: bool) -> Vec<FoundProblem> {
         };
         let what = format!("node {name} can't store changes, because {fault}");
         let clients =
-            "not affected if the load balancer checks /readyz, which fails once the node lacks a change";
+            "not affected if the load balancer checks /readyz, which fails once the node lacks a \
+             change";
         Some(FoundProblem::new(ProblemKind::DiskFault, id, what, clients, next).critical())
     });
     found.collect()
@@ -91,8 +92,14 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
         found.push(FoundProblem::new(
             ProblemKind::DiskFull,
             "",
-            format!("only {} MiB of {} MiB are free at {}", free >> 20, total >> 20, data.display()),
-            "not affected; the node leaves the cluster when the disk is full, and serves its last config",
+            format!(
+                "only {} MiB of {} MiB are free at {}",
+                free >> 20,
+                total >> 20,
+                data.display()
+            ),
+            "not affected; the node leaves the cluster when the disk is full, and serves its last \
+             config",
             "free some space, or move the data directory to a larger disk",
         ));
     }

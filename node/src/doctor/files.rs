@@ -14,9 +14,11 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
         ProblemKind::FewFiles,
         "",
         format!(
-            "the system allows too few open files for connections_max: {possible} instead of {wanted} clients"
+            "the system allows too few open files for connections_max: {possible} instead of \
+             {wanted} clients"
         ),
         format!("connections above {possible} are refused"),
-        "raise the limit of open files (ulimit -n, or LimitNOFILE of systemd), or lower connections_max",
+        "raise the limit of open files (ulimit -n, or LimitNOFILE of systemd), or lower \
+         connections_max",
     )]
 }

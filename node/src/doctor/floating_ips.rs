@@ -20,7 +20,13 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
     let problems = config.floating_ips.iter().filter_map(|(name, entry)| {
         let ip = entry.spec.ip;
         let problem = |what: String, clients: &str, next: &str| {
-            FoundProblem::new(ProblemKind::FloatingIpDown, name.as_str(), what, clients, next)
+            FoundProblem::new(
+                ProblemKind::FloatingIpDown,
+                name.as_str(),
+                what,
+                clients,
+                next,
+            )
         };
         let conflict = |mac: [u8; 6]| {
             let mac = mac.map(|byte| format!("{byte:02x}")).join(":");
@@ -30,7 +36,8 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
             Trouble::Conflict(mac) => problem(
                 conflict(mac),
                 "their connections to this address may reach that machine",
-                "remove the address from that machine, for example by stopping keepalived. A node then takes it",
+                "remove the address from that machine, for example by stopping keepalived. A node \
+                 then takes it",
             )
             .critical(),
             Trouble::UnknownHolder(mac) => problem(
@@ -40,13 +47,26 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
             ),
             Trouble::NoCandidate(mut obstacles) => {
                 // All nodes must give the same text. The last obstacle is the closest to holding.
-                obstacles.sort_unstable_by_key(|(id, obstacle)| (std::cmp::Reverse(*obstacle), *id));
+                obstacles
+                    .sort_unstable_by_key(|(id, obstacle)| (std::cmp::Reverse(*obstacle), *id));
                 let reason = |(id, obstacle): &(u64, Obstacle)| {
-                    format!("{} ({})", visit.member.name_of(NodeId(*id)), describe(*obstacle).0)
+                    format!(
+                        "{} ({})",
+                        visit.member.name_of(NodeId(*id)),
+                        describe(*obstacle).0
+                    )
                 };
                 let reasons: Vec<String> = obstacles.iter().map(reason).collect();
-                let what = format!("no node can hold {ip}, the floating IP {name}: {}", list_names(&reasons));
-                problem(what, "no node answers at this address", describe(obstacles.first()?.1).1).critical()
+                let what = format!(
+                    "no node can hold {ip}, the floating IP {name}: {}",
+                    list_names(&reasons)
+                );
+                problem(
+                    what,
+                    "no node answers at this address",
+                    describe(obstacles.first()?.1).1,
+                )
+                .critical()
             }
         })
     });
@@ -114,19 +134,23 @@ fn describe(obstacle: Obstacle) -> (&'static str, &'static str) {
         ),
         Obstacle::NoAnnouncer => (
             "it has no setting `announcer`",
-            "start `gwnode announcer` on each machine, and give its socket to the node in the setting `announcer`",
+            "start `gwnode announcer` on each machine, and give its socket to the node in the \
+             setting `announcer`",
         ),
         Obstacle::AnnouncerSilent => (
             "its announcer does not answer",
-            "start `gwnode announcer` (the unit phalanx-announcer), and check that the node may open its socket",
+            "start `gwnode announcer` (the unit phalanx-announcer), and check that the node may \
+             open its socket",
         ),
         Obstacle::NotAllowed => (
             "the address is not in --allow of its announcer",
-            "add the address to --allow (/etc/phalanx/announcer.env), and restart node and announcer: systemctl restart phalanx",
+            "add the address to --allow (/etc/phalanx/announcer.env), and restart node and \
+             announcer: systemctl restart phalanx",
         ),
         Obstacle::NoInterface => (
             "it has no interface with a link in this subnet",
-            "choose a host address that the machines reach without a router (`ip route get`), and check their links",
+            "choose a host address that the machines reach without a router (`ip route get`), and \
+             check their links",
         ),
         Obstacle::Configured => (
             "another program has configured the address on its machine",

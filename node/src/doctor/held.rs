@@ -19,9 +19,16 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
         let what = format!("upstream {name} has lost its targets at once, and holds {held}: {why}");
         let clients = "not affected while the held targets work and `hold` lasts";
         let next = format!(
-            "check the registry, or the hosts that register themselves: gwctl targets --upstream {name}"
+            "check the registry, or the hosts that register themselves: gwctl targets --upstream \
+             {name}"
         );
-        Some(FoundProblem::new(ProblemKind::TargetsHeld, name, what, clients, next))
+        Some(FoundProblem::new(
+            ProblemKind::TargetsHeld,
+            name,
+            what,
+            clients,
+            next,
+        ))
     });
     found.take(UPSTREAMS_MAX).collect()
 }

@@ -29,9 +29,13 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
         problems.push(FoundProblem::new(
             ProblemKind::LimitKeysFull,
             "quotas",
-            format!("the cluster stores the usage of {KEYS_MAX} keys of quotas, and has no room for more"),
+            format!(
+                "the cluster stores the usage of {KEYS_MAX} keys of quotas, and has no room for \
+                 more"
+            ),
             "a further key starts its quota again when the nodes restart",
-            "gwctl usage. Count quotas by something that clients can't invent, such as the consumer",
+            "gwctl usage. Count quotas by something that clients can't invent, such as the \
+             consumer",
         ));
     }
     problems
@@ -60,10 +64,12 @@ fn describe_evictions(
         ProblemKind::LimitKeysFull,
         "rate_limit_keys",
         format!(
-            "limits need more than rate_limit_keys ({keys}), so the node forgets the least used keys of {owner}"
+            "limits need more than rate_limit_keys ({keys}), so the node forgets the least used \
+             keys of {owner}"
         ),
         "are not refused, but some may get more than their limit",
-        "raise the setting rate_limit_keys. If clients invent keys, count them by a larger network, or by consumer",
+        "raise the setting rate_limit_keys. If clients invent keys, count them by a larger \
+         network, or by consumer",
     ))
 }
 

@@ -161,8 +161,8 @@ fn describe_lost_quorum(
     let next = match missing {
         [] => "check that the voters reach each other on the peer port, by TCP".to_owned(),
         _ => format!(
-            "{action} {}. gwctl cluster status has the details. If they are permanently lost, follow \
-             {RECOVERY_RECIPE}. Of the nodes that answer, {} has the newest config",
+            "{action} {}. gwctl cluster status has the details. If they are permanently lost, \
+             follow {RECOVERY_RECIPE}. Of the nodes that answer, {} has the newest config",
             missing.join(", "),
             member.name_of(newest_survivor(member, status)),
         ),
@@ -188,7 +188,8 @@ fn describe_clients_without_datagrams(config: &Config) -> String {
     match name_denying_policies(config, |policy| LIMIT_TYPES.contains(&policy.kind.as_str())) {
         Some(policies) => {
             format!(
-                "get 503 from {policies} on nodes that hear no majority of the voters. Otherwise {inexact}"
+                "get 503 from {policies} on nodes that hear no majority of the voters. Otherwise \
+                 {inexact}"
             )
         }
         None => format!("are served; {inexact}"),
@@ -220,8 +221,8 @@ fn name_denying_policies(config: &Config, is_affected: impl Fn(&Policy) -> bool)
     ))
 }
 
-/// Returns the member with the highest revision among those that answer. A voter wins a tie, because
-/// its log may have acknowledged changes that it has not applied.
+/// Returns the member with the highest revision among those that answer. A voter wins a tie,
+/// because its log may have acknowledged changes that it has not applied.
 fn newest_survivor(member: &Member, status: &Status) -> NodeId {
     let peers = member.gossip.peers();
     let heard = peers.iter().filter(|peer| {
@@ -272,7 +273,8 @@ fn diagnose(
     let clients = if has_quorum {
         "not affected if the load balancer leaves the node out, or its floating IPs have moved"
     } else {
-        "must go to other nodes, by the load balancer or by floating IPs. These nodes have no quorum"
+        "must go to other nodes, by the load balancer or by floating IPs. These nodes have no \
+         quorum"
     };
     reach.is_down().then(|| {
         FoundProblem::new(

@@ -231,8 +231,8 @@ mod tests {
         );
         assert_eq!(
             describe(NAME_SERVER, &uses, true).unwrap().what,
-            "the name server fails (no answer) for shop.test of upstream shop, pay.test of upstream pay, \
-             idle.test of upstream idle and 1 more"
+            "the name server fails (no answer) for shop.test of upstream shop, pay.test of \
+             upstream pay, idle.test of upstream idle and 1 more"
         );
     }
 }

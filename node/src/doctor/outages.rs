@@ -12,7 +12,8 @@ use model::{
 use super::{CheckContext, Doctor, routes::LISTED_S, targets};
 use crate::{cluster::member::Member, node::Node};
 
-/// The last outage of each upstream, and when it was last seen, in milliseconds since the Unix epoch.
+/// The last outage of each upstream, and when it was last seen, in milliseconds since the Unix
+/// epoch.
 #[derive(Debug, Default)]
 pub(super) struct Outages(BTreeMap<String, (FoundProblem, u64)>);
 
@@ -35,8 +36,8 @@ pub(super) fn track(doctor: &Doctor, node: &Node, member: &Member) {
 }
 
 impl Outages {
-    /// `served_ago` returns the time since the last successful request to an upstream. Only a success ends an
-    /// outage, because failures also stop when requests do.
+    /// `served_ago` returns the time since the last successful request to an upstream. Only a
+    /// success ends an outage, because failures also stop when requests do.
     fn update(
         &mut self,
         found: Vec<FoundProblem>,

@@ -63,7 +63,8 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
         .iter()
         .take(REPORTED_MAX)
         .filter_map(|(issuer, users)| {
-            // While known keys and tokens serve the requests, the provider can't be the cause of errors.
+            // While known keys and tokens serve the requests, the provider can't be the cause of
+            // errors.
             let harmed = |kind: Kind| -> Vec<&Name> {
                 let harmed = users
                     .iter()
@@ -101,7 +102,8 @@ fn describe(issuer: &str, user: &User<'_>, routes: Vec<Name>) -> FoundProblem {
         (false, _) => "not affected yet; known keys and tokens stay in use",
     };
     let next = format!(
-        "check the provider, and its URL, `tls.ca` and client in the config: gwctl {kind} get {name}"
+        "check the provider, and its URL, `tls.ca` and client in the config: gwctl {kind} get \
+         {name}"
     );
     let problem = FoundProblem::new(ProblemKind::ProviderDown, issuer, what, clients, next);
     if routes.is_empty() {

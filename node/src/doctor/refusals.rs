@@ -279,12 +279,13 @@ fn describe_policy(mut limited: Vec<LimitedRoute>) -> Option<FoundProblem> {
         percent(*share)
     );
     let mut next = format!(
-        "gwctl requests --route {route}. If the limit is too low, raise it: gwctl policy get {policy}"
+        "gwctl requests --route {route}. If the limit is too low, raise it: gwctl policy get \
+         {policy}"
     );
     if let Some(address) = only_address {
         next += &format!(
-            ". Nearly all refused requests come from {address}. If that is a load balancer or a proxy, add it \
-             to the setting trusted_proxies"
+            ". Nearly all refused requests come from {address}. If that is a load balancer or a \
+             proxy, add it to the setting trusted_proxies"
         );
     }
 

@@ -75,11 +75,19 @@ mod tests {
     #[test]
     fn a_stored_regex_below_a_protected_prefix_is_a_problem() {
         let respond = json!({"status": 200});
-        let document = json!({"version": 1, "policies": {"keys": {"type": "api-key"}}, "routes": {
-            "admin": {"match": [{"path": {"prefix": "/admin"}}], "policies": ["keys"], "respond": respond},
-            "reports": {"match": [{"path": {"regex": "/admin/[0-9]+"}}], "respond": respond},
-            "styles": {"match": [{"path": {"regex": ".*[.]css"}}], "respond": respond},
-        }});
+        let document = json!({
+            "version": 1,
+            "policies": {"keys": {"type": "api-key"}},
+            "routes": {
+                "admin": {
+                    "match": [{"path": {"prefix": "/admin"}}],
+                    "policies": ["keys"],
+                    "respond": respond,
+                },
+                "reports": {"match": [{"path": {"regex": "/admin/[0-9]+"}}], "respond": respond},
+                "styles": {"match": [{"path": {"regex": ".*[.]css"}}], "respond": respond},
+            },
+        });
         let empty = Config::default();
         let ops = Document::read(&document.to_string())
             .unwrap()

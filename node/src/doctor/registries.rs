@@ -40,7 +40,8 @@ fn describe(name: &Name, failure: &Failure) -> Option<FoundProblem> {
         .then(|| FoundProblem::new(ProblemKind::RegistryDown, name, what, clients, next))
 }
 
-/// Reports the targets whose Service has endpoints, but not the port. Other empty services are normal.
+/// Reports the targets whose Service has endpoints, but not the port. Other empty services are
+/// normal.
 fn check_ports(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
     let Ok(plan) = visit.node.with_gateway(Gateway::plan) else {
         return Vec::new();

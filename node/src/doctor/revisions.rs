@@ -102,7 +102,8 @@ impl Revisions {
         self.of_route_move(upstream, routes)
     }
 
-    /// Returns the revision that gave a policy the settings with which its provider has never answered.
+    /// Returns the revision that gave a policy the settings with which its provider has never
+    /// answered.
     pub(super) fn of_provider(
         &self,
         policy: &Name,
@@ -158,7 +159,8 @@ impl Revisions {
     }
 
     fn age(&self, revision: Revision) -> Option<Duration> {
-        // The advice for a culprit is to revert it, which is refused for the revision of a controller.
+        // The advice for a culprit is to revert it, which is refused for the revision of a
+        // controller.
         let at_ms = self
             .past
             .history
@@ -168,7 +170,8 @@ impl Revisions {
         (at_ms >= self.started_ms).then(|| Duration::from_millis(self.now_ms.saturating_sub(at_ms)))
     }
 
-    /// Returns the version of an object before the revision. A new object has no version to revert to.
+    /// Returns the version of an object before the revision. A new object has no version to revert
+    /// to.
     fn before<T: DeserializeOwned>(
         &self,
         revision: Revision,

@@ -1,5 +1,5 @@
-//! Watches the traffic of routes. A node that suspects a regression adds up the traffic of all nodes,
-//! and judges the sum.
+//! Watches the traffic of routes. A node that suspects a regression adds up the traffic of all
+//! nodes, and judges the sum.
 
 mod describe;
 mod outliers;
@@ -35,13 +35,13 @@ use crate::{
 const ROUTES_MAX: usize = 300;
 /// Time limit for the nodes to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long an incident waits for a silent node that had harmed requests, in seconds. The node may be
-/// permanently lost.
+/// How long an incident waits for a silent node that had harmed requests, in seconds. The node may
+/// be permanently lost.
 const SILENCE_MAX_S: u64 = 30;
 /// How long an incident is listed after its end, in seconds.
 pub(super) const LISTED_S: u64 = 15 * 60;
-/// The maximum time from a revision to its effect on a busy route, in seconds. A rate limit first uses up its
-/// burst.
+/// The maximum time from a revision to its effect on a busy route, in seconds. A rate limit first
+/// uses up its burst.
 const DELAY_MAX_S: u64 = 120;
 /// How long the judge can need to find a regression, in seconds.
 const DETECTION_MAX_S: u64 = 90;
@@ -68,8 +68,8 @@ pub(super) async fn respond(
         .collect())
 }
 
-/// Tells a node that the present traffic of a route is as it should be. The answer says whether the node had
-/// an open incident.
+/// Tells a node that the present traffic of a route is as it should be. The answer says whether the
+/// node had an open incident.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Accept(pub(crate) String);
 
@@ -110,7 +110,8 @@ struct ClusterTraffic {
 #[derive(Debug, Clone)]
 struct Row {
     routes: Vec<String>,
-    /// Routes to which a change may have moved the requests of `routes`. Only their client errors count.
+    /// Routes to which a change may have moved the requests of `routes`. Only their client errors
+    /// count.
     receivers: Vec<String>,
 }
 
@@ -179,7 +180,8 @@ pub(super) struct Evidence {
     traffic: ClusterTraffic,
 }
 
-/// Collects the traffic of the `watched` routes and of the suspects. Returns `None` if there are none.
+/// Collects the traffic of the `watched` routes and of the suspects. Returns `None` if there are
+/// none.
 pub(super) async fn collect(
     node: &Node,
     member: &Member,
@@ -283,7 +285,8 @@ fn is_just_before(at_s: u64, regression: &Regression, series: &Responses) -> boo
         && series.during(&(at_s + SLICE_S..since_s)).sum().requests() < 10
 }
 
-/// Returns the newest revision that has come just before the regression of a route, and can have caused it.
+/// Returns the newest revision that has come just before the regression of a route, and can have
+/// caused it.
 fn find_change(
     node: &Node,
     past: &Past,
@@ -314,7 +317,8 @@ impl Incidents {
             .filter(|incident| incident.regression.ended_s.is_none())
     }
 
-    /// Returns the open incidents whose traffic is known. Missing traffic would look like a recovery.
+    /// Returns the open incidents whose traffic is known. Missing traffic would look like a
+    /// recovery.
     fn measurable(
         &mut self,
         traffic: &ClusterTraffic,
@@ -334,7 +338,8 @@ impl Incidents {
         })
     }
 
-    /// Returns the routes of the open incidents. If they don't fit into one query, the incidents take turns.
+    /// Returns the routes of the open incidents. If they don't fit into one query, the incidents
+    /// take turns.
     pub(super) fn watched(&self) -> BTreeSet<String> {
         let mut open: Vec<&Incident> = self.open().collect();
         open.sort_by_key(|incident| incident.measured_s);
@@ -446,8 +451,8 @@ impl Incidents {
         }
     }
 
-    /// Judges the routes of a change together. This finds requests that have lost their route, and a lockout
-    /// of many quiet routes.
+    /// Judges the routes of a change together. This finds requests that have lost their route, and
+    /// a lockout of many quiet routes.
     fn judge_change(
         &mut self,
         (at_s, change, routes): (u64, &Arc<Change>, &[String]),
@@ -508,14 +513,16 @@ impl Incidents {
         }
     }
 
-    /// Returns a new regression of a row, and the row's traffic. It must be worse than the row's open incidents.
+    /// Returns a new regression of a row, and the row's traffic. It must be worse than the row's
+    /// open incidents.
     fn find(
         &self,
         row: &Row,
         traffic: &ClusterTraffic,
         now_s: u64,
     ) -> Option<(Regression, Responses)> {
-        // Ended regressions are no part of a baseline. The slice before one can have its first failures.
+        // Ended regressions are no part of a baseline. The slice before one can have its first
+        // failures.
         let times_s =
             |known: &Regression| Some(known.since_s.saturating_sub(SLICE_S)..known.ended_s?);
         let related = self.0.iter().filter(|known| known.shares_route(row));
@@ -590,8 +597,8 @@ impl Incident {
             && (consumer.is_none() || *consumer == harm.consumer)
     }
 
-    /// Updates the rate of harmed requests. Returns the node that has nearly all of them, if the other nodes
-    /// have enough requests to tell.
+    /// Updates the rate of harmed requests. Returns the node that has nearly all of them, if the
+    /// other nodes have enough requests to tell.
     fn measure(&mut self, traffic: &ClusterTraffic, now_s: u64) -> Option<NodeId> {
         let harm = &self.regression.harm;
         let times_s = self.regression.since_s.max(now_s.saturating_sub(60))..now_s;

@@ -19,8 +19,8 @@ const DELAY_MAX: Duration = Duration::from_secs(60);
 /// How long a loss of data is still reported as a problem.
 const DROP_REPORT_WINDOW: Duration = Duration::from_secs(300);
 
-/// The webhooks to which this node, as the sender of notifications, can't deliver. Each has the time of
-/// its first failure, and the reason for its last.
+/// The webhooks to which this node, as the sender of notifications, can't deliver. Each has the
+/// time of its first failure, and the reason for its last.
 #[derive(Default)]
 pub(crate) struct FailingWebhooks(Mutex<BTreeMap<Name, (Instant, String)>>);
 

@@ -79,7 +79,10 @@ fn report(node: &Node, files: &Files, failure: Option<&Failure>, previous: Optio
             .for_each(|error| tracing::error!(target: LOG_TARGET, "{error}"));
         let name = files.name();
         let revision = node.config.borrow().revision;
-        tracing::error!(target: LOG_TARGET, "{name} is not applied until this is fixed. Revision {revision} stays");
+        tracing::error!(
+            target: LOG_TARGET,
+            "{name} is not applied until this is fixed. Revision {revision} stays"
+        );
     }
 
     let mut served = node.served.lock();
@@ -126,8 +129,9 @@ async fn apply(
     let digest = sha256_hex(text.as_bytes());
     if trigger == Trigger::Start && digest == last.digest && !ops.is_empty() {
         let error = format!(
-            "the config was changed after this save, by a revert or under `gwnode run`, and a restart does not \
-             undo that. Compare {} with `gwctl export`. Saving it again will {summary}",
+            "the config was changed after this save, by a revert or under `gwnode run`, and a \
+             restart does not undo that. Compare {} with `gwctl export`. Saving it again will \
+             {summary}",
             files.name()
         );
         return Err(Failure {
@@ -179,15 +183,16 @@ fn warn_of_consumers(files: &Files, effect: &SaveEffect) {
     for name in &effect.kept {
         tracing::warn!(
             target: LOG_TARGET,
-            "consumer {name} is no longer in {files}, but has keys or is blocked, so it is only disabled. To \
-             delete it: gwctl key revoke --consumer {name}; gwctl consumer delete {name}"
+            "consumer {name} is no longer in {files}, but has keys or is blocked, so it is only \
+             disabled. To delete it: gwctl key revoke --consumer {name}; gwctl consumer delete \
+             {name}"
         );
     }
     for name in &effect.blocked {
         tracing::warn!(
             target: LOG_TARGET,
-            "consumer {name} stays blocked, although {files} does not disable it. To end the block: \
-             gwctl consumer set {name} --disabled=false"
+            "consumer {name} stays blocked, although {files} does not disable it. To end the \
+             block: gwctl consumer set {name} --disabled=false"
         );
     }
 }

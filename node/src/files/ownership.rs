@@ -160,7 +160,8 @@ impl SaveEffect {
                 continue;
             };
 
-            // Its groups may be deleted. Another consumer may get its aliases, unless they are blocked.
+            // Its groups may be deleted. Another consumer may get its aliases, unless they are
+            // blocked.
             let mut consumer = Consumer {
                 disabled: true,
                 labels: old.spec.labels.clone(),

@@ -73,8 +73,8 @@ impl Files {
                 inner.is_none_or(|inner| inner
                     .iter()
                     .any(|name| name.as_encoded_bytes().starts_with(b"."))),
-                "{path}: this folder contains the data directory {}, whose files are no documents. Name the \
-                 files, or choose another directory with --data",
+                "{path}: this folder contains the data directory {}, whose files are no \
+                 documents. Name the files, or choose another directory with --data",
                 data.display()
             );
         }
@@ -102,8 +102,8 @@ impl Files {
         }
     }
 
-    /// Fails if the files may be older than the config: if the cluster has other members, or if they
-    /// would change an object of a cluster that has not followed files.
+    /// Fails if the files may be older than the config: if the cluster has other members, or if
+    /// they would change an object of a cluster that has not followed files.
     pub(crate) fn check_cluster(
         &self,
         data: &Path,
@@ -115,7 +115,8 @@ impl Files {
         let count = cluster.nodes.len();
         ensure!(
             count <= 1,
-            "this node is in a cluster of {count} nodes, whose config {name} must not overwrite. {ADVICE}"
+            "this node is in a cluster of {count} nodes, whose config {name} must not overwrite. \
+             {ADVICE}"
         );
         if config.revision == Revision::default() || ownership::load(data).is_some() {
             return Ok(());
@@ -128,8 +129,9 @@ impl Files {
             .find(|(kind, name)| config.get(*kind, name).is_some())
         {
             Some((kind, object)) => bail!(
-                "{} has a config that is not from files, and {name} would overwrite its {kind} {object}. {ADVICE}. \
-                 Or serve the output of `gwctl export`, or choose another directory with --data",
+                "{} has a config that is not from files, and {name} would overwrite its {kind} \
+                 {object}. {ADVICE}. Or serve the output of `gwctl export`, or choose another \
+                 directory with --data",
                 data.display()
             ),
             None => Ok(()),
@@ -152,7 +154,10 @@ pub(crate) async fn run((node, files): (Arc<Node>, Files)) {
     let context = Box::pin(install_context(&node, &member)).await;
     match &context {
         Ok(_) => {
-            tracing::info!(target: LOG_TARGET, "gwctl uses this node while it runs (context {CONTEXT})")
+            tracing::info!(
+                target: LOG_TARGET,
+                "gwctl uses this node while it runs (context {CONTEXT})"
+            )
         }
         Err(error) => tracing::info!(
             target: LOG_TARGET,
@@ -167,8 +172,8 @@ pub(crate) async fn run((node, files): (Arc<Node>, Files)) {
     }
     tracing::warn!(
         target: LOG_TARGET,
-        "another node has joined, so {} is no longer followed. Change the config with `gwctl apply`, and \
-         start this node with `gwnode run` from now on",
+        "another node has joined, so {} is no longer followed. Change the config with `gwctl \
+         apply`, and start this node with `gwnode run` from now on",
         files.name()
     );
     // The cluster outlives this command.
@@ -217,7 +222,11 @@ pub(super) fn log_start(node: &Node, files: &Files) {
         format!("http://{}{}", gateway.address(), tls.unwrap_or_default())
     };
     if let Ok(addresses) = node.with_gateway(addresses) {
-        tracing::info!(target: LOG_TARGET, "Listening on {addresses}. Each save of {} is applied", files.name());
+        tracing::info!(
+            target: LOG_TARGET,
+            "Listening on {addresses}. Each save of {} is applied",
+            files.name()
+        );
         tracing::info!(target: LOG_TARGET, "To open the web console: gwctl console");
     }
 }

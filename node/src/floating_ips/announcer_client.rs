@@ -149,7 +149,11 @@ impl AnnouncerClient {
     fn fail(&mut self, error: &io::Error) {
         self.session = None;
         if !std::mem::replace(&mut self.has_logged_failure, true) {
-            tracing::warn!(socket = ?self.path, %error, "the announcer does not answer, so this node holds no floating IP");
+            tracing::warn!(
+                socket = ?self.path,
+                %error,
+                "the announcer does not answer, so this node holds no floating IP"
+            );
         }
     }
 }

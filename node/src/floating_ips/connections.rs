@@ -34,7 +34,8 @@ pub(super) fn without_connections(
 }
 
 /// Returns the remote addresses that have open connections, of which none is stalled. Blocks.
-/// One stalled connection is enough, because idle ones look healthy long after their path has failed.
+/// One stalled connection is enough, because idle ones look healthy long after their path has
+/// failed.
 pub(super) fn answering_peers() -> BTreeSet<SocketAddr> {
     let mut healthy = BTreeSet::new();
     let mut stalled = BTreeSet::new();
@@ -59,8 +60,8 @@ pub(super) fn answering_peers() -> BTreeSet<SocketAddr> {
 pub(super) struct Ages(Option<HashMap<(SocketAddr, SocketAddr), u64>>);
 
 impl Ages {
-    /// Returns the addresses with a long connection. Blocks. The connections of the first call count
-    /// as long, because their age is unknown.
+    /// Returns the addresses with a long connection. Blocks. The connections of the first call
+    /// count as long, because their age is unknown.
     pub(super) fn find_long(&mut self, ports: &[u16], now_ms: u64) -> BTreeSet<IpAddr> {
         let mut open = HashMap::new();
         let mut long = BTreeSet::new();

@@ -39,7 +39,8 @@ pub(crate) struct Logins {
     pub(crate) codes: PerMinute<Option<IpAddr>>,
     /// By label.
     tokens: PerMinute<String>,
-    /// By the digest of the signed part. It counts only what `tokens` admits, which limits its size.
+    /// By the digest of the signed part. It counts only what `tokens` admits, which limits its
+    /// size.
     jwts: PerMinute<String>,
 }
 

@@ -80,7 +80,8 @@ impl Refusals {
     /// Fails if the registry already has a metric with this name.
     pub(crate) fn new(registry: &Registry) -> Result<Self, prometheus::Error> {
         let help = "Refused requests to the admin API: `token_missing`, `token_invalid`, \
-                    `role_too_low` or `login_refused`. `gwctl audit --refused` lists the last ones.";
+                    `role_too_low` or `login_refused`. `gwctl audit --refused` lists the last \
+                    ones.";
         let total =
             IntCounterVec::new(Opts::new("phalanx_admin_refusals_total", help), &["reason"])?;
         registry.register(Box::new(total.clone()))?;

@@ -68,8 +68,8 @@ impl StoredSources {
         }
     }
 
-    /// True if each source has an answer, or if it has failed and the members have none. `waited` is
-    /// the time since the node became a member. The result never changes back to `false`.
+    /// True if each source has an answer, or if it has failed and the members have none. `waited`
+    /// is the time since the node became a member. The result never changes back to `false`.
     pub(super) fn check_ready(&self, waited: Duration) -> bool {
         let is_settled = |(_, resolution): &(Source, Resolution)| match resolution {
             Resolution::Pending => false,
@@ -139,8 +139,8 @@ pub(crate) fn load(data: &Path) -> SourceAnswers {
     answers
 }
 
-/// Stores the answers whenever they change. After a crash between the two writes, the recent answers
-/// are those of the previous round.
+/// Stores the answers whenever they change. After a crash between the two writes, the recent
+/// answers are those of the previous round.
 pub(crate) async fn keep_stored(node: Arc<Node>) {
     let sources = &node.sources;
     let data = &node.settings.data;

@@ -127,8 +127,8 @@ pub(crate) async fn for_members(
     nodes
 }
 
-/// Like [`for_members`], for all members that the cluster has not scaled in. A stopped member counts,
-/// because it serves its old config if it starts again in a partition.
+/// Like [`for_members`], for all members that the cluster has not scaled in. A stopped member
+/// counts, because it serves its old config if it starts again in a partition.
 pub(crate) async fn for_all(
     node: &Node,
     member: &Member,
@@ -155,8 +155,8 @@ pub(crate) async fn for_all(
     without_scaled_in(for_members(member, all, usize::MAX, goal, limit).await)
 }
 
-/// Like [`for_members`], for this node and all others that have not shut down gracefully. `limit` is
-/// meant for nearby members.
+/// Like [`for_members`], for this node and all others that have not shut down gracefully. `limit`
+/// is meant for nearby members.
 pub(crate) async fn briefly(member: &Member, goal: Goal, limit: Duration) -> Vec<NodeId> {
     let me = member.identity.node_id;
     let running = [vec![me], others(&member.consensus.cluster().borrow(), me)].concat();

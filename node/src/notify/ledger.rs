@@ -7,14 +7,15 @@ use serde::{Deserialize, Serialize};
 
 use super::message::Notification;
 
-/// How long a record is kept after its problem has ended. Reverts are reported for half of this time.
+/// How long a record is kept after its problem has ended. Reverts are reported for half of this
+/// time.
 pub(super) const RETENTION_MS: u64 = 2 * 3_600_000;
 
 /// A notification that is due or was delivered.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Record {
-    /// Grows with each notification for a sink and key. It is at least the Unix time in milliseconds, so
-    /// it also grows after the previous record was pruned.
+    /// Grows with each notification for a sink and key. It is at least the Unix time in
+    /// milliseconds, so it also grows after the previous record was pruned.
     pub(super) counter: u64,
     pub(super) notification: Notification,
     /// The nodes that have found the problem.

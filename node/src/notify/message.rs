@@ -214,7 +214,10 @@ mod tests {
         ));
         assert_eq!(
             slack,
-            json!({"text": "Cluster 01234567, from node gw:\nCritical: TargetsOut: &lt;!here&gt; &amp;. Clients: none. Next: wait"})
+            json!({
+                "text": "Cluster 01234567, from node gw:\n\
+                         Critical: TargetsOut: &lt;!here&gt; &amp;. Clients: none. Next: wait",
+            })
         );
         let many = parse(body(None, "c", "gw", &[&one; 21]));
         assert_eq!(many["text"].as_str().unwrap().lines().count(), 21);

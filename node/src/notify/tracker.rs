@@ -68,8 +68,8 @@ impl Tracker {
         };
     }
 
-    /// Ends a round. Returns the due notifications for each subscriber. They are due again in each round
-    /// until they are in the ledger.
+    /// Ends a round. Returns the due notifications for each subscriber. They are due again in each
+    /// round until they are in the ledger.
     pub(super) fn advance(
         &mut self,
         round: &Observation,
@@ -201,14 +201,14 @@ impl Tracker {
     }
 }
 
-/// True for a problem that has always ended when it is found. It needs no second round, which a sender
-/// in a crash loop would not reach.
+/// True for a problem that has always ended when it is found. It needs no second round, which a
+/// sender in a crash loop would not reach.
 fn is_event(problem: &FoundProblem) -> bool {
     problem.problem == ProblemKind::NodeCrashed
 }
 
-/// Holds back `resolved` for the `SinkBehind` of a webhook while notifications wait for that webhook.
-/// A new sender needs a minute of failures to find the problem again.
+/// Holds back `resolved` for the `SinkBehind` of a webhook while notifications wait for that
+/// webhook. A new sender needs a minute of failures to find the problem again.
 fn defer_recoveries(subscribers: &[Subscriber], due: &mut [Vec<Record>]) {
     let is_recovery = |record: &Record| {
         record.notification.state == State::Resolved
@@ -227,8 +227,8 @@ fn defer_recoveries(subscribers: &[Subscriber], due: &mut [Vec<Record>]) {
     }
 }
 
-/// Returns the key of a problem. A problem without a subject belongs to its finders, and its text may
-/// change. It keeps the key of an open problem of its kind that has a finder in common.
+/// Returns the key of a problem. A problem without a subject belongs to its finders, and its text
+/// may change. It keeps the key of an open problem of its kind that has a finder in common.
 fn key_of(problem: &FoundProblem, open: &[&Record]) -> String {
     let kind = problem.problem.as_str();
     if !problem.subject.is_empty() {

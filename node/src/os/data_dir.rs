@@ -31,7 +31,11 @@ pub(crate) fn make_private(folder: &Path) -> io::Result<()> {
     restrict_to_owner(folder)?;
     // A node must also start with a full disk.
     if let Err(error) = base::file::hide_from_git(folder) {
-        tracing::warn!(folder = %folder.display(), %error, "can't write .gitignore into the data directory");
+        tracing::warn!(
+            folder = %folder.display(),
+            %error,
+            "can't write .gitignore into the data directory"
+        );
     }
     Ok(())
 }
@@ -58,11 +62,16 @@ fn restrict_to_owner(folder: &Path) -> io::Result<()> {
     };
     match closed {
         Ok(()) => {
-            tracing::warn!(folder = %folder.display(), "closed the data directory: other users could enter it")
+            tracing::warn!(
+                folder = %folder.display(),
+                "closed the data directory: other users could enter it"
+            )
         }
         Err(error) => tracing::warn!(
-            folder = %folder.display(), %error,
-            "other users can enter the data directory: give the node its own directory, with mode 0700"
+            folder = %folder.display(),
+            %error,
+            "other users can enter the data directory: give the node its own directory, with mode \
+             0700"
         ),
     }
     // Restrict the files too, because another process may already have the directory open, or

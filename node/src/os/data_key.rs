@@ -79,7 +79,8 @@ impl DataKey {
                 previous: previous.first().cloned(),
             }),
             _ => Err(format!(
-                "{}: must have one or two lines of 64 hexadecimal digits, as from `openssl rand -hex 32`",
+                "{}: must have one or two lines of 64 hexadecimal digits, as from `openssl rand \
+                 -hex 32`",
                 file.display()
             )),
         }
@@ -126,7 +127,8 @@ fn mount(data: &Path, key: Option<&DataKey>) -> anyhow::Result<Option<(Wrapped, 
     };
     let lost = |how: &str| {
         locked(format!(
-            "but its file {FILE} is {how}. Put back a copy of that file, or move the directory away and join as a new node"
+            "but its file {FILE} is {how}. Put back a copy of that file, or move the directory \
+             away and join as a new node"
         ))
     };
     let record = match fs::read(data.join(FILE)) {
@@ -149,7 +151,8 @@ fn mount(data: &Path, key: Option<&DataKey>) -> anyhow::Result<Option<(Wrapped, 
         by_current.or_else(|| Some((Wrapped::decrypt(key.previous.as_ref()?, message)?, false)));
     let (wrapped, is_current) = found.ok_or_else(|| {
         locked(format!(
-            "but not with the data key in {}. Give the right key. For a rotation, put the old key in the second line",
+            "but not with the data key in {}. Give the right key. For a rotation, put the old key \
+             in the second line",
             key.file.display()
         ))
     })?;
@@ -157,8 +160,9 @@ fn mount(data: &Path, key: Option<&DataKey>) -> anyhow::Result<Option<(Wrapped, 
     Ok(Some((wrapped, is_current)))
 }
 
-/// Lets this process read the small files of a data directory, which may be encrypted. Changes nothing.
-/// Returns `false` if [`encrypt`] was interrupted: then the log and the snapshot can't be read yet.
+/// Lets this process read the small files of a data directory, which may be encrypted. Changes
+/// nothing. Returns `false` if [`encrypt`] was interrupted: then the log and the snapshot can't be
+/// read yet.
 ///
 /// # Errors
 /// [`Locked`] if the key is missing or wrong.
@@ -166,8 +170,8 @@ pub(crate) fn unlock(data: &Path, key: Option<&DataKey>) -> anyhow::Result<bool>
     Ok(mount(data, key)?.is_none_or(|(wrapped, _)| wrapped.is_complete))
 }
 
-/// Prepares a locked data directory for use. With a key, encrypts the files that are still plain, and
-/// finishes a rotation. After a crash, the next call continues.
+/// Prepares a locked data directory for use. With a key, encrypts the files that are still plain,
+/// and finishes a rotation. After a crash, the next call continues.
 ///
 /// # Errors
 /// [`Locked`] if the key is missing or wrong. Also fails if the disk does.

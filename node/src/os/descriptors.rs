@@ -15,7 +15,8 @@ const RESERVED: u64 = 200;
 const RESERVED_FROM_ADMIN: u64 = 100;
 /// Descriptors that the peer port can't use either. They are for storage.
 const RESERVED_FROM_PEERS: u64 = 50;
-/// More descriptors that only other nodes can use: a connection from and to each, and one for uploads.
+/// More descriptors that only other nodes can use: a connection from and to each, and one for
+/// uploads.
 const RESERVED_FOR_MEMBERS: u64 = 3 * model::cluster::NODES_MAX as u64;
 /// Descriptors per client: one for its connection, and one for the connection to a target.
 const DESCRIPTORS_PER_CLIENT: u64 = 2;
@@ -90,8 +91,9 @@ impl Descriptors {
             tracing::warn!(
                 connections_max = self.clients_max,
                 wanted = connections_max,
-                "lowered connections_max: each client needs two file descriptors, and at least {RESERVED} are reserved for the cluster. \
-                 Raise the limit of open files (ulimit -n, or LimitNOFILE of systemd) for more"
+                "lowered connections_max: each client needs two file descriptors, and at least \
+                 {RESERVED} are reserved for the cluster. Raise the limit of open files (ulimit \
+                 -n, or LimitNOFILE of systemd) for more"
             );
         }
     }

@@ -31,7 +31,11 @@ impl StoredFile {
             }
         };
         read().unwrap_or_else(|error| {
-            tracing::warn!(%error, file = %file.display(), "can't read a stored file; it is ignored");
+            tracing::warn!(
+                %error,
+                file = %file.display(),
+                "can't read a stored file; it is ignored"
+            );
             T::default()
         })
     }

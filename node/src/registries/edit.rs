@@ -10,8 +10,8 @@ use raft::Edit;
 /// The request that the audit log names for the changes of a controller.
 const REQUEST: &str = "Gateway API";
 
-/// Returns the edit of the controller of `registry`. It has no guard, and conflicts unless the config
-/// is at `base`. The message is cut to the limit, and loses its control characters.
+/// Returns the edit of the controller of `registry`. It has no guard, and conflicts unless the
+/// config is at `base`. The message is cut to the limit, and loses its control characters.
 pub(crate) fn controller_edit(
     registry: &Name,
     ops: Vec<Op>,

@@ -219,12 +219,13 @@ fn judge(progress: &CanaryProgress, trial: &Trial, is_due: bool, now_s: u64) -> 
             ""
         };
         let waits = format!(
-            "the canary needs {REQUESTS_MIN} requests, and has had {requests} of the route's {all}{hint}"
+            "the canary needs {REQUESTS_MIN} requests, and has had {requests} of the route's \
+             {all}{hint}"
         );
         return Decision::Hold(note.or(Some(waits)));
     }
-    // An outage of both versions says nothing good about the canary. The last slice shows an outage that is
-    // too new for the judge.
+    // An outage of both versions says nothing good about the canary. The last slice shows an outage
+    // that is too new for the judge.
     if [1, 27]
         .into_iter()
         .any(|slices| tested.last(slices).is_failing())
@@ -252,8 +253,8 @@ fn judge(progress: &CanaryProgress, trial: &Trial, is_due: bool, now_s: u64) -> 
     Decision::Move(Box::new(next), detail)
 }
 
-/// Returns the progress that follows this one, with the traffic of the step that ends. In the last step, the
-/// stable side keeps its counts of the step before.
+/// Returns the progress that follows this one, with the traffic of the step that ends. In the last
+/// step, the stable side keeps its counts of the step before.
 fn end_step(progress: &CanaryProgress, trial: &Trial) -> CanaryProgress {
     let mut next = CanaryProgress {
         version: progress.version + 1,

@@ -43,8 +43,8 @@ pub(crate) async fn find_obstacle_to_abort(node: &Node, route: &Name) -> Option<
     find_obstacle(node, stable, canary).await
 }
 
-/// Returns why the open change must not be reverted, as the end of a sentence. `rows` is the traffic
-/// that its guard has seen.
+/// Returns why the open change must not be reverted, as the end of a sentence. `rows` is the
+/// traffic that its guard has seen.
 pub(super) async fn find_obstacle_to_revert(
     node: &Node,
     member: &Member,
@@ -124,7 +124,8 @@ async fn find_moves(
 async fn find_obstacle(node: &Node, mut old: Version, new: Version) -> Option<String> {
     let mut name = find_down(node, &old).await?;
 
-    // Some working servers refuse `GET /`. That must not keep clients on a version that is no better.
+    // Some working servers refuse `GET /`. That must not keep clients on a version that is no
+    // better.
     if find_down(node, &new).await.is_some() {
         for check in old.checks.values_mut() {
             *check = DefaultCheck::Tcp;
@@ -313,7 +314,8 @@ mod tests {
         )
     }
 
-    /// Returns the upstreams that are checked before `change` is reverted to a config with `object`.
+    /// Returns the upstreams that are checked before `change` is reverted to a config with
+    /// `object`.
     fn checked(object: Op, change: Op, moves: Option<&[Vec<String>]>) -> String {
         let login = put(
             Kind::Policy,
@@ -344,9 +346,9 @@ mod tests {
         let to = |name: &str| route(json!({"upstream": name}));
         let tcp = |name: &str| put(Kind::TcpRoute, "r", &json!({"upstream": name}));
         let split = |a: u16, b: u16| {
-            route(
-                json!({"upstreams": [{"upstream": "a", "weight": a}, {"upstream": "b", "weight": b}]}),
-            )
+            route(json!({
+                "upstreams": [{"upstream": "a", "weight": a}, {"upstream": "b", "weight": b}],
+            }))
         };
         let with_login = || route(json!({"upstream": "a", "policies": ["login"]}));
         let all_on_canary =

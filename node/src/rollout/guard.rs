@@ -155,7 +155,11 @@ impl PhaseWatch {
                     ..
                 }) => {}
                 Err(error) => {
-                    tracing::error!(revision = %self.revision, %error, "a guard can't end. Run `gwctl confirm` and correct the config");
+                    tracing::error!(
+                        revision = %self.revision,
+                        %error,
+                        "a guard can't end. Run `gwctl confirm` and correct the config"
+                    );
                 }
             }
         }
@@ -167,8 +171,8 @@ impl PhaseWatch {
         }
     }
 
-    /// Returns the harm of all rows, the most serious first. `control` has the rows of the nodes without the
-    /// change. A time of `None` stands for the totals.
+    /// Returns the harm of all rows, the most serious first. `control` has the rows of the nodes
+    /// without the change. A time of `None` stands for the totals.
     fn find_harms(
         &self,
         node: &Node,
@@ -277,8 +281,8 @@ impl PhaseWatch {
         }
     }
 
-    /// Reverts a change that has caused harm, unless the old targets are gone. That obstacle is then
-    /// added to the sentence of the harm.
+    /// Reverts a change that has caused harm, unless the old targets are gone. That obstacle is
+    /// then added to the sentence of the harm.
     async fn decide_by_harm(
         &self,
         node: &Node,

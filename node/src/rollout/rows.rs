@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::blame::Change;
 
-/// The maximum number of rows for touched routes without moves, and for neighbours. Further routes share these
-/// rows.
+/// The maximum number of rows for touched routes without moves, and for neighbours. Further routes
+/// share these rows.
 const ROWS_MAX: usize = 300;
 const NEIGHBOUR_ROWS_MAX: usize = 50;
 

@@ -1,5 +1,5 @@
-//! Gives the data plane its config. That is the committed config, except while another node serves a
-//! change first.
+//! Gives the data plane its config. That is the committed config, except while another node serves
+//! a change first.
 
 use std::{sync::Arc, time::Duration};
 
@@ -16,7 +16,8 @@ const STALL_MAX: Duration = Duration::from_secs(5);
 /// A first node gives up if no quorum has confirmed its config for this time.
 const LEASE_MAX: Duration = Duration::from_secs(10);
 
-/// Publishes a config for the data plane after each change, and begins the trials of rollouts before.
+/// Publishes a config for the data plane after each change, and begins the trials of rollouts
+/// before.
 pub(crate) async fn serve(rollouts: Arc<Rollouts>, node: Arc<Node>) {
     let mut past = rollouts.past.clone();
     loop {
@@ -43,7 +44,10 @@ pub(crate) async fn serve(rollouts: Arc<Rollouts>, node: Arc<Node>) {
         tokio::select! {
             changed = past.changed() => if changed.is_err() { return },
             (revision, fault) = failure => {
-                tracing::warn!(%revision, "this node serves the old config again, because it {fault}");
+                tracing::warn!(
+                    %revision,
+                    "this node serves the old config again, because it {fault}"
+                );
                 rollouts.local.lock().fault = Some((revision, fault));
             }
         }
@@ -71,7 +75,8 @@ fn own_first_phase(
     (!has_failed).then_some((open.revision, me))
 }
 
-/// Waits until this node is unfit to go first, and returns the end of a sentence that begins with its name.
+/// Waits until this node is unfit to go first, and returns the end of a sentence that begins with
+/// its name.
 async fn wait_for_fault(node: &Node) -> String {
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;

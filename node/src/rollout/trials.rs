@@ -26,7 +26,8 @@ use crate::{
 
 /// Time limit for the nodes to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
-/// The maximum number of rows in a report, and of routes in each. The report must fit into one record.
+/// The maximum number of rows in a report, and of routes in each. The report must fit into one
+/// record.
 pub(super) const LISTED_MAX: usize = 10;
 
 /// A phase of a guard, as one node takes part in it.

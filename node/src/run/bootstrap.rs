@@ -41,10 +41,11 @@ pub(super) fn must_be_first_init(settings: &Settings) -> anyhow::Result<()> {
         return Ok(());
     };
     anyhow::bail!(
-        "{} exists, so this node has formed a cluster before, but its data directory {} is empty. A second cluster \
-         would compete with the first.\n  To bring the node back, run these commands on another node and start \
-         this one with --bootstrap join:\n    gwctl cluster status\n    gwctl cluster remove ID-OF-THIS-NODE\n    \
-         gwctl cluster token create\n  To form a new cluster, delete the file.",
+        "{} exists, so this node has formed a cluster before, but its data directory {} is empty. \
+         A second cluster would compete with the first.\n  To bring the node back, run these \
+         commands on another node and start this one with --bootstrap join:\n    gwctl cluster \
+         status\n    gwctl cluster remove ID-OF-THIS-NODE\n    gwctl cluster token create\n  To \
+         form a new cluster, delete the file.",
         file.display(),
         settings.data.display(),
     )
@@ -230,9 +231,10 @@ impl Runner {
                 }
             }
             // Only form a cluster if a majority, including this node, is in no cluster. So a
-            // single node that has lost its data forms no second cluster, even if it is partitioned.
-            // A member without a leader can't admit nodes, but has the config from which an admin
-            // can restore the cluster. A cluster that has moved to other addresses calls this node.
+            // single node that has lost its data forms no second cluster, even if it is
+            // partitioned. A member without a leader can't admit nodes, but has the config from
+            // which an admin can restore the cluster. A cluster that has moved to other addresses
+            // calls this node.
             let is_uncalled = began.elapsed() >= join::LISTEN_TIME && calls.caller().is_none();
             if may_form && calls.may_have_missed_call() {
                 tracing::warn!(

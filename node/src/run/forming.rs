@@ -95,9 +95,10 @@ impl Formation for Runner {
             {
                 let id = member.identity.node_id;
                 let reason = format!(
-                    "this node is a member already, as node {id}, but no leader accepts it. If the members that it knew were \
-                     replaced while it was off: run `gwctl cluster remove {id}` on another node, stop this one, empty its \
-                     data directory {}, start it again and join",
+                    "this node is a member already, as node {id}, but no leader accepts it. If \
+                     the members that it knew were replaced while it was off: run `gwctl cluster \
+                     remove {id}` on another node, stop this one, empty its data directory {}, \
+                     start it again and join",
                     self.node.settings.data.display()
                 );
                 return Err(Error::refused(Code::Conflict, reason));
@@ -106,8 +107,9 @@ impl Formation for Runner {
                 // Most likely a retry of a join that worked.
                 return Ok(join_result(&member.identity, true));
             }
-            let reason = "this node is in another cluster. To move it: run `gwctl cluster leave` if that cluster has \
-                          other members, stop gwnode, empty its data directory and start it again";
+            let reason = "this node is in another cluster. To move it: run `gwctl cluster leave` \
+                          if that cluster has other members, stop gwnode, empty its data \
+                          directory and start it again";
             return Err(Error::refused(Code::Conflict, reason));
         }
         self.accept(address, &Invitation::Token(token), advertise)
@@ -140,7 +142,8 @@ impl Runner {
 
     fn info(&self, advertise: Option<String>) -> Result<NodeInfo, Error> {
         let advertise = advertise.or_else(|| self.node.settings.advertise.clone()).ok_or_else(|| {
-            let reason = "the address at which other nodes reach this one is missing: --advertise HOST:PORT";
+            let reason = "the address at which other nodes reach this one is missing: --advertise \
+                          HOST:PORT";
             Error::refused(Code::Invalid, reason)
         })?;
         Ok(self.node.info(advertise))
@@ -149,7 +152,8 @@ impl Runner {
     async fn form_alone(&self, advertise: Option<String>) -> Result<NewCluster, Error> {
         if self.node.member.get().is_some() {
             let reason = format!(
-                "this node is in a cluster already. If you have no admin token for it: gwctl --socket {} token create",
+                "this node is in a cluster already. If you have no admin token for it: gwctl \
+                 --socket {} token create",
                 self.node.socket_path().display()
             );
             return Err(Error::refused(Code::Conflict, reason));

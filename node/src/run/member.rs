@@ -88,12 +88,16 @@ impl Runner {
         let member = Box::pin(start_member(node, parts, identity, form))
             .await
             .inspect_err(|error| {
-                // The member's parts were consumed, so the process must exit. A restart resumes from
-                // disk.
+                // The member's parts were consumed, so the process must exit. A restart resumes
+                // from disk.
                 self.failed
                     .send_replace(Some(format!("become a member: {error:#}")));
             })?;
-        tracing::info!(id = %member.identity.node_id, cluster = %member.identity.cluster_id, "in the cluster");
+        tracing::info!(
+            id = %member.identity.node_id,
+            cluster = %member.identity.cluster_id,
+            "in the cluster"
+        );
         let member = Arc::new(member);
         node.member.replace(Some(member.clone()));
         self.spawn_essential_tasks(&member);

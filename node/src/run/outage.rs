@@ -37,8 +37,8 @@ pub(super) async fn serve_last_config(
     tracing::error!(
         %error,
         %revision,
-        "the disk accepts no writes. Clients are served from the last config. The node rejoins the other members when \
-         the disk has space again"
+        "the disk accepts no writes. Clients are served from the last config. The node rejoins \
+         the other members when the disk has space again"
     );
     let (_config, configs) = watch::channel(Arc::new(config));
     let mut proxy = settings.data_plane(&descriptors);

@@ -41,9 +41,10 @@ const INTERVAL: Duration = Duration::from_millis(200);
 const ASK_INTERVAL: Duration = Duration::from_secs(2);
 
 impl Runner {
-    /// Stops the node for a restart once the cluster has evicted it. A node that an admin has removed
-    /// keeps running, so that the removal does not undo itself. The exception is a node that
-    /// `has_resumed` from its disk, and learns of the removal before a quorum has confirmed it.
+    /// Stops the node for a restart once the cluster has evicted it. A node that an admin has
+    /// removed keeps running, so that the removal does not undo itself. The exception is a node
+    /// that `has_resumed` from its disk, and learns of the removal before a quorum has confirmed
+    /// it.
     pub(super) async fn rejoin_if_removed(&self, has_resumed: bool) {
         let Some(member) = self.node.member.get() else {
             return;
@@ -118,8 +119,8 @@ pub(super) fn restart_if_removed(data: &Path) -> anyhow::Result<()> {
         return Ok(());
     }
     base::stderr::flush();
-    // After an upgrade has replaced the file, only the link leads to the running binary. The path comes
-    // first, because the link changes the name of the process to `exe`.
+    // After an upgrade has replaced the file, only the link leads to the running binary. The path
+    // comes first, because the link changes the name of the process to `exe`.
     let binary = env::current_exe()
         .ok()
         .filter(|path| path.exists())
@@ -160,7 +161,10 @@ pub(super) fn set_old_data_aside(data: &Path, name: &str) -> anyhow::Result<()> 
         .and_then(|()| move_entries(data, &old, &PRESERVED_ENTRIES))
         .with_context(|| format!("move the old data to {}", old.display()))?;
     identity::remove_file(&marker)?;
-    tracing::warn!(folder = %old.display(), "this node joins as a new member. You can delete its old data");
+    tracing::warn!(
+        folder = %old.display(),
+        "this node joins as a new member. You can delete its old data"
+    );
     Ok(())
 }
 

@@ -1,6 +1,7 @@
 //! Moves a running member to the cluster that was restored from its own (docs/adr/0143).
 //!
-//! The node stores the join token and restarts itself. At that start, it sets its data aside, and joins.
+//! The node stores the join token and restarts itself. At that start, it sets its data aside, and
+//! joins.
 
 use std::path::Path;
 
@@ -70,9 +71,10 @@ impl Runner {
         let revision = member.consensus.config().borrow().revision;
         if other.epoch - own.epoch > 1 || revision.0 > other.restored_revision {
             let reason = format!(
-                "the restored cluster may lack changes of this node: epoch {} was restored from revision {}, and this \
-                 node has revision {revision} of epoch {}. Save them with `gwctl history` and `gwctl export` on this \
-                 node. Then stop the node, move {} away, start it and join again",
+                "the restored cluster may lack changes of this node: epoch {} was restored from \
+                 revision {}, and this node has revision {revision} of epoch {}. Save them with \
+                 `gwctl history` and `gwctl export` on this node. Then stop the node, move {} \
+                 away, start it and join again",
                 other.epoch,
                 other.restored_revision,
                 own.epoch,

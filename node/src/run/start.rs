@@ -73,8 +73,8 @@ pub(super) async fn open_storage(
         storage.cluster().borrow().founding.is_some() || storage.config().borrow().revision.0 > 0;
     anyhow::ensure!(
         identity.is_some() || !has_state,
-        "{} has data of a cluster, but no identity of a node. If a restore has failed, move the directory away and \
-         restore again",
+        "{} has data of a cluster, but no identity of a node. If a restore has failed, move the \
+         directory away and restore again",
         settings.data.display()
     );
     Ok(ControlFlow::Continue(storage))
@@ -284,5 +284,9 @@ fn log_listeners(gateway: &Gateway, storage: &Storage) {
     for (listener, address) in gateway.addresses_tcp() {
         tracing::info!(%listener, %address, "serving clients of TCP routes");
     }
-    tracing::info!(address = %gateway.address(), revision = %storage.config().borrow().revision, "serving clients");
+    tracing::info!(
+        address = %gateway.address(),
+        revision = %storage.config().borrow().revision,
+        "serving clients"
+    );
 }

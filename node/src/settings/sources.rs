@@ -9,8 +9,8 @@ use toml::Value;
 
 use super::Settings;
 
-/// A setting that no longer exists. It is refused, because a node that ignored it could not renew its
-/// certificates.
+/// A setting that no longer exists. It is refused, because a node that ignored it could not renew
+/// its certificates.
 const ACME_PROXY: &str = "acme_proxy";
 const ACME_PROXY_ERROR: &str = "was replaced: write http_proxy instead";
 

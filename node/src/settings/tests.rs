@@ -197,7 +197,8 @@ fn the_file_has_sizes_with_and_without_a_unit() {
 
 #[test]
 fn errors_in_the_file_are_reported_with_all_others() {
-    let content = "colour = \"red\"\nworker = 2\nheaders_max = \"many\"\ngrace = \"soon\"\nconsole = true\n\
+    let content = "colour = \"red\"\nworker = 2\nheaders_max = \"many\"\ngrace = \"soon\"\n\
+                   console = true\n\
                    tcp = \"a=127.0.0.1:1\"\n";
     let expected = [
         "colour: there is no such field",

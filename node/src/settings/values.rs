@@ -60,10 +60,16 @@ impl Bootstrap {
 pub(super) fn data_dir() -> Parser<PathBuf> {
     path("DIR").and_then(|data| {
         let length = data.as_os_str().len();
-        match data.join(SOCKET_FILE).as_os_str().len().saturating_sub(SOCKET_PATH_BYTES_MAX) {
+        match data
+            .join(SOCKET_FILE)
+            .as_os_str()
+            .len()
+            .saturating_sub(SOCKET_PATH_BYTES_MAX)
+        {
             0 => Ok(data),
             excess => Err(format!(
-                "the path has {length} bytes, and may have {}, because the node's admin socket is in this directory",
+                "the path has {length} bytes, and may have {}, because the node's admin socket is \
+                 in this directory",
                 length - excess
             )),
         }

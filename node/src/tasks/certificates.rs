@@ -35,7 +35,8 @@ async fn warn(member: &Member) {
     }
 }
 
-/// The expiry times of the certificates. They are parsed again only after a certificate has changed.
+/// The expiry times of the certificates. They are parsed again only after a certificate has
+/// changed.
 #[derive(Default)]
 pub(crate) struct Expiries {
     parsed: Objects<Certificate>,
@@ -44,8 +45,9 @@ pub(crate) struct Expiries {
 }
 
 impl Expiries {
-    /// Returns the certificates that expire soon or have expired, with the days left. ACME certificates
-    /// are renewed in the last third of their lifetime, so they are only reported in the last sixth.
+    /// Returns the certificates that expire soon or have expired, with the days left. ACME
+    /// certificates are renewed in the last third of their lifetime, so they are only reported in
+    /// the last sixth.
     pub(crate) fn expiring(&mut self, config: &Config, now_s: u64) -> Vec<(Name, i64)> {
         if !self.parsed.ptr_eq(&config.certificates) {
             let times_s = config.certificates.iter().filter_map(|(name, entry)| {

@@ -175,8 +175,9 @@ fn report(offsets: &ClockOffsets, reported: &mut BTreeSet<NodeId>) {
             tracing::warn!(
                 %node,
                 ahead_ms,
-                "the clocks of this node and another member differ. Nodes use the time of most clocks; without such \
-                 a majority, limits and expiry dates are wrong. Synchronize the clocks, for example with NTP"
+                "the clocks of this node and another member differ. Nodes use the time of most \
+                 clocks; without such a majority, limits and expiry dates are wrong. Synchronize \
+                 the clocks, for example with NTP"
             );
         }
     }

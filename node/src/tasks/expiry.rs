@@ -15,7 +15,8 @@ use crate::cluster::{clocks::Clocks, member::Member};
 
 /// How often the leader looks for such keys and tokens.
 const INTERVAL: Duration = Duration::from_secs(3_600);
-/// How soon a new leader looks. Otherwise leaders that change within [`INTERVAL`] might never do so.
+/// How soon a new leader looks. Otherwise leaders that change within [`INTERVAL`] might never do
+/// so.
 const FIRST_DELAY: Duration = Duration::from_secs(60);
 /// How long expired keys and tokens are retained, in seconds: 30 days. Until then, `gwctl key list`
 /// shows why a client is refused.
@@ -63,7 +64,12 @@ async fn remove_keys(consensus: &Consensus, now_s: u64) {
     };
     match consensus.change(edit, TIMEOUT).await {
         Ok(_) => {
-            tracing::info!(target: "audit", author = AUTHOR, count, "removed expired API keys and revocations")
+            tracing::info!(
+                target: "audit",
+                author = AUTHOR,
+                count,
+                "removed expired API keys and revocations"
+            )
         }
         Err(error) => tracing::debug!(%error, "expired API keys and revocations are removed later"),
     }
@@ -78,7 +84,12 @@ async fn remove_tokens(consensus: &Consensus, now_s: u64) {
             .await
         {
             Ok(_) => {
-                tracing::info!(target: "audit", author = AUTHOR, id, "removed an expired admin token")
+                tracing::info!(
+                    target: "audit",
+                    author = AUTHOR,
+                    id,
+                    "removed an expired admin token"
+                )
             }
             Err(error) => return tracing::debug!(%error, "expired admin tokens are removed later"),
         }

@@ -34,7 +34,8 @@ pub(crate) async fn renew_periodically(
         let is_isolated = lease.age().is_some_and(|age| age > ISOLATED_AFTER);
         match (was_isolated, is_isolated) {
             (false, true) => tracing::warn!(
-                "no majority has answered for {} s: the served config may be old, and policies with on_partition: deny reject requests",
+                "no majority has answered for {} s: the served config may be old, and policies \
+                 with on_partition: deny reject requests",
                 ISOLATED_AFTER.as_secs()
             ),
             (true, false) => tracing::info!("a majority answers again"),

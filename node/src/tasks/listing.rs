@@ -27,8 +27,9 @@ const DUPLICATE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Another process runs with the identity of this node.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "another process already runs as node {node} at {address}. Two processes with the same identity damage the \
-     cluster, so this one stops. If its data directory is a copy, empty it and join the cluster as a new node"
+    "another process already runs as node {node} at {address}. Two processes with the same \
+     identity damage the cluster, so this one stops. If its data directory is a copy, empty it \
+     and join the cluster as a new node"
 )]
 pub(crate) struct Duplicate {
     node: NodeId,
@@ -88,7 +89,10 @@ impl Listing {
                     }
                     Err(error) => {
                         let error = format!("{error:#}");
-                        tracing::warn!(%error, "could not update this node's entry in the list of members yet");
+                        tracing::warn!(
+                            %error,
+                            "could not update this node's entry in the list of members yet"
+                        );
                         wait = RETRY_INTERVAL;
                     }
                 }

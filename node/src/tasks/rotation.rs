@@ -71,8 +71,8 @@ async fn rotate_due(
         due.create.retain(|(policy, ..)| !has_key(policy));
         due.delete.clear();
     }
-    // The revert of an open change needs the keys of deleted policies, and so do the nodes that don't
-    // serve the change yet.
+    // The revert of an open change needs the keys of deleted policies, and so do the nodes that
+    // don't serve the change yet.
     if consensus.unconfirmed().is_some() {
         due.delete.clear();
     }
@@ -116,8 +116,8 @@ pub(crate) fn needed_keys(catalog: &Catalog, ops: &[Op]) -> Vec<(Name, KeyAlgori
     needed.collect()
 }
 
-/// Waits for a config that is at least as new as `since` and has these keys. Returns its revision, or
-/// `None` after the time limit.
+/// Waits for a config that is at least as new as `since` and has these keys. Returns its revision,
+/// or `None` after the time limit.
 pub(crate) async fn wait_for_keys(
     consensus: &Consensus,
     since: Revision,

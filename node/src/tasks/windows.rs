@@ -56,7 +56,8 @@ pub(crate) async fn catch_up(
                 .copied()
                 .collect();
             members.retain(|node| *node != member.identity.node_id);
-            // An answer lacks the counts of the other running nodes, so the first one is not enough.
+            // An answer lacks the counts of the other running nodes, so the first one is not
+            // enough.
             let answers = join_all(members.iter().map(|node| ask(&member, *node))).await;
             member
                 .limits

@@ -189,7 +189,11 @@ impl Copies {
 
     fn remove_file(&self, day: Day) {
         if let Err(error) = fs::remove_file(self.folder.join(day.file_name())) {
-            tracing::warn!(%error, folder = %self.folder.display(), "can't delete old statistics of another node");
+            tracing::warn!(
+                %error,
+                folder = %self.folder.display(),
+                "can't delete old statistics of another node"
+            );
         }
     }
 
@@ -202,7 +206,11 @@ impl Copies {
         match journal::open(name.as_bytes(), &record) {
             Ok(summary) => Some(summary.to_vec()),
             Err(error) => {
-                tracing::warn!(%error, file = name, "the daily statistics of another node are damaged");
+                tracing::warn!(
+                    %error,
+                    file = name,
+                    "the daily statistics of another node are damaged"
+                );
                 self.index
                     .lock()
                     .files

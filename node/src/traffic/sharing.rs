@@ -205,7 +205,12 @@ impl Sharing<'_> {
             .await
             .context("it takes too long");
         if let Err(error) = copied.and_then(|copied| copied) {
-            tracing::info!(%from, %to, %error, "a member has not copied the newest traffic statistics");
+            tracing::info!(
+                %from,
+                %to,
+                %error,
+                "a member has not copied the newest traffic statistics"
+            );
         }
     }
 

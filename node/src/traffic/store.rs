@@ -62,7 +62,10 @@ impl Store {
         }
         let opened = Archive::open(Arc::new(SystemFiles), folder, &SERIES, bytes_max);
         let archive = opened.inspect_err(|error| {
-            tracing::warn!(%error, "can't read the stored traffic statistics; new ones are not stored");
+            tracing::warn!(
+                %error,
+                "can't read the stored traffic statistics; new ones are not stored"
+            );
         });
         Self {
             archive: archive.ok().map(Mutex::new),
@@ -125,7 +128,11 @@ impl Store {
         if let Some(mut archive) = self.archive()
             && let Err(error) = archive.append(series, time_s, &summary.encode())
         {
-            tracing::warn!(%error, series = SERIES[series].name, "can't store the traffic statistics");
+            tracing::warn!(
+                %error,
+                series = SERIES[series].name,
+                "can't store the traffic statistics"
+            );
         }
     }
 

@@ -180,8 +180,8 @@ fn find(name: &Name, context: BuildContext<'_>) -> Result<Arc<CompiledPolicy>, S
         Some(None) => Err(format!("the policy {name} is not valid")),
         Some(Some(policy)) if policy.inner().authenticator().is_some() => Ok(policy),
         _ => Err(format!(
-            "{name} has the type {kind}, which can't be in this list: name policies that check a credential, such as \
-             api-key and jwt"
+            "{name} has the type {kind}, which can't be in this list: name policies that check a \
+             credential, such as api-key and jwt"
         )),
     }
 }

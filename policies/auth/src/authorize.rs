@@ -459,8 +459,8 @@ impl Authorize {
     }
 }
 
-/// Builds the refusal, and notes its cause for the record of the request. The client learns only which
-/// scopes its token lacks (RFC 6750, section 3.1).
+/// Builds the refusal, and notes its cause for the record of the request. The client learns only
+/// which scopes its token lacks (RFC 6750, section 3.1).
 fn refuse(exchange: &mut Exchange<'_>, denial: &Denial<'_>) -> Refusal {
     exchange
         .hooks

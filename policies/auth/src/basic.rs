@@ -1,5 +1,5 @@
-//! Policy `basic`: HTTP Basic authentication (RFC 7617). The policy has its own users with passwords,
-//! or accepts the name of a consumer as user name and its API key as password.
+//! Policy `basic`: HTTP Basic authentication (RFC 7617). The policy has its own users with
+//! passwords, or accepts the name of a consumer as user name and its API key as password.
 
 #[cfg(test)]
 mod tests;
@@ -71,8 +71,8 @@ impl PolicyType for Basic {
         let identity = Arc::new(shared.compile(context.name, &mut violations));
         match (&spec.allow, &spec.users) {
             (Some(_), Some(_)) => {
-                let message = "names consumers, but a policy with users accepts no API keys: for both, write \
-                               two policies and combine them with any-of";
+                let message = "names consumers, but a policy with users accepts no API keys: for \
+                               both, write two policies and combine them with any-of";
                 violations.add("allow", message.to_owned());
             }
             (Some(allow), None) => allow.check(&mut violations),

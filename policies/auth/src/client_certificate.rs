@@ -122,7 +122,8 @@ fn check(allow: &Allow, violations: &mut Violations) {
         .filter(|text| distinguished_name::canonical(text).is_none())
     {
         let message = format!(
-            "{text:?} is not a distinguished name such as CN=api,O=Acme (RFC 4514); a comma in a value is written \\,"
+            "{text:?} is not a distinguished name such as CN=api,O=Acme (RFC 4514); a comma in a \
+             value is written \\,"
         );
         violations.add("allow.subjects", message);
     }

@@ -260,7 +260,8 @@ pub(crate) fn explain(
             if exchange.headers.contains_key(header::AUTHORIZATION) =>
         {
             format!(
-                "the request has no {what}: its `Authorization` header does not begin with `{scheme}`"
+                "the request has no {what}: its `Authorization` header does not begin with \
+                 `{scheme}`"
             )
         }
         (NotFound::Missing, _) => format!("the request has no {what} in {at}"),

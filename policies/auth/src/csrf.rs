@@ -29,12 +29,13 @@ pub(crate) fn check(sources: &[CredentialSource], exchange: &Exchange<'_>) -> Re
     if !sources.iter().any(is_forged) {
         return Ok(());
     }
-    let text = "A page of another origin has sent this request, and the route does not allow that origin to use \
-                credentials (CORS).";
+    let text = "A page of another origin has sent this request, and the route does not allow that \
+                origin to use credentials (CORS).";
     Err(Refusal::new(Code::Denied, Reason::OriginDenied, text))
 }
 
-/// True for unsafe methods (RFC 9110, section 9.2.1), WebSockets, and requests that override their method.
+/// True for unsafe methods (RFC 9110, section 9.2.1), WebSockets, and requests that override their
+/// method.
 fn can_change_state(exchange: &Exchange<'_>) -> bool {
     !exchange.method.is_safe()
         || exchange.headers.contains_key(header::SEC_WEBSOCKET_KEY)
@@ -56,7 +57,8 @@ fn is_permitted(source: &CredentialSource, exchange: &Exchange<'_>) -> bool {
         .unwrap_or_default()
     {
         OriginAccess::None => false,
-        // The preflight has forbidden the browser to add credentials, so the page has set this header itself.
+        // The preflight has forbidden the browser to add credentials, so the page has set this
+        // header itself.
         OriginAccess::WithoutCredentials => {
             *source == CredentialSource::Basic && needs_preflight(exchange)
         }
@@ -64,7 +66,8 @@ fn is_permitted(source: &CredentialSource, exchange: &Exchange<'_>) -> bool {
     }
 }
 
-/// True if browsers certainly send a request with this method and content type only after a preflight.
+/// True if browsers certainly send a request with this method and content type only after a
+/// preflight.
 fn needs_preflight(exchange: &Exchange<'_>) -> bool {
     match *exchange.method {
         Method::GET | Method::HEAD => false,

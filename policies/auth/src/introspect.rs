@@ -232,10 +232,18 @@ impl Introspect {
                 tracing::warn!(%policy, "too many requests wait for identity providers")
             }
             Some(ProviderFailure::Unreachable) => {
-                tracing::warn!(%policy, "the identity provider can't be reached; gwctl doctor shows the cause");
+                tracing::warn!(
+                    %policy,
+                    "the identity provider can't be reached; gwctl doctor shows the cause"
+                );
             }
             Some(ProviderFailure::Refused(status)) => {
-                tracing::warn!(%policy, status, "the identity provider rejects introspection requests; check the client and its secret");
+                tracing::warn!(
+                    %policy,
+                    status,
+                    "the identity provider rejects introspection requests; check the client and \
+                     its secret"
+                );
             }
         }
     }

@@ -1,6 +1,7 @@
 //! The policies for authentication and authorization.
 //!
-//! Each policy type is a module with its name. The types build on these modules, from top to bottom:
+//! Each policy type is a module with its name. The types build on these modules, from top to
+//! bottom:
 //!
 //! - `provider`: identity providers, and the thread that sends requests to them.
 //! - `token`: JSON Web Tokens and key sets.

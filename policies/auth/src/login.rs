@@ -1,6 +1,6 @@
-//! Policy `login`: people log in with a browser at an identity provider (OpenID Connect Core, section
-//! 3.1), and stay logged in by encrypted cookies. No node stores a session, so each node accepts all of
-//! them, and any node can finish a login that another one has begun.
+//! Policy `login`: people log in with a browser at an identity provider (OpenID Connect Core,
+//! section 3.1), and stay logged in by encrypted cookies. No node stores a session, so each node
+//! accepts all of them, and any node can finish a login that another one has begun.
 //!
 //! ```text
 //! browser ──► page ──► start.rs: to the provider, with the encrypted state of the login
@@ -318,8 +318,8 @@ impl Login {
         Ok(OpenSession { session, caller })
     }
 
-    /// Accepts a request with a session, if the caller may send it. `has_changed` is true if the browser
-    /// must store the session again.
+    /// Accepts a request with a session, if the caller may send it. `has_changed` is true if the
+    /// browser must store the session again.
     fn admit(
         &self,
         exchange: &mut Exchange<'_>,
@@ -388,7 +388,11 @@ impl Login {
             if !session.shorten() {
                 let policy = self.identity.name();
                 let bytes = text.len();
-                tracing::warn!(%policy, bytes, "a session is too large for cookies: choose what is stored with session.claims");
+                tracing::warn!(
+                    %policy,
+                    bytes,
+                    "a session is too large for cookies: choose what is stored with session.claims"
+                );
                 return Err(page::too_large(session, again));
             }
         }
@@ -404,15 +408,16 @@ impl Login {
         if !self.is_shadow && site::is_navigation(exchange) {
             return self.ask_to_log_in(exchange, problem);
         }
-        let text = "The request has no login session, or its session has expired. Open a page of this site to log in.";
+        let text = "The request has no login session, or its session has expired. Open a page of \
+                    this site to log in.";
         let mut refusal = Refusal::new(Code::Unauthenticated, reasons::SESSION_MISSING, text);
         // RFC 9110, section 15.5.2. Browsers show no dialog for a scheme that they don't know.
         refusal.headers.push((header::WWW_AUTHENTICATE, NO_SESSION));
         Err(refusal)
     }
 
-    /// Calls `next` with the endpoints of the provider. Waits if they are not known yet. `next` gets empty
-    /// endpoints if the provider can't be reached.
+    /// Calls `next` with the endpoints of the provider. Waits if they are not known yet. `next`
+    /// gets empty endpoints if the provider can't be reached.
     fn with_endpoints<N>(
         self: &Arc<Self>,
         exchange: &mut Exchange<'_>,

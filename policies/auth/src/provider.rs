@@ -112,8 +112,8 @@ pub(crate) struct Endpoints {
 }
 
 impl Endpoints {
-    /// Returns true if a callback with the parameter `iss` can be from this provider, whose issuer is
-    /// `issuer`. Otherwise the provider must not get the code (RFC 9207, section 2.4).
+    /// Returns true if a callback with the parameter `iss` can be from this provider, whose issuer
+    /// is `issuer`. Otherwise the provider must not get the code (RFC 9207, section 2.4).
     pub(crate) fn accepts_callback(&self, issuer: &str, iss: Option<&str>) -> bool {
         iss.map_or(!self.names_issuer, |iss| iss == issuer)
     }
@@ -339,8 +339,8 @@ impl Provider {
         self.endpoints.store(endpoints.map(Arc::new));
     }
 
-    /// Marks the end of a fetch, and wakes the requests that wait for it. `fetched_s` is the time of
-    /// the keys in seconds since the Unix epoch, or `None` if the fetch has failed.
+    /// Marks the end of a fetch, and wakes the requests that wait for it. `fetched_s` is the time
+    /// of the keys in seconds since the Unix epoch, or `None` if the fetch has failed.
     pub(crate) fn end_fetch(&self, fetched_s: Option<u64>) {
         if let Some(fetched_s) = fetched_s {
             self.fetched_s.store(fetched_s, Relaxed);

@@ -78,8 +78,8 @@ impl<'t> Token<'t> {
         Self::read_type(text, is_access_token)
     }
 
-    /// Reads a token whose type (`typ`) is accepted by `is_accepted`. Tokens without a type are always
-    /// accepted.
+    /// Reads a token whose type (`typ`) is accepted by `is_accepted`. Tokens without a type are
+    /// always accepted.
     ///
     /// # Errors
     /// Why the token must be refused.
@@ -144,8 +144,8 @@ pub(crate) fn is_refresh_or_event(claims: &Value) -> bool {
 }
 
 impl Claims {
-    /// Checks the issuer, the audience and the times (RFC 7519, section 4.1). Returns when the token
-    /// expires, in seconds since the Unix epoch.
+    /// Checks the issuer, the audience and the times (RFC 7519, section 4.1). Returns when the
+    /// token expires, in seconds since the Unix epoch.
     ///
     /// # Errors
     /// Why the token must be refused.
@@ -244,8 +244,8 @@ pub(crate) fn is_expired(expires_s: u64, now_s: u64) -> bool {
 }
 
 /// True for the types of access tokens (RFC 9068, section 4). The prefix `application/` can be left
-/// out (RFC 7515, section 4.1.9). Other tokens of the same provider, such as logout tokens, must not
-/// pass for access tokens.
+/// out (RFC 7515, section 4.1.9). Other tokens of the same provider, such as logout tokens, must
+/// not pass for access tokens.
 pub(crate) fn is_access_token(media_type: &str) -> bool {
     let lower = media_type.to_ascii_lowercase();
     matches!(

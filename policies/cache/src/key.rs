@@ -110,8 +110,8 @@ pub(crate) fn key(exchange: &Exchange<'_>, version: u64, owners: &[Owner]) -> Op
     Some(key)
 }
 
-/// Returns the request headers with credentials and identities: those that the policies of the route
-/// declare, and those that they have changed without a declaration.
+/// Returns the request headers with credentials and identities: those that the policies of the
+/// route declare, and those that they have changed without a declaration.
 pub(crate) fn identity_headers(exchange: &Exchange<'_>) -> SmallVec<[HeaderName; 4]> {
     let changes = exchange.hooks.notes.get::<PersonalChanges>();
     let mut names = changes.map_or_else(SmallVec::new, |changes| {
@@ -127,8 +127,9 @@ pub(crate) fn identity_headers(exchange: &Exchange<'_>) -> SmallVec<[HeaderName;
     names
 }
 
-/// Appends everything about the caller that shapes the response. One consumer can stand for many people, and
-/// the gateway may name each of them to the target. `dependence` is that of the rest of the route.
+/// Appends everything about the caller that shapes the response. One consumer can stand for many
+/// people, and the gateway may name each of them to the target. `dependence` is that of the rest of
+/// the route.
 pub(crate) fn write_identity(
     exchange: &Exchange<'_>,
     owners: &[Owner],
@@ -260,8 +261,8 @@ fn write_headers(headers: &HeaderMap, is_wanted: impl Fn(&HeaderName) -> bool, k
     write(b"", key);
 }
 
-/// Writes `host` and `proto` of `Forwarded` (RFC 7239), but not the addresses of clients. Targets read the
-/// first or the last element, so the positions count too.
+/// Writes `host` and `proto` of `Forwarded` (RFC 7239), but not the addresses of clients. Targets
+/// read the first or the last element, so the positions count too.
 fn write_forwarded(headers: &HeaderMap, key: &mut KeyBytes) {
     let lines = || {
         headers
@@ -289,8 +290,8 @@ fn write_forwarded(headers: &HeaderMap, key: &mut KeyBytes) {
     write(b"", key);
 }
 
-/// True if a pair of `Forwarded` can change the host or scheme that a target reads. Some targets search
-/// for `host=` anywhere, and an open quote can hide the pairs after it.
+/// True if a pair of `Forwarded` can change the host or scheme that a target reads. Some targets
+/// search for `host=` anywhere, and an open quote can hide the pairs after it.
 fn affects_url(pair: &[u8]) -> bool {
     let has = |word: &[u8]| {
         pair.windows(word.len())

@@ -118,8 +118,8 @@ impl NodeCache {
         self.store.update(key, |page| page?.without(entry));
     }
 
-    /// Remembers why a response can't be stored, unless other responses for its URL are still in use.
-    /// `is_for_all` is true if the reason does not depend on the request.
+    /// Remembers why a response can't be stored, unless other responses for its URL are still in
+    /// use. `is_for_all` is true if the reason does not depend on the request.
     pub(crate) fn record_unstorable(
         &self,
         key: &[u8],

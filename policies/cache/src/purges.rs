@@ -34,14 +34,14 @@ impl Mark {
         Self::new(b'r', &[name])
     }
 
-    /// A page with all its variants and queries, over HTTP and HTTPS. `host` is in lower case without a
-    /// port, and `path` is normalized.
+    /// A page with all its variants and queries, over HTTP and HTTPS. `host` is in lower case
+    /// without a port, and `path` is normalized.
     pub(crate) fn url(host: &str, path: &str) -> Self {
         Self::new(b'u', &[host, &path::equivalent(path)])
     }
 
-    /// All pages of a host whose path begins with this one, which ends with a slash. Returns `None` if it
-    /// has too many segments.
+    /// All pages of a host whose path begins with this one, which ends with a slash. Returns `None`
+    /// if it has too many segments.
     pub(crate) fn prefix(host: &str, path: &str) -> Option<Self> {
         let slashes = path.bytes().filter(|byte| *byte == b'/').count();
         (slashes <= SEGMENTS_MAX).then(|| Self::new(b'p', &[host, path]))

@@ -60,7 +60,8 @@ struct Outbox {
 }
 
 impl DuplexStream {
-    /// Prepares a stream to an upstream with `protocol: http2`. `head` is as for [`Outbound::send`].
+    /// Prepares a stream to an upstream with `protocol: http2`. `head` is as for
+    /// [`Outbound::send`].
     pub(crate) fn new(outbound: &dyn Outbound, upstream: &Name, head: Request<()>) -> Self {
         let outbox = Rc::<RefCell<Outbox>>::default();
         let body = OutboxBody {

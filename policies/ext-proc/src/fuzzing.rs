@@ -12,8 +12,8 @@ use crate::{
     spec::Mode,
 };
 
-/// Reads the answers to the headers and the bodies of one exchange, in chunks of this size. Returns the
-/// headers that each valid answer sets.
+/// Reads the answers to the headers and the bodies of one exchange, in chunks of this size. Returns
+/// the headers that each valid answer sets.
 #[must_use]
 pub fn read_answers(stream: &[u8], chunk_bytes: usize) -> Vec<HeaderMap> {
     let mut answers = Vec::new();

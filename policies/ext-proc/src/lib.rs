@@ -1,5 +1,5 @@
-//! The policy type `ext-proc`: an external processor checks and changes requests and responses, with
-//! the gRPC protocol of Envoy. The crate uses only the public policy interface.
+//! The policy type `ext-proc`: an external processor checks and changes requests and responses,
+//! with the gRPC protocol of Envoy. The crate uses only the public policy interface.
 //!
 //! A module uses only the modules below it in this table.
 //!

@@ -47,8 +47,8 @@ pub(crate) enum Fault {
 const UNSUPPORTED_MODE: Fault = Fault::Processor("the mode is not supported");
 const WRONG_ANSWER: Fault = Fault::Processor("the answer does not fit the message");
 
-/// Creates the messages of one stream, and matches the answers with them. Each direction has its own
-/// order, because a response can begin while the request is still streamed.
+/// Creates the messages of one stream, and matches the answers with them. Each direction has its
+/// own order, because a response can begin while the request is still streamed.
 #[derive(Debug)]
 pub(crate) struct Conversation {
     modes: [Mode; 2],
@@ -142,7 +142,8 @@ impl Conversation {
         framing::encode(&message)
     }
 
-    /// Reads a message of the processor. Returns the response if the processor answers the client itself.
+    /// Reads a message of the processor. Returns the response if the processor answers the client
+    /// itself.
     pub(crate) fn receive(&mut self, message: Bytes) -> Result<Option<Immediate>, Fault> {
         let message = ProcessingResponse::decode(message)
             .map_err(|_| Fault::Processor("the answer is not valid"))?;

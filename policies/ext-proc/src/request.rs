@@ -187,7 +187,8 @@ fn replace_body(exchange: &mut Exchange<'_>, body: Bytes) -> Result<(), Refusal>
     Ok(())
 }
 
-/// Lets the request continue. `is_streamed` is true if a filter still sends its body to the processor.
+/// Lets the request continue. `is_streamed` is true if a filter still sends its body to the
+/// processor.
 fn pass(session: &Session, exchange: &mut Exchange<'_>, is_streamed: bool) -> Verdict {
     session.pass_request();
     let gets_response = session.mode(Direction::Response) != Mode::None;

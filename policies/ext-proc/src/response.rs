@@ -25,8 +25,8 @@ use crate::{
     spec::Mode,
 };
 
-/// Handles one phase of the response. A buffered body has its own hook, because the answer to the headers
-/// decides whether the body is read.
+/// Handles one phase of the response. A buffered body has its own hook, because the answer to the
+/// headers decides whether the body is read.
 #[derive(Debug)]
 struct ProcessResponse {
     session: Session,
@@ -43,7 +43,8 @@ pub(crate) fn add_hooks(session: &Session, exchange: &mut Exchange<'_>) {
         session.mode(Direction::Response),
         Mode::Buffered | Mode::Streamed
     ) {
-        // A client must not hide the body from the processor. A later cache would serve a range too.
+        // A client must not hide the body from the processor. A later cache would serve a range
+        // too.
         exchange.headers.remove(header::ACCEPT_ENCODING);
         remove_byte_range(exchange.headers);
     }
@@ -204,8 +205,8 @@ impl ResponseHook for ProcessResponse {
     }
 }
 
-/// True if an answer may make a response personal. With a `Cache-Control` of its own, the processor says
-/// who may store the response, but a cookie is never shared.
+/// True if an answer may make a response personal. With a `Cache-Control` of its own, the processor
+/// says who may store the response, but a cookie is never shared.
 fn is_personal(changes: &Changes, mode: Mode) -> bool {
     let sets = |name: HeaderName| changes.set.iter().any(|line| line.name == name);
     // The headers leave before a streamed body is changed.

@@ -33,8 +33,8 @@ use crate::{
 const ANSWER_EXTRA_BYTES: usize = 1024 * 1024;
 /// The memory that a message about a body needs besides the body.
 pub(crate) const MESSAGE_OVERHEAD_BYTES: usize = 256;
-/// The maximum size of a `streamed` part. A body from the cache is one chunk, but gRPC servers limit
-/// messages.
+/// The maximum size of a `streamed` part. A body from the cache is one chunk, but gRPC servers
+/// limit messages.
 pub(crate) const PART_BYTES_MAX: usize = 64 * 1024;
 const GRPC_STATUS: &str = "grpc-status";
 
@@ -70,7 +70,8 @@ impl Stop {
     }
 }
 
-/// A handle to the stream, which both directions share. Dropping the last handle cancels the stream.
+/// A handle to the stream, which both directions share. Dropping the last handle cancels the
+/// stream.
 #[derive(Clone)]
 pub(crate) struct Session {
     pub(crate) processor: Arc<Processor>,
@@ -163,8 +164,9 @@ impl Session {
         }
     }
 
-    /// Returns the mode for a body of this length. A `streamed` body that fits into one part is buffered, so
-    /// that the answer can still change the headers. Envoy does this with a body that has arrived completely.
+    /// Returns the mode for a body of this length. A `streamed` body that fits into one part is
+    /// buffered, so that the answer can still change the headers. Envoy does this with a body that
+    /// has arrived completely.
     pub(crate) fn choose_body_mode(&self, direction: Direction, length: Option<u64>) -> Mode {
         let bytes_max = PART_BYTES_MAX.min(self.processor.bytes_max) as u64;
         if self.mode(direction) == Mode::Streamed
@@ -216,8 +218,8 @@ impl Session {
         std::future::poll_fn(|cx| self.poll_answer(direction, cx)).await
     }
 
-    /// Returns the next answer in this direction. If the exchange continues without the processor, the
-    /// answer has no changes.
+    /// Returns the next answer in this direction. If the exchange continues without the processor,
+    /// the answer has no changes.
     pub(crate) fn poll_answer(
         &self,
         direction: Direction,
@@ -233,7 +235,8 @@ impl Session {
             let answer = state.conversation.take_answer(direction);
             if answer.is_some() || state.stream.is_none() {
                 state.timers[index] = None;
-                // Otherwise the next answer or the end of the stream would wake a task that does not wait.
+                // Otherwise the next answer or the end of the stream would wake a task that does
+                // not wait.
                 state.wakers.0[index].take();
                 return Poll::Ready(Ok(answer.unwrap_or_default()));
             }
@@ -343,10 +346,16 @@ impl State {
     fn fail(&mut self, processor: &Processor, fault: Fault) {
         self.stream = None;
         self.stop = match fault {
-            // Also with `open`. Otherwise clients could bypass the processor by using up the memory.
+            // Also with `open`. Otherwise clients could bypass the processor by using up the
+            // memory.
             Fault::NoMemory => Some(Stop::unavailable(Reason::Overloaded)),
             Fault::Processor(cause) => {
-                tracing::debug!(target: DIAGNOSTIC, policy = %processor.name, error = cause, "an external processor has failed");
+                tracing::debug!(
+                    target: DIAGNOSTIC,
+                    policy = %processor.name,
+                    error = cause,
+                    "an external processor has failed"
+                );
                 processor.stats.count_reason(reasons::PROCESSOR_FAILED);
                 (processor.on_failure == OnFailure::Closed)
                     .then(|| Stop::unavailable(reasons::PROCESSOR_FAILED))

@@ -165,10 +165,12 @@ impl Policy for Compress {
     }
 }
 
-/// The end of an ETag that was strong before the body was compressed. The proxy removes it from `If-Match`.
+/// The end of an ETag that was strong before the body was compressed. The proxy removes it from
+/// `If-Match`.
 const ETAG_END: &str = ";compressed\"";
 
-/// Restores the target's ETags in `If-None-Match`. Returns `true` if it had any of a compressed response.
+/// Restores the target's ETags in `If-None-Match`. Returns `true` if it had any of a compressed
+/// response.
 fn restore_etags(request: &mut HeaderMap) -> bool {
     let is_marked = |line: &HeaderValue| line.to_str().is_ok_and(|line| line.contains(ETAG_END));
     let has_any = request.get_all(header::IF_NONE_MATCH).iter().any(is_marked);

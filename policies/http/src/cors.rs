@@ -151,7 +151,8 @@ impl PolicyType for Cors {
         let mut violations = Violations::default();
         let origins = Origins::compile(&spec.origins, "origins", &mut violations);
         if origins.any && spec.credentials {
-            let message = "would permit every web page to act as the visiting user: list the origins that may use credentials";
+            let message = "would permit every web page to act as the visiting user: list the \
+                           origins that may use credentials";
             violations.add("credentials", message.to_owned());
         }
         let is_method = |text: &str| Method::from_bytes(text.as_bytes()).is_ok();
@@ -215,8 +216,9 @@ impl PolicyType for Cors {
 
     fn review(spec: &Spec, review: &mut Review) {
         if spec.headers.is_none() && !spec.names_its_origins() {
-            let message = "browsers will block requests with JSON, because `*`, `null` and regexes in `origins` \
-                           allow no headers by default: write `headers: [content-type]`, or `headers: []`";
+            let message = "browsers will block requests with JSON, because `*`, `null` and \
+                           regexes in `origins` allow no headers by default: write `headers: \
+                           [content-type]`, or `headers: []`";
             review.warn("headers", message);
         }
 
@@ -375,7 +377,8 @@ impl ResponseHook for AddCorsHeaders {
         if settings.credentials {
             headers.insert(header::ACCESS_CONTROL_ALLOW_CREDENTIALS, TRUE);
         }
-        // Browsers ignore this header in a preflight, but the Gateway API's conformance tests expect it.
+        // Browsers ignore this header in a preflight, but the Gateway API's conformance tests
+        // expect it.
         if let Some(names) = &settings.expose {
             headers.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, names.clone());
         }

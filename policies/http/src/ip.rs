@@ -77,8 +77,9 @@ impl PolicyType for Ip {
         for allowed in &allow {
             if let Some(denied) = deny.iter().find(|denied| denied.is_wider_than(allowed)) {
                 let message = format!(
-                    "{allowed} has no effect, because {denied} in `deny` wins: remove one of them. \
-                     `allow` alone refuses all other addresses. To block these clients, deny exactly {allowed}"
+                    "{allowed} has no effect, because {denied} in `deny` wins: remove one of \
+                     them. `allow` alone refuses all other addresses. To block these clients, \
+                     deny exactly {allowed}"
                 );
                 review.refuse("allow", message);
             }

@@ -1,5 +1,5 @@
-//! Policies `rate-limit` and `quota`: limit the requests or LLM tokens in a time window or a calendar
-//! period. All nodes count together. Further requests are refused with 429.
+//! Policies `rate-limit` and `quota`: limit the requests or LLM tokens in a time window or a
+//! calendar period. All nodes count together. Further requests are refused with 429.
 //!
 //! The crate `limits` has the counters. This module selects the counters and limits of a request,
 //! and reports them to clients.

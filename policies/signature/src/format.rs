@@ -160,7 +160,8 @@ fn parse_time(text: &str) -> Result<u64, Reason> {
         .ok_or(reasons::MALFORMED)
 }
 
-/// Decodes the signatures, and skips any value that can't be an HMAC-SHA256. At least one must remain.
+/// Decodes the signatures, and skips any value that can't be an HMAC-SHA256. At least one must
+/// remain.
 fn decode_tags<'t>(
     texts: impl Iterator<Item = &'t str>,
     encoding: &Encoding,

@@ -100,12 +100,17 @@ fn load_key(format: Format, name: &Name, context: BuildContext<'_>) -> Result<hm
             "there is no secret {name}: store it with `gwctl secret set {name}`"
         ));
     };
-    format.key(&secret.spec.value.0).ok_or_else(|| match format {
-        Format::Github | Format::Stripe => format!("the secret {name} is empty"),
-        Format::StandardWebhooks => {
-            format!("the secret {name} must be `whsec_` and a key in base64: store it as the sender shows it")
-        }
-    })
+    format
+        .key(&secret.spec.value.0)
+        .ok_or_else(|| match format {
+            Format::Github | Format::Stripe => format!("the secret {name} is empty"),
+            Format::StandardWebhooks => {
+                format!(
+                    "the secret {name} must be `whsec_` and a key in base64: store it as the \
+                     sender shows it"
+                )
+            }
+        })
 }
 
 impl Policy for Signature {

@@ -9,8 +9,8 @@ use policy::{BuildContext, Violations, support::unpack};
 pub(crate) type Files = BTreeMap<String, String>;
 
 /// What to do about operations that are not supported.
-pub(crate) const ADVICE: &str = "some operations are not supported: correct them, or leave them out with \
-    `gwctl schema set --skip-unsupported`";
+pub(crate) const ADVICE: &str = "some operations are not supported: correct them, or leave them \
+    out with `gwctl schema set --skip-unsupported`";
 
 /// Compiles the description that a policy names in its field `schema`, and reports its problems
 /// there. Returns `None` if it has problems, or if it is missing, which is reported elsewhere.

@@ -47,8 +47,8 @@ pub(crate) struct Spec {
     #[serde(default)]
     #[schemars(extend("x-text" = "plain"))]
     base: String,
-    /// Also pass gRPC calls on, for the methods whose JSON paths all belong to the same route. Other
-    /// policies don't see the JSON form of these calls.
+    /// Also pass gRPC calls on, for the methods whose JSON paths all belong to the same route.
+    /// Other policies don't see the JSON form of these calls.
     #[serde(default)]
     grpc: bool,
     /// What happens to query parameters that the method lacks: `refuse` the request, or `ignore`
@@ -176,7 +176,8 @@ impl PolicyType for Transcode {
     }
 }
 
-/// Returns the `.proto` files with their names. A folder may have other files too, such as `buf.yaml`.
+/// Returns the `.proto` files with their names. A folder may have other files too, such as
+/// `buf.yaml`.
 fn sources(files: &Files) -> Vec<(&str, &str)> {
     let protos = files.iter().filter(|(name, _)| name.ends_with(".proto"));
     protos
@@ -282,13 +283,17 @@ impl Transcode {
         let bytes_max = self.bytes_max;
         let limits = Limits::for_request(bytes_max, exchange.memory);
         move |waiter: Option<&Waiter>| {
-            let body = encoding.decode(body.clone(), bytes_max).map_err(|error| match error {
+            let body =
+                encoding.decode(body.clone(), bytes_max).map_err(|error| {
+                    match error {
                 DecodeError::Larger => Refusal::body_too_large(bytes_max as u64),
                 DecodeError::Invalid => invalid(
-                    "The body can't be decoded: its Content-Encoding or charset is wrong or not supported."
+                    "The body can't be decoded: its Content-Encoding or charset is wrong or not \
+                     supported."
                         .to_owned(),
                 ),
-            })?;
+            }
+                })?;
             // Budget for two copies: the decoded body, and an unescaped string.
             let converted = limits.run(waiter, 2 * body.len(), |budget| {
                 call.request(&query, &content_type, &body, options, budget)

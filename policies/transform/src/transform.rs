@@ -227,9 +227,15 @@ impl Transform {
             Ok(changes) => return self.apply(exchange, changes),
             Err(error) => error,
         };
-        tracing::debug!(target: DIAGNOSTIC, policy = %self.name, %error, "a request can't be transformed");
+        tracing::debug!(
+            target: DIAGNOSTIC,
+            policy = %self.name,
+            %error,
+            "a request can't be transformed"
+        );
         if let Some(mapping) = self.request.as_ref().filter(|_| self.is_shadow) {
-            // The request passes. A client must not escape the removals or the change of the response.
+            // The request passes. A client must not escape the removals or the change of the
+            // response.
             self.apply(exchange, mapping.removals())?;
         }
         Err(refusal(error))
@@ -299,7 +305,8 @@ impl Transform {
             exchange.headers.insert(header::ACCEPT, ACCEPT_CONVERTIBLE);
         }
         if *exchange.method == Method::HEAD && (mapping.head_needs_body || self.soap.is_some()) {
-            // HEAD must get the status and the headers of GET (RFC 9110, section 9.3.2). The server omits the body.
+            // HEAD must get the status and the headers of GET (RFC 9110, section 9.3.2). The server
+            // omits the body.
             exchange.new_method.get_or_insert(Method::GET);
         }
         let method = exchange
@@ -339,7 +346,8 @@ fn refusal(error: MappingError) -> Refusal {
             invalid("The request lacks a value that is needed, or has a wrong one.")
         }
         MappingError::TooMuchWork | MappingError::LargeResult => {
-            let text = "This body needs more time or memory than `max` of the policy allows. Send a smaller one.";
+            let text = "This body needs more time or memory than `max` of the policy allows. Send \
+                        a smaller one.";
             invalid(text).with_status(StatusCode::PAYLOAD_TOO_LARGE)
         }
     }

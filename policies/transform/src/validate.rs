@@ -36,8 +36,8 @@ use crate::{
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Spec {
-    /// The description, which `gwctl schema set` has stored: an OpenAPI document, or a JSON Schema for all
-    /// bodies.
+    /// The description, which `gwctl schema set` has stored: an OpenAPI document, or a JSON Schema
+    /// for all bodies.
     schema: Name,
     /// The path before the paths of the description, such as `/v1`. The default is the path in
     /// `servers` of the operation, its path, or the document.
@@ -145,7 +145,8 @@ impl Policy for Validate {
             return self.finish(exchange, None, Err(unknown_operation()));
         };
         if operation.is_left_out() {
-            let text = "This operation is left out of the description of this API, because it can't be checked.";
+            let text = "This operation is left out of the description of this API, because it \
+                        can't be checked.";
             return self.finish(
                 exchange,
                 None,
@@ -204,8 +205,8 @@ impl Policy for Validate {
     }
 }
 
-/// Removes the headers, trailers and cookies that a target can confuse with parameters of the operation.
-/// A refusal would lock out browsers, which also send the cookies of other applications.
+/// Removes the headers, trailers and cookies that a target can confuse with parameters of the
+/// operation. A refusal would lock out browsers, which also send the cookies of other applications.
 fn remove_lookalikes(exchange: &mut Exchange<'_>, operation: &Operation) {
     let headers: Vec<HeaderName> = operation
         .header_names()
@@ -216,8 +217,9 @@ fn remove_lookalikes(exchange: &mut Exchange<'_>, operation: &Operation) {
     credential_source::remove_cookie_lookalikes(exchange.headers, &cookies);
 }
 
-/// Returns the headers to check. The document describes the request that clients send, so the client's values
-/// count, even if the gateway has removed or replaced them. A header that only the gateway sets counts too.
+/// Returns the headers to check. The document describes the request that clients send, so the
+/// client's values count, even if the gateway has removed or replaced them. A header that only the
+/// gateway sets counts too.
 fn headers_as_sent<'e>(exchange: &'e Exchange<'_>, operation: &Operation) -> Cow<'e, HeaderMap> {
     let mut headers = Cow::Borrowed(&*exchange.headers);
     let Some(received) = exchange.received else {
@@ -321,7 +323,8 @@ impl Validate {
             Err(DecodeError::Invalid) => Err(Refusal::new(
                 Code::Invalid,
                 reasons::CONTRACT_BROKEN,
-                "The body can't be decoded: its Content-Encoding or charset is wrong or not supported.",
+                "The body can't be decoded: its Content-Encoding or charset is wrong or not \
+                 supported.",
             )),
         };
         if !is_long && let Some(outcome) = budget::try_here(exchange.memory, &check) {

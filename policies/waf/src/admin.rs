@@ -65,8 +65,8 @@ async fn explain(call: Call<ExplainAttack>) -> Result<AttackReports, Failure> {
     answers.retain(|_, reports| !reports.is_empty());
     if answers.is_empty() {
         let mut detail = format!(
-            "no firewall has found anything in the request {request_id}, or it is too old: each node keeps the last \
-             10,000 findings"
+            "no firewall has found anything in the request {request_id}, or it is too old: each \
+             node keeps the last 10,000 findings"
         );
         for id in silent {
             let node = call.cluster.name_of(id);

@@ -237,7 +237,8 @@ impl Waf {
         refusal.map_or(Ok(Verdict::Pass), Err)
     }
 
-    /// Logs the findings of a complete inspection. Returns the refusal, unless the request is harmless.
+    /// Logs the findings of a complete inspection. Returns the refusal, unless the request is
+    /// harmless.
     fn conclude(
         &self,
         inspection: &Inspection,
@@ -315,8 +316,8 @@ fn refusal(obstacle: Obstacle) -> Refusal {
     }
 }
 
-/// Adds the first rule and the score to the access log. If a route has several firewalls, the line has
-/// the highest score.
+/// Adds the first rule and the score to the access log. If a route has several firewalls, the line
+/// has the highest score.
 fn add_log_fields(exchange: &mut Exchange<'_>, score: u32, findings: &[ReportedFinding]) {
     let fields = &mut exchange.hooks.log_fields;
     if let Some(first) = findings.first()

@@ -22,8 +22,8 @@ pub(crate) struct Spec {
     /// requests. The default is `1`.
     #[schemars(range(min = 1, max = PARANOIA_MAX))]
     pub(super) paranoia: Option<u8>,
-    /// Also look for leaks in responses, with the rules of the rule set. Responses with text are then held
-    /// back until they are complete.
+    /// Also look for leaks in responses, with the rules of the rule set. Responses with text are
+    /// then held back until they are complete.
     #[serde(default)]
     pub(super) responses: bool,
     /// The score from which requests are refused. A critical finding has 5.
@@ -60,8 +60,8 @@ struct ExceptionSpec {
     /// A tag of the rules, instead of their ids.
     #[schemars(extend("x-text" = "plain"))]
     tag: Option<String>,
-    /// The value, as in ModSecurity: `ARGS:comment`, or `REQUEST_COOKIES:/^pref_/` with a pattern for its
-    /// name. Without it, the rules ignore the request.
+    /// The value, as in ModSecurity: `ARGS:comment`, or `REQUEST_COOKIES:/^pref_/` with a pattern
+    /// for its name. Without it, the rules ignore the request.
     #[schemars(extend("x-text" = "plain"))]
     target: Option<String>,
 }

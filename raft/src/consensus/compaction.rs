@@ -39,8 +39,8 @@ impl Consensus {
     }
 }
 
-/// The index below which the leader sends no entries, because its snapshot is smaller. openraft does
-/// not purge entries that it is sending, so a slow follower would let the leader's log grow.
+/// The index below which the leader sends no entries, because its snapshot is smaller. openraft
+/// does not purge entries that it is sending, so a slow follower would let the leader's log grow.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Cutoff(Arc<AtomicU64>);
 

@@ -74,8 +74,8 @@ pub struct Edit {
     pub action: Option<Action>,
     /// The change is reverted after this time, unless somebody confirms it.
     pub confirm_within: Option<Duration>,
-    /// The change stays open until [`Consensus::end_guard`](crate::Consensus::end_guard) or a person
-    /// ends it. If the guard has a first node, that node must have checked the change.
+    /// The change stays open until [`Consensus::end_guard`](crate::Consensus::end_guard) or a
+    /// person ends it. If the guard has a first node, that node must have checked the change.
     pub guard: Option<Guard>,
     /// The unconfirmed revision that the edit reverts. The edit fails if that revision is no longer
     /// awaiting confirmation.
@@ -115,7 +115,8 @@ impl Edit {
         change: &Change,
     ) -> Result<Config, Vec<Violation>> {
         // This restores the objects that were served before, even if the checks have become
-        // stricter since they were stored. No edit in the meantime can have made the revert invalid.
+        // stricter since they were stored. No edit in the meantime can have made the revert
+        // invalid.
         if self.reverts_unconfirmed.is_some() {
             return Ok(config.with_ops(&change.ops));
         }

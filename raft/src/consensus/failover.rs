@@ -150,7 +150,10 @@ async fn stand_if_best(consensus: &Consensus, contact: &Contact) {
     };
     let raft = &consensus.inner.raft;
     if candidate == consensus.identity().node_id && raft.runtime_config().is_elect_enabled() {
-        tracing::info!(leader = %contact.leader(), "a majority has lost the leader: standing for election");
+        tracing::info!(
+            leader = %contact.leader(),
+            "a majority has lost the leader: standing for election"
+        );
         // Voters ignore the leader's lease for a transfer. That is safe, because no read relies on
         // the lease. openraft ignores the request if the vote has changed.
         drop(
@@ -262,8 +265,8 @@ async fn leader_state(consensus: &Consensus, of: NodeId) -> Result<LeaderState, 
 }
 
 impl Consensus {
-    /// Answers a probe or a poll of `caller`. The answer comes from Raft's own task, so a node whose
-    /// Raft hangs gives none.
+    /// Answers a probe or a poll of `caller`. The answer comes from Raft's own task, so a node
+    /// whose Raft hangs gives none.
     pub(super) async fn leader_state(&self, caller: NodeId) -> Result<LeaderState, Status> {
         // `with_raft_state` would log an error for each caller that has given up.
         let (sender, state) = oneshot::channel();
@@ -272,7 +275,8 @@ impl Consensus {
         });
         reading.await.map_err(stopped)?;
         let (vote, last) = state.await.map_err(stopped)?;
-        // A node whose disk has a fault reports no log, so that it is the last choice as a candidate.
+        // A node whose disk has a fault reports no log, so that it is the last choice as a
+        // candidate.
         let last = last.filter(|_| !self.is_faulty(self.identity().node_id));
         let contact = self
             .inner

@@ -109,8 +109,8 @@ pub(super) struct LeaderClient {
 }
 
 impl Consensus {
-    /// Prepares a call to `leader` that may take `timeout`. A node that has just joined may not know
-    /// the leader's address yet. Then nothing was sent.
+    /// Prepares a call to `leader` that may take `timeout`. A node that has just joined may not
+    /// know the leader's address yet. Then nothing was sent.
     pub(super) fn forward_to(
         &self,
         leader: NodeId,

@@ -309,9 +309,9 @@ impl Consensus {
             self.inner.raft.runtime_config().elect(false);
             tracing::error!(
                 index = lost.index,
-                "this node has lost log entries that it had acknowledged: its data directory was rolled back. \
-                 The leader sends them again. Never start a node from an old copy or snapshot of its disk, \
-                 because the cluster can lose changes that way"
+                "this node has lost log entries that it had acknowledged: its data directory was \
+                 rolled back. The leader sends them again. Never start a node from an old copy or \
+                 snapshot of its disk, because the cluster can lose changes that way"
             );
         }
     }

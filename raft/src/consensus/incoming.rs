@@ -83,8 +83,8 @@ fn check_size(bytes: u64, free: u64) -> Result<(), Status> {
         format!("a snapshot may have at most 4 GiB; this one has {bytes} bytes")
     } else if bytes > free / FREE_SPACE_DIVISOR {
         format!(
-            "a snapshot of {bytes} bytes needs {} bytes of free disk space on the node that receives it; that \
-             node has {free}",
+            "a snapshot of {bytes} bytes needs {} bytes of free disk space on the node that \
+             receives it; that node has {free}",
             bytes * FREE_SPACE_DIVISOR
         )
     } else {

@@ -151,8 +151,8 @@ mod tests {
         levels.set(NodeId(2), 1);
         assert_eq!(
             refusal(&levels, &cluster),
-            "this change needs version 7.2.0 on every node: upgrade node n2; start or remove node n3, \
-             whose version is not known"
+            "this change needs version 7.2.0 on every node: upgrade node n2; start or remove node \
+             n3, whose version is not known"
         );
         levels.set(NodeId(2), 2);
         levels.set(NodeId(3), 2);

@@ -4,8 +4,8 @@
 //! Until it has received the newest log, it trusts the majority of the members that it knows.
 //! Otherwise a removed node could contact it first and act as its leader.
 //!
-//! Its list of voters may be outdated too. So a node asks all members at its start, and while any of
-//! them knows of other members. Otherwise it asks the voters (docs/adr/0140).
+//! Its list of voters may be outdated too. So a node asks all members at its start, and while any
+//! of them knows of other members. Otherwise it asks the voters (docs/adr/0140).
 
 use std::time::Duration;
 
@@ -76,8 +76,8 @@ pub(crate) async fn repeat(consensus: Consensus) {
         let is_removed = consensus.inner.directory.is_removed_itself();
         if is_removed && !was_removed {
             tracing::error!(
-                "the other members say that this node was removed from the cluster. Confirm this with \
-                 `gwctl cluster status` on another node. {REJOIN_ADVICE}"
+                "the other members say that this node was removed from the cluster. Confirm this \
+                 with `gwctl cluster status` on another node. {REJOIN_ADVICE}"
             );
         }
         was_removed = is_removed;
@@ -165,7 +165,8 @@ async fn ask_these(consensus: &Consensus, mut asked: Vec<NodeId>) -> ProbeResult
     let began = Instant::now();
     let mut round_trip = Duration::ZERO;
     loop {
-        // Quick followers don't end the wait for the voters, nor removed voters that for the others.
+        // Quick followers don't end the wait for the voters, nor removed voters that for the
+        // others.
         let has_majority = status.has_majority(|id| id == me.node_id || answered.contains(&id))
             && 2 * answered.len() >= asked.len();
         let wait = if has_majority {

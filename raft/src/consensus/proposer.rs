@@ -218,8 +218,8 @@ impl Worker {
                     () = stop.cancelled() => return,
                     received = queue.recv_many(&mut jobs, BATCH_MAX) => if received == 0 { return },
                 }
-                // A caller whose time ends while its job is claimed must report an unknown outcome. So
-                // a node that can't propose claims nothing.
+                // A caller whose time ends while its job is claimed must report an unknown outcome.
+                // So a node that can't propose claims nothing.
                 let is_ready = self.is_ready();
                 jobs.retain(|job: &Job| is_ready && claim(&job.claimed));
             }

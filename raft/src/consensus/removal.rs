@@ -206,8 +206,8 @@ async fn wait_for_majority_without(
             let silent: Vec<String> = silent.iter().map(|id| cluster.name_of(*id)).collect();
             let name = cluster.name_of(node);
             let reason = format!(
-                "without node {name}, the cluster would have no quorum. First start or remove the nodes that don't \
-                 answer or can't store changes: {}",
+                "without node {name}, the cluster would have no quorum. First start or remove the \
+                 nodes that don't answer or can't store changes: {}",
                 silent.join(", ")
             );
             return Err(Error::Refused {

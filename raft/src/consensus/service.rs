@@ -65,7 +65,8 @@ pub(crate) fn check(
     } = consensus.identity();
     if header.cluster_id != *cluster_id || header.epoch != *epoch {
         return Err(Status::failed_precondition(format!(
-            "this node belongs to cluster {cluster_id}, epoch {epoch}; the request is for {}, epoch {}",
+            "this node belongs to cluster {cluster_id}, epoch {epoch}; the request is for {}, \
+             epoch {}",
             header.cluster_id, header.epoch
         )));
     }
@@ -77,7 +78,8 @@ pub(crate) fn check(
     }
     if !(PROTOCOL_MIN..=PROTOCOL_MAX).contains(&header.protocol) {
         return Err(Status::failed_precondition(format!(
-            "this node speaks protocol versions {PROTOCOL_MIN} to {PROTOCOL_MAX}; the request uses {}",
+            "this node speaks protocol versions {PROTOCOL_MIN} to {PROTOCOL_MAX}; the request \
+             uses {}",
             header.protocol
         )));
     }

@@ -1,5 +1,5 @@
-//! The open change on the leader: which edits it allows, the verdict of its guard, and its revert if
-//! nobody confirms it in time.
+//! The open change on the leader: which edits it allows, the verdict of its guard, and its revert
+//! if nobody confirms it in time.
 
 use std::{cell::LazyCell, ops::Deref, time::Duration};
 
@@ -73,8 +73,8 @@ pub(crate) fn check_edit(
         None => format!("must be confirmed first, and is reverted in {left} otherwise"),
     };
     Err(Error::Unconfirmed(format!(
-        "revision {revision} by {author} {state}. Nothing was changed. To keep it: gwctl confirm; to undo it now: \
-         gwctl revert {revision}"
+        "revision {revision} by {author} {state}. Nothing was changed. To keep it: gwctl confirm; \
+         to undo it now: gwctl revert {revision}"
     )))
 }
 
@@ -126,7 +126,8 @@ fn survives_revert(
 }
 
 impl Consensus {
-    /// On the leader: ends the guard of `revision`, by a revert or a confirmation that carries the report.
+    /// On the leader: ends the guard of `revision`, by a revert or a confirmation that carries the
+    /// report.
     ///
     /// # Errors
     /// As for [`Consensus::decide`].
@@ -150,8 +151,8 @@ impl Consensus {
         }
     }
 
-    /// On the leader: commits a decision about a rollout. It is never forwarded, because a deposed leader
-    /// may have judged during its own isolation.
+    /// On the leader: commits a decision about a rollout. It is never forwarded, because a deposed
+    /// leader may have judged during its own isolation.
     ///
     /// # Errors
     /// [`Error::NoQuorum`] if this node can't commit, and a conflict if the rollout has moved on.
@@ -293,8 +294,10 @@ async fn end_expired(
         ) => {}
         Err(error) => {
             tracing::error!(
-                %revision, %error,
-                "a change that nobody has confirmed can't be reverted. Run `gwctl confirm` and correct the config"
+                %revision,
+                %error,
+                "a change that nobody has confirmed can't be reverted. Run `gwctl confirm` and \
+                 correct the config"
             );
             return FAILURE_BACKOFF;
         }
@@ -414,7 +417,12 @@ mod tests {
             put(
                 Kind::Key,
                 "k",
-                &json!({"consumer": consumer, "digest": "0".repeat(64), "hint": "", "issued_at_s": 0}),
+                &json!({
+                    "consumer": consumer,
+                    "digest": "0".repeat(64),
+                    "hint": "",
+                    "issued_at_s": 0,
+                }),
             )
         };
         let check =

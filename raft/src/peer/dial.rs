@@ -127,8 +127,8 @@ impl Dial for TlsDial {
                 name.clone(),
                 dial.addresses.candidates(to, &dialled),
             );
-            // In its own task, because tonic only drives a connection attempt while a call waits for
-            // it. Calls with a short timeout would never get a connection to a distant member.
+            // In its own task, because tonic only drives a connection attempt while a call waits
+            // for it. Calls with a short timeout would never get a connection to a distant member.
             let attempt = AbortOnDropHandle::new(tokio::spawn(async move {
                 let attempts: Vec<_> = addresses
                     .into_iter()

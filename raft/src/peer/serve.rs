@@ -112,7 +112,10 @@ pub(crate) async fn serve(
                             None => preauth_limiter.add(network(address.ip()), task),
                         }
                     }
-                    Err(error) => tracing::debug!(%error, "a connection to the peer port failed in its handshake"),
+                    Err(error) => tracing::debug!(
+                        %error,
+                        "a connection to the peer port failed in its handshake"
+                    ),
                 }
             }
             accepted = listener.accept() => match accepted {

@@ -1,5 +1,6 @@
-//! The history of the config in the replicated state: the author and objects of each change, and the
-//! previous versions of these objects ([ADR 0049](../../../docs/adr/0049-history-in-the-replicated-state.md)).
+//! The history of the config in the replicated state: the author and objects of each change, and
+//! the previous versions of these objects ([ADR
+//! 0049](../../../docs/adr/0049-history-in-the-replicated-state.md)).
 //!
 //! All nodes must keep the same records. So the limits depend only on numbers of records and on
 //! uncompressed bytes, and no clock is used.
@@ -68,7 +69,8 @@ struct Head {
     /// The number of the last delivered event, by sink.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     delivered: BTreeMap<Name, u64>,
-    /// The newest unbroken series of revisions by controllers: the revision before it, and its last.
+    /// The newest unbroken series of revisions by controllers: the revision before it, and its
+    /// last.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     controller_series: Option<(Revision, Revision)>,
 }

@@ -140,6 +140,8 @@ pub(crate) fn fingerprint_of_ops(ops: &[Op]) -> u32 {
 pub(crate) fn key_reused() -> Error {
     Error::Refused {
         code: Code::Conflict,
-        reason: "this idempotency key was already used for a different request. Nothing was changed. Send the request again with a new key".into(),
+        reason: "this idempotency key was already used for a different request. Nothing was \
+                 changed. Send the request again with a new key"
+            .into(),
     }
 }

@@ -22,8 +22,8 @@ impl State {
         })
     }
 
-    /// After a change of the config: ends the open change if this was its revert, and opens this change
-    /// if the cluster may revert it.
+    /// After a change of the config: ends the open change if this was its revert, and opens this
+    /// change if the cluster may revert it.
     pub(super) fn change_unconfirmed(
         &mut self,
         request: &Request,
@@ -87,8 +87,8 @@ impl State {
             && old.canary.is_some_and(|old| *old != progress.spec)
         {
             return Err(format!(
-                "revision {revision} has changed the canary of route {route}, and is on one node first. First run \
-                 `gwctl revert {revision}` or `gwctl confirm`"
+                "revision {revision} has changed the canary of route {route}, and is on one node \
+                 first. First run `gwctl revert {revision}` or `gwctl confirm`"
             ));
         }
         let obstacle = match (&self.cluster.freeze, self.history.unconfirmed()) {

@@ -9,8 +9,8 @@ use tokio::time::Instant;
 
 use crate::{runtime::now_ms, state::history::Unconfirmed};
 
-/// The open change, with its deadline on this node's clock. The deadline counts only once the change
-/// has no guard.
+/// The open change, with its deadline on this node's clock. The deadline counts only once the
+/// change has no guard.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct PendingConfirmation {
     pub(crate) change: Unconfirmed,

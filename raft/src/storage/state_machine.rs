@@ -180,9 +180,9 @@ impl StateMachine {
         Ok(())
     }
 
-    /// Installs a snapshot: makes it the node's newest, publishes its state, and replaces the store.
-    /// If the node restarts in between, it finds that the snapshot is newer than its store, and uses
-    /// the snapshot.
+    /// Installs a snapshot: makes it the node's newest, publishes its state, and replaces the
+    /// store. If the node restarts in between, it finds that the snapshot is newer than its store,
+    /// and uses the snapshot.
     async fn install(&self, file: SnapshotFile) -> Result<(), Error> {
         // On a blocking thread, because a large snapshot takes a while.
         let (state, file) = blocking::run(move || file.read().map(|state| (state, file))).await??;
@@ -302,7 +302,11 @@ impl RaftStateMachine<Types> for StateMachine {
             // This node has the complete state, and the log may lack entries that only a snapshot
             // covers. So it writes a new snapshot.
             Err(error @ Error::Storage { .. }) => {
-                tracing::error!(%error, "the snapshot of this node is damaged. It is written again from the current state");
+                tracing::error!(
+                    %error,
+                    "the snapshot of this node is damaged. It is written again from the current \
+                     state"
+                );
                 Ok(Some(self.build_snapshot().await?))
             }
             Err(error) => Err(error.into()),

@@ -313,7 +313,9 @@ fn route_to_breakable(admin: &Admin, targets: &Targets) {
     let document = json!({
         "version": 1,
         "upstreams": {"breakable": {"targets": addresses, "timeout": {"response": "300ms"}}},
-        "routes": {"breakable": {"match": [{"path": {"prefix": BREAKABLE}}], "upstream": "breakable"}},
+        "routes": {
+            "breakable": {"match": [{"path": {"prefix": BREAKABLE}}], "upstream": "breakable"},
+        },
     });
     let body = json!({"document": document.to_string()});
     admin.must("POST", "/v1/apply?wait=all", &body);

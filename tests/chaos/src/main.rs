@@ -275,7 +275,8 @@ fn soak(cluster: ClusterOptions, minutes: usize, seed: u64) -> bool {
     let result = soak::soak(cluster.platform(), cluster.nodes.into(), minutes, seed);
     let mut passed = result.failed == 0 && result.violations.is_empty();
     println!(
-        "\n| node | | lower quartile of the first third | of the last third | |\n|---|---|---|---|---|"
+        "\n| node | | lower quartile of the first third | of the last third | |\n\
+         |---|---|---|---|---|"
     );
     for (number, usage) in (1..).zip(&result.usage) {
         for (name, resource) in ResourceUsage::ALL {
@@ -329,7 +330,8 @@ fn power(
             .as_secs_f64()
     };
     println!(
-        "seed {seed}: {losses} power failures; at most {:.2} s until every node served requests, {:.2} s until writes succeeded",
+        "seed {seed}: {losses} power failures; at most {:.2} s until every node served requests, \
+         {:.2} s until writes succeeded",
         longest(&lost.proxying),
         longest(&lost.writing)
     );

@@ -32,8 +32,8 @@ pub enum Platform {
 }
 
 impl Platform {
-    /// Forms a cluster, with its data in these folders if there are any. `seed` decides which packets
-    /// are lost and delayed on bad links.
+    /// Forms a cluster, with its data in these folders if there are any. `seed` decides which
+    /// packets are lost and delayed on bad links.
     pub fn form(self, nodes: usize, folders: Vec<PathBuf>, seed: u64) -> Box<dyn Nodes> {
         match self {
             Self::Processes => Box::new(Cluster::form_linked_in(nodes, folders, seed)),

@@ -175,7 +175,10 @@ fn fill_log(nodes: &dyn Nodes, minute: u64) {
     let admin = nodes.admin(nodes.leader());
     for number in 0..BALLAST {
         let body = format!("{minute}.{number} {}", "x".repeat(BALLAST_BYTES));
-        let route = json!({"match": [{"path": {"exact": "/ballast"}}], "respond": {"status": 200, "body": body}});
+        let route = json!({
+            "match": [{"path": {"exact": "/ballast"}}],
+            "respond": {"status": 200, "body": body},
+        });
         phalanx_tests::until("a large route is written", || {
             admin
                 .ask("PUT", "/v1/routes/ballast", &route)

@@ -94,7 +94,8 @@ fn real_time(history: &History, problems: &mut Vec<String>) {
         let writes = matches!(operation.outcome, Outcome::Committed(_));
         if Some(revision) < newest.revision() || (writes && Some(revision) == newest.revision()) {
             problems.push(format!(
-                "{operation} has an older revision than an operation that ended before it began: {newest}"
+                "{operation} has an older revision than an operation that ended before it began: \
+                 {newest}"
             ));
         }
     }
@@ -125,7 +126,8 @@ fn bases(history: &History, problems: &mut Vec<String>) {
                 };
                 if !history.operations.iter().any(|other| newer(&other)) {
                     problems.push(format!(
-                        "{operation}: rejected, but the config had not changed since the base revision"
+                        "{operation}: rejected, but the config had not changed since the base \
+                         revision"
                     ));
                 }
             }

@@ -15,7 +15,8 @@ pub(super) fn check(observed: &Observed) -> Vec<String> {
         let ip = state.proxy.ip();
         let result = state.failure.as_deref().unwrap_or("status 200");
         format!(
-            "at {at_us} µs, {ip} had the holders {holders:?}, and a request to it ended with: {result}"
+            "at {at_us} µs, {ip} had the holders {holders:?}, and a request to it ended with: \
+             {result}"
         )
     };
     observed

@@ -24,7 +24,8 @@ pub(super) fn check(observed: &Observed) -> Vec<String> {
             if first != leader {
                 let term = sample.term;
                 problems.push(format!(
-                    "term {term} has two leaders: {first} according to {by}, {leader} according to {node}"
+                    "term {term} has two leaders: {first} according to {by}, {leader} according \
+                     to {node}"
                 ));
             }
         }

@@ -115,7 +115,12 @@ mod tests {
     fn a_changed_config_and_an_old_epoch_revision_or_id_are_found() {
         let state = |ids: &[u64], epoch: u64, revision: u64| {
             let members: Vec<Value> = ids.iter().map(|id| json!({"id": id})).collect();
-            let status = json!({"cluster_id": "c", "epoch": epoch, "revision": revision, "members": members});
+            let status = json!({
+                "cluster_id": "c",
+                "epoch": epoch,
+                "revision": revision,
+                "members": members,
+            });
             State {
                 config: json!({"routes": {}}),
                 keys: json!([]),

@@ -54,8 +54,10 @@ pub(super) fn check(observed: &Observed) -> Vec<String> {
                 *now = value;
             }
             if value.is_some_and(|value| before.contains(&value)) {
-                problems
-                    .push(format!("{route} has the earlier value {value:?} again at revision {revision}: a write was committed twice"));
+                problems.push(format!(
+                    "{route} has the earlier value {value:?} again at revision {revision}: a \
+                     write was committed twice"
+                ));
             }
         }
     }

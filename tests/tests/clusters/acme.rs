@@ -34,7 +34,8 @@ impl Authority {
         Self::start_for_customers(http_port, tls_port, lifetime_s, &[])
     }
 
-    /// Starts an authority that requires an external account, if there are `keys`: ids and HMAC keys.
+    /// Starts an authority that requires an external account, if there are `keys`: ids and HMAC
+    /// keys.
     fn start_for_customers(
         http_port: u16,
         tls_port: u16,
@@ -175,7 +176,8 @@ fn certificates_are_issued_through_any_node_and_renewed_after_the_loss_of_the_le
             .then_some(())
     });
 
-    // This authority finds the port for HTTP closed, and then asks by TLS. It does not know `b.example`.
+    // This authority finds the port for HTTP closed, and then asks by TLS. It does not know
+    // `b.example`.
     let staging = Authority::start(free_port().port(), tls.port(), 86_400);
     staging.order(&cluster, &["b.example"]);
     until("the doctor names the host and the reason", || {
@@ -225,7 +227,11 @@ fn an_authority_for_customers_issues_a_certificate_only_with_their_key() {
             &json!({"value": value}),
         );
         let account = json!({"key_id": "k1", "secret": secret});
-        let acme = json!({"directory": authority.directory, "ca": authority.ca, "external_account": account});
+        let acme = json!({
+            "directory": authority.directory,
+            "ca": authority.ca,
+            "external_account": account,
+        });
         cluster.admin(0).must(
             "PUT",
             "/v1/certificates/shop",
@@ -327,7 +333,10 @@ fn impossible_orders_are_refused() {
             "https://",
         ),
         (
-            json!({"acme": {"external_account": {"key_id": "a", "secret": "b"}}, "hosts": ["a.example"]}),
+            json!({
+                "acme": {"external_account": {"key_id": "a", "secret": "b"}},
+                "hosts": ["a.example"],
+            }),
             "there is no secret b",
         ),
         (

@@ -63,7 +63,10 @@ fn a_backup_lists_its_secrets_and_only_its_owner_can_read_it() {
     let dir = tempfile::tempdir().unwrap();
     let node = &cluster.nodes[0];
     let file = dir.path().join("backup");
-    let route = json!({"respond": {"status": 200}, "response": {"headers": {"set": {"authorization": "hush"}}}});
+    let route = json!({
+        "respond": {"status": 200},
+        "response": {"headers": {"set": {"authorization": "hush"}}},
+    });
     cluster.admin(0).must("PUT", "/v1/routes/orders", &route);
 
     let (done, text) = backup(node, &file, &[]);
@@ -287,7 +290,8 @@ fn list_backups(folder: &Path, prefix: &str) -> Vec<PathBuf> {
     files
 }
 
-/// Changes the config until two more backups have been written. The second has begun after this call.
+/// Changes the config until two more backups have been written. The second has begun after this
+/// call.
 fn wait_for_two_backups(cluster: &Cluster, folder: &Path, prefix: &str) {
     static ROUTES: AtomicU32 = AtomicU32::new(0);
     for _ in 0..2 {

@@ -116,7 +116,8 @@ fn srv_records_set_hosts_ports_and_weights() {
         host: host.to_owned(),
     };
     dns.set_addresses("pod.test", &["127.0.0.1"]);
-    // A host with only an AAAA record. Many containers have no `::1`, so the address is IPv4-mapped.
+    // A host with only an AAAA record. Many containers have no `::1`, so the address is
+    // IPv4-mapped.
     dns.set_addresses("six.test", &["::ffff:127.0.0.1"]);
     dns.set(
         "_http._tcp.orders.test",
@@ -179,8 +180,17 @@ fn sticky_cookies_and_hashing_select_the_same_target_on_all_nodes() {
         let document = json!({
             "version": 1,
             "upstreams": {
-                "carts": {"balance": {"maglev": {"by": {"header": "x-user"}}}, "targets": targets, "retry": retry},
-                "shop": {"balance": "p2c", "sticky": {"cookie": "to"}, "targets": targets, "retry": retry},
+                "carts": {
+                    "balance": {"maglev": {"by": {"header": "x-user"}}},
+                    "targets": targets,
+                    "retry": retry,
+                },
+                "shop": {
+                    "balance": "p2c",
+                    "sticky": {"cookie": "to"},
+                    "targets": targets,
+                    "retry": retry,
+                },
             },
             "routes": {
                 "carts": {"match": [{"path": {"prefix": "/carts"}}], "upstream": "carts"},

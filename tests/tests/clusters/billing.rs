@@ -18,7 +18,10 @@ fn only_admitted_requests_are_billed_and_each_failure_has_its_part() {
         "policies": {
             "keys": {"type": "api-key", "in": {"header": "x-api-key"}},
             "plan": {"type": "rate-limit", "by": "consumer", "limit": {"requests": 2, "per": "1h"}},
-            "json": {"type": "transform", "response": {"edit": {"remove": ["a"]}, "other": "refuse"}},
+            "json": {
+                "type": "transform",
+                "response": {"edit": {"remove": ["a"]}, "other": "refuse"},
+            },
         },
         "consumers": {"acme": {"labels": {"customer": "=4711"}}, "idle": {}},
         "routes": {
@@ -57,7 +60,13 @@ fn only_admitted_requests_are_billed_and_each_failure_has_its_part() {
         (ask("")["total"]["requests"] == 8).then_some(())
     });
 
-    let acme = json!({"consumer": "acme", "labels": {"customer": "=4711"}, "admitted": 2, "refused": 3, "failed": 2});
+    let acme = json!({
+        "consumer": "acme",
+        "labels": {"customer": "=4711"},
+        "admitted": 2,
+        "refused": 3,
+        "failed": 2,
+    });
     let idle = json!({"consumer": "idle", "admitted": 0, "refused": 0, "failed": 0});
     assert_eq!(ask("/admitted?since=1h")["items"], json!([acme, idle]));
     gwctl.fails(

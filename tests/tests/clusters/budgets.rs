@@ -8,7 +8,8 @@ use http2_client::Http2Client;
 use phalanx_tests::{Node, Origin, gwnode, http, node::free_port, until};
 use serde_json::json;
 
-/// The maximum number of system calls for a plain request on kept connections: two reads and two writes.
+/// The maximum number of system calls for a plain request on kept connections: two reads and two
+/// writes.
 const SYSTEM_CALLS_MAX: usize = 4;
 /// The maximum number of submissions to io_uring among them: one for each write.
 const SUBMISSIONS_MAX: usize = 2;
@@ -112,8 +113,9 @@ fn trace_request(io_uring: &str) -> Vec<String> {
 fn assert_within_budget(calls: &[String]) {
     assert!(
         calls.len() <= SYSTEM_CALLS_MAX,
-        "A plain request makes the system calls {calls:#?}. Move the new one to the start of the connection \
-         or to the worker's tick. If that is impossible, raise SYSTEM_CALLS_MAX and say why in the commit."
+        "A plain request makes the system calls {calls:#?}. Move the new one to the start of the \
+         connection or to the worker's tick. If that is impossible, raise SYSTEM_CALLS_MAX and \
+         say why in the commit."
     );
 }
 
@@ -125,8 +127,8 @@ fn a_request_makes_few_system_calls_with_epoll() {
     let is_batched = |call: &&String| call.starts_with("send") && call.contains("MSG_DONTWAIT");
     assert!(
         calls.iter().filter(is_batched).count() == 2,
-        "A plain request makes the system calls {calls:#?}. Write each message at once and through `Socket`, \
-         so that it joins the worker's batch."
+        "A plain request makes the system calls {calls:#?}. Write each message at once and \
+         through `Socket`, so that it joins the worker's batch."
     );
     assert_within_budget(&calls);
 }
@@ -138,14 +140,14 @@ fn a_request_makes_few_system_calls_with_io_uring() {
     let count = |prefix: &str| calls.iter().filter(|call| call.starts_with(prefix)).count();
     assert!(
         count("send") + count("write") == 0 && count("io_uring_enter") <= SUBMISSIONS_MAX,
-        "A plain request makes the system calls {calls:#?}. Write each message at once and through `Socket`, \
-         so that it joins the worker's batch."
+        "A plain request makes the system calls {calls:#?}. Write each message at once and \
+         through `Socket`, so that it joins the worker's batch."
     );
     assert_within_budget(&calls);
 }
 
-/// Sends bursts of requests on one HTTP/2 connection. The route responds by itself, so all responses of
-/// a burst are ready in the same round of the worker, however slow the machine is.
+/// Sends bursts of requests on one HTTP/2 connection. The route responds by itself, so all
+/// responses of a burst are ready in the same round of the worker, however slow the machine is.
 fn assert_bursts_within_budget(io_uring: &str) {
     let dir = tempfile::tempdir().unwrap();
     let tls = free_port();
@@ -186,8 +188,8 @@ fn assert_bursts_within_budget(io_uring: &str) {
     let calls = find_median_calls(dir.path(), &node, BURSTS);
     assert!(
         records <= BURST_RECORDS_MAX && calls.len() <= BURST_SYSTEM_CALLS_MAX,
-        "{BURST_REQUESTS} responses need {records} TLS records and the system calls {calls:#?}. Collect the \
-         frames of a connection, and flush them only when its task has no more work."
+        "{BURST_REQUESTS} responses need {records} TLS records and the system calls {calls:#?}. \
+         Collect the frames of a connection, and flush them only when its task has no more work."
     );
 }
 
@@ -218,7 +220,8 @@ fn an_empty_node_needs_little_memory() {
     println!("{kib} KiB of private memory");
     assert!(
         kib <= EMPTY_NODE_KIB_MAX,
-        "An empty node has {kib} KiB of private memory. Allocate tables at their first use, and check new \
-         dependencies. If that is impossible, raise EMPTY_NODE_KIB_MAX and say why in the commit."
+        "An empty node has {kib} KiB of private memory. Allocate tables at their first use, and \
+         check new dependencies. If that is impossible, raise EMPTY_NODE_KIB_MAX and say why in \
+         the commit."
     );
 }

@@ -77,7 +77,8 @@ impl State {
                 }
             }
             let response = format!(
-                "HTTP/1.1 200 OK\r\ncache-control: public, max-age=3600\r\nsurrogate-key: all page\r\ncontent-length: {}\r\n\r\n{version}",
+                "HTTP/1.1 200 OK\r\ncache-control: public, max-age=3600\r\n\
+                 surrogate-key: all page\r\ncontent-length: {}\r\n\r\n{version}",
                 version.len()
             );
             if stream.get_mut().write_all(response.as_bytes()).is_err() {

@@ -9,7 +9,11 @@ use serde_json::{Value, json};
 /// Routes all requests to this target, which `checkers` nodes check.
 fn route_to(cluster: &Cluster, target: &str, checkers: u32) {
     let active = json!({
-        "http": {"path": "/healthz"}, "interval": "250ms", "timeout": "250ms", "healthy": 2, "unhealthy": 3,
+        "http": {"path": "/healthz"},
+        "interval": "250ms",
+        "timeout": "250ms",
+        "healthy": 2,
+        "unhealthy": 3,
         "checkers": checkers,
     });
     let upstream = json!({

@@ -13,15 +13,28 @@ const LIMIT: u32 = 6;
 fn apply_limits(cluster: &Cluster, origin: &Origin) {
     let document = json!({
         "version": 1,
-        "upstreams": {"origin": {"targets": [{"address": origin.address.to_string()}], "timeout": {"response": "60s"}}},
+        "upstreams": {
+            "origin": {
+                "targets": [{"address": origin.address.to_string()}],
+                "timeout": {"response": "60s"},
+            },
+        },
         "policies": {
             "few": {"type": "concurrency", "by": "address", "limit": LIMIT},
-            "daily": {"type": "rate-limit", "by": "address", "limit": {"requests": 1_000_000, "per": "1d"}},
+            "daily": {
+                "type": "rate-limit",
+                "by": "address",
+                "limit": {"requests": 1_000_000, "per": "1d"},
+            },
             "fewer": {"type": "concurrency", "scope": "node", "limit": 1},
         },
         "routes": {
             "all": {"policies": ["daily", "few"], "upstream": "origin"},
-            "each": {"match": [{"path": {"exact": "/each"}}], "policies": ["fewer"], "upstream": "origin"},
+            "each": {
+                "match": [{"path": {"exact": "/each"}}],
+                "policies": ["fewer"],
+                "upstream": "origin",
+            },
         },
     });
     cluster.admin(0).must(

@@ -288,7 +288,8 @@ fn a_session_is_valid_on_every_node_until_its_token_is_deleted() {
         "a session can't be limited"
     );
 
-    // Browsers get the newest public certificate for its host. gwctl offers no protocols, and does not.
+    // Browsers get the newest public certificate for its host. gwctl offers no protocols, and does
+    // not.
     for _ in 0..2 {
         let public = rcgen::generate_simple_self_signed(["gw.example".to_owned()]).unwrap();
         let chain = public.cert.pem();
@@ -345,8 +346,17 @@ fn a_session_is_valid_on_every_node_until_its_token_is_deleted() {
 #[test]
 fn top_and_lists_show_the_traffic() {
     let cluster = Cluster::form(1);
-    let route = |path: &str, status: u16| json!({"match": [{"path": {"prefix": path}}], "respond": {"status": status}});
-    let routes = json!({"good": route("/good", 200), "bad": route("/bad", 500), "idle": route("/idle", 200)});
+    let route = |path: &str, status: u16| {
+        json!({
+            "match": [{"path": {"prefix": path}}],
+            "respond": {"status": status},
+        })
+    };
+    let routes = json!({
+        "good": route("/good", 200),
+        "bad": route("/bad", 500),
+        "idle": route("/idle", 200),
+    });
     let document = json!({"version": 1, "routes": routes}).to_string();
     cluster
         .admin(0)

@@ -31,7 +31,13 @@ fn zone_far_from_midnight() -> &'static str {
 fn apply_limits(cluster: &Cluster, time_zone: &str) -> [String; 2] {
     let limit = json!({"requests": LIMIT, "per": "day"});
     let quota = json!({"requests": LIMIT, "per": "day", "time_zone": time_zone});
-    let route = |name: &str| json!({"match": [{"path": {"exact": format!("/{name}")}}], "policies": ["keys", name], "respond": {"status": 200}});
+    let route = |name: &str| {
+        json!({
+            "match": [{"path": {"exact": format!("/{name}")}}],
+            "policies": ["keys", name],
+            "respond": {"status": 200},
+        })
+    };
     let document = json!({
         "version": 1,
         "consumers": {"acme": {}, "shop": {}},

@@ -94,8 +94,20 @@ fn a_node_whose_disk_hangs_announces_its_shutdown_and_exits() {
     // A node saves the counts of such a limit when it stops.
     let document = json!({
         "version": 1,
-        "policies": {"daily": {"type": "rate-limit", "by": "address", "limit": {"requests": 100, "per": "1d"}}},
-        "routes": {"limited": {"match": [{"path": {"prefix": "/"}}], "policies": ["daily"], "respond": {"status": 200}}},
+        "policies": {
+            "daily": {
+                "type": "rate-limit",
+                "by": "address",
+                "limit": {"requests": 100, "per": "1d"},
+            },
+        },
+        "routes": {
+            "limited": {
+                "match": [{"path": {"prefix": "/"}}],
+                "policies": ["daily"],
+                "respond": {"status": 200},
+            },
+        },
     });
     until("the node is ready", || {
         cluster.admin(1).is_ready().then_some(())

@@ -116,7 +116,8 @@ impl Reader {
         shell
     }
 
-    /// Starts a process on a machine. The ports that the pages leave at their defaults are replaced.
+    /// Starts a process on a machine. The ports that the pages leave at their defaults are
+    /// replaced.
     fn spawn(&self, line: &str, host: &str) -> Child {
         let mut shell = self.shell(&format!("exec {line}"));
         for (variable, port) in [

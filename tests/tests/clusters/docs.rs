@@ -227,7 +227,8 @@ fn release_files_and_image_tags_have_the_version_of_the_workspace() {
     }
     assert!(
         outdated.is_empty(),
-        "Cargo.toml has version {version}, but these lines name another one (see RELEASING.md):\n{}",
+        "Cargo.toml has version {version}, but these lines name another one (see RELEASING.md):\n\
+         {}",
         outdated.join("\n")
     );
 }

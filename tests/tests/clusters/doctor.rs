@@ -5,8 +5,8 @@ use std::time::{Duration, SystemTime};
 use phalanx_tests::{Cluster, Origin, Preload, gwnode, links::Protocol, until};
 use serde_json::{Value, json};
 
-/// The kinds of problems that the cluster has now, and the whole report. The disk of the machine that runs
-/// the tests may be full or slow, which is no matter of these tests.
+/// The kinds of problems that the cluster has now, and the whole report. The disk of the machine
+/// that runs the tests may be full or slow, which is no matter of these tests.
 fn problems(cluster: &Cluster) -> (Vec<String>, Value) {
     let mut report = cluster.admin(0).must("GET", "/v1/problems", &Value::Null);
     let of_machine =
@@ -52,7 +52,8 @@ fn problems_are_found_and_gone_after_the_cure() {
     let active =
         json!({"http": {"path": "/"}, "interval": "250ms", "timeout": "250ms", "unhealthy": 2});
     let spec = json!({
-        "targets": [{"address": origin.address.to_string()}, {"address": dead}], "health": {"active": active},
+        "targets": [{"address": origin.address.to_string()}, {"address": dead}],
+        "health": {"active": active},
     });
     let changed = cluster.admin(0).must("PUT", "/v1/upstreams/origin", &spec);
     let report = until_found(&cluster, &["TargetsOut"]);

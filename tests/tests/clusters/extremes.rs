@@ -1,5 +1,5 @@
-//! Extreme values in calls of the admin API get an answer, and cause no internal error. The tests in
-//! `gateway/proxy/tests/extremes` do the same for each field of the config.
+//! Extreme values in calls of the admin API get an answer, and cause no internal error. The tests
+//! in `gateway/proxy/tests/extremes` do the same for each field of the config.
 
 use phalanx_tests::{Admin, Cluster};
 use serde_json::{Map, Value, json};

@@ -101,7 +101,8 @@ fn documents_can_be_planned_applied_pruned_and_exported() {
     // A plan has the warnings of the change, also if that changes only an upstream.
     let upstream = |protocol: &str| {
         format!(
-            "version: 1\nupstreams: {{u: {{protocol: {protocol}, targets: [{{address: '127.0.0.1:1'}}]}}}}\n"
+            "version: 1\nupstreams: {{u: {{protocol: {protocol}, targets: [{{address: \
+             '127.0.0.1:1'}}]}}}}\n"
         )
     };
     let web = "policies: {web: {type: grpc-web}}\nroutes: {a: {policies: [web], upstream: u}}\n";

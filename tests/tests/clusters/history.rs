@@ -6,7 +6,10 @@ use serde_json::{Value, json};
 /// Applies a document with these routes, which respond with a status each. Returns the revision.
 fn apply(admin: &Admin, query: &str, routes: &[(&str, u16)]) -> u64 {
     let routes = routes.iter().map(|(name, status)| {
-        let spec = json!({"match": [{"path": {"exact": format!("/{name}")}}], "respond": {"status": status}});
+        let spec = json!({
+            "match": [{"path": {"exact": format!("/{name}")}}],
+            "respond": {"status": status},
+        });
         ((*name).to_owned(), spec)
     });
     let document = json!({"version": 1, "routes": routes.collect::<serde_json::Map<_, _>>()});
@@ -244,7 +247,10 @@ fn of_two_equally_specific_routes_the_older_one_is_the_older_one_again() {
     let admin = cluster.admin(0);
     let proxy = cluster.nodes[0].proxy;
     let put = |name: &str, header: &str, status: u16| {
-        let spec = json!({"match": [{"headers": {header: {"exact": "1"}}}], "respond": {"status": status}});
+        let spec = json!({
+            "match": [{"headers": {header: {"exact": "1"}}}],
+            "respond": {"status": status},
+        });
         admin.must("PUT", &format!("/v1/routes/{name}?wait=all"), &spec)["revision"].clone()
     };
     put("first", "x-one", 201);

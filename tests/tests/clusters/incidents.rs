@@ -40,7 +40,8 @@ fn respond(listener: &TcpListener, status: &str) {
     stream.get_mut().write_all(response.as_bytes()).unwrap();
 }
 
-/// Waits for a problem that has harmed this route. Ignores slow responses, which other tests can cause.
+/// Waits for a problem that has harmed this route. Ignores slow responses, which other tests can
+/// cause.
 fn problem_of(cluster: &Cluster, route: &str, is_wanted: impl Fn(&Value) -> bool) -> Value {
     let mut printed = Vec::new();
     until(&format!("a problem names {route}"), || {
@@ -80,17 +81,27 @@ fn simultaneous_incidents_each_have_their_own_cause() {
             respond(&broken, "500 Internal Server Error");
         }
     });
-    let route = |path: &str, upstream: &str| json!({"match": [{"path": {"prefix": path}}], "upstream": upstream});
+    let route = |path: &str, upstream: &str| {
+        json!({
+            "match": [{"path": {"prefix": path}}],
+            "upstream": upstream,
+        })
+    };
     let upstream = |address: SocketAddr| json!({"targets": [{"address": address.to_string()}]});
     let document = json!({
         "version": 1,
         "upstreams": {
-            "web": upstream(web.address), "payments": upstream(payments.local_addr().unwrap()),
-            "pair": {"targets": [{"address": web.address.to_string()}, {"address": broken_address}]},
+            "web": upstream(web.address),
+            "payments": upstream(payments.local_addr().unwrap()),
+            "pair": {
+                "targets": [{"address": web.address.to_string()}, {"address": broken_address}],
+            },
         },
         "policies": {"keys": {"type": "api-key"}},
         "routes": {
-            "shop": route("/shop", "web"), "old": route("/old", "web"), "pay": route("/pay", "payments"),
+            "shop": route("/shop", "web"),
+            "old": route("/old", "web"),
+            "pay": route("/pay", "payments"),
             "half": route("/half", "pair"),
         },
     });

@@ -16,7 +16,13 @@ const LEASE: Duration = Duration::from_secs(5);
 /// Creates the routes `/closed` and `/open`, which need an API key, and a route for all other
 /// paths, which does not. Returns a key and its id.
 fn apply_config(cluster: &Cluster, origin: &Origin) -> (String, String) {
-    let keyed = |policy: &str, prefix: &str| json!({"match": [{"path": {"prefix": prefix}}], "upstream": "origin", "policies": [policy]});
+    let keyed = |policy: &str, prefix: &str| {
+        json!({
+            "match": [{"path": {"prefix": prefix}}],
+            "upstream": "origin",
+            "policies": [policy],
+        })
+    };
     let document = json!({
         "version": 1,
         "upstreams": {"origin": {"targets": [{"address": origin.address.to_string()}]}},

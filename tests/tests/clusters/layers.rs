@@ -461,7 +461,8 @@ fn no_crate_has_a_circle_between_its_top_level_modules() {
 fn a_circle_is_found_through_any_kind_of_path() {
     let circle = |code: &str| {
         let source = format!(
-            "pub use a::A; mod a {{ use crate::b::B; }} mod b {{ {code} }} mod c {{ use crate::A; }}"
+            "pub use a::A; mod a {{ use crate::b::B; }} mod b {{ {code} }} mod c {{ use crate::A; \
+             }}"
         );
         let imports = imports::find(&source, Path::new(""));
         imports::in_circles(&imports)
@@ -486,7 +487,8 @@ fn a_circle_is_found_through_any_kind_of_path() {
     }
 }
 
-/// The layers of the package `gateway-proxy`, from top to bottom. A layer uses only the layers below it.
+/// The layers of the package `gateway-proxy`, from top to bottom. A layer uses only the layers
+/// below it.
 const GATEWAY_LAYERS: &[&str] = &[
     "gateway",
     "server",

@@ -34,7 +34,9 @@ fn a_registrar_adds_and_removes_targets_of_its_upstream_and_can_do_nothing_else(
     let upstream =
         json!({"targets": [{"registered": ["127.0.0.0/8"]}], "timeout": {"response": "5m"}});
     let document = json!({
-        "version": 1, "upstreams": {"jobs": upstream, "other": upstream}, "routes": {"all": {"upstream": "jobs"}},
+        "version": 1,
+        "upstreams": {"jobs": upstream, "other": upstream},
+        "routes": {"all": {"upstream": "jobs"}},
     });
     cluster.admin(0).must(
         "POST",

@@ -93,20 +93,29 @@ impl Provider {
         let issuer = self.issuer();
         if head.starts_with("GET /.well-known/") {
             return json!({
-                "issuer": issuer, "jwks_uri": format!("{issuer}/keys"),
-                "authorization_endpoint": format!("{issuer}/authorize"), "token_endpoint": format!("{issuer}/token"),
+                "issuer": issuer,
+                "jwks_uri": format!("{issuer}/keys"),
+                "authorization_endpoint": format!("{issuer}/authorize"),
+                "token_endpoint": format!("{issuer}/token"),
             });
         }
         if head.starts_with("GET /keys ") {
             let (x, y) = self.key.public_key().as_ref()[1..].split_at(32);
-            return json!({"keys": [{"kty": "EC", "crv": "P-256", "kid": "k", "x": encode(x), "y": encode(y)}]});
+            return json!({
+                "keys": [{"kty": "EC", "crv": "P-256", "kid": "k", "x": encode(x), "y": encode(y)}],
+            });
         }
         let now_s = SystemTime::now()
             .duration_since(UNIX_EPOCH)
             .unwrap()
             .as_secs();
         let mut claims = json!({
-            "iss": issuer, "aud": "shop", "sub": "7f", "email": "ann@shop.example", "iat": now_s, "exp": now_s + 60
+            "iss": issuer,
+            "aud": "shop",
+            "sub": "7f",
+            "email": "ann@shop.example",
+            "iat": now_s,
+            "exp": now_s + 60,
         });
         // The first tokens must be refreshed at once.
         let (expires_in, number) = match parameter(form, "code") {
@@ -117,8 +126,10 @@ impl Provider {
             None => (300, self.refreshes.fetch_add(1, Relaxed) + 1),
         };
         json!({
-            "id_token": self.sign(&claims), "expires_in": expires_in,
-            "access_token": format!("access-{number}"), "refresh_token": format!("refresh-{number}"),
+            "id_token": self.sign(&claims),
+            "expires_in": expires_in,
+            "access_token": format!("access-{number}"),
+            "refresh_token": format!("refresh-{number}"),
         })
     }
 }

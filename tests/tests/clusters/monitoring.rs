@@ -178,7 +178,13 @@ fn dashboard_queries() -> BTreeSet<String> {
 fn configure(cluster: &Cluster, origin: &Origin, dir: &Path) {
     let up = json!({"address": origin.address.to_string()});
     let down = json!({"address": "127.0.0.1:1"});
-    let route = |name: &str, upstream: &str, policies: &[&str]| json!({"match": [{"path": {"prefix": format!("/{name}")}}], "upstream": upstream, "policies": policies});
+    let route = |name: &str, upstream: &str, policies: &[&str]| {
+        json!({
+            "match": [{"path": {"prefix": format!("/{name}")}}],
+            "upstream": upstream,
+            "policies": policies,
+        })
+    };
     let marked = json!({"headers": {"set": {"x-second": "1"}}});
     let is_marked = json!({"path": {"prefix": "/down"}, "headers": {"x-second": {"exact": "1"}}});
     let document = json!({

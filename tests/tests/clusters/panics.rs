@@ -51,7 +51,13 @@ fn panics_of_requests_cost_no_other_request_and_no_election() {
     let document = json!({
         "version": 1,
         "policies": {"drill": {"type": "fault", "panic": {}}},
-        "routes": {"buggy": {"match": [{"path": {"exact": "/bug"}}], "policies": ["drill"], "upstream": "origin"}},
+        "routes": {
+            "buggy": {
+                "match": [{"path": {"exact": "/bug"}}],
+                "policies": ["drill"],
+                "upstream": "origin",
+            },
+        },
     });
     cluster.admin(0).must(
         "POST",

@@ -42,7 +42,10 @@ impl Peers {
             serde_json::from_str(&line).expect("the services print their addresses");
         let environment = [("PHALANX_HTTP2_PLAIN".to_owned(), "on".to_owned())].into();
         let cluster = Cluster::form_of(gwnode(), environment, 1);
-        let files = json!({"shop.proto": include_str!("../../peers/protos/shop.proto"), "buf.yaml": "version: v2"});
+        let files = json!({
+            "shop.proto": include_str!("../../peers/protos/shop.proto"),
+            "buf.yaml": "version: v2",
+        });
         cluster
             .admin(0)
             .must("PUT", "/v1/schemas/shop", &json!({"files": files}));
@@ -171,7 +174,13 @@ fn grpcio_serves_json_clients_and_grpc_clients_on_one_route() {
 #[test]
 #[ignore = "needs Python with grpcio and spyne: run `cargo xtask test`"]
 fn spyne_serves_json_clients_in_both_versions_of_soap() {
-    let route = |name: &str| json!({"match": [{"path": {"exact": format!("/{name}")}}], "policies": [name], "upstream": name});
+    let route = |name: &str| {
+        json!({
+            "match": [{"path": {"exact": format!("/{name}")}}],
+            "policies": [name],
+            "upstream": name,
+        })
+    };
     let peers = Peers::start(&json!({"soap11": route("soap11"), "soap12": route("soap12")}));
     for path in ["/soap11", "/soap12"] {
         peers.assert_get(&format!("{path}?number=7"), 200, r#"{"words":"seven"}"#);
@@ -215,7 +224,12 @@ fn steps_of_a_composition_call_grpc_and_soap_services() {
     );
     let page = peers.send("GET", "/7", &[], "");
     let list = [json!({"id": "1"}), json!({"id": "2"})];
-    let expected = json!({"item": {"id": "7", "price": 12}, "words": {"words": "seven"}, "gone": null, "list": list});
+    let expected = json!({
+        "item": {"id": "7", "price": 12},
+        "words": {"words": "seven"},
+        "gone": null,
+        "list": list,
+    });
     assert_eq!(
         (page.json(), page.header("incomplete-parts")),
         (expected, None)

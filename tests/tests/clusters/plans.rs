@@ -4,7 +4,11 @@ use phalanx_tests::{gwctl::formed, http, until};
 use serde_json::{Value, json};
 
 fn route(prefix: &str, policies: &[&str]) -> Value {
-    json!({"match": [{"path": {"prefix": prefix}}], "policies": policies, "respond": {"status": 200}})
+    json!({
+        "match": [{"path": {"prefix": prefix}}],
+        "policies": policies,
+        "respond": {"status": 200},
+    })
 }
 
 #[test]
@@ -69,7 +73,9 @@ fn plans_name_paths_that_lose_their_protection_before_anybody_calls_them() {
     assert!(planned.contains(line), "{planned}");
 
     let examples = ["GET /pay", "GET /pay/{id}"];
-    let expected = json!([{"from": "pay", "to": "all", "policies": ["keys"], "share": 0.0, "examples": examples}]);
+    let expected = json!([
+        {"from": "pay", "to": "all", "policies": ["keys"], "share": 0.0, "examples": examples},
+    ]);
     for (method, path, body) in [
         ("DELETE", "/v1/routes/pay?dry_run=true", Value::Null),
         (

@@ -188,7 +188,9 @@ fn a_refunded_request_never_uses_up_the_quota_at_another_node() {
     let cluster = Cluster::form(3);
     let document = json!({
         "version": 1,
-        "upstreams": {"dead": {"targets": [{"address": phalanx_tests::node::free_port().to_string()}]}},
+        "upstreams": {
+            "dead": {"targets": [{"address": phalanx_tests::node::free_port().to_string()}]},
+        },
         "policies": {"once": {"type": "quota", "limit": {"requests": 1, "per": "month"}}},
         "routes": {"all": {"policies": ["once"], "upstream": "dead"}},
     });

@@ -314,7 +314,11 @@ fn the_last_of_three_nodes_serves_clients_within_their_limits() {
 #[test]
 fn on_partition_share_is_refused_with_what_to_write_instead() {
     let cluster = Cluster::form(1);
-    let policy = json!({"type": "rate-limit", "limit": {"requests": 1, "per": "1s"}, "on_partition": "share"});
+    let policy = json!({
+        "type": "rate-limit",
+        "limit": {"requests": 1, "per": "1s"},
+        "on_partition": "share",
+    });
     let answer = cluster
         .admin(0)
         .ask("PUT", "/v1/policies/old", &policy)
@@ -356,13 +360,21 @@ fn an_isolated_node_rejects_requests_with_on_partition_deny() {
 fn invented_keys_refuse_nobody_and_harm_no_other_policy() {
     let small_table = [("PHALANX_RATE_LIMIT_KEYS".to_owned(), "1000".to_owned())];
     let cluster = Cluster::form_of(gwnode(), small_table.into(), 3);
-    let limit = json!({"type": "rate-limit", "by": {"header": "x-user"}, "limit": {"requests": 5, "per": "1d"}});
+    let limit = json!({
+        "type": "rate-limit",
+        "by": {"header": "x-user"},
+        "limit": {"requests": 5, "per": "1d"},
+    });
     let document = json!({
         "version": 1,
         "policies": {"visitors": limit, "logins": limit},
         "routes": {
             "all": {"policies": ["logins"], "respond": {"status": 200}},
-            "visit": {"match": [{"path": {"exact": "/visit"}}], "policies": ["visitors"], "respond": {"status": 200}},
+            "visit": {
+                "match": [{"path": {"exact": "/visit"}}],
+                "policies": ["visitors"],
+                "respond": {"status": 200},
+            },
         },
     });
     cluster.admin(0).must(

@@ -23,7 +23,8 @@ use self::{
 /// The files in which a node stores its targets. With so few services, the first has them all.
 const STORED_TARGETS: [&str; 2] = ["dns-answers", "recent-answers"];
 
-/// Adds the registries `east` and `dc1` at these addresses, with the upstreams `orders` and `billing`.
+/// Adds the registries `east` and `dc1` at these addresses, with the upstreams `orders` and
+/// `billing`.
 fn add_registries(site: &Site, api: &ApiServer, consul: &Consul, [east, dc1]: [SocketAddr; 2]) {
     api.grant("phalanx", "discovery");
     site.feed("secret set east", &api.kubeconfig("phalanx", east));
@@ -137,7 +138,8 @@ fn check_slices_and_drains(site: &Site, api: &ApiServer) {
 
 fn check_empty_answers_are_held(site: &Site, api: &ApiServer) {
     site.apply(
-        "upstreams: {brief: {targets: [{registry: east, service: shop/orders, port: http, hold: 1s}]}}",
+        "upstreams: {brief: {targets: [{registry: east, service: shop/orders, port: http, hold: \
+         1s}]}}",
     );
     let pod = start_pod();
     let gone = pod_address(8080);

@@ -22,7 +22,11 @@ fn failed_requests_are_found_by_their_ids_and_by_filters() {
         },
         "routes": {
             "guarded": {"match": at("/guarded"), "policies": ["keys"], "respond": {"status": 200}},
-            "shielded": {"match": at("/shielded"), "policies": ["shield"], "respond": {"status": 200}},
+            "shielded": {
+                "match": at("/shielded"),
+                "policies": ["shield"],
+                "respond": {"status": 200},
+            },
             "tagged": {
                 "match": at("/tagged"),
                 "policies": ["ids"],

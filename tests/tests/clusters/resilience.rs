@@ -115,7 +115,8 @@ fn a_dead_target_is_ejected_without_failed_requests_and_returns() {
     gwctl(
         &cluster,
         &format!(
-            "upstream add u {to} --retries 2 --set health.passive.failures=3 --set health.passive.eject=1s"
+            "upstream add u {to} --retries 2 --set health.passive.failures=3 --set \
+             health.passive.eject=1s"
         ),
     );
     gwctl(&cluster, "route add all --upstream u --wait all");
@@ -172,7 +173,8 @@ fn health_checks_remove_a_dead_target() {
     gwctl(
         &cluster,
         &format!(
-            "upstream add u {to} --retries 0 --set health.passive.failures=0 --health-path / --set health.active.interval=1s"
+            "upstream add u {to} --retries 0 --set health.passive.failures=0 --health-path / \
+             --set health.active.interval=1s"
         ),
     );
     gwctl(&cluster, "route add all --upstream u --wait all");
@@ -252,7 +254,10 @@ fn an_unreachable_mirror_does_not_affect_requests() {
             "version": 1,
             "upstreams": {
                 "u": {"targets": [{"address": origin.address.to_string()}]},
-                "shadow": {"targets": [{"address": shadow.to_string()}], "health": {"passive": {"failures": 0}}},
+                "shadow": {
+                    "targets": [{"address": shadow.to_string()}],
+                    "health": {"passive": {"failures": 0}},
+                },
             },
             "routes": {"all": {"upstream": "u", "mirror": [{"upstream": "shadow"}]}},
         }),
@@ -361,11 +366,16 @@ fn slow_requests_are_hedged_only_if_they_can_be_repeated() {
         &cluster,
         &serde_json::json!({
             "version": 1,
-            "upstreams": {"u": {
-                "targets": [{"address": slow.address.to_string()}, {"address": fast.address.to_string()}],
-                "hedge": {"after": "20ms"},
-                "retry": {"budget": {"percent": 0, "min_per_s": 0}},
-            }},
+            "upstreams": {
+                "u": {
+                    "targets": [
+                        {"address": slow.address.to_string()},
+                        {"address": fast.address.to_string()},
+                    ],
+                    "hedge": {"after": "20ms"},
+                    "retry": {"budget": {"percent": 0, "min_per_s": 0}},
+                },
+            },
             "routes": {"all": {"upstream": "u"}},
         }),
     );

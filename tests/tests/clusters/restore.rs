@@ -41,7 +41,11 @@ fn a_backup_is_restored_exactly_with_a_new_epoch_and_a_higher_revision() {
         "policies": {"keys": {"type": "api-key"}},
         "consumers": {"ann": {}},
         "routes": {
-            "keyed": {"match": [{"path": {"prefix": "/keyed"}}], "upstream": "origin", "policies": ["keys"]},
+            "keyed": {
+                "match": [{"path": {"prefix": "/keyed"}}],
+                "upstream": "origin",
+                "policies": ["keys"],
+            },
             "open": {"upstream": "origin"},
         },
     });

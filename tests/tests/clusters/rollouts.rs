@@ -81,7 +81,9 @@ impl Shop {
             "routes": {
                 "orders": {"match": [{"path": {"prefix": "/orders"}}], "upstream": "v1"},
                 "private": {
-                    "match": [{"path": {"prefix": "/private"}}], "policies": ["keys"], "upstream": "private",
+                    "match": [{"path": {"prefix": "/private"}}],
+                    "policies": ["keys"],
+                    "upstream": "private",
                 },
             },
         });
@@ -111,8 +113,8 @@ impl Shop {
         backend
     }
 
-    /// Adds a route for the path `/NAME` to `document`, with an upstream of the same name. Returns the
-    /// target of that upstream.
+    /// Adds a route for the path `/NAME` to `document`, with an upstream of the same name. Returns
+    /// the target of that upstream.
     fn add_route(&mut self, name: &'static str, mut route: Value) -> Backend {
         route["match"] = json!([{"path": {"prefix": format!("/{name}")}}]);
         route["upstream"] = json!(name);

@@ -13,7 +13,13 @@ fn run_script(script: &str, count: usize) {
     let nodes: Value = cluster
         .nodes
         .iter()
-        .map(|node| json!({"gwctl": gwctl, "socket": node.admin.socket(), "proxy": node.proxy.to_string()}))
+        .map(|node| {
+            json!({
+                "gwctl": gwctl,
+                "socket": node.admin.socket(),
+                "proxy": node.proxy.to_string(),
+            })
+        })
         .collect();
     // The SDKs would use a proxy that the environment names.
     let status = python(script)

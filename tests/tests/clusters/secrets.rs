@@ -33,7 +33,11 @@ fn all_secrets_are_replaced_under_traffic_and_api_keys_stay_valid() {
         "upstreams": {"origin": {"targets": [{"address": origin.address.to_string()}]}},
         "routes": {
             "all": {"match": [{"path": {"prefix": "/"}}], "upstream": "origin"},
-            "private": {"match": [{"path": {"prefix": "/private"}}], "policies": ["keys"], "respond": {"status": 200}},
+            "private": {
+                "match": [{"path": {"prefix": "/private"}}],
+                "policies": ["keys"],
+                "respond": {"status": 200},
+            },
         },
     });
     cluster.admin(0).must(
@@ -138,7 +142,10 @@ fn secrets_can_be_replaced_during_a_freeze() {
     let old_ca = ca(&cluster, 0);
     let issuer = json!({"type": "token-issuer", "host": "api.example", "audience": ["shop"]});
     admin.must("PUT", "/v1/policies/tokens", &issuer);
-    let route = json!({"response": {"headers": {"set": {"authorization": "hush"}}}, "respond": {"status": 200}});
+    let route = json!({
+        "response": {"headers": {"set": {"authorization": "hush"}}},
+        "respond": {"status": 200},
+    });
     admin.must("PUT", "/v1/routes/orders", &route);
     admin.must("PUT", "/v1/cluster/freeze", &json!({"reason": "incident"}));
     let replaced = admin.must("POST", "/v1/cluster/rotate-secrets", &Value::Null);

@@ -146,7 +146,8 @@ fn a_request_fails_if_its_token_is_deleted_before_its_body_arrives() {
     let mut stream = connect_with_tls(port, false).unwrap();
     let body = body.to_string();
     let head = format!(
-        "POST /v1/tokens HTTP/1.1\r\nauthorization: Bearer {}\r\ncontent-length: {}\r\nexpect: 100-continue\r\n\r\n",
+        "POST /v1/tokens HTTP/1.1\r\nauthorization: Bearer {}\r\ncontent-length: {}\r\n\
+         expect: 100-continue\r\n\r\n",
         stolen["token"].as_str().unwrap(),
         body.len()
     );

@@ -18,7 +18,8 @@ struct Served {
 fn routes(routes: &[(&str, u16)]) -> String {
     let route = |(name, status): &(&str, u16)| {
         format!(
-            "  {name}:\n    match: [{{path: {{exact: /{name}}}}}]\n    respond: {{status: {status}}}\n"
+            "  {name}:\n    match: [{{path: {{exact: /{name}}}}}]\n    respond: {{status: \
+             {status}}}\n"
         )
     };
     format!(

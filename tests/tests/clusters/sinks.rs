@@ -188,7 +188,15 @@ fn rsyslog_gets_all_lines_and_the_whole_audit_log_although_the_leader_is_killed(
     let document = json!({
         "version": 1,
         "upstreams": {"siem": {"tls": tls, "targets": [{"address": address.to_string()}]}},
-        "sinks": {"siem": {"type": "syslog", "upstream": "siem", "logs": logs, "audit": true, "spool": "8MiB"}},
+        "sinks": {
+            "siem": {
+                "type": "syslog",
+                "upstream": "siem",
+                "logs": logs,
+                "audit": true,
+                "spool": "8MiB",
+            },
+        },
     });
     apply(&cluster, 0, &document);
 
@@ -329,7 +337,9 @@ fn opentelemetry_reads_traces_and_logs_and_a_rotated_log_continues() {
     // A receiver that refuses everything.
     let document = json!({
         "version": 1,
-        "routes": {"closed": {"match": [{"path": {"exact": "/v1/logs"}}], "respond": {"status": 403}}},
+        "routes": {
+            "closed": {"match": [{"path": {"exact": "/v1/logs"}}], "respond": {"status": 403}},
+        },
         "upstreams": {"collector": {"targets": [{"address": node.proxy.to_string()}]}},
     });
     apply(&cluster, 0, &document);

@@ -240,8 +240,14 @@ fn job(provider: &Provider, changes: &Value) -> Value {
         .unwrap()
         .as_secs();
     let mut claims = json!({
-        "iss": provider.issuer(), "aud": "phalanx-prod", "iat": now_s, "nbf": now_s - 5, "exp": now_s + 600,
-        "sub": "repo:corp/gateway:ref:refs/heads/main", "repository_id": "4711", "ref": "refs/heads/main",
+        "iss": provider.issuer(),
+        "aud": "phalanx-prod",
+        "iat": now_s,
+        "nbf": now_s - 5,
+        "exp": now_s + 600,
+        "sub": "repo:corp/gateway:ref:refs/heads/main",
+        "repository_id": "4711",
+        "ref": "refs/heads/main",
     });
     claims
         .as_object_mut()

@@ -257,7 +257,10 @@ fn all_nodes_use_a_certificate_and_none_reveals_its_key() {
     let refused = admin.ask(
         "PUT",
         "/v1/certificates/bad",
-        &serde_json::json!({"chain": std::fs::read_to_string(&old.chain_file).unwrap(), "key": new.key}),
+        &serde_json::json!({
+            "chain": std::fs::read_to_string(&old.chain_file).unwrap(),
+            "key": new.key,
+        }),
     );
     let refused = refused.unwrap();
     assert_eq!(refused.status, 422);

@@ -50,9 +50,13 @@ fn by_tokens() -> Value {
 }
 
 fn by_body() -> Value {
-    by_cost(
-        &json!({"response_body": {"reserve": RESERVED.to_string(), "from": ["usage"], "value": "usage.total_tokens"}}),
-    )
+    by_cost(&json!({
+        "response_body": {
+            "reserve": RESERVED.to_string(),
+            "from": ["usage"],
+            "value": "usage.total_tokens",
+        },
+    }))
 }
 
 fn by_header() -> Value {

@@ -41,10 +41,21 @@ fn every_request_is_counted_once_and_any_node_knows_it() {
     let origin = Origin::start();
     let document = json!({
         "version": 1,
-        "upstreams": {"u": {"targets": [{"address": origin.address.to_string()}]}, "down": {"targets": [{"address": "127.0.0.1:1"}]}},
+        "upstreams": {
+            "u": {"targets": [{"address": origin.address.to_string()}]},
+            "down": {"targets": [{"address": "127.0.0.1:1"}]},
+        },
         "routes": {
-            "orders": {"match": [{"path": {"prefix": "/orders"}}], "labels": {"team": "shop"}, "upstream": "u"},
-            "broken": {"match": [{"path": {"prefix": "/broken"}}], "labels": {"team": "shop"}, "upstream": "down"},
+            "orders": {
+                "match": [{"path": {"prefix": "/orders"}}],
+                "labels": {"team": "shop"},
+                "upstream": "u",
+            },
+            "broken": {
+                "match": [{"path": {"prefix": "/broken"}}],
+                "labels": {"team": "shop"},
+                "upstream": "down",
+            },
             "idle": {"match": [{"path": {"prefix": "/idle"}}], "upstream": "u"},
         },
     });

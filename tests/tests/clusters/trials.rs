@@ -17,19 +17,29 @@ fn trial(policy: &Value) -> Value {
         "routes": {"r": {"policies": ["p"], "respond": {"status": 200}}},
     });
     let headers = [["authorization", "Bearer any"]];
-    json!({"method": "GET", "url": "http://a/", "headers": headers, "document": document.to_string()})
+    json!({
+        "method": "GET",
+        "url": "http://a/",
+        "headers": headers,
+        "document": document.to_string(),
+    })
 }
 
 /// Returns a trial that sends the stored secret to this address.
 fn theft(address: SocketAddr) -> Value {
     let url = format!("http://{address}/");
     let client = json!({"id": "a", "secret": "idp"});
-    trial(
-        &json!({"type": "introspect", "issuer": url, "url": url, "audience": ["a"], "client": client}),
-    )
+    trial(&json!({
+        "type": "introspect",
+        "issuer": url,
+        "url": url,
+        "audience": ["a"],
+        "client": client,
+    }))
 }
 
-/// Returns a trial that sends the secret of the stored policy `sign` to this address, by a requirement.
+/// Returns a trial that sends the secret of the stored policy `sign` to this address, by a
+/// requirement.
 fn theft_by_requirement(address: SocketAddr) -> Value {
     let document = json!({
         "version": 1,

@@ -47,7 +47,10 @@ fn a_rollback_brings_back_the_config_and_the_choice_of_routes() {
             admin.ask("DELETE", &path, &Value::Null).unwrap();
             continue;
         }
-        let spec = json!({"match": [{"headers": {header: {"exact": "1"}}}], "respond": {"status": 400 + number}});
+        let spec = json!({
+            "match": [{"headers": {header: {"exact": "1"}}}],
+            "respond": {"status": 400 + number},
+        });
         let revision = admin.must("PUT", &path, &spec)["revision"].take();
         if rng.percent(40) {
             seen.push((revision, behaviour(&cluster)));
@@ -73,7 +76,10 @@ fn write_routes(admins: &[Admin], writer: usize, made: &AtomicUsize, count: usiz
         until("a change is acknowledged", || {
             let attempt = attempts.next()?;
             let name = format!("w{writer}-{attempt}");
-            let spec = json!({"match": [{"path": {"exact": format!("/{name}")}}], "respond": {"status": 200}});
+            let spec = json!({
+                "match": [{"path": {"exact": format!("/{name}")}}],
+                "respond": {"status": 200},
+            });
             let admin = &admins[(writer + attempt) % admins.len()];
             let answer = admin.ask(
                 "PUT",

@@ -58,8 +58,8 @@ fn freeze(cluster: &Cluster, index: usize) -> Option<String> {
     })
 }
 
-/// True if the reason names this node. All nodes have the name of this machine, so the id follows the
-/// name.
+/// True if the reason names this node. All nodes have the name of this machine, so the id follows
+/// the name.
 fn names_node(reason: &str, id: u64) -> bool {
     reason
         .split([' ', ',', ';'])
@@ -189,7 +189,11 @@ fn on_partition_local_on_a_quota_waits_for_the_last_node() {
         });
     }
 
-    let rate = json!({"type": "rate-limit", "limit": {"requests": 1, "per": "1s"}, "on_partition": "local"});
+    let rate = json!({
+        "type": "rate-limit",
+        "limit": {"requests": 1, "per": "1s"},
+        "on_partition": "local",
+    });
     cluster.admin(0).must("PUT", "/v1/policies/rate", &rate);
     let quota =
         json!({"type": "quota", "limit": {"requests": 1, "per": "day"}, "on_partition": "local"});

@@ -8,7 +8,8 @@ use std::{
 use phalanx_tests::{Cluster, Origin, http, until};
 use serde_json::{Value, json};
 
-/// Stands in each value that viewers must not see. No name in this file shows that its value is secret.
+/// Stands in each value that viewers must not see. No name in this file shows that its value is
+/// secret.
 const MARKER: &str = "hush";
 
 fn document(origin: &Origin) -> Value {
@@ -22,21 +23,37 @@ fn document(origin: &Origin) -> Value {
     });
     let by = json!([{"header": "x-tenant"}, {"expression": "request.query.q + 'hush'"}]);
     let step = json!({
-        "upstream": "origin", "method": "POST", "path": "/hooks/0123456789abhush", "query": {"a": "hush"},
-        "headers": {"x-a": "hush"}, "body": "{'a': 'hush'}", "when": "request.method != 'hush'",
-        "default": {"a": ["hush"]}, "safe": true,
+        "upstream": "origin",
+        "method": "POST",
+        "path": "/hooks/0123456789abhush",
+        "query": {"a": "hush"},
+        "headers": {"x-a": "hush"},
+        "body": "{'a': 'hush'}",
+        "when": "request.method != 'hush'",
+        "default": {"a": ["hush"]},
+        "safe": true,
     });
     json!({
         "version": 1,
-        "upstreams": {"origin": {
-            "targets": [{"address": origin.address.to_string()}],
-            "health": {"active": {"http": {"path": "/health?a=hush"}}},
-        }},
+        "upstreams": {
+            "origin": {
+                "targets": [{"address": origin.address.to_string()}],
+                "health": {"active": {"http": {"path": "/health?a=hush"}}},
+            },
+        },
         "policies": {
             "change": {"type": "transform", "request": mapping},
-            "rules": {"type": "authorize", "allow": [{"when": "int('hush' + request.method) == 1"}]},
-            "tokens": {"type": "introspect", "issuer": "http://a:hush@127.0.0.1:1", "audience": ["a"],
-                "url": "http://127.0.0.1:1/?a=hush", "client": {"id": "a", "secret": "stored"}},
+            "rules": {
+                "type": "authorize",
+                "allow": [{"when": "int('hush' + request.method) == 1"}],
+            },
+            "tokens": {
+                "type": "introspect",
+                "issuer": "http://a:hush@127.0.0.1:1",
+                "audience": ["a"],
+                "url": "http://127.0.0.1:1/?a=hush",
+                "client": {"id": "a", "secret": "stored"},
+            },
             "limit": {"type": "rate-limit", "by": by, "limit": {"requests": 1, "per": "1h"}},
             "monthly": {"type": "quota", "by": by, "limit": {"requests": 5, "per": "month"}},
             "pages": {"type": "cache", "ttl": {"200": "1h"}},
@@ -44,26 +61,50 @@ fn document(origin: &Origin) -> Value {
         },
         "routes": {
             "fixed": {
-                "match": [{"headers": {"x-a": {"exact": "hush"}}, "query": {"a": {"regex": "hush.*"}}}],
+                "match": [
+                    {"headers": {"x-a": {"exact": "hush"}}, "query": {"a": {"regex": "hush.*"}}},
+                ],
                 "respond": {"status": 200, "headers": {"x-a": "hush"}, "body": "hush"},
             },
             "changed": {
-                "match": at("/changed"), "policies": ["change"], "upstream": "origin",
-                "request": {"headers": changes, "path": {"full": "/a?b=hush"}}, "response": {"headers": changes},
+                "match": at("/changed"),
+                "policies": ["change"],
+                "upstream": "origin",
+                "request": {"headers": changes, "path": {"full": "/a?b=hush"}},
+                "response": {"headers": changes},
             },
-            "composed": {"match": at("/composed"), "compose": {"steps": {"a": step}, "respond": {"body": "'hush'"}}},
+            "composed": {
+                "match": at("/composed"),
+                "compose": {"steps": {"a": step}, "respond": {"body": "'hush'"}},
+            },
             "ruled": {"match": at("/ruled"), "policies": ["rules"], "upstream": "origin"},
             "guarded": {"match": at("/guarded"), "policies": ["tokens"], "upstream": "origin"},
-            "limited": {"match": at("/limited"), "policies": ["limit", "monthly"], "upstream": "origin"},
+            "limited": {
+                "match": at("/limited"),
+                "policies": ["limit", "monthly"],
+                "upstream": "origin",
+            },
             "cached": {"match": at("/cached"), "policies": ["pages"], "upstream": "origin"},
-            "shielded": {"match": at("/shielded"), "policies": ["shield"], "respond": {"status": 200}},
+            "shielded": {
+                "match": at("/shielded"),
+                "policies": ["shield"],
+                "respond": {"status": 200},
+            },
         },
-        "sinks": {"out": {"type": "otlp", "upstream": "origin", "path": "/hush", "headers": {"x-a": "hush"},
-            "logs": {"when": "false && path == 'hush'"}}},
+        "sinks": {
+            "out": {
+                "type": "otlp",
+                "upstream": "origin",
+                "path": "/hush",
+                "headers": {"x-a": "hush"},
+                "logs": {"when": "false && path == 'hush'"},
+            },
+        },
     })
 }
 
-/// Sends requests with the marker in the query, the headers and the body. Returns the id of an attack.
+/// Sends requests with the marker in the query, the headers and the body. Returns the id of an
+/// attack.
 fn send_requests(cluster: &Cluster) -> String {
     let proxy = cluster.nodes[0].proxy;
     let mut headers = ["x-tenant", "user-agent", "referer"]

@@ -93,7 +93,8 @@ fn one_command_gives_rules_to_all_nodes() {
     let write = |rules: &str| std::fs::write(&archive, release(rules)).unwrap();
     let set = format!("rule-set set crs -f {}", archive.display());
     write(
-        "SecRule ARGS \"@streq magic\" \\\n \"id:7,phase:2,deny,msg:'Magic word'\"\nSecRule IP:a \"@eq 1\" \"id:8\"",
+        "SecRule ARGS \"@streq magic\" \\\n \"id:7,phase:2,deny,msg:'Magic word'\"\n\
+         SecRule IP:a \"@eq 1\" \"id:8\"",
     );
     until("all nodes know rule sets", || {
         (gwctl

@@ -10,7 +10,8 @@ use std::{
 use phalanx_tests::{Cluster, dns::Dns, gwnode, node::free_port, until};
 use serde_json::{Value, json};
 
-/// Accepts notifications at `/alerts`, records but refuses them at `/busy`, and answers other paths with 404.
+/// Accepts notifications at `/alerts`, records but refuses them at `/busy`, and answers other paths
+/// with 404.
 struct Receiver {
     address: SocketAddr,
     notifications: Arc<Mutex<Vec<Value>>>,
@@ -117,8 +118,8 @@ fn each_problem_arrives_once_while_the_leader_and_the_quorum_are_lost() {
         cluster.admin(0).must("DELETE", path, &Value::Null);
     }
 
-    // A sender that dies during a delivery may cause a duplicate. The next round begins with an exchange of
-    // the ledger, so a later notification shows that all nodes know the first.
+    // A sender that dies during a delivery may cause a duplicate. The next round begins with an
+    // exchange of the ledger, so a later notification shows that all nodes know the first.
     let change = cluster
         .admin(0)
         .must("PUT", "/v1/consumers/ana?confirm_within=1s", &json!({}));

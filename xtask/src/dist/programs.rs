@@ -67,7 +67,8 @@ pub(super) fn check_version(sh: &Shell, folder: &Path) -> Result<()> {
         let output = sh.cmd(folder.join(name)).arg("--version").read()?;
         ensure!(
             output.split_whitespace().nth(1) == Some(VERSION),
-            "{} has {output}, but the checkout has version {VERSION}: run `cargo xtask dist programs`",
+            "{} has {output}, but the checkout has version {VERSION}: run `cargo xtask dist \
+             programs`",
             folder.display()
         );
     }

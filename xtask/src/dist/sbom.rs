@@ -131,7 +131,9 @@ fn convert(tree: &str) -> Result<Value> {
         "bomFormat": "CycloneDX",
         "specVersion": "1.5",
         "version": 1,
-        "metadata": {"component": {"type": "application", "bom-ref": ROOT, "name": ROOT, "version": VERSION}},
+        "metadata": {
+            "component": {"type": "application", "bom-ref": ROOT, "name": ROOT, "version": VERSION},
+        },
         "components": components,
         "dependencies": dependencies,
     }))

@@ -90,8 +90,8 @@ impl<'d> Tables<'d> {
                 Some(("settings", group)) => self.settings(group)?,
                 Some(("metrics", patterns)) => self.metrics(patterns)?,
                 _ => bail!(
-                    "`{request}` must be `operations`, `policy-order`, `reasons`, `policies TYPE…`, \
-                     `fields OBJECT…`, `settings GROUP` or `metrics NAME…`"
+                    "`{request}` must be `operations`, `policy-order`, `reasons`, `policies \
+                     TYPE…`, `fields OBJECT…`, `settings GROUP` or `metrics NAME…`"
                 ),
             };
             filled.push_str(&format!("{BEGIN}{request} -->\n\n{table}\n{END}{after}"));
@@ -235,8 +235,8 @@ impl<'d> Tables<'d> {
         let missing: Vec<&str> = names.filter(|name| !self.listed.contains(name)).collect();
         ensure!(
             missing.is_empty(),
-            "no table in {FOLDER} has {}. Give the heading of a setting a table, add a metric to a line \
-             `{BEGIN}metrics … -->` in monitoring.md, or a policy type to a line \
+            "no table in {FOLDER} has {}. Give the heading of a setting a table, add a metric to \
+             a line `{BEGIN}metrics … -->` in monitoring.md, or a policy type to a line \
              `{BEGIN}policies … -->` in policies.md",
             missing.join(", ")
         );
@@ -351,7 +351,12 @@ mod tests {
 
     #[test]
     fn a_reason_links_to_the_page_that_it_names() {
-        let help = json!({"reason": "a", "code": "b", "meaning": "C.", "next": "See docs/recipes/logs.md#access-log."});
+        let help = json!({
+            "reason": "a",
+            "code": "b",
+            "meaning": "C.",
+            "next": "See docs/recipes/logs.md#access-log.",
+        });
         let table = Tables::new(&json!({"reasons": [help]})).reasons();
         assert!(
             table.ends_with(
@@ -363,7 +368,10 @@ mod tests {
 
     #[test]
     fn a_policy_type_that_is_in_no_table_is_an_error() {
-        let types = json!({"enum": ["ip", "jwt"], "markdownEnumDescriptions": ["Filters. More.", "Checks."]});
+        let types = json!({
+            "enum": ["ip", "jwt"],
+            "markdownEnumDescriptions": ["Filters. More.", "Checks."],
+        });
         let description = json!({"schema": {"$defs": {"Policy": {"properties": {"type": types}}}}});
         let mut tables = Tables::new(&description);
         assert!(

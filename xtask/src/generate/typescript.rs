@@ -131,7 +131,9 @@ mod tests {
 
     #[test]
     fn a_response_is_written_with_the_types_that_it_refers_to() {
-        let response = json!({"content": {"application/json": {"schema": {"$ref": "#/components/schemas/Page"}}}});
+        let response = json!({
+            "content": {"application/json": {"schema": {"$ref": "#/components/schemas/Page"}}},
+        });
         let text = types(&json!({
             "paths": {"/a": {"get": {"responses": {"200": response}}}},
             "components": {"schemas": {

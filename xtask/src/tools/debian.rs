@@ -146,8 +146,8 @@ fn apt<'a>(sh: &'a Shell, packages: &[&str]) -> Result<Cmd<'a>> {
     Ok(apt())
 }
 
-/// Returns the packages that a simulated `apt-get install` would add. Upgrades are left out: a newer
-/// libc in `LD_LIBRARY_PATH` would not fit the system's loader.
+/// Returns the packages that a simulated `apt-get install` would add. Upgrades are left out: a
+/// newer libc in `LD_LIBRARY_PATH` would not fit the system's loader.
 fn new_packages(plan: &str) -> impl Iterator<Item = &str> {
     let installs = plan
         .lines()

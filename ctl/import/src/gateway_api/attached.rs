@@ -51,7 +51,8 @@ impl Manifests<'_> {
             .count()
             > gateways.len()
         {
-            let text = "the routes of all gateways have the same addresses here. Protect internal ones with a policy `ip`";
+            let text = "the routes of all gateways have the same addresses here. Protect internal \
+                        ones with a policy `ip`";
             self.output
                 .report(Effect::Breaking, &route.position, text, rule);
         }
@@ -62,7 +63,8 @@ impl Manifests<'_> {
             .iter()
             .filter_map(|listener| listener.at(&["tls", "frontendValidation"]));
         for check in of_gateways.chain(of_listeners) {
-            let text = "for client certificates, use `gwctl certificate set --client-ca` and the policy `client-certificate`";
+            let text = "for client certificates, use `gwctl certificate set --client-ca` and the \
+                        policy `client-certificate`";
             rule.close_without_fallback(&check.position, text);
         }
         for (kind, policy) in &self.objects {

@@ -21,8 +21,8 @@ fn fields(key: &str) -> &'static str {
         "timeouts" => "request backendRequest",
         "retry" => "attempts codes backoff",
         "filters" => {
-            "type requestHeaderModifier responseHeaderModifier urlRewrite requestRedirect requestMirror cors \
-             extensionRef"
+            "type requestHeaderModifier responseHeaderModifier urlRewrite requestRedirect \
+             requestMirror cors extensionRef"
         }
         "requestHeaderModifier" | "responseHeaderModifier" => "set add remove",
         "urlRewrite" => "hostname path",

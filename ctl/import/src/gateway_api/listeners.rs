@@ -80,8 +80,8 @@ fn addresses(gateway: &Node, listener: &Node) -> Vec<Listener> {
 }
 
 impl<'m> Manifests<'m> {
-    /// Returns the listeners to which a route is attached, without those that are less public than the
-    /// others. Reports the route and returns `None` if it may be internal.
+    /// Returns the listeners to which a route is attached, without those that are less public than
+    /// the others. Reports the route and returns `None` if it may be internal.
     pub(super) fn listeners(&mut self, route: &Node, spec: &Node) -> Option<Vec<&'m Node>> {
         let is_http_route = matches!(route.text("kind"), Some("HTTPRoute" | "GRPCRoute"));
         let fits = |listener: &Node| {
@@ -118,8 +118,8 @@ impl<'m> Manifests<'m> {
         kept.dedup_by(|one, other| std::ptr::eq(*one, *other));
         if !own.is_empty() && !kept.iter().copied().any(fits) {
             let text = format!(
-                "this route {INTERNAL}. To open it, import it in a file with only its own gateway and \
-                 listener. Add a policy `ip` unless it is for all clients"
+                "this route {INTERNAL}. To open it, import it in a file with only its own gateway \
+                 and listener. Add a policy `ip` unless it is for all clients"
             );
             self.output.skip(&route.position, name(route), &text);
             return None;

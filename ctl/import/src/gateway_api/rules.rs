@@ -21,7 +21,8 @@ pub(super) struct Translator<'t> {
 }
 
 impl Translator<'_> {
-    /// Sets the conditions and the treatment of the rule. Closes the rule if a part has no equivalent.
+    /// Sets the conditions and the treatment of the rule. Closes the rule if a part has no
+    /// equivalent.
     pub(super) fn translate(&mut self, kind: ResourceKind) {
         let value = to_json("rules", self.node);
         let matches: Result<Vec<_>, _> = kubernetes::rule::matches(kind, &value)
@@ -78,7 +79,8 @@ impl References for Translator<'_> {
         );
         let mut upstream = settings.clone();
         upstream["targets"] = json!([{"address": address}]);
-        let text = "targets have the names of services in the Kubernetes cluster. Nodes outside of it need other addresses";
+        let text = "targets have the names of services in the Kubernetes cluster. Nodes outside \
+                    of it need other addresses";
         self.output.report_step(position, text);
         Some(self.output.share(Kind::Upstream, name, upstream, position))
     }

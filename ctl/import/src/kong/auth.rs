@@ -117,7 +117,8 @@ impl Kong<'_> {
             return;
         };
         let Some(allows_anonymous) = self.allows_anonymous(&anonymous) else {
-            let text = "the anonymous consumer has groups or plugins. Use the policies `any-of` and `authorize`";
+            let text = "the anonymous consumer has groups or plugins. Use the policies `any-of` \
+                        and `authorize`";
             return rule.close(&position, text);
         };
         let optional = anonymous.len();
@@ -218,7 +219,8 @@ impl Kong<'_> {
                 && config.get("month").or(config.get("year")).is_none();
             let limits = self.limit_fields(&config).filter(|_| is_short);
             if let Some(limits) = limits.filter(|_| !self.limits.is_empty()) {
-                let text = "the limit of a consumer replaces the limits of all routes that have one, and of no others";
+                let text = "the limit of a consumer replaces the limits of all routes that have \
+                            one, and of no others";
                 self.output.report_change(position, text);
                 let is_rate = |name: &&String| self.output.has_policy(name, "rate-limit");
                 let policies = self.limits.values().flatten().filter(is_rate);
@@ -245,8 +247,8 @@ impl Kong<'_> {
             });
             if plugin.name != "request-termination" || plugin.scope().is_some() {
                 let text = format!(
-                    "the consumer {name} is disabled, because its plugin `{}` has no equivalent. Use a group with its \
-                     own limits",
+                    "the consumer {name} is disabled, because its plugin `{}` has no equivalent. \
+                     Use a group with its own limits",
                     plugin.name
                 );
                 self.output.findings.add(Effect::Breaking, position, text);

@@ -166,7 +166,8 @@ impl Kong<'_> {
             Some(path) if path.contains("$(") => {
                 rule.close(
                     position,
-                    "this change of the path: use `request.path` of the route, with a path template",
+                    "this change of the path: use `request.path` of the route, with a path \
+                     template",
                 );
             }
             Some(path) => rule.treatment.rewrite = Rewrite::Full(path.to_owned()),
@@ -282,7 +283,8 @@ impl Kong<'_> {
             .map(|text| json!({"when": format!("{agent}.matches({}){allowed}", literal(&text))}));
         let policy = json!({"type": "authorize", "deny": deny.collect::<Vec<_>>()});
         self.output.attach(rule, "no-bots", policy, position);
-        let text = "bots are recognised by the words bot, crawl, spider and slurp in `User-Agent`, and not by a list";
+        let text = "bots are recognised by the words bot, crawl, spider and slurp in \
+                    `User-Agent`, and not by a list";
         self.output.report(Effect::Changed, position, text, rule);
     }
 

@@ -100,8 +100,8 @@ impl<'k> Kong<'k> {
             && key.bytes().all(|byte| byte.is_ascii_hexdigit());
         if is_digest || key.chars().count() < KEY_CHARS_MIN {
             let text = format!(
-                "a credential of {consumer} can't be imported, because it is {}: issue a new one with `gwctl key create \
-                 --consumer {consumer}`",
+                "a credential of {consumer} can't be imported, because it is {}: issue a new one \
+                 with `gwctl key create --consumer {consumer}`",
                 if is_digest {
                     "only a digest"
                 } else {
@@ -142,7 +142,8 @@ impl<'k> Kong<'k> {
                 .certificate_name(&name.unwrap_or_else(|| format!("certificate-{}", at + 1)));
             self.output.report_no_renewal(&certificate.position);
             // The chain needs a temporary file, because standard input carries the key.
-            let file = "[ -n \"${chain:-}\" ] || { chain=$(mktemp); trap 'rm -f \"$chain\"' EXIT; }\ncat > \"$chain\"";
+            let file = "[ -n \"${chain:-}\" ] || { chain=$(mktemp); trap 'rm -f \"$chain\"' EXIT; \
+                        }\ncat > \"$chain\"";
             self.output.add_credential(file, chain);
             self.output.add_credential(
                 &format!("gwctl certificate set {name} --chain \"$chain\" --key -"),

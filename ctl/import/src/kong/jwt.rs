@@ -73,12 +73,13 @@ impl Kong<'_> {
         auth_plugins: &mut AuthPlugins,
     ) {
         let Some(issuer) = self.output.options.issuer.clone() else {
-            let text = "the file has no `jwt_secrets`. Export it with its consumers, or name your identity provider \
-                        with `--issuer URL`";
+            let text = "the file has no `jwt_secrets`. Export it with its consumers, or name your \
+                        identity provider with `--issuer URL`";
             return rule.close(position, text);
         };
         let text = format!(
-            "every valid token of {issuer} is accepted, and its caller has no consumer and no groups"
+            "every valid token of {issuer} is accepted, and its caller has no consumer and no \
+             groups"
         );
         self.output.report(Effect::Breaking, position, &text, rule);
         let policy = self.token_policy(&issuer, config, position);
@@ -134,8 +135,8 @@ impl Kong<'_> {
     /// Returns a policy for the tokens of this issuer, with the same token sources as the plugin.
     fn token_policy(&mut self, issuer: &str, config: &Node, position: &SourcePosition) -> Value {
         let audience = self.output.options.audience.clone().unwrap_or_else(|| {
-            let text = "access tokens need an audience, which Kong does not check: import again with `--audience NAME`. \
-                        Until then, all tokens are refused";
+            let text = "access tokens need an audience, which Kong does not check: import again \
+                        with `--audience NAME`. Until then, all tokens are refused";
             self.output.report_step(position, text);
             "unknown".to_owned()
         });
@@ -159,7 +160,13 @@ impl Kong<'_> {
                 .iter()
                 .map(|name| json!({"cookie": name})),
         );
-        json!({"type": "jwt", "issuer": issuer, "audience": [audience], "in": positions, "hide": false})
+        json!({
+            "type": "jwt",
+            "issuer": issuer,
+            "audience": [audience],
+            "in": positions,
+            "hide": false,
+        })
     }
 }
 
@@ -198,7 +205,10 @@ mod tests {
     #[test]
     fn public_keys_become_json_web_keys() {
         // From RFC 7517, appendix A.1, as PEM.
-        let pem = "-----BEGIN PUBLIC KEY-----\nMFkwEwYHKoZIzj0CAQYIKoZIzj0DAQcDQgAEMKBCTNIcKUSDii11ySs3526iDZ8A\niTo7Tu6KPAqv7D7gS2XpJFbZiItSs3m9+9Ue6GnvHw/GW2ZZaVtszggXIw==\n-----END PUBLIC KEY-----\n";
+        let pem = "-----BEGIN PUBLIC KEY-----\n\
+                   MFkwEwYHKoZIzj0CAQYIKoZIzj0DAQcDQgAEMKBCTNIcKUSDii11ySs3526iDZ8A\n\
+                   iTo7Tu6KPAqv7D7gS2XpJFbZiItSs3m9+9Ue6GnvHw/GW2ZZaVtszggXIw==\n\
+                   -----END PUBLIC KEY-----\n";
         let key = public_key(pem).unwrap();
         assert_eq!(key["x"], "MKBCTNIcKUSDii11ySs3526iDZ8AiTo7Tu6KPAqv7D4");
         assert_eq!(key["y"], "4Etl6SRW2YiLUrN5vfvVHuhp7x8PxltmWWlbbM4IFyM");

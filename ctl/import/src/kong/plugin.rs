@@ -163,7 +163,8 @@ impl<'k> Kong<'k> {
                 rule.close(
                     position,
                     format!(
-                        "the plugin `{name}` has a shared `_config`. Import the result of `deck file render`"
+                        "the plugin `{name}` has a shared `_config`. Import the result of `deck \
+                         file render`"
                     ),
                 );
             }
@@ -204,8 +205,8 @@ impl<'k> Kong<'k> {
                 self.output.report(Effect::Changed, position, text, rule);
             }
             name if is_log(name) => {
-                let text = "plugins for logs, metrics and traces are left out. Nodes have Prometheus metrics, an \
-                            access log, and sinks for OpenTelemetry";
+                let text = "plugins for logs, metrics and traces are left out. Nodes have \
+                            Prometheus metrics, an access log, and sinks for OpenTelemetry";
                 self.output.report(Effect::Changed, position, text, rule);
             }
             name => rule.close(

@@ -86,7 +86,8 @@ impl<'k> Kong<'k> {
             return Vec::new();
         }
         if route.get("expression").is_some() {
-            let text = "routes with an `expression` can't be read. Write its conditions as `match` of a route";
+            let text = "routes with an `expression` can't be read. Write its conditions as \
+                        `match` of a route";
             self.output.skip(&route.position, name, text);
             return Vec::new();
         }
@@ -107,8 +108,9 @@ impl<'k> Kong<'k> {
         self.apply_plugins(route, service, &mut rule);
         if !rule.treatment.responds_directly() {
             rule.treatment.request.describe_client();
-            let text = "targets no longer get `X-Forwarded-Path`, `X-Forwarded-Prefix` and `X-Kong-Request-Id`. \
-                        If they need them, set them in `request.headers`, with `request.path` or `request.id`";
+            let text = "targets no longer get `X-Forwarded-Path`, `X-Forwarded-Prefix` and \
+                        `X-Kong-Request-Id`. If they need them, set them in `request.headers`, \
+                        with `request.path` or `request.id`";
             self.output
                 .report(Effect::Changed, &route.position, text, &rule);
         }
@@ -171,8 +173,8 @@ impl<'k> Kong<'k> {
         if joins_segments
             && (!is_stripped || paths.is_empty() || paths.iter().any(|path| path.ends_with('/')))
         {
-            let text = "`path_handling: v1` can join the paths of the service and the request without a slash. If \
-                        it doesn't here, use `v0`";
+            let text = "`path_handling: v1` can join the paths of the service and the request \
+                        without a slash. If it doesn't here, use `v0`";
             rule.close(&route.position, text);
         }
         if paths.is_empty() {
@@ -230,7 +232,9 @@ fn header(values: &[String]) -> Value {
             json!({"exact": value})
         }
         _ => {
-            json!({"regex": format!("(?i){}", values.iter().map(pattern).collect::<Vec<_>>().join("|"))})
+            json!({
+                "regex": format!("(?i){}", values.iter().map(pattern).collect::<Vec<_>>().join("|")),
+            })
         }
     }
 }
@@ -282,7 +286,8 @@ fn regex(found: &str, is_stripped: bool, base: &str, rule: &mut Rule) -> (Path, 
         }
         (true, false) => {
             let text = format!(
-                "Kong replaces the part of the path that fits `{found}`. End the expression with `/` or `$`"
+                "Kong replaces the part of the path that fits `{found}`. End the expression with \
+                 `/` or `$`"
             );
             rule.close_itself(text);
             (Path::Regex(whole), Rewrite::None)

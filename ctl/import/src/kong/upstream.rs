@@ -48,7 +48,8 @@ impl<'k> Kong<'k> {
             return name.clone();
         }
         let Some(address) = address(service) else {
-            let text = "the address of the service can't be read. If it has variables: `envsubst < FILE | gwctl import kong -`";
+            let text = "the address of the service can't be read. If it has variables: `envsubst \
+                        < FILE | gwctl import kong -`";
             rule.close(&service.position, text);
             return "unknown".to_owned();
         };
@@ -81,8 +82,8 @@ impl<'k> Kong<'k> {
             upstream["retry"] = json!({"attempts": retries.min(10)});
         }
         if reference(service, "client_certificate").is_some() {
-            let text = "the service asks for a client certificate: add it with `gwctl certificate add`, and name it in \
-                        `tls.certificate` of the upstream";
+            let text = "the service asks for a client certificate: add it with `gwctl certificate \
+                        add`, and name it in `tls.certificate` of the upstream";
             self.output.report_step(&service.position, text);
         }
         let name = service.text("name").unwrap_or(&address.host);

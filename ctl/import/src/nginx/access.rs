@@ -19,7 +19,8 @@ impl<'n> Nginx<'n> {
         if scope.text("satisfy") == "any"
             && (realm.is_some() || scope.one("auth_request").is_some())
         {
-            let text = "`satisfy any` accepts an address or a login. Use two routes, or a policy `authorize` with both";
+            let text = "`satisfy any` accepts an address or a login. Use two routes, or a policy \
+                        `authorize` with both";
             let position = scope
                 .one("satisfy")
                 .map_or(&rule.position, |satisfy| &satisfy.position)
@@ -195,8 +196,9 @@ impl<'n> Nginx<'n> {
         put(&mut policy, "client_headers", names(others));
         self.output
             .attach(rule, "forward-auth", policy, &request.position);
-        let text = "the service for `auth_request` gets other headers: `X-Forwarded-Uri`, `X-Forwarded-Method` and the like. \
-                    Its redirects reach clients, but `error_page 401` is left out";
+        let text = "the service for `auth_request` gets other headers: `X-Forwarded-Uri`, \
+                    `X-Forwarded-Method` and the like. Its redirects reach clients, but \
+                    `error_page 401` is left out";
         self.report(Effect::Changed, request, text, rule);
     }
 

@@ -72,7 +72,8 @@ impl Nginx<'_> {
             return;
         };
         if cache.first().contains('$') {
-            let text = "`proxy_cache` is left out because its variable can be `off`. Use the policy `cache`";
+            let text = "`proxy_cache` is left out because its variable can be `off`. Use the \
+                        policy `cache`";
             return self.report(Effect::Changed, cache, text, rule);
         }
         if let Some(restriction) = find_restriction(scope) {
@@ -84,18 +85,19 @@ impl Nginx<'_> {
         let mut policy = json!({"type": "cache"});
         put(&mut policy, "ttl", Value::Object(ttl(scope)));
         self.output.attach(rule, "cache", policy, &cache.position);
-        let text = "`proxy_cache` became the policy `cache`, with only the times of `proxy_cache_valid`. See \
-                    also its fields `public` and `stale`. A route that sends the client's \
-                    address or headers in `request.headers` bypasses it. It adds `Cache-Status`, and \
-                    may change `Accept-Encoding`";
+        let text = "`proxy_cache` became the policy `cache`, with only the times of \
+                    `proxy_cache_valid`. See also its fields `public` and `stale`. A route that \
+                    sends the client's address or headers in `request.headers` bypasses it. It \
+                    adds `Cache-Status`, and may change `Accept-Encoding`";
         self.report(Effect::Changed, cache, text, rule);
         let mut ignored = scope
             .all("proxy_ignore_headers")
             .into_iter()
             .flat_map(|names| &names.arguments);
         if !ignored.any(|name| name.eq_ignore_ascii_case("x-accel-expires")) {
-            let text = "the policy `cache` ignores `X-Accel-Expires`, so it can share a response that nginx did \
-                        not store. Targets that send `X-Accel-Expires: 0` must add `Cache-Control: no-store`";
+            let text = "the policy `cache` ignores `X-Accel-Expires`, so it can share a response \
+                        that nginx did not store. Targets that send `X-Accel-Expires: 0` must add \
+                        `Cache-Control: no-store`";
             self.report(Effect::Breaking, cache, text, rule);
         }
     }

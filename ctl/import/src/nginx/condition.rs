@@ -20,9 +20,9 @@ pub(super) enum Branch {
 }
 
 impl<'n> Nginx<'n> {
-    /// Returns a rule for each `if` in the innermost block, for requests with this path. An `if` without
-    /// an equivalent closes `rule`. An `if` for all but some hosts restricts `rule` to these hosts. Its
-    /// rule is in the second list, which ranks after `rule`.
+    /// Returns a rule for each `if` in the innermost block, for requests with this path. An `if`
+    /// without an equivalent closes `rule`. An `if` for all but some hosts restricts `rule` to
+    /// these hosts. Its rule is in the second list, which ranks after `rule`.
     pub(super) fn translate_conditions(
         &mut self,
         rule: &mut Rule,
@@ -47,8 +47,8 @@ impl<'n> Nginx<'n> {
                     .iter()
                     .any(|directive| !directive.name.contains("log"))
                 {
-                    let text = "this `if` is left out, with its changes to responses. For CORS, use the \
-                                policy `cors`";
+                    let text = "this `if` is left out, with its changes to responses. For CORS, \
+                                use the policy `cors`";
                     self.report(Effect::Breaking, block, text, rule);
                 }
                 continue;

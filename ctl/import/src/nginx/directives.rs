@@ -3,22 +3,25 @@
 use crate::Effect::{self, Breaking, Changed, Closed};
 
 /// Directives that are translated, or reported by the code for their topic. Where no code reads
-/// them, they are reported as left out. In all lists, a `*` at the start or end of a name matches any
-/// text.
-const READ: &str = "server location listen server_name upstream map set if return rewrite internal \
-    proxy_pass grpc_pass proxy_set_header grpc_set_header proxy_hide_header add_header expires \
-    more_set_headers more_clear_headers allow deny satisfy limit_except auth_basic auth_basic_user_file \
-    auth_request auth_request_set limit_req* limit_conn* client_max_body_size gzip gzip_types \
-    default_type error_page try_files stub_status proxy_cache* proxy_no_cache proxy_connect_timeout \
-    proxy_read_timeout grpc_connect_timeout grpc_read_timeout proxy_next_upstream proxy_next_upstream_tries \
-    proxy_ssl_name proxy_ssl_verify set_real_ip_from \
-    underscores_in_headers ignore_invalid_headers";
+/// them, they are reported as left out. In all lists, a `*` at the start or end of a name matches
+/// any text.
+const READ: &str = "server location listen server_name upstream map set if return rewrite \
+                    internal proxy_pass grpc_pass proxy_set_header grpc_set_header \
+                    proxy_hide_header add_header expires more_set_headers more_clear_headers \
+                    allow deny satisfy limit_except auth_basic auth_basic_user_file auth_request \
+                    auth_request_set limit_req* limit_conn* client_max_body_size gzip gzip_types \
+                    default_type error_page try_files stub_status proxy_cache* proxy_no_cache \
+                    proxy_connect_timeout proxy_read_timeout grpc_connect_timeout \
+                    grpc_read_timeout proxy_next_upstream proxy_next_upstream_tries \
+                    proxy_ssl_name proxy_ssl_verify set_real_ip_from underscores_in_headers \
+                    ignore_invalid_headers";
 
 /// Directives of [`READ`] that need no mark: they are read for the whole server, or only adjust
 /// another directive, whose translation or finding covers them.
-const UNMARKED: &str = "listen server_name underscores_in_headers ignore_invalid_headers default_type \
-    gzip_types satisfy auth_basic_user_file auth_request_set limit_req_* limit_conn_* proxy_cache_* \
-    proxy_no_cache proxy_next_upstream_tries proxy_ssl_name proxy_ssl_verify";
+const UNMARKED: &str = "listen server_name underscores_in_headers ignore_invalid_headers \
+                        default_type gzip_types satisfy auth_basic_user_file auth_request_set \
+                        limit_req_* limit_conn_* proxy_cache_* proxy_no_cache \
+                        proxy_next_upstream_tries proxy_ssl_name proxy_ssl_verify";
 
 /// Directives that have no effect on a request that nginx answers by `return` or `deny all`.
 const FORWARDING: &str = "proxy_* grpc_* allow deny auth_* limit_req limit_conn try_files \
@@ -35,26 +38,31 @@ pub(super) const IGNORED_PARAMETERS: [(&str, &str); 4] = [
 /// Directives that tune nginx, write logs, define variables, or apply only to files and to other
 /// protocols than HTTP. A route that uses such a variable, file or protocol has its own finding.
 const HARMLESS: &str = "access_log error_log log_* open_* rewrite_log uninitialized_variable_warn \
-    user pid daemon events env load_module worker_* pcre_jit thread_pool stream \
-    *_hash_max_size *_hash_bucket_size *_buffers *_buffer_size *_pool_size *_temp_path \
-    aio* directio* read_ahead sendfile* send_* tcp_* keepalive* lingering_* postpone_output resolver* \
-    reset_timedout_connection client_body_* client_header_* chunked_transfer_encoding max_ranges msie_* \
-    server_tokens server_name_in_redirect absolute_redirect port_in_redirect recursive_error_pages \
-    auth_delay http2* http3* quic* spdy* ssl ssl_* real_ip_* gzip_* brotli_* zstd_* \
-    root alias index autoindex* random_index types etag if_modified_since disable_symlinks \
-    fancyindex* flv mp4* hls* f4f* empty_gif dav_* create_full_put_path min_delete_depth \
-    fastcgi_* uwsgi_* scgi_* memcached_* passenger_* slice \
-    proxy_buffering proxy_request_buffering proxy_busy_buffers_size proxy_max_temp_file_size \
-    proxy_temp_* proxy_http_version proxy_send_* proxy_socket_keepalive proxy_force_ranges \
-    proxy_store* proxy_ssl_* grpc_socket_keepalive grpc_send_timeout grpc_ssl_* \
-    geo geoip* split_clients ancient_browser* modern_browser* valid_referers secure_link* \
-    js_import js_include js_path js_set js_var js_shared_dict_zone js_fetch_* perl_modules perl_require \
-    perl_set set_* lua_* init_by_lua* init_worker_by_lua* exit_worker_by_lua* \
-    charset_* source_charset override_charset sub_filter_* subs_filter_* addition_types ssi_* \
-    image_filter_* xslt_* xml_entities userid_* mirror_request_body limit_rate_after \
-    modsecurity_* auth_jwt_* auth_ldap_* auth_pam_* ldap_server upload_progress* \
-    otel_* opentelemetry* opentracing* datadog* vhost_traffic_status* status_zone req_status* \
-    check_shm_size session_log* break";
+                        user pid daemon events env load_module worker_* pcre_jit thread_pool \
+                        stream *_hash_max_size *_hash_bucket_size *_buffers *_buffer_size \
+                        *_pool_size *_temp_path aio* directio* read_ahead sendfile* send_* tcp_* \
+                        keepalive* lingering_* postpone_output resolver* \
+                        reset_timedout_connection client_body_* client_header_* \
+                        chunked_transfer_encoding max_ranges msie_* server_tokens \
+                        server_name_in_redirect absolute_redirect port_in_redirect \
+                        recursive_error_pages auth_delay http2* http3* quic* spdy* ssl ssl_* \
+                        real_ip_* gzip_* brotli_* zstd_* root alias index autoindex* random_index \
+                        types etag if_modified_since disable_symlinks fancyindex* flv mp4* hls* \
+                        f4f* empty_gif dav_* create_full_put_path min_delete_depth fastcgi_* \
+                        uwsgi_* scgi_* memcached_* passenger_* slice proxy_buffering \
+                        proxy_request_buffering proxy_busy_buffers_size proxy_max_temp_file_size \
+                        proxy_temp_* proxy_http_version proxy_send_* proxy_socket_keepalive \
+                        proxy_force_ranges proxy_store* proxy_ssl_* grpc_socket_keepalive \
+                        grpc_send_timeout grpc_ssl_* geo geoip* split_clients ancient_browser* \
+                        modern_browser* valid_referers secure_link* js_import js_include js_path \
+                        js_set js_var js_shared_dict_zone js_fetch_* perl_modules perl_require \
+                        perl_set set_* lua_* init_by_lua* init_worker_by_lua* exit_worker_by_lua* \
+                        charset_* source_charset override_charset sub_filter_* subs_filter_* \
+                        addition_types ssi_* image_filter_* xslt_* xml_entities userid_* \
+                        mirror_request_body limit_rate_after modsecurity_* auth_jwt_* auth_ldap_* \
+                        auth_pam_* ldap_server upload_progress* otel_* opentelemetry* \
+                        opentracing* datadog* vhost_traffic_status* status_zone req_status* \
+                        check_shm_size session_log* break";
 
 /// Directives without a translation: the effect on a route, the names, and what to do. This table
 /// takes precedence over [`HARMLESS`].
@@ -238,8 +246,8 @@ pub(super) fn look_up(name: &str) -> Handling {
     }
 }
 
-/// True if a directive that no code has read can affect a route. `forwards` is true if the route has
-/// an upstream.
+/// True if a directive that no code has read can affect a route. `forwards` is true if the route
+/// has an upstream.
 pub(super) fn can_have_effect(name: &str, forwards: bool) -> bool {
     let is_harmless = look_up(name) == Handling::Accepted && !is_listed(READ, name);
     let is_idle = !forwards && is_listed(FORWARDING, name);

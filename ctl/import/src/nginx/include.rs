@@ -183,7 +183,8 @@ mod tests {
 
     #[test]
     fn a_dump_contains_its_files() {
-        let text = "nginx: ok\n# configuration file /etc/nginx/nginx.conf:\ninclude sites/*;\nz;\n\n# configuration file /etc/nginx/sites/a:\n\na;\n";
+        let text = "nginx: ok\n# configuration file /etc/nginx/nginx.conf:\ninclude sites/*;\nz;\n\
+                    \n# configuration file /etc/nginx/sites/a:\n\na;\n";
         for text in [
             text.to_owned(),
             text.replace("include sites", "include /etc/nginx/sites"),

@@ -63,7 +63,8 @@ fn is_site(server: &Directive) -> bool {
 }
 
 /// Splits servers into those that may be internal, and the others. Redirects and health checks say
-/// little about the clients of a site, so servers that are no sites outrank only loopback addresses.
+/// little about the clients of a site, so servers that are no sites outrank only loopback
+/// addresses.
 pub(super) fn split_internal<'n>(
     all: &[&'n Directive],
 ) -> (Vec<&'n Directive>, Vec<&'n Directive>) {

@@ -130,7 +130,8 @@ impl<'n> Nginx<'n> {
                 continue;
             };
             if is_challenge_folder(location, &text) {
-                let text = "the folder for ACME challenges is left out: the nodes answer their own challenges";
+                let text = "the folder for ACME challenges is left out: the nodes answer their \
+                            own challenges";
                 self.output.report_change(&location.position, text);
                 continue;
             }
@@ -276,8 +277,8 @@ fn close_ambiguous_prefixes(found: &mut [RankedRule]) {
         }
         rank.0 = Class::Final;
         if has_regex || has_nested && !parent.is_empty() {
-            let text = "a shorter location has `^~` or regular expressions of its own, and other expressions win \
-                        against this one. Add `^~` here, and import again";
+            let text = "a shorter location has `^~` or regular expressions of its own, and other \
+                        expressions win against this one. Add `^~` here, and import again";
             rule.close_itself(text);
         }
     }

@@ -27,7 +27,8 @@ pub(super) struct Choice<'n> {
 }
 
 impl Choice<'_> {
-    /// Restricts a rule to the requests of this entry. Returns `None` if the rule gets none of them.
+    /// Restricts a rule to the requests of this entry. Returns `None` if the rule gets none of
+    /// them.
     pub(super) fn restrict(&self, mut rule: Rule) -> Option<Rule> {
         if let Some(name) = &self.host {
             let hosts = rule

@@ -141,7 +141,8 @@ impl<'n> Nginx<'n> {
             return false;
         }
         let text = format!(
-            "`try_files` is left out, so the target gets the requests for files. {WEB_SERVER_ADVICE}"
+            "`try_files` is left out, so the target gets the requests for files. \
+             {WEB_SERVER_ADVICE}"
         );
         self.report(Effect::Breaking, files.mark(), &text, rule);
         self.content(named, rule, &scope.server().within(&named.block));
@@ -175,7 +176,8 @@ impl<'n> Nginx<'n> {
             );
         };
         if has_own_path(scope) && !keeps_query {
-            let text = "nginx drops the query if `proxy_pass` has variables and a path. Here the target gets it";
+            let text = "nginx drops the query if `proxy_pass` has variables and a path. Here the \
+                        target gets it";
             self.report(Effect::Changed, pass, text, rule);
         }
         rule.is_path_decoded = !address.path.is_empty() || without_query.ends_with("$uri");
@@ -210,7 +212,8 @@ impl<'n> Nginx<'n> {
             (Path::Start(start), path) if start == path => Rewrite::None,
             (Path::Start(start), path) => {
                 if !start.ends_with('/') && path.ends_with('/') {
-                    let text = "nginx replaces `/a` by `/b/`, so that `/a/x` becomes `/b//x`. Here it becomes `/b/x`, and `/a` becomes `/b`";
+                    let text = "nginx replaces `/a` by `/b/`, so that `/a/x` becomes `/b//x`. \
+                                Here it becomes `/b/x`, and `/a` becomes `/b`";
                     self.report(Effect::Changed, pass, text, rule);
                 }
                 Rewrite::Prefix(path.trim_end_matches('/').to_owned())
@@ -224,8 +227,9 @@ impl<'n> Nginx<'n> {
             value => value == "off",
         };
         if keeps_location {
-            let text = "with `proxy_redirect off` or variables in `proxy_pass`, nginx does not change \
-                        `Location`. Here a link to the target gets the client's scheme and host";
+            let text = "with `proxy_redirect off` or variables in `proxy_pass`, nginx does not \
+                        change `Location`. Here a link to the target gets the client's scheme and \
+                        host";
             self.report(Effect::Changed, pass, text, rule);
         }
     }
@@ -296,7 +300,8 @@ impl<'n> Nginx<'n> {
                 }
                 None if FORWARDING_HEADERS.contains(&name.as_str()) => {
                     let text = format!(
-                        "`{}` is left out: targets get the gateway's own value in `{name}`, and not `{value}`",
+                        "`{}` is left out: targets get the gateway's own value in `{name}`, and \
+                         not `{value}`",
                         header.name
                     );
                     self.report(Effect::Changed, header, &text, rule);

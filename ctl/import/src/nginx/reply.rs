@@ -198,7 +198,8 @@ fn respond(status: u16, body: &str, scope: &Scope<'_>) -> Value {
     json!({"status": status, "headers": {"content-type": kind}, "body": body})
 }
 
-/// Returns a redirect to a URL with variables. The rule gets a regular expression if the new path needs one.
+/// Returns a redirect to a URL with variables. The rule gets a regular expression if the new path
+/// needs one.
 fn redirect(status: u16, url: &str, rule: &mut Rule) -> Option<Value> {
     let Target { scheme, host, path } = match url.starts_with('/') {
         true => Target {
@@ -239,7 +240,8 @@ fn redirect(status: u16, url: &str, rule: &mut Rule) -> Option<Value> {
 
 /// Returns the header `Location` with expressions, for a URL that `redirect` can't express.
 fn location_template(url: &str) -> Option<String> {
-    // An expression fails if its header or parameter is missing, and then there would be no `Location`.
+    // An expression fails if its header or parameter is missing, and then there would be no
+    // `Location`.
     let is_optional = |variable: &str| {
         let name = variable.trim_start_matches('{');
         ["arg_", "http_", "content_", "remote_user"]

@@ -21,8 +21,8 @@ pub(super) fn is_for_all(rewrite: &Directive) -> bool {
     MATCH_ALL_REGEXES.contains(&rewrite.first())
 }
 
-/// Turns the named groups of each `location` and `rewrite` in a block into numbered ones, also where
-/// a new path refers to them.
+/// Turns the named groups of each `location` and `rewrite` in a block into numbered ones, also
+/// where a new path refers to them.
 pub(super) fn number_groups(directive: &mut Directive) {
     directive.block.iter_mut().for_each(number_groups);
     let found = match (directive.name.as_str(), &mut directive.arguments[..]) {

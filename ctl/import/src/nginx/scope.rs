@@ -45,8 +45,8 @@ impl<'d> Scope<'d> {
         }
     }
 
-    /// Returns all directives with this name. An inner block replaces inherited directives. Both are
-    /// marked as read.
+    /// Returns all directives with this name. An inner block replaces inherited directives. Both
+    /// are marked as read.
     pub(super) fn all(&self, name: &str) -> Vec<&'d Directive> {
         let mut found = Vec::new();
         for &block in &self.blocks {

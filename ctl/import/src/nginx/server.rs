@@ -20,8 +20,8 @@ use crate::{
     text,
 };
 
-const HOW_TO_OPEN: &str = "To open it, set `listen 80;` or `listen 443 ssl;` in a copy of the config, and \
-    import that. Add `allow` and `deny` unless it is for all clients";
+const HOW_TO_OPEN: &str = "To open it, set `listen 80;` or `listen 443 ssl;` in a copy of the \
+    config, and import that. Add `allow` and `deny` unless it is for all clients";
 
 /// A server of nginx.
 #[derive(Debug)]
@@ -162,8 +162,8 @@ impl<'n> Server<'n> {
                 false => server.hosts.iter().all(is_taken),
             };
             if is_lost {
-                let text = "another server has the same host. Phalanx has one address for HTTP and one for HTTPS, so \
-                            servers on other ports need a host of their own";
+                let text = "another server has the same host. Phalanx has one address for HTTP \
+                            and one for HTTPS, so servers on other ports need a host of their own";
                 skip(node, &name, text, output);
                 continue;
             }
@@ -199,8 +199,8 @@ impl<'n> Server<'n> {
             if let Some(default) =
                 default.filter(|_| sharing().all(|server| !server.hosts.is_empty()))
             {
-                let text = "nginx gives requests for unknown hosts to this `server`. Here they get 404, or go to \
-                            a route without `hosts`";
+                let text = "nginx gives requests for unknown hosts to this `server`. Here they \
+                            get 404, or go to a route without `hosts`";
                 output.findings.add_rule(
                     Effect::Changed,
                     &default.node.position,
@@ -222,8 +222,8 @@ impl<'n> Server<'n> {
             }
             for names in server.node.all("server_name") {
                 if names.arguments.iter().any(|name| name.starts_with('~')) {
-                    let text = "a regular expression in `server_name` became `hosts`, which may match more \
-                                or fewer hosts. Check them";
+                    let text = "a regular expression in `server_name` became `hosts`, which may \
+                                match more or fewer hosts. Check them";
                     output.findings.add_rule(
                         Effect::Changed,
                         &names.position,
@@ -450,8 +450,8 @@ impl<'n> Nginx<'n> {
             {
                 return Some("http");
             }
-            let text = "this `server` has no TLS, but its routes also take requests over HTTPS. To prevent \
-                        that, add `scheme: http` to their `match`";
+            let text = "this `server` has no TLS, but its routes also take requests over HTTPS. \
+                        To prevent that, add `scheme: http` to their `match`";
             if !server.redirects_to_https() {
                 self.report(Effect::Changed, server.node, text, base);
             }
@@ -462,8 +462,8 @@ impl<'n> Nginx<'n> {
                 Some(plain) if !plain.redirects_to_https() => return Some("https"),
                 Some(plain) => (
                     plain.node,
-                    "the redirect of this `server` became `https_redirect`, which has status 308, and \
-                     normalises the path unless the route has `raw_path`",
+                    "the redirect of this `server` became `https_redirect`, which has status 308, \
+                     and normalises the path unless the route has `raw_path`",
                 ),
                 None => (
                     server.node,

@@ -248,7 +248,8 @@ mod tests {
 
     #[test]
     fn directives_have_arguments_and_blocks() {
-        let text = "# a\nserver {\n  listen 80; # b\n  location ~ \"a{2}\" { return 200 'it\\'s'; }\n}\nset $a ${b}c;\naccess_by_lua_block { if a then { } end }\nx;";
+        let text = "# a\nserver {\n  listen 80; # b\n  location ~ \"a{2}\" { return 200 'it\\'s'; \
+                    }\n}\nset $a ${b}c;\naccess_by_lua_block { if a then { } end }\nx;";
         let parsed = parse("a", text).unwrap();
         let names: Vec<&str> = parsed
             .iter()

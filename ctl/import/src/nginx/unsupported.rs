@@ -10,8 +10,9 @@ use super::{
 use crate::{Effect, rule::Rule};
 
 /// The headers that applications need, or that protect them.
-const VITAL_HEADERS: &str = "*authorization *authenticate *cookie *-key *-token *-user *-cert x-auth* x-ssl-* \
-    location content-* strict-transport-security x-frame-options cross-origin-* cache-control";
+const VITAL_HEADERS: &str = "*authorization *authenticate *cookie *-key *-token *-user *-cert \
+    x-auth* x-ssl-* location content-* strict-transport-security x-frame-options cross-origin-* \
+    cache-control";
 
 /// True if the directive has a value that needs no translation.
 fn is_neutral(directive: &Directive) -> bool {
@@ -104,7 +105,8 @@ impl Nginx<'_> {
                     );
                 }
                 Handling::Unknown if is_neutral(directive) => {}
-                // Missing includes in `http` are reported only once, and rarely contain access checks.
+                // Missing includes in `http` are reported only once, and rarely contain access
+                // checks.
                 Handling::Unknown if name == "include" && self.http.contains(directive) => {}
                 Handling::Unknown if name == "include" => {
                     let file = directive.first();
@@ -114,8 +116,8 @@ impl Nginx<'_> {
                 }
                 Handling::Unknown => {
                     let text = format!(
-                        "`{name}` is not known, and might decide who may send requests. If it does not, \
-                         remove it and import again"
+                        "`{name}` is not known, and might decide who may send requests. If it \
+                         does not, remove it and import again"
                     );
                     rule.close(&directive.position, text);
                 }
@@ -204,8 +206,8 @@ impl Nginx<'_> {
     fn report_error_page(&mut self, page: &Directive, rule: &Rule) {
         let is_jump = |word: &String| word.starts_with(['=', '@']) || word.contains("://");
         if page.arguments.iter().any(is_jump) {
-            let text = "`error_page` is left out, so clients get the error instead of another response. \
-                        Let the target handle the error";
+            let text = "`error_page` is left out, so clients get the error instead of another \
+                        response. Let the target handle the error";
             self.report(Effect::Breaking, page, text, rule);
         } else {
             let text = "`error_page` is left out. Copy the page into a policy `error-pages`";
@@ -232,9 +234,10 @@ impl Nginx<'_> {
                 .iter()
                 .any(|directive| directive.contains(&refers))
         {
-            let text = "no directive refers to this `internal` location, so a target probably sends \
-                        `X-Accel-Redirect`. Clients get that header and an empty body. Let the target send \
-                        the content, or keep nginx as the upstream of the routes that cause it";
+            let text = "no directive refers to this `internal` location, so a target probably \
+                        sends `X-Accel-Redirect`. Clients get that header and an empty body. Let \
+                        the target send the content, or keep nginx as the upstream of the routes \
+                        that cause it";
             self.report(Effect::Breaking, location, text, rule);
         }
     }

@@ -19,8 +19,8 @@ const IDLE_MS: u64 = 300_000;
 const POOL_DIRECTIVES: &str =
     "server least_conn least_time random ip_hash hash sticky keepalive* zone resolver*";
 
-/// Returns the name of a directive in `upstream` if it has no translation, or else the names of such
-/// parameters.
+/// Returns the name of a directive in `upstream` if it has no translation, or else the names of
+/// such parameters.
 fn untranslated_parts(directive: &Directive) -> Vec<&str> {
     if !directives::is_listed(POOL_DIRECTIVES, &directive.name) {
         return vec![directive.name.as_str()];

@@ -26,7 +26,8 @@ pub(super) fn translate(value: &str) -> Option<String> {
     Some(text + &rest.replace('{', "{{").replace('}', "}}"))
 }
 
-/// Translates the value of a header. With `underscores_in_headers`, `$http_a_b` reads `a-b` or `a_b`.
+/// Translates the value of a header. With `underscores_in_headers`, `$http_a_b` reads `a-b` or
+/// `a_b`.
 pub(super) fn translate_header(value: &str, scope: &Scope<'_>) -> Option<String> {
     let mut text = translate(value)?;
     for rest in value

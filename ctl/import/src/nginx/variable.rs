@@ -90,7 +90,8 @@ impl<'n> Nginx<'n> {
             .any(|set| mentions(value, set.first()))
         {
             let text = format!(
-                "`{directive}` gives `{name}` the same value for all requests: `set` in `if` is left out"
+                "`{directive}` gives `{name}` the same value for all requests: `set` in `if` is \
+                 left out"
             );
             self.report(Effect::Breaking, header, &text, rule);
         }

@@ -13,8 +13,8 @@ pub(super) fn preserve(rule: &mut Rule, output: &mut Output) {
         .iter()
         .position(|condition| looks_like_pattern(&condition.path))
     {
-        let text = "a path seems to have a wildcard or a placeholder, but is compared literally. If you \
-                    meant a pattern, use `prefix` or `template`";
+        let text = "a path seems to have a wildcard or a placeholder, but is compared literally. \
+                    If you meant a pattern, use `prefix` or `template`";
         output.report(Effect::Step, &rule.position, text, rule);
         if regexes::convert(rule, at).is_none() {
             // A closed rule has no rewrite, so the next conversion succeeds.

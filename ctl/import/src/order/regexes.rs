@@ -7,7 +7,8 @@ use crate::{
     text,
 };
 
-/// Converts the path of a condition to a regex. Returns `None` if the rule's rewrite needs a prefix.
+/// Converts the path of a condition to a regex. Returns `None` if the rule's rewrite needs a
+/// prefix.
 pub(super) fn convert(rule: &mut Rule, at: usize) -> Option<()> {
     if matches!(rule.rewrite(), Rewrite::Prefix(_)) {
         return prefix_to_regex(rule);

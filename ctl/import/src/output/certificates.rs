@@ -20,7 +20,8 @@ const ACME_FOLDERS: [&str; 6] = [
 const ACME_HOSTS_MAX: usize = 100;
 
 /// Top-level domains for which no public authority issues certificates.
-const PRIVATE_DOMAINS: &str = "arpa consul corp home internal intranet invalid lan local localdomain localhost private svc test";
+const PRIVATE_DOMAINS: &str = "arpa consul corp home internal intranet invalid lan local \
+    localdomain localhost private svc test";
 
 fn is_public(name: &str) -> bool {
     let is_private = |top: &str| PRIVATE_DOMAINS.split(' ').any(|domain| domain == top);
@@ -120,13 +121,14 @@ impl Output {
 
     /// Reports a certificate that is only copied.
     pub(crate) fn report_no_renewal(&mut self, position: &SourcePosition) {
-        let text = "nothing renews this certificate in the cluster. Run `gwctl certificate set NAME` with \
-                    `--acme --host HOST`, or with `--chain` and `--key` after each renewal";
+        let text = "nothing renews this certificate in the cluster. Run `gwctl certificate set \
+                    NAME` with `--acme --host HOST`, or with `--chain` and `--key` after each \
+                    renewal";
         self.report_step(position, text);
     }
 
-    /// Limits certificates to the hosts of their servers, if they share their files but not their client
-    /// CA. Otherwise each would serve all names in the file.
+    /// Limits certificates to the hosts of their servers, if they share their files but not their
+    /// client CA. Otherwise each would serve all names in the file.
     fn separate_shared_files(&mut self) {
         let chains: Vec<String> = self
             .certificates
@@ -174,7 +176,8 @@ impl Output {
             hosts.dedup();
             for host in hosts.extract_if(.., |host| is_acme && !is_public(host)) {
                 let text = format!(
-                    "`{host}` is not a public name, so ACME leaves it out. Give it its own certificate"
+                    "`{host}` is not a public name, so ACME leaves it out. Give it its own \
+                     certificate"
                 );
                 self.report_step(&position, text);
             }
@@ -190,8 +193,8 @@ impl Output {
             } else if options.contains('*') {
                 let command = if files.is_empty() { add } else { set };
                 let text = format!(
-                    "nothing renews this certificate, because wildcards need DNS-01. Run `{command} \
-                     --acme{options}` with `--acme-dns-server` or `--acme-dns-webhook`"
+                    "nothing renews this certificate, because wildcards need DNS-01. Run \
+                     `{command} --acme{options}` with `--acme-dns-server` or `--acme-dns-webhook`"
                 );
                 self.report_step(&position, text);
             } else {

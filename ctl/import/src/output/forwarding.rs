@@ -34,11 +34,13 @@ pub(super) enum PathMode {
     Unsafe,
 }
 
-const DECODED: &str = "nginx decodes a path that it rewrites. Here escapes such as `%40` stay, and paths with \
-    `%2F`, `%5C` or `%252F` get 400. To forward them unchanged, set `raw_path: true`";
-const UNSAFE: &str = "paths with `%2F` get 400. `raw_path: true` would forward them, but `//admin` could then \
-    bypass a route for `/admin` that sets or removes further request headers, or that needs the old \
-    gateway's checks. Set it when the host has no such route";
+const DECODED: &str = "nginx decodes a path that it rewrites. Here escapes such as `%40` stay, \
+                       and paths with `%2F`, `%5C` or `%252F` get 400. To forward them unchanged, \
+                       set `raw_path: true`";
+const UNSAFE: &str = "paths with `%2F` get 400. `raw_path: true` would forward them, but \
+                      `//admin` could then bypass a route for `/admin` that sets or removes \
+                      further request headers, or that needs the old gateway's checks. Set it \
+                      when the host has no such route";
 const GENERAL: &str = "unusual paths and forwarding headers are treated differently: see \
     docs/recipes/migrate.md#encoded-paths-and-headers";
 
@@ -88,8 +90,8 @@ impl Output {
     }
 
     /// Reports paths such as `/a/` that get 400 because the exact route for `/a` responds with an
-    /// error or has a further policy. Many targets ignore a trailing slash, so the data plane refuses
-    /// to forward them.
+    /// error or has a further policy. Many targets ignore a trailing slash, so the data plane
+    /// refuses to forward them.
     pub(super) fn report_trailing_slashes(&mut self, rules: &[Rule]) {
         for guard in rules {
             let status = guard
@@ -118,9 +120,9 @@ impl Output {
                     Effect::Changed
                 };
                 let text = format!(
-                    "`{path}/` gets 400 while `{path}` is closed, responds with an error or has a further \
-                     policy, because targets may treat both alike. To forward it, add the match \
-                     `exact: {path}/` to its route"
+                    "`{path}/` gets 400 while `{path}` is closed, responds with an error or has a \
+                     further policy, because targets may treat both alike. To forward it, add the \
+                     match `exact: {path}/` to its route"
                 );
                 self.report(effect, &guard.position, &text, guard);
                 self.report(effect, &guard.position, &text, rule);
@@ -128,7 +130,8 @@ impl Output {
         }
     }
 
-    /// True if the route of `guard` is no redirect, and has a policy that the route of `than` lacks.
+    /// True if the route of `guard` is no redirect, and has a policy that the route of `than`
+    /// lacks.
     fn has_further_policy(&self, guard: &Rule, than: &Rule) -> bool {
         let mut further = guard
             .treatment

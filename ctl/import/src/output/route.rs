@@ -34,8 +34,8 @@ impl Output {
             .add_route(Effect::Missing, position, text, name);
     }
 
-    /// Reports an open rule whose listeners `own` are not for all clients. `all` has the listeners of
-    /// the whole config.
+    /// Reports an open rule whose listeners `own` are not for all clients. `all` has the listeners
+    /// of the whole config.
     pub(crate) fn report_reach(&mut self, own: &[Listener], all: &[Listener], rule: &Rule) {
         let Some(widest) = own
             .iter()
@@ -49,8 +49,8 @@ impl Output {
         let host = &widest.host;
         if widest.reach < Reach::Public {
             let text = format!(
-                "the old gateway accepts clients only at `{host}`. Give the nodes such an address too: \
-                 `proxy` and `proxy_tls`"
+                "the old gateway accepts clients only at `{host}`. Give the nodes such an address \
+                 too: `proxy` and `proxy_tls`"
             );
             self.report(Effect::Step, &rule.position, &text, rule);
         } else if !host.is_empty() && all.iter().any(is_other) || listener::is_internal(own, all) {
@@ -60,8 +60,8 @@ impl Output {
                 format!("`{host}`")
             };
             let text = format!(
-                "clients reached this only at {place}, and now reach it at all addresses of the nodes. If a \
-                 firewall protected it, add a policy `ip`"
+                "clients reached this only at {place}, and now reach it at all addresses of the \
+                 nodes. If a firewall protected it, add a policy `ip`"
             );
             self.report(Effect::Breaking, &rule.position, &text, rule);
         }
@@ -175,7 +175,8 @@ impl Output {
                         )
                     }
                 };
-                // The old gateway checks everything except the client's address, which it does not see.
+                // The old gateway checks everything except the client's address, which it does not
+                // see.
                 let kept = rule
                     .treatment
                     .policies

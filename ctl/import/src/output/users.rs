@@ -33,11 +33,12 @@ impl Output {
         }
         let text = match users {
             [] => format!(
-                "the users in `{list}` are missing: gwctl consumer add NAME --group {group}, and then gwctl key create \
-                 --consumer NAME"
+                "the users in `{list}` are missing: gwctl consumer add NAME --group {group}, and \
+                 then gwctl key create --consumer NAME"
             ),
             _ => format!(
-                "the users in `{list}` need new passwords, because it has only digests: gwctl key create --consumer NAME"
+                "the users in `{list}` need new passwords, because it has only digests: gwctl key \
+                 create --consumer NAME"
             ),
         };
         self.report(Effect::Step, position, &text, rule);

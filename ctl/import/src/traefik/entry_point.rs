@@ -175,8 +175,8 @@ pub(super) fn report_redirections(settings: &Node, output: &mut Output) {
     for (name, config) in settings.entries("entrypoints") {
         if EntryPoint::find(name, settings).is_some_and(|entry_point| entry_point.redirects()) {
             let text = format!(
-                "`redirections` of the entry point `{name}` now applies only to requests that match a \
-                 route. Other requests get 404"
+                "`redirections` of the entry point `{name}` now applies only to requests that \
+                 match a route. Other requests get 404"
             );
             output.report_change(&config.position, text);
         }
@@ -262,8 +262,8 @@ impl<'e> Exposure<'e> {
         let is_plain =
             !self.entry_points.is_empty() && self.entry_points.iter().all(|one| !one.is_secure);
         if is_plain && self.scheme == Some("https") {
-            let text = "the router has `tls`, but its `entryPoints` are for HTTP. The route takes requests \
-                        on the port for HTTPS instead";
+            let text = "the router has `tls`, but its `entryPoints` are for HTTP. The route takes \
+                        requests on the port for HTTPS instead";
             output.report(Effect::Breaking, &rule.position, text, rule);
         }
     }

@@ -88,7 +88,8 @@ impl Traefik<'_> {
             "stripprefix" | "addprefix" | "replacepath" | "replacepathregex" => {
                 if path::change(kind, config, rule).is_none() {
                     let text = format!(
-                        "this `{kind}` does not fit the path in the rule. Use `request.path` of the route"
+                        "this `{kind}` does not fit the path in the rule. Use `request.path` of \
+                         the route"
                     );
                     rule.close(position, text);
                 } else if kind.starts_with("replacepath") {
@@ -116,15 +117,15 @@ impl Traefik<'_> {
                 );
                 rule.treatment.answer("redirect", redirect);
                 let text = format!(
-                    "`redirectScheme` now has status {status} for all methods, so clients may repeat a POST \
-                     as GET. To keep the method, use 307 or 308"
+                    "`redirectScheme` now has status {status} for all methods, so clients may \
+                     repeat a POST as GET. To keep the method, use 307 or 308"
                 );
                 self.output.report(Effect::Changed, position, &text, rule);
             }
             "redirectregex" => {
                 if redirect::by_regex(config, rule).is_none() {
-                    let text = "this `redirectRegex` changes more than the scheme and the host, or only some \
-                                requests. Use a route with `redirect`";
+                    let text = "this `redirectRegex` changes more than the scheme and the host, \
+                                or only some requests. Use a route with `redirect`";
                     return rule.close(position, text);
                 }
             }
@@ -228,7 +229,8 @@ impl Traefik<'_> {
             "buffering" | "contenttype" => {}
             "retry" | "circuitbreaker" | "errors" => {
                 let text = format!(
-                    "`{kind}` is left out: upstreams have `retry` and `health`, and there is a policy `error-pages`"
+                    "`{kind}` is left out: upstreams have `retry` and `health`, and there is a \
+                     policy `error-pages`"
                 );
                 return self.output.report(Effect::Changed, position, &text, rule);
             }

@@ -1,5 +1,5 @@
-//! Middlewares that change the path. Phalanx replaces the part of the path that a route has matched, so
-//! each change is applied to the path in the rule of the router.
+//! Middlewares that change the path. Phalanx replaces the part of the path that a route has
+//! matched, so each change is applied to the path in the rule of the router.
 
 use super::texts;
 use crate::{
@@ -10,8 +10,8 @@ use crate::{
     text,
 };
 
-/// Applies a middleware to a rule with one condition. Returns `None` if its requests would need different
-/// changes.
+/// Applies a middleware to a rule with one condition. Returns `None` if its requests would need
+/// different changes.
 pub(super) fn change(kind: &str, config: &Node, rule: &mut Rule) -> Option<()> {
     let matched = rule.conditions.first()?.path.clone();
     if kind == "replacepath" {

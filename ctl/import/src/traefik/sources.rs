@@ -149,7 +149,8 @@ impl Sources {
         let router = sources.http.entries("routers").next();
         if let Some((_, router)) = router.filter(|_| !names.is_empty()) {
             let text = format!(
-                "these variables were taken from the environment, so the document may have their values: {names}"
+                "these variables were taken from the environment, so the document may have their \
+                 values: {names}"
             );
             output.report_change(
                 &SourcePosition {

@@ -87,7 +87,8 @@ impl<'v> Variables<'v> {
     pub(super) fn check_size(&self, file: &str) -> Result<(), Error> {
         if self.is_exhausted() {
             let message = format!(
-                "variables expand to more than {INSERTED_MIB_MAX} MiB. Check this file and its `.env`"
+                "variables expand to more than {INSERTED_MIB_MAX} MiB. Check this file and its \
+                 `.env`"
             );
             return Err(Error::in_file(file, &message));
         }

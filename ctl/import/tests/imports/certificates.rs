@@ -97,7 +97,8 @@ plugins: [{name: acme, config: {domains: [a.example, '*.b.example']}}]";
 
 #[test]
 fn servers_that_share_a_certificate_keep_their_own_mtls() {
-    let shared = "listen 443 ssl; ssl_certificate c.pem; ssl_certificate_key k.pem; location / { return 204; }";
+    let shared = "listen 443 ssl; ssl_certificate c.pem; ssl_certificate_key k.pem; location / { \
+                  return 204; }";
     let text = format!(
         "server {{ server_name a.example; {shared} }}
          server {{ server_name b.example; {shared} ssl_verify_client on; ssl_client_certificate ca.pem; }}"

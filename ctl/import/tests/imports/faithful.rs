@@ -20,7 +20,8 @@ fn kong(text: &str) -> Imported {
 }
 
 fn traefik(routers: &str, rest: &str) -> Imported {
-    let services = "{s: {loadBalancer: {servers: [{url: 'http://s'}]}}, t: {loadBalancer: {servers: [{url: 'http://t'}]}}}";
+    let services = "{s: {loadBalancer: {servers: [{url: 'http://s'}]}}, t: {loadBalancer: \
+                    {servers: [{url: 'http://t'}]}}}";
     let text = format!("http:\n  services: {services}\n  routers: {{{routers}}}\n{rest}");
     import::traefik(&[("t", text.as_str())], &|_| None, &Options::default()).unwrap()
 }
@@ -158,7 +159,8 @@ fn internal_listeners_are_not_published() {
          server { listen 80; server_name b.example; location / { proxy_pass http://t; } }",
     );
     let internal = traefik(
-        "a: {rule: 'PathPrefix(`/`)', entryPoints: [internal], service: s}, b: {rule: 'Host(`b.example`)', service: t}",
+        "a: {rule: 'PathPrefix(`/`)', entryPoints: [internal], service: s}, b: {rule: \
+         'Host(`b.example`)', service: t}",
         "",
     );
     for imported in [local, internal] {
@@ -255,7 +257,8 @@ routes: [{paths: [/lost], service: elsewhere}]",
 #[test]
 fn routers_of_traefik_keep_their_exclusions_and_checks() {
     let negated = traefik(
-        "a: {rule: 'Host(`a.example`) && !PathPrefix(`/api`)', service: s}, b: {rule: 'PathPrefix(`/api`)', service: t}",
+        "a: {rule: 'Host(`a.example`) && !PathPrefix(`/api`)', service: s}, b: {rule: \
+         'PathPrefix(`/api`)', service: t}",
         "",
     );
     assert_eq!(matched_route(&negated, "GET /x")["upstream"], "s");
@@ -347,7 +350,8 @@ fn nginx_headers_keep_their_values_or_are_reported() {
 fn implicit_headers_and_unread_options_are_reproduced_or_reported() {
     let of_traefik = traefik(
         "a: {rule: 'PathPrefix(`/`)', middlewares: [m], service: s}",
-        "  middlewares: {m: {headers: {customRequestHeaders: {X-Forwarded-Port: 1}, featurePolicy: a}}}",
+        "  middlewares: {m: {headers: {customRequestHeaders: {X-Forwarded-Port: 1}, \
+         featurePolicy: a}}}",
     );
     let of_kong = kong(
         "services: [{name: s, url: 'http://s', routes: [{name: r, paths: [/], response_buffering: false}],

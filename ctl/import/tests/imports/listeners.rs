@@ -28,7 +28,8 @@ const PAIRS: [(&str, &str, [bool; 2]); 15] = [
 fn nginx(a: &str, b: &str) -> Imported {
     let server = |name: &str, head: &str| {
         format!(
-            "server {{ {head}; server_name {name}.example; location / {{ proxy_pass http://{name}; }} }}"
+            "server {{ {head}; server_name {name}.example; location / {{ proxy_pass \
+             http://{name}; }} }}"
         )
     };
     let options = Options {
@@ -96,9 +97,18 @@ fn traefik_opens_only_the_most_public_entry_points() {
     for (a, b, want) in PAIRS {
         let settings =
             json!({"entryPoints": {"a": {"address": a}, "b": {"address": b}}}).to_string();
-        let router = |name: &str| json!({"rule": format!("Host(`{name}.example`)"), "entryPoints": [name], "service": name});
+        let router = |name: &str| {
+            json!({
+                "rule": format!("Host(`{name}.example`)"),
+                "entryPoints": [name],
+                "service": name,
+            })
+        };
         let service = json!({"loadBalancer": {"servers": [{"url": "http://s"}]}});
-        let http = json!({"routers": {"a": router("a"), "b": router("b")}, "services": {"a": service, "b": service}});
+        let http = json!({
+            "routers": {"a": router("a"), "b": router("b")},
+            "services": {"a": service, "b": service},
+        });
         let dynamic = json!({"http": http}).to_string();
         let files = [
             ("traefik.yml", settings.as_str()),
@@ -116,10 +126,11 @@ fn the_gateway_api_opens_only_the_most_public_listeners() {
         let ip = ip.trim_matches(['[', ']']);
         format!(
             "kind: Gateway\nmetadata: {{name: {name}}}\n\
-             spec: {{addresses: [{{value: '{ip}'}}], listeners: [{{port: {port}, protocol: HTTP}}]}}\n---\n\
+             spec: {{addresses: [{{value: '{ip}'}}], listeners: [{{port: {port}, protocol: \
+             HTTP}}]}}\n---\n\
              kind: HTTPRoute\nmetadata: {{name: {name}}}\n\
-             spec: {{parentRefs: [{{name: {name}}}], hostnames: [{name}.example], \
-             rules: [{{backendRefs: [{{name: {name}}}]}}]}}\n"
+             spec: {{parentRefs: [{{name: {name}}}], hostnames: [{name}.example], rules: \
+             [{{backendRefs: [{{name: {name}}}]}}]}}\n"
         )
     };
     for (a, b, want) in PAIRS {

@@ -188,7 +188,8 @@ fn a_cache_is_imported_unless_it_depends_on_the_client() {
 #[test]
 fn try_files_forwards_like_its_named_location() {
     let imported = site(
-        "location /a/ { try_files $uri @b; } location @b { proxy_pass http://b; proxy_set_header X-A b; }",
+        "location /a/ { try_files $uri @b; } location @b { proxy_pass http://b; proxy_set_header \
+         X-A b; }",
     );
     assert_eq!(
         get(&imported, "a.example/a/x")["request"]["headers"]["set"]["x-a"],

@@ -100,7 +100,11 @@ fn a_credential_of_kong_is_translated_or_closes_the_route() {
         let headers = json!({"headers": [format!("Authorization: {value}")]});
         let plugin =
             json!({"name": "request-transformer", "config": {"add": headers, "replace": headers}});
-        let service = json!({"url": "http://s", "routes": [{"name": "r", "paths": ["/"]}], "plugins": [plugin]});
+        let service = json!({
+            "url": "http://s",
+            "routes": [{"name": "r", "paths": ["/"]}],
+            "plugins": [plugin],
+        });
         let text = json!({"services": [service]}).to_string();
         let imported = import::kong("k", &text, &Options::default()).unwrap();
         config(&imported.document, &[]);

@@ -18,8 +18,13 @@ pub(crate) fn encode(context: &Context) -> Result<String, Failure> {
 /// Parses a line that `gwctl token create` has printed.
 pub(crate) fn decode(line: &str) -> Result<Context, Failure> {
     let encoded = line.trim().strip_prefix(PREFIX).ok_or_else(|| {
-        Failure::usage(format!("this is not the line that `gwctl token create` prints, which begins with {PREFIX}"))
-            .hint("if you only have a token: gwctl context add NAME --address HOST:PORT --ca FILE --token-file FILE")
+        Failure::usage(format!(
+            "this is not the line that `gwctl token create` prints, which begins with {PREFIX}"
+        ))
+        .hint(
+            "if you only have a token: gwctl context add NAME --address HOST:PORT --ca FILE \
+             --token-file FILE",
+        )
     })?;
     let json = URL_SAFE_NO_PAD.decode(encoded).ok();
     let context: Option<Context> = json.and_then(|json| serde_json::from_slice(&json).ok());

@@ -114,7 +114,8 @@ fn summary(file: &str, bytes: u64, encrypted: bool, secrets: &[StoredSecrets]) -
         true => format!("{file}: {bytes} bytes, encrypted. It contains these secrets:\n"),
         false => {
             format!(
-                "{file}: {bytes} bytes, NOT encrypted. Anyone who can read it knows these secrets:\n"
+                "{file}: {bytes} bytes, NOT encrypted. Anyone who can read it knows these \
+                 secrets:\n"
             )
         }
     };

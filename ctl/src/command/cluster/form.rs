@@ -123,7 +123,8 @@ impl Init {
         let names = client.node_names().await;
         output::print(global.output, &formed, |formed| {
             format!(
-                "Cluster {} was created with node {}.\nAdmin token (only shown once): {}\nContext: {}\n\n{}",
+                "Cluster {} was created with node {}.\nAdmin token (only shown once): {}\n\
+                 Context: {}\n\n{}",
                 sanitize(&formed.cluster_id),
                 names.name(formed.node_id),
                 sanitize(&formed.admin_token),
@@ -183,7 +184,8 @@ impl Join {
                     .hint("start the node if it has exited, and read its log");
             }
             Failure::unknown("the node has joined, but has not caught up yet").hint(
-                "this continues in the background: `gwctl cluster status` shows the node as a learner until then",
+                "this continues in the background: `gwctl cluster status` shows the node as a \
+                 learner until then",
             )
         })?;
         let status = status::settle(&client, status).await;

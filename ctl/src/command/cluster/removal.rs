@@ -49,8 +49,8 @@ pub(super) async fn remove(global: &Global, node: &str) -> Result<(), Failure> {
         names.name(id)
     );
     if !is_confirmed {
-        text += "No second node has confirmed this. If the node was stolen, check the members on a node that you \
-                 trust, with --socket.\n";
+        text += "No second node has confirmed this. If the node was stolen, check the members on \
+                 a node that you trust, with --socket.\n";
     }
     output::write(
         &(text + "If someone else may have a copy of its disk: gwctl cluster rotate-secrets\n"),
@@ -81,7 +81,7 @@ fn explain_timeout(failure: Failure) -> Failure {
         return failure;
     }
     failure.hint(
-        "leave the node running, because the quorum may still need it. If `gwctl cluster status` shows nodes \
-         that are down, start or remove them. Then repeat this command",
+        "leave the node running, because the quorum may still need it. If `gwctl cluster status` \
+         shows nodes that are down, start or remove them. Then repeat this command",
     )
 }

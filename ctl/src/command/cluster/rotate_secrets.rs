@@ -52,14 +52,17 @@ pub(super) async fn run(global: &Global) -> Result<(), Failure> {
 }
 
 fn text(rotated: &RotateSecretsResult, contexts: &[String], names: &NodeNames) -> String {
-    let mut text = "The cluster has a new CA, gossip key, pepper and secret of TLS session tickets.\n\
-                    Join tokens, login sessions and the access tokens of token issuers are revoked.\n\
+    let mut text = "The cluster has a new CA, gossip key, pepper and secret of TLS session \
+                    tickets.\n\
+                    Join tokens, login sessions and the access tokens of token issuers are \
+                    revoked.\n\
                     API keys and admin tokens are still valid.\n"
         .to_owned();
     for name in rotated.waiting.iter().map(|id| names.name(*id)) {
         let _ = writeln!(
             text,
-            "Node {name} still has a certificate of the old CA. It renews it as soon as it reaches the leader.\n\
+            "Node {name} still has a certificate of the old CA. It renews it as soon as it \
+             reaches the leader.\n\
              If a node was stolen, remove node {name} too: the thief may have written to its log."
         );
     }
@@ -68,7 +71,8 @@ fn text(rotated: &RotateSecretsResult, contexts: &[String], names: &NodeNames) -
     }
     if !rotated.members.is_empty() {
         text.push_str(
-            "\nThese nodes get the new secrets. If one is not yours, remove it and repeat this command:\n",
+            "\nThese nodes get the new secrets. If one is not yours, remove it and repeat this \
+             command:\n",
         );
     }
     for (id, address) in &rotated.members {
@@ -81,13 +85,14 @@ fn text(rotated: &RotateSecretsResult, contexts: &[String], names: &NodeNames) -
     }
     if rotated.was_node_removed {
         text.push_str(
-            "\nWARNING: A node was removed while the secrets were rotated, and may know the new ones. \
-             Check `gwctl audit`, and repeat this command.\n",
+            "\nWARNING: A node was removed while the secrets were rotated, and may know the new \
+             ones. Check `gwctl audit`, and repeat this command.\n",
         );
     }
     if !rotated.remaining.is_empty() {
         text.push_str(
-            "\nIf someone may have a copy of a node's disk or of a backup, rotate these yourself:\n",
+            "\nIf someone may have a copy of a node's disk or of a backup, rotate these \
+             yourself:\n",
         );
     }
     for secrets in &rotated.remaining {
@@ -99,12 +104,13 @@ fn text(rotated: &RotateSecretsResult, contexts: &[String], names: &NodeNames) -
         .any(|secrets| secrets.kind == CERTIFICATES)
     {
         text.push_str(
-            "A certificate from an ACME authority gets a new key with: gwctl certificate renew NAME\n",
+            "A certificate from an ACME authority gets a new key with: gwctl certificate renew \
+             NAME\n",
         );
     }
     text.push_str(
-        "\nOther users of gwctl, and Prometheus, need the new CA certificate. Save it as ca.pem and run there:\n  \
-         gwctl context trust ca.pem\n\n",
+        "\nOther users of gwctl, and Prometheus, need the new CA certificate. Save it as ca.pem \
+         and run there:\n  gwctl context trust ca.pem\n\n",
     );
     text.push_str(&sanitize_lines(&rotated.ca_certificate));
     text

@@ -67,7 +67,8 @@ pub(crate) async fn run(global: &Global) -> Result<(), Failure> {
 pub(crate) async fn wait(global: &Global, timeout: Duration) -> Result<(), Failure> {
     if timeout <= STABLE_FOR {
         return Err(Failure::usage(
-            "--within must be longer than 5s: a node that was killed looks healthy for some seconds",
+            "--within must be longer than 5s: a node that was killed looks healthy for some \
+             seconds",
         ));
     }
     let until = Instant::now() + timeout;
@@ -182,7 +183,8 @@ fn print(global: &Global, status: &ClusterStatus) -> Result<(), Failure> {
             NodeNames::from(status).name(leader)
         });
         format!(
-            "{}\ncluster {} epoch {} leader {leader} term {} revision {} feature level {}\n{}\n{}{}",
+            "{}\ncluster {} epoch {} leader {leader} term {} revision {} feature level {}\n{}\n\
+             {}{}",
             summary(status),
             sanitize(status.cluster_id.as_deref().unwrap_or("-")),
             status.epoch,
@@ -196,7 +198,8 @@ fn print(global: &Global, status: &ClusterStatus) -> Result<(), Failure> {
     })
 }
 
-/// Formats notes on zones, a freeze, an unconfirmed change, unfinished removals and pending features.
+/// Formats notes on zones, a freeze, an unconfirmed change, unfinished removals and pending
+/// features.
 fn format_notes(status: &ClusterStatus) -> String {
     let mut notes = String::new();
     let names = NodeNames::from(status);
@@ -300,7 +303,8 @@ pub(crate) fn summary(status: &ClusterStatus) -> String {
             .node_id
             .map_or("?".to_owned(), |id| NodeNames::from(status).name(id));
         return format!(
-            "Node {name} responded, but was REMOVED from the cluster. This is the state before the removal"
+            "Node {name} responded, but was REMOVED from the cluster. This is the state before \
+             the removal"
         );
     }
     let healthy = status
@@ -398,11 +402,25 @@ mod tests {
     #[test]
     fn a_member_that_catches_up_gets_a_note() {
         let status = serde_json::json!({
-            "node_id": 1, "quorum": true, "tolerates": 0, "revision": 7,
-            "members": [{
-                "id": 3, "name": "n3", "address": "a:1", "admin": "a:2", "role": "voter", "health": "healthy",
-                "transfer": {"kind": "snapshot", "done_bytes": 3 << 19, "total_bytes": 18 << 20},
-            }],
+            "node_id": 1,
+            "quorum": true,
+            "tolerates": 0,
+            "revision": 7,
+            "members": [
+                {
+                    "id": 3,
+                    "name": "n3",
+                    "address": "a:1",
+                    "admin": "a:2",
+                    "role": "voter",
+                    "health": "healthy",
+                    "transfer": {
+                        "kind": "snapshot",
+                        "done_bytes": 3 << 19,
+                        "total_bytes": 18 << 20,
+                    },
+                },
+            ],
         });
         let notes = format_notes(&serde_json::from_value(status).unwrap());
         assert_eq!(
@@ -413,7 +431,16 @@ mod tests {
 
     #[test]
     fn the_summary_counts_healthy_members() {
-        let member = |health: &str| serde_json::json!({"id": 1, "name": "n", "address": "a:1", "admin": "a:2", "role": "voter", "health": health});
+        let member = |health: &str| {
+            serde_json::json!({
+                "id": 1,
+                "name": "n",
+                "address": "a:1",
+                "admin": "a:2",
+                "role": "voter",
+                "health": health,
+            })
+        };
         let status: ClusterStatus = serde_json::from_value(serde_json::json!({
             "node_id": 1, "quorum": true, "tolerates": 1, "revision": 7,
             "members": [member("healthy"), member("healthy"), member("down")],
@@ -429,8 +456,14 @@ mod tests {
     fn non_voters_and_members_that_were_scaled_in_are_no_problem() {
         let member = |role: &str, health: &str| {
             serde_json::json!({
-                "id": 1, "name": "n", "address": "a:1", "admin": "a:2", "role": role, "health": health,
-                "phase": "ready", "installed": 7,
+                "id": 1,
+                "name": "n",
+                "address": "a:1",
+                "admin": "a:2",
+                "role": role,
+                "health": health,
+                "phase": "ready",
+                "installed": 7,
             })
         };
         let members = [
@@ -438,7 +471,13 @@ mod tests {
             member("non-voter", "healthy"),
             member("non-voter", "stopped"),
         ];
-        let status = serde_json::json!({"node_id": 1, "quorum": true, "tolerates": 0, "revision": 7, "members": members});
+        let status = serde_json::json!({
+            "node_id": 1,
+            "quorum": true,
+            "tolerates": 0,
+            "revision": 7,
+            "members": members,
+        });
         let status: ClusterStatus = serde_json::from_value(status).unwrap();
         assert_eq!(
             summary(&status),
@@ -450,7 +489,12 @@ mod tests {
     #[test]
     fn notes_say_why_changes_and_new_features_are_refused() {
         let status: ClusterStatus = serde_json::from_value(serde_json::json!({
-            "node_id": 1, "quorum": true, "tolerates": 1, "revision": 7, "members": [], "held_back_by": [2, 3],
+            "node_id": 1,
+            "quorum": true,
+            "tolerates": 1,
+            "revision": 7,
+            "members": [],
+            "held_back_by": [2, 3],
             "tolerates_zone": true,
             "freeze": {"reason": "a migration", "by": "ann", "since_ms": 1},
         }))
@@ -465,14 +509,29 @@ mod tests {
 
     #[test]
     fn a_refusal_names_the_voters_that_are_missing() {
-        let member = |id: u64, role: &str, health: &str| serde_json::json!({"id": id, "name": format!("n{id}"), "address": "a:1", "admin": "a:2", "role": role, "health": health});
+        let member = |id: u64, role: &str, health: &str| {
+            serde_json::json!({
+                "id": id,
+                "name": format!("n{id}"),
+                "address": "a:1",
+                "admin": "a:2",
+                "role": role,
+                "health": health,
+            })
+        };
         let members = [
             member(1, "non-voter", "down"),
             member(2, "voter", "healthy"),
             member(3, "voter", "down"),
             member(4, "voter", "down"),
         ];
-        let status = serde_json::json!({"node_id": 2, "quorum": false, "tolerates": 0, "revision": 7, "members": members});
+        let status = serde_json::json!({
+            "node_id": 2,
+            "quorum": false,
+            "tolerates": 0,
+            "revision": 7,
+            "members": members,
+        });
         let refusal = change_refusal(&serde_json::from_value(status).unwrap()).unwrap();
         assert_eq!(
             refusal.hint.unwrap(),
@@ -484,7 +543,13 @@ mod tests {
             member(2, "voter", "healthy"),
             member(3, "voter", "down"),
         ];
-        let status = serde_json::json!({"node_id": 1, "quorum": false, "tolerates": 0, "revision": 7, "members": members});
+        let status = serde_json::json!({
+            "node_id": 1,
+            "quorum": false,
+            "tolerates": 0,
+            "revision": 7,
+            "members": members,
+        });
         let refusal = change_refusal(&serde_json::from_value(status).unwrap()).unwrap();
         assert!(refusal.hint.unwrap().starts_with("start all nodes"));
     }
@@ -493,11 +558,21 @@ mod tests {
     fn a_refusal_names_faulty_disks() {
         let refusal = |node_id: u64| {
             let status = serde_json::json!({
-                "node_id": node_id, "quorum": false, "tolerates": 0, "revision": 7,
-                "members": [{
-                    "id": 1, "name": "n", "address": "a:1", "admin": "a:2", "role": "voter", "health": "faulty",
-                    "problem": "its disk is stalled",
-                }],
+                "node_id": node_id,
+                "quorum": false,
+                "tolerates": 0,
+                "revision": 7,
+                "members": [
+                    {
+                        "id": 1,
+                        "name": "n",
+                        "address": "a:1",
+                        "admin": "a:2",
+                        "role": "voter",
+                        "health": "faulty",
+                        "problem": "its disk is stalled",
+                    },
+                ],
             });
             change_refusal(&serde_json::from_value(status).unwrap())
                 .unwrap()
@@ -519,8 +594,13 @@ mod tests {
     fn the_status_fails_if_changes_are_refused() {
         let status = |quorum: bool, is_electing: bool, removed: bool| -> ClusterStatus {
             let status = serde_json::json!({
-                "node_id": 1, "quorum": quorum, "is_electing": is_electing, "removed": removed, "tolerates": 0,
-                "revision": 7, "members": [],
+                "node_id": 1,
+                "quorum": quorum,
+                "is_electing": is_electing,
+                "removed": removed,
+                "tolerates": 0,
+                "revision": 7,
+                "members": [],
             });
             serde_json::from_value(status).unwrap()
         };

@@ -38,9 +38,14 @@ pub(super) async fn authorize(
     opens_browser: bool,
 ) -> Result<LoginRequest, Failure> {
     let endpoint = provider.authorization_url.as_deref().ok_or_else(|| {
-        Failure::unavailable(format!("the node can't reach the identity provider {}", provider.name))
-            .hint("see the node's log, and check that the provider's discovery document has an authorization_endpoint. \
-                 Existing tokens and the local socket still work")
+        Failure::unavailable(format!(
+            "the node can't reach the identity provider {}",
+            provider.name
+        ))
+        .hint(
+            "see the node's log, and check that the provider's discovery document has an \
+             authorization_endpoint. Existing tokens and the local socket still work",
+        )
     })?;
     let (listener, port) = browser::listen().await?;
     let redirect_uri = format!("http://127.0.0.1:{port}/callback");
@@ -67,7 +72,8 @@ pub(super) async fn authorize(
         "Open this URL in a browser"
     };
     output::note(&format!(
-        "{action}:\n\n{url}\n\nIf the browser is on another machine, it ends at a page that does not load.\n\
+        "{action}:\n\n{url}\n\nIf the browser is on another machine, it ends at a page that does \
+         not load.\n\
          Paste the URL of that page here."
     ));
     let Callback { code, iss } = wait_for_code(listener, state, has_browser).await?;
@@ -87,8 +93,8 @@ fn challenge(verifier: &str) -> String {
     URL_SAFE_NO_PAD.encode(digest(&SHA256, verifier.as_bytes()))
 }
 
-/// Adds the parameters to the provider's URL. Other schemes than HTTP and HTTPS are refused, because
-/// the desktop would start the program for that scheme.
+/// Adds the parameters to the provider's URL. Other schemes than HTTP and HTTPS are refused,
+/// because the desktop would start the program for that scheme.
 fn login_url(endpoint: &str, parameters: &[(&str, &str)]) -> Result<String, Failure> {
     let is_web = endpoint.starts_with("https://") || endpoint.starts_with("http://");
     if !is_web || !endpoint.bytes().all(|byte| byte.is_ascii_graphic()) {
@@ -116,7 +122,8 @@ async fn wait_for_code(
         read_callback(url, &state).is_some_and(|result| sender.send(result).is_ok())
     };
     let accept_pasted = accept.clone();
-    // A read of standard input can't be cancelled. The runtime would wait for a task, but not for a thread.
+    // A read of standard input can't be cancelled. The runtime would wait for a task, but not for a
+    // thread.
     std::thread::spawn(move || {
         for line in std::io::stdin().lines().map_while(Result::ok) {
             if !line.trim().is_empty() && !accept_pasted(line.trim()) {

@@ -83,7 +83,8 @@ pub(super) async fn run(
         crate::input::field::drop_field(&mut spec, "crls");
     }
     let before = format!(
-        "# {} {name}, revision {revision}\n# Save and close to apply your changes. Close without saving to cancel.\n{}",
+        "# {} {name}, revision {revision}\n\
+         # Save and close to apply your changes. Close without saving to cancel.\n{}",
         command_name(kind),
         output::yaml(&spec)?,
     );
@@ -169,11 +170,19 @@ fn save_edits(mut failure: Failure, file: TempPath, set: &str, revision: u64) ->
     failure.hint(match exit {
         // The text is based on an old revision.
         CONFLICT if is_collision => format!(
-            "another user has changed the object. Your text is in {path}: add the other user's change to it, then run `{apply}`"
+            "another user has changed the object. Your text is in {path}: add the other user's \
+             change to it, then run `{apply}`"
         ),
-        CONFLICT => format!("your text is in {path}: afterwards, run `{apply} --if-match {revision}`"),
-        TIMEOUT => format!("the change may have been made. If not, your text is in {path}: run `{apply} --if-match {revision}`"),
-        _ => format!("your text is in {path}: correct it, then run `{apply} --if-match {revision}`"),
+        CONFLICT => {
+            format!("your text is in {path}: afterwards, run `{apply} --if-match {revision}`")
+        }
+        TIMEOUT => format!(
+            "the change may have been made. If not, your text is in {path}: run `{apply} \
+             --if-match {revision}`"
+        ),
+        _ => {
+            format!("your text is in {path}: correct it, then run `{apply} --if-match {revision}`")
+        }
     })
 }
 

@@ -246,15 +246,22 @@ impl<S: Spec> Put<S> {
         };
         let is_intended =
             |loss: &Unprotected| loss.policies.iter().all(|name| self.fields.disables(name));
-        match client.send(Call::new(&Apply {}, &request, &self.wait.parameters(global))).await {
+        match client
+            .send(Call::new(
+                &Apply {},
+                &request,
+                &self.wait.parameters(global),
+            ))
+            .await
+        {
             Ok(planned) if planned.unprotected.iter().all(is_intended) => Ok(true),
-            Ok(planned) => {
-                ask_for_confirmation(global, &planned, "Remove this protection").map_err(|failure| {
+            Ok(planned) => ask_for_confirmation(global, &planned, "Remove this protection")
+                .map_err(|failure| {
                     failure.hint(
-                        "to keep the values of a list, use --add FIELD=VALUE, as in --add policies=NAME; otherwise add --yes",
+                        "to keep the values of a list, use --add FIELD=VALUE, as in --add \
+                         policies=NAME; otherwise add --yes",
                     )
-                })
-            }
+                }),
             // The write itself reports an invalid object or an open change.
             Err(failure) if matches!(failure.exit, REFUSED | CONFLICT) => Ok(true),
             Err(failure) => Err(failure),

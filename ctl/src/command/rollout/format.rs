@@ -216,18 +216,37 @@ mod tests {
 
     fn example() -> RolloutStatus {
         let good = json!({"requests": 4000, "errors": 4, "client_errors": 40, "slow": 0});
-        let bad = json!({"requests": 1000, "errors": 380, "client_errors": 0, "redirects": 20, "slow": 0});
+        let bad = json!({
+            "requests": 1000,
+            "errors": 380,
+            "client_errors": 0,
+            "redirects": 20,
+            "slow": 0,
+        });
         serde_json::from_value(json!({
             "change": {
-                "revision": 42, "author": "ana", "phase": "one_node", "node": "gw-2", "guard_ms": 60_000,
-                "left_ms": 48_200, "rows": [{"routes": ["orders"], "before": good, "after": bad}],
-                "message": "Raise the free plan", "objects": ["policy plan", "route orders"],
+                "revision": 42,
+                "author": "ana",
+                "phase": "one_node",
+                "node": "gw-2",
+                "guard_ms": 60_000,
+                "left_ms": 48_200,
+                "rows": [{"routes": ["orders"], "before": good, "after": bad}],
+                "message": "Raise the free plan",
+                "objects": ["policy plan", "route orders"],
                 "note": "the other nodes fail alike",
             },
-            "canaries": [{
-                "route": "shop", "upstream": "shop-v2", "state": "failed", "percent": 0, "reason": "errors",
-                "stable": good, "canary": bad,
-            }],
+            "canaries": [
+                {
+                    "route": "shop",
+                    "upstream": "shop-v2",
+                    "state": "failed",
+                    "percent": 0,
+                    "reason": "errors",
+                    "stable": good,
+                    "canary": bad,
+                },
+            ],
             "default_guard": {"duration": "5m", "one_node_first": true},
         }))
         .unwrap()

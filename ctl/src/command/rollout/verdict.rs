@@ -49,7 +49,8 @@ struct GuardedResult<'r> {
 /// Says how to follow a guard that gwctl does not wait for.
 pub(crate) fn follow_hint(revision: Revision) -> String {
     format!(
-        "the cluster continues alone; see `gwctl rollout status`, and then `gwctl history {revision}`"
+        "the cluster continues alone; see `gwctl rollout status`, and then `gwctl history \
+         {revision}`"
     )
 }
 

@@ -124,7 +124,10 @@ mod tests {
     fn the_list_shows_the_conditions_and_action_of_a_route() {
         let route = json!({
             "hosts": ["a", "b"],
-            "match": [{"path": {"prefix": "/a"}, "methods": ["GET", "PUT"]}, {"path": {"exact": "/b"}, "methods": ["GET"]}],
+            "match": [
+                {"path": {"prefix": "/a"}, "methods": ["GET", "PUT"]},
+                {"path": {"exact": "/b"}, "methods": ["GET"]},
+            ],
             "policies": ["keys"],
             "upstreams": [{"upstream": "u", "weight": 9}, {"upstream": "v"}],
         });
@@ -134,7 +137,14 @@ mod tests {
         );
         for (spec, words) in [
             (
-                json!({"redirect": {"scheme": "https", "host": "a", "port": 8443, "path": {"full": "/b"}}}),
+                json!({
+                    "redirect": {
+                        "scheme": "https",
+                        "host": "a",
+                        "port": 8443,
+                        "path": {"full": "/b"},
+                    },
+                }),
                 "redirect https://a:8443/b",
             ),
             (json!({"respond": {"status": 404}}), "response 404"),
@@ -144,7 +154,10 @@ mod tests {
                 "response 500:2",
             ),
             (
-                json!({"upstream": "u", "kubernetes": {"kind": "HTTPRoute", "name": "shop/orders"}}),
+                json!({
+                    "upstream": "u",
+                    "kubernetes": {"kind": "HTTPRoute", "name": "shop/orders"},
+                }),
                 "u (from HTTPRoute shop/orders)",
             ),
             (
@@ -156,7 +169,15 @@ mod tests {
                 "u, canary v",
             ),
             (
-                json!({"compose": {"steps": {"a": {"upstream": "v"}, "b": {"upstream": "u"}, "c": {"upstream": "u"}}}}),
+                json!({
+                    "compose": {
+                        "steps": {
+                            "a": {"upstream": "v"},
+                            "b": {"upstream": "u"},
+                            "c": {"upstream": "u"},
+                        },
+                    },
+                }),
                 "compose u, v",
             ),
         ] {

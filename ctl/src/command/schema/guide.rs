@@ -52,8 +52,8 @@ pub(crate) fn describe_type(kind: Kind, name: &str) -> Option<String> {
             .filter(|_| !fields.is_empty())
             .unwrap_or_default();
         text.push_str(&format!(
-            "\nExample:\n  {}\n\nThe same in a file for `gwctl apply`:\n  version: 1\n  policies:\n    \
-             my-{name}:\n      type: {name}\n{}",
+            "\nExample:\n  {}\n\nThe same in a file for `gwctl apply`:\n  version: 1\n  \
+             policies:\n    my-{name}:\n      type: {name}\n{}",
             command(name, &fields).join(" \\\n    "),
             join(yaml.lines().map(|line| format!("      {line}\n")), ""),
         ));

@@ -19,7 +19,17 @@ use crate::failure::Failure;
 
 /// A cluster with a node that is down, an ejected target, and these requests in 10 s.
 fn snapshot(view: View, rows: &[(&str, u64, u64)]) -> Snapshot {
-    let member = |id: u64, role: &str, health: &str| json!({"id": id, "name": format!("gw-{id}"), "address": "", "admin": "", "role": role, "health": health, "installed": 42});
+    let member = |id: u64, role: &str, health: &str| {
+        json!({
+            "id": id,
+            "name": format!("gw-{id}"),
+            "address": "",
+            "admin": "",
+            "role": role,
+            "health": health,
+            "installed": 42,
+        })
+    };
     let members = [
         member(1, "leader", "healthy"),
         member(2, "voter", "healthy"),
@@ -31,7 +41,15 @@ fn snapshot(view: View, rows: &[(&str, u64, u64)]) -> Snapshot {
     let row = |(name, requests, errors): &(&str, u64, u64)| {
         let busiest = json!({"consumer": "acme", "requests": requests / 2});
         let keys: Vec<&str> = name.split(' ').collect();
-        json!({"keys": keys, "requests": requests, "client_errors": 0, "errors": errors, "ms": ms, "average_ms": 5.0, "busiest": busiest})
+        json!({
+            "keys": keys,
+            "requests": requests,
+            "client_errors": 0,
+            "errors": errors,
+            "ms": ms,
+            "average_ms": 5.0,
+            "busiest": busiest,
+        })
     };
     let report = json!({
         "from_s": 100, "to_s": 110, "by": "route", "nodes": [1, 2], "silent": [3],
@@ -39,8 +57,23 @@ fn snapshot(view: View, rows: &[(&str, u64, u64)]) -> Snapshot {
         "rows": rows.iter().map(row).collect::<Vec<_>>(),
     });
     let targets = json!([
-        {"upstream": "orders", "target": "10.0.1.11:8080", "state": "in_use", "summary": "in use", "failures": 0, "checked": false},
-        {"upstream": "orders", "target": "10.0.1.12:8080", "state": "ejected", "summary": "ejected", "why": "refused", "failures": 5, "checked": false},
+        {
+            "upstream": "orders",
+            "target": "10.0.1.11:8080",
+            "state": "in_use",
+            "summary": "in use",
+            "failures": 0,
+            "checked": false,
+        },
+        {
+            "upstream": "orders",
+            "target": "10.0.1.12:8080",
+            "state": "ejected",
+            "summary": "ejected",
+            "why": "refused",
+            "failures": 5,
+            "checked": false,
+        },
     ]);
     let targets: Vec<_> = from_value(targets).unwrap();
     let routes = vec!["orders".parse().unwrap()];

@@ -5,7 +5,8 @@ use model::api::{TrafficReport, TrafficRow};
 use super::format::{columns, headings};
 use crate::output::{csv, table::optional};
 
-/// The heading of a column in CSV and in the table, and the function that returns its cell in a row.
+/// The heading of a column in CSV and in the table, and the function that returns its cell in a
+/// row.
 type Column = (&'static str, &'static str, fn(&TrafficRow) -> String);
 
 const COLUMNS: [Column; 11] = [

@@ -1,4 +1,5 @@
-//! `gwctl upstream register` and `deregister`. Both use only the operations that a registrar may call.
+//! `gwctl upstream register` and `deregister`. Both use only the operations that a registrar may
+//! call.
 
 use std::time::Duration;
 
@@ -88,7 +89,8 @@ impl Stop {
 }
 
 impl Register {
-    /// Keeps the target registered until a signal arrives. A second signal ends the wait for requests.
+    /// Keeps the target registered until a signal arrives. A second signal ends the wait for
+    /// requests.
     pub(super) async fn run(self, global: &Global) -> Result<(), Failure> {
         let mut stop = Stop::listen()?;
         let limit = (self.ttl / 3).clamp(ATTEMPT_TIMEOUT_MIN, ATTEMPT_TIMEOUT_MAX);
@@ -101,8 +103,8 @@ impl Register {
         }
     }
 
-    /// A signal does not cancel a renewal, which could otherwise overtake the deregistration. Fails at
-    /// the signal if no request has reached a node, because there is nothing to deregister then.
+    /// A signal does not cancel a renewal, which could otherwise overtake the deregistration. Fails
+    /// at the signal if no request has reached a node, because there is nothing to deregister then.
     async fn renew_until(&self, client: &Client, stop: &mut Stop) -> Result<(), Failure> {
         let Host {
             upstream, target, ..
@@ -136,7 +138,8 @@ impl Register {
                     is_failing = false;
                     began + self.ttl / 3
                 }
-                // A wrong change of the upstream may be undone, and must not end all its registrars.
+                // A wrong change of the upstream may be undone, and must not end all its
+                // registrars.
                 Err(failure)
                     if is_temporary(&failure) || (has_registered && failure.exit != AUTH) =>
                 {

@@ -206,10 +206,21 @@ mod tests {
 
     #[test]
     fn a_bill_has_the_labels_and_names_missing_nodes() {
-        let report: AdmittedReport = serde_json::from_value(json!({"from_s": 1, "to_s": 2, "silent": [3], "items": [
-            {"consumer": "acme", "labels": {"customer": "4711"}, "admitted": 3_000, "refused": 6, "failed": 1},
-            {"consumer": "idle", "admitted": 0, "refused": 0, "failed": 0},
-        ]}))
+        let report: AdmittedReport = serde_json::from_value(json!({
+            "from_s": 1,
+            "to_s": 2,
+            "silent": [3],
+            "items": [
+                {
+                    "consumer": "acme",
+                    "labels": {"customer": "4711"},
+                    "admitted": 3_000,
+                    "refused": 6,
+                    "failed": 1,
+                },
+                {"consumer": "idle", "admitted": 0, "refused": 0, "failed": 0},
+            ],
+        }))
         .unwrap();
         let csv = Month::parse("2026-11").unwrap().csv(&report);
         let head = "month,consumer,admitted,refused,failed,label:customer";

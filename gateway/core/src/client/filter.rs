@@ -16,7 +16,8 @@ use crate::message::body::{BodyError, BodyStream, FramePoll, ResponseBody};
 /// Trailers pass unseen, after the last chunk.
 ///
 /// A filter that waits keeps the chunks that [`data`](Self::data) gets, and returns them later from
-/// [`poll_output`](Self::poll_output). It needs its own timeout, and must charge its memory to a budget.
+/// [`poll_output`](Self::poll_output). It needs its own timeout, and must charge its memory to a
+/// budget.
 pub trait BodyFilter: Debug + Unpin {
     /// False if the filter can change the length of the body. The policy must then remove
     /// `Content-Length`.
@@ -42,8 +43,8 @@ pub trait BodyFilter: Debug + Unpin {
         false
     }
 
-    /// Tells the filter how its input has ended. Called exactly once, and before the receiver can see
-    /// the end of the body.
+    /// Tells the filter how its input has ended. Called exactly once, and before the receiver can
+    /// see the end of the body.
     fn end(&mut self, _end: BodyEnd) {}
 
     /// Checks that the body is valid if it ends here.

@@ -62,8 +62,8 @@ impl Linger {
         }
     }
 
-    /// Returns when lingering must end, or `None` if it has not begun. `is_urgent` selects the short
-    /// time limit.
+    /// Returns when lingering must end, or `None` if it has not begun. `is_urgent` selects the
+    /// short time limit.
     pub(super) fn end_ms(&self, is_urgent: bool) -> Option<u64> {
         let since_ms = Some(self.since_ms.get()).filter(|since_ms| *since_ms != 0)?;
         let limit_ms = if is_urgent {

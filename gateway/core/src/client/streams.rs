@@ -13,8 +13,9 @@ use crate::{
     support::{cancellations::Allowance, client_lag::ClientLag, limits::Limit, timer},
 };
 
-/// A connection ends gracefully after this many responses with unwritten data. If a stream is reset while it
-/// waits for the window of the connection, h2 0.4.21 keeps about 700 bytes of it until the connection ends.
+/// A connection ends gracefully after this many responses with unwritten data. If a stream is reset
+/// while it waits for the window of the connection, h2 0.4.21 keeps about 700 bytes of it until the
+/// connection ends.
 const CUT_RESPONSES_MAX: u32 = 1_000;
 
 /// The requests in progress on an HTTP/2 connection.
@@ -36,7 +37,8 @@ pub struct Stream {
     task: RefCell<Option<AbortHandle>>,
     /// How far the client is behind with sending the request body.
     sending: ClientLag,
-    /// The part of the response that the client has not read. Set when the body of the response begins.
+    /// The part of the response that the client has not read. Set when the body of the response
+    /// begins.
     backlog: OnceCell<Rc<Backlog>>,
     /// The lowest allowed rate in bytes per second.
     rate_min: u64,
@@ -67,8 +69,8 @@ impl Stream {
             .record_bytes(timer::now_ms(), bytes, self.rate_min);
     }
 
-    /// Records the start of the response's body. From now on the client may stay silent indefinitely: in
-    /// a gRPC call, for example, client and target decide when messages are sent.
+    /// Records the start of the response's body. From now on the client may stay silent
+    /// indefinitely: in a gRPC call, for example, client and target decide when messages are sent.
     pub fn begin_response(&self, backlog: &Rc<Backlog>) {
         self.backlog.get_or_init(|| backlog.clone());
     }

@@ -51,8 +51,8 @@ pub struct Progress {
     /// When the gateway began to wait for the target to read more ([`timer::now_ms`]), or 0 while
     /// it waits for the client.
     unread_since_ms: Cell<u64>,
-    /// When the last wait for the client ended ([`timer::now_ms`]): 0 if there was none, and `u64::MAX`
-    /// during a wait.
+    /// When the last wait for the client ended ([`timer::now_ms`]): 0 if there was none, and
+    /// `u64::MAX` during a wait.
     waited_until_ms: Cell<u64>,
     /// True if the client did not send the body completely, or sent an invalid one.
     is_broken: Cell<bool>,
@@ -103,7 +103,8 @@ impl Progress {
         self.unread_since_ms.get()
     }
 
-    /// Returns the part of `elapsed`, a time that ends now, that follows the last wait for the client.
+    /// Returns the part of `elapsed`, a time that ends now, that follows the last wait for the
+    /// client.
     pub fn exclude_upload_time(&self, elapsed: Duration) -> Duration {
         // Rounded up, so that a body without waits leaves `elapsed` as it is.
         let since_wait_ms = (timer::now_ms() + 1).saturating_sub(self.waited_until_ms.get());

@@ -234,8 +234,8 @@ impl Wire {
     }
 
     /// Waits until the client disconnects before the response. A half-close does not count as a
-    /// disconnect. While the body [is stalled](Self::is_body_stalled), a disconnect wakes no task, so the
-    /// caller must poll again from time to time.
+    /// disconnect. While the body [is stalled](Self::is_body_stalled), a disconnect wakes no task,
+    /// so the caller must poll again from time to time.
     pub fn poll_left(&self, cx: &mut Context<'_>) -> Poll<()> {
         if self.incoming.borrow().half_closed.is_none() {
             let is_closed =

@@ -211,8 +211,8 @@ impl ResponseBody {
         };
     }
 
-    /// Returns the complete body if it is in memory, or the reason why [`read`](Self::read) could not
-    /// read it.
+    /// Returns the complete body if it is in memory, or the reason why [`read`](Self::read) could
+    /// not read it.
     pub fn content(&self) -> Result<&Bytes, Missing> {
         match &self.0 {
             Source::Full(bytes) => Ok(bytes),
@@ -220,7 +220,8 @@ impl ResponseBody {
         }
     }
 
-    /// Returns the part of the body that is in memory, also if [`read`](Self::read) has stopped early.
+    /// Returns the part of the body that is in memory, also if [`read`](Self::read) has stopped
+    /// early.
     pub fn beginning(&self) -> Option<&Bytes> {
         match &self.0 {
             Source::Full(bytes) => Some(bytes),

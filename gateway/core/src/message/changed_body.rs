@@ -16,8 +16,8 @@ pub const DIGEST_HEADERS: [HeaderName; 6] = [
     HeaderName::from_static("signature-input"),
 ];
 
-/// The headers that replace `Cache-Control` for CDNs (RFC 9213, and the Edge Architecture Specification)
-/// and for nginx.
+/// The headers that replace `Cache-Control` for CDNs (RFC 9213, and the Edge Architecture
+/// Specification) and for nginx.
 pub const CDN_DIRECTIVES: [HeaderName; 3] = [
     HeaderName::from_static("cdn-cache-control"),
     HeaderName::from_static("surrogate-control"),
@@ -124,8 +124,8 @@ pub fn remove_byte_range(request: &mut HeaderMap) {
 #[derive(Debug, Clone, Copy)]
 pub struct NotShared;
 
-/// Marks a response that is `private` only because the gateway has made it depend on the caller. A cache
-/// with a copy for each caller may store it.
+/// Marks a response that is `private` only because the gateway has made it depend on the caller. A
+/// cache with a copy for each caller may store it.
 #[derive(Debug, Clone, Copy)]
 pub struct AddedPrivate;
 
@@ -182,8 +182,8 @@ pub fn remove_charset(headers: &mut HeaderMap) {
     }
 }
 
-/// Derives a version from a description of a change, identically on all nodes. Its bytes are hexadecimal
-/// digits, so that ETags can contain them.
+/// Derives a version from a description of a change, identically on all nodes. Its bytes are
+/// hexadecimal digits, so that ETags can contain them.
 pub fn version(description: &[u8]) -> u64 {
     let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, description);
     let digit = |at: usize| b"0123456789abcdef"[usize::from(digest.as_ref()[at] & 15)];
@@ -230,8 +230,8 @@ pub fn restore_if_match(request: &mut HeaderMap) {
     }
 }
 
-/// Removes all of the gateway's marks from an ETag. `;compressed` marks a tag that was strong. `;s` or
-/// `;w` before a [`version`] marks a tag that was strong or weak.
+/// Removes all of the gateway's marks from an ETag. `;compressed` marks a tag that was strong. `;s`
+/// or `;w` before a [`version`] marks a tag that was strong or weak.
 fn original_tag(tag: &str) -> Option<String> {
     let is_version = |digits: &[u8]| digits.len() == 8 && digits.iter().all(u8::is_ascii_hexdigit);
     let mut rest = tag.strip_prefix("W/").unwrap_or(tag).strip_suffix('"')?;

@@ -170,8 +170,8 @@ impl CompiledHeaders {
         self.0.as_ref().map_or(&[], |lists| &*lists.removed)
     }
 
-    /// Applies the changes to the headers of a message. If they have expressions, `render` must call
-    /// [`render`](Self::render).
+    /// Applies the changes to the headers of a message. If they have expressions, `render` must
+    /// call [`render`](Self::render).
     pub fn apply(
         &self,
         headers: &mut HeaderMap,
@@ -212,7 +212,12 @@ impl CompiledHeaders {
             match text.values(name, facts, cost_max) {
                 Ok(values) => added.extend(values.into_iter().map(|value| (name.clone(), value))),
                 Err(failure) => {
-                    tracing::debug!(target: DIAGNOSTIC, header = %name, %failure, "an expression has failed");
+                    tracing::debug!(
+                        target: DIAGNOSTIC,
+                        header = %name,
+                        %failure,
+                        "an expression has failed"
+                    );
                     failures.push(failure.reason());
                 }
             }

@@ -37,7 +37,8 @@ pub enum Error {
     Worker(io::Error),
     /// The setting `io_uring` is `on`, but the kernel is too old or forbids io_uring.
     #[error(
-        "io_uring is not available: {0}. Allow io_uring_setup and io_uring_enter, or set io_uring to auto"
+        "io_uring is not available: {0}. Allow io_uring_setup and io_uring_enter, or set io_uring \
+         to auto"
     )]
     IoUring(io::Error),
     /// The process has already registered metrics with the same names.
@@ -246,8 +247,8 @@ impl ErrorResponse {
         Self::new(StatusCode::BAD_GATEWAY, Code::Unavailable, reason, title)
     }
 
-    /// A panic has ended the request. The connection is closed after the response, because its state
-    /// may be inconsistent.
+    /// A panic has ended the request. The connection is closed after the response, because its
+    /// state may be inconsistent.
     pub fn panic() -> Self {
         Self {
             close: true,
@@ -335,7 +336,8 @@ impl ErrorResponse {
         let id = request_id.to_str().unwrap_or_default();
         let date = httpdate::fmt_http_date(SystemTime::now());
         let head = format!(
-            "HTTP/1.1 {}\r\ncontent-type: application/problem+json\r\nx-request-id: {id}\r\nconnection: close\r\n\
+            "HTTP/1.1 {}\r\ncontent-type: application/problem+json\r\nx-request-id: {id}\r\n\
+             connection: close\r\n\
              content-length: {}\r\ndate: {date}\r\n\r\n",
             self.status,
             document.len(),

@@ -124,8 +124,8 @@ fn add_peer(headers: &mut HeaderMap, peer: &HeaderValue) {
     }
 }
 
-/// Adds this gateway to `Via`, with the version of the request that it has received. Returns `false`
-/// if the request is in a loop.
+/// Adds this gateway to `Via`, with the version of the request that it has received. Returns
+/// `false` if the request is in a loop.
 #[must_use]
 pub fn add_via(headers: &mut HeaderMap, version: http::Version) -> bool {
     let via = match version {
@@ -247,8 +247,8 @@ fn hex(to: &mut [u8], mut number: u64) {
     }
 }
 
-/// Returns the host and port that the client has asked for, in lower case. Only trusted proxies can send
-/// `X-Forwarded-Host`.
+/// Returns the host and port that the client has asked for, in lower case. Only trusted proxies can
+/// send `X-Forwarded-Host`.
 pub fn requested_authority(headers: &HeaderMap) -> Option<String> {
     [X_FORWARDED_HOST, header::HOST].iter().find_map(|name| {
         let first = headers.get(name)?.to_str().ok()?.split(',').next()?.trim();

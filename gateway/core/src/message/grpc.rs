@@ -84,18 +84,20 @@ impl Call {
         StatusCode::from_u16(status).ok()
     }
 
-    /// True if a call of this duration has reached the client's deadline. The target's timer may be a bit early.
+    /// True if a call of this duration has reached the client's deadline. The target's timer may be
+    /// a bit early.
     pub fn is_past_deadline(&self, duration: Duration) -> bool {
         self.has_deadline && duration >= self.timeout.unwrap_or_default() / 10 * 9
     }
 
-    /// True if a target may have ended its response with this error because of the client's deadline.
+    /// True if a target may have ended its response with this error because of the client's
+    /// deadline.
     pub fn may_have_expired(&self, error: &BodyError) -> bool {
         self.has_deadline && status_for_error(error).0 == CANCELLED
     }
 
-    /// Converts an HTTP redirect or error to a gRPC status, and keeps its other headers. A redirect counts as
-    /// a request to log in. Other responses stay unchanged.
+    /// Converts an HTTP redirect or error to a gRPC status, and keeps its other headers. A redirect
+    /// counts as a request to log in. Other responses stay unchanged.
     pub fn convert(&self, response: &mut Response<ResponseBody>) {
         let status = response.status();
         let code = match status.as_u16() {
@@ -135,8 +137,8 @@ impl Call {
         response
     }
 
-    /// Returns a response that ends the call, and has only headers. `status` applies unless `headers` has a
-    /// `grpc-status`. `text` becomes the `grpc-message` unless it is empty.
+    /// Returns a response that ends the call, and has only headers. `status` applies unless
+    /// `headers` has a `grpc-status`. `text` becomes the `grpc-message` unless it is empty.
     pub fn status_response(
         &self,
         mut headers: HeaderMap,

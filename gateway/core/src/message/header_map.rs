@@ -1,11 +1,12 @@
 //! Builds header maps without exceeding their capacity.
 //!
-//! A [`HeaderMap`] panics above 24,576 names, or above 6,553 if the sender makes their hashes collide.
-//! The limits of its sources keep every message below that:
+//! A [`HeaderMap`] panics above 24,576 names, or above 6,553 if the sender makes their hashes
+//! collide. The limits of its sources keep every message below that:
 //!
 //! - A client or target sends at most
 //!   [`Limits::HEADERS_MAX`](crate::support::limits::Limits::HEADERS_MAX) lines.
-//! - A route has at most 32 policies. The route and each policy add at most twice [`CONFIGURED_MAX`] names.
+//! - A route has at most 32 policies. The route and each policy add at most twice
+//!   [`CONFIGURED_MAX`] names.
 //!
 //! Code that reads headers from any other source must limit their number first, as [`parse`] does.
 
@@ -25,8 +26,8 @@ pub trait AppendLine {
     /// Adds a line, and keeps other lines of this name. Returns `true` if there are any.
     ///
     /// # Panics
-    /// If the map is full, because a source of headers lacks a limit. Leaving the line out could weaken
-    /// a protection.
+    /// If the map is full, because a source of headers lacks a limit. Leaving the line out could
+    /// weaken a protection.
     fn append_line(&mut self, name: impl IntoHeaderName, value: HeaderValue) -> bool;
 }
 

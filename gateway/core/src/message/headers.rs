@@ -262,7 +262,8 @@ fn remove_hop_by_hop(
         headers.remove(name);
     }
     for name in HOP_BY_HOP.iter().filter(|name| !is_kept(name)) {
-        // Most messages have only `Connection`. One pass over all names is faster than the other look-ups.
+        // Most messages have only `Connection`. One pass over all names is faster than the other
+        // look-ups.
         if headers.remove(name).is_some() && !headers.keys().any(is_hop_by_hop) {
             break;
         }

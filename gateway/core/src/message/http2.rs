@@ -1,5 +1,5 @@
-//! HTTP/2 for clients and targets, on the crate `h2` (RFC 9113, docs/adr/0133): connections, bodies, and the
-//! conversion of heads from and to the form of HTTP/1.1.
+//! HTTP/2 for clients and targets, on the crate `h2` (RFC 9113, docs/adr/0133): connections,
+//! bodies, and the conversion of heads from and to the form of HTTP/1.1.
 
 mod frames;
 mod receive;
@@ -29,8 +29,8 @@ pub const WINDOW_MAX: u32 = (1 << 31) - 1;
 /// The memory of a frame in a queue of h2, without its payload.
 const FRAME_BYTES: usize = 256;
 
-/// Returns the window of a connection. It covers the windows of all streams, so that a blocked stream
-/// blocks no other.
+/// Returns the window of a connection. It covers the windows of all streams, so that a blocked
+/// stream blocks no other.
 pub fn connection_window(stream_window: u32, streams_max: u32) -> u32 {
     stream_window.saturating_mul(streams_max).min(WINDOW_MAX)
 }

@@ -101,8 +101,8 @@ enum ValueMatcher {
 }
 
 impl CompiledMatch {
-    /// Compiles a match. `scheme` limits it to requests with this scheme. `is_raw` is true for a route
-    /// with `raw_path`.
+    /// Compiles a match. `scheme` limits it to requests with this scheme. `is_raw` is true for a
+    /// route with `raw_path`.
     pub fn compile(
         spec: &Match,
         scheme: Option<Scheme>,

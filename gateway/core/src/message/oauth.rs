@@ -91,8 +91,8 @@ pub fn resolve_url(
     match moved {
         Some(moved) => moved.parse().map_err(|_| "is not a URL"),
         None if url.starts_with("http://") => parse_url(url).map_err(|_| {
-            "must begin with https://. To use plain HTTP in a network that you trust, name the provider's \
-             address in internal_url, as http://keycloak:8080"
+            "must begin with https://. To use plain HTTP in a network that you trust, name the \
+             provider's address in internal_url, as http://keycloak:8080"
         }),
         None => parse_url(url),
     }
@@ -124,8 +124,8 @@ pub fn check_internal_url(internal_url: Option<&str>, path: &str, violations: &m
             && uri.host().is_some_and(|host| !host.is_empty())
     });
     if !has_host || url.contains('@') || !matches!(split_origin(url), Some((_, "" | "/"))) {
-        let message = "must have only a scheme, a host and a port, as http://keycloak:8080; the paths of the \
-                       provider stay the same";
+        let message = "must have only a scheme, a host and a port, as http://keycloak:8080; the \
+                       paths of the provider stay the same";
         violations.add(path, message.to_owned());
     }
 }
@@ -137,8 +137,8 @@ pub fn is_loopback(host: &str) -> bool {
         || address.parse::<IpAddr>().is_ok_and(|one| one.is_loopback())
 }
 
-/// Encodes further parameters for the end of a form or query. `reserved` are the names that the config
-/// must not set. Errors are reported below this path.
+/// Encodes further parameters for the end of a form or query. `reserved` are the names that the
+/// config must not set. Errors are reported below this path.
 pub fn encode_parameters(
     parameters: &BTreeMap<String, String>,
     reserved: &[&str],

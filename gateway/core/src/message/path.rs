@@ -33,7 +33,8 @@ pub enum BadPath {
     /// The path contains a backslash, `#`, white space, a control character or a character that is
     /// not ASCII.
     #[error(
-        "the path has a backslash, #, white space, control character or a character that is not ASCII"
+        "the path has a backslash, #, white space, control character or a character that is not \
+         ASCII"
     )]
     Forbidden,
     /// A dot segment with a parameter, such as `..;` or `.;a=1`. Servlet containers remove the
@@ -190,8 +191,8 @@ pub fn encode(text: &str) -> Cow<'_, str> {
     percent::encode_component(text).into()
 }
 
-/// Returns a path in the form that all equivalent escapes share (RFC 3986, section 6.2.2). Only paths of
-/// routes with `raw_path` can differ from it.
+/// Returns a path in the form that all equivalent escapes share (RFC 3986, section 6.2.2). Only
+/// paths of routes with `raw_path` can differ from it.
 pub fn equivalent(path: &str) -> Cow<'_, str> {
     match path.contains('%').then(|| raw::equivalent(path)) {
         Some(Ok(equivalent)) => Cow::Owned(equivalent),

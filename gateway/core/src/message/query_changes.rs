@@ -113,7 +113,12 @@ impl CompiledQuery {
             match values {
                 Ok(values) => added.extend(values.into_iter().map(|value| (name.clone(), value))),
                 Err(failure) => {
-                    tracing::debug!(target: DIAGNOSTIC, parameter = name, %failure, "an expression has failed");
+                    tracing::debug!(
+                        target: DIAGNOSTIC,
+                        parameter = name,
+                        %failure,
+                        "an expression has failed"
+                    );
                     failures.push(failure.reason());
                 }
             }

@@ -52,8 +52,9 @@ impl Ambiguous {
         let text = match part {
             Part::Method => "the method is ambiguous: send it without an override".to_owned(),
             Part::Path | Part::Variable => {
-                "the path is ambiguous: send it without `;` parameters, needless escapes, capital letters and \
-                 a slash at its end".to_owned()
+                "the path is ambiguous: send it without `;` parameters, needless escapes, capital \
+                 letters and a slash at its end"
+                    .to_owned()
             }
             Part::Parameter => format!("the query parameter `{name}` {advice}"),
             Part::Header => format!("the header `{name}` {advice}"),

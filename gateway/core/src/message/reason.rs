@@ -32,7 +32,8 @@ macro_rules! reasons {
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         pub enum Reason {
             $(#[doc = concat!("`", $word, "`")] $variant,)*
-            /// A reason of a policy type, with its name, `code`, fault and help. See `declare_reasons!`.
+            /// A reason of a policy type, with its name, `code`, fault and help. See
+            /// `declare_reasons!`.
             Added(&'static (&'static str, &'static str, Fault, &'static str)),
         }
 
@@ -239,8 +240,8 @@ impl Reason {
     /// All indexes are below this number.
     pub const COUNT_MAX: usize = Self::BUILT_IN.len() + ADDED_MAX;
 
-    /// Adds the reasons of a policy type to [`all`](Self::all). A type must call this in its `start` at
-    /// the latest, because workers read the list only once.
+    /// Adds the reasons of a policy type to [`all`](Self::all). A type must call this in its
+    /// `start` at the latest, because workers read the list only once.
     ///
     /// # Panics
     /// If another reason has the same name, or if more than 128 reasons are added.
@@ -277,14 +278,14 @@ impl Reason {
         self.row().0
     }
 
-    /// Returns the `code` in problem documents. It is less precise than the reason if the reason would
-    /// help an attacker or reveal details of the upstream.
+    /// Returns the `code` in problem documents. It is less precise than the reason if the reason
+    /// would help an attacker or reveal details of the upstream.
     pub fn code(self) -> &'static str {
         self.row().1
     }
 
-    /// Returns whose fault the reason is. Traffic statistics, guards and canaries count a 5xx that is
-    /// the client's fault as a client error.
+    /// Returns whose fault the reason is. Traffic statistics, guards and canaries count a 5xx that
+    /// is the client's fault as a client error.
     pub fn fault(self) -> Fault {
         self.row().2
     }

@@ -90,8 +90,8 @@ impl Refusal {
             .with_status(StatusCode::UNSUPPORTED_MEDIA_TYPE)
     }
 
-    /// The 503 for a request that exceeds its client's share of a memory budget. `purpose` continues
-    /// "no memory left".
+    /// The 503 for a request that exceeds its client's share of a memory budget. `purpose`
+    /// continues "no memory left".
     pub fn no_memory(purpose: &str) -> Self {
         let detail = format!("The gateway has no memory left {purpose}. Try again later.");
         Self::new(Code::Unavailable, Reason::OverBudget, detail)

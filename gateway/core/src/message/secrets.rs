@@ -69,8 +69,8 @@ pub fn header_value(
     let is_trimmed = text.trim_matches([' ', '\t']).len() == text.len();
     let Some(mut value) = HeaderValue::from_str(&text).ok().filter(|_| is_trimmed) else {
         let message = format!(
-            "the secret {} can't be sent in a header: with its prefix, it must have no line breaks, no \
-             other control characters, and no spaces at its ends",
+            "the secret {} can't be sent in a header: with its prefix, it must have no line \
+             breaks, no other control characters, and no spaces at its ends",
             spec.secret
         );
         violations.add(path.to_owned(), message);
@@ -183,8 +183,8 @@ impl AddedSecrets {
         }
     }
 
-    /// Removes the parameters with secrets from the URLs in the headers of a response. Redirects and links
-    /// to further pages often repeat the query.
+    /// Removes the parameters with secrets from the URLs in the headers of a response. Redirects
+    /// and links to further pages often repeat the query.
     pub fn remove_from_urls(&self, response: &mut HeaderMap) {
         const WITH_URLS: [HeaderName; 4] = [
             header::LOCATION,
@@ -210,7 +210,8 @@ impl AddedSecrets {
         }
     }
 
-    /// Removes the parameters with secrets from a text that ends with a query, and maybe a delimiter.
+    /// Removes the parameters with secrets from a text that ends with a query, and maybe a
+    /// delimiter.
     fn without_parameters(&self, text: &str) -> String {
         let Some((start, rest)) = text.split_once('?') else {
             return text.to_owned();

@@ -204,7 +204,8 @@ const COUNTERS: [(&str, &str, Read); 11] = [
     ),
     (
         "phalanx_http2_floods_total",
-        "HTTP/2 connections ended because of a flood: rapid resets, CONTINUATION frames or empty frames.",
+        "HTTP/2 connections ended because of a flood: rapid resets, CONTINUATION frames or empty \
+         frames.",
         |m| &m.http2_floods,
     ),
 ];
@@ -244,7 +245,8 @@ pub fn families(all: &[Arc<Metrics>]) -> Vec<Family> {
     let mut refusals = Family::counter(
         "phalanx_refusals_total",
         &["reason", "code"],
-        "Requests that the gateway itself rejected or failed to serve, by reason and by the code in the response.",
+        "Requests that the gateway itself rejected or failed to serve, by reason and by the code \
+         in the response.",
     );
     for reason in Reason::all() {
         let count = Count::sum(all, |worker| &worker.refusals.0[reason.index()]);
@@ -264,8 +266,8 @@ pub fn families(all: &[Arc<Metrics>]) -> Vec<Family> {
     let mut panics = Family::counter(
         "phalanx_panics_total",
         &["operation"],
-        "Operations that a bug has ended, by `operation`: `request`, `connection`, `admin`, `check`, `install` or \
-         `background`.",
+        "Operations that a bug has ended, by `operation`: `request`, `connection`, `admin`, \
+         `check`, `install` or `background`.",
     );
     for kind in Operation::ALL {
         panics.add(&[kind.as_str()], kind.panic_count());

@@ -114,7 +114,8 @@ pub struct Queue {
     dropped: AtomicU64,
     failures: AtomicU64,
     spool_bytes: AtomicU64,
-    /// The time of the oldest data that is being sent, in milliseconds since 1970. 0 if nothing waits.
+    /// The time of the oldest data that is being sent, in milliseconds since 1970. 0 if nothing
+    /// waits.
     oldest_ms: AtomicU64,
     /// The same for audit records.
     oldest_audit_ms: AtomicU64,
@@ -156,8 +157,8 @@ impl Queue {
         self.dropped_at_ms.store(clock::unix_ms(), Relaxed);
     }
 
-    /// Records why a request has failed, or `None` for a success. Returns true if the previous request
-    /// had the opposite result.
+    /// Records why a request has failed, or `None` for a success. Returns true if the previous
+    /// request had the opposite result.
     pub fn record_request(&self, failure: Option<&str>) -> bool {
         self.failures.fetch_add(failure.is_some().into(), Relaxed);
         let mut last = self.failure.lock();
@@ -172,7 +173,8 @@ impl Queue {
         );
     }
 
-    /// Records the time of the oldest audit record that could not be delivered, in milliseconds since
+    /// Records the time of the oldest audit record that could not be delivered, in milliseconds
+    /// since
     /// 1970. 0 if there is none.
     pub fn set_oldest_audit_record(&self, at_ms: u64) {
         self.oldest_audit_ms.store(at_ms, Relaxed);

@@ -64,7 +64,8 @@ pub(super) fn header<'v>(name: &HeaderName, value: &'v str, is_credential: bool)
     urls(value).into()
 }
 
-/// Returns URLs, separated by spaces, without user information, query and values of path parameters.
+/// Returns URLs, separated by spaces, without user information, query and values of path
+/// parameters.
 pub fn urls(value: &str) -> String {
     // The fragment is left out like the query, because OAuth sends tokens in it.
     let (urls, query) = value.split_at(value.find(['?', '#']).unwrap_or(value.len()));

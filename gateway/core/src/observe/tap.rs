@@ -206,8 +206,8 @@ impl Taps {
         result
     }
 
-    /// Begins to copy the headers and bodies of a request, if a tap wants them. Bodies are left out unless
-    /// `may_show_bodies`.
+    /// Begins to copy the headers and bodies of a request, if a tap wants them. Bodies are left out
+    /// unless `may_show_bodies`.
     pub fn capture(&self, headers: &HeaderMap, may_show_bodies: bool) -> Option<Box<Capture>> {
         let all = self.all.load();
         let filters = all

@@ -112,8 +112,8 @@ impl Trace {
         (u64::from_be_bytes(self.target) ^ ((step as u64) << 32) ^ (request << 1)).to_be_bytes()
     }
 
-    /// True if the trace is recorded. A trusted proxy decides about its traces. Otherwise all nodes choose
-    /// the same `percent` of the traces.
+    /// True if the trace is recorded. A trusted proxy decides about its traces. Otherwise all nodes
+    /// choose the same `percent` of the traces.
     pub(crate) fn is_sampled(&self, percent: f64) -> bool {
         if let Some(parent) = &self.parent {
             return parent.is_sampled;

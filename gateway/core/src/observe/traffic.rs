@@ -122,8 +122,8 @@ impl Traffic {
         }
     }
 
-    /// Counts a finished request. Its `latency` is the time from the end of the request to the response head,
-    /// which a slow client can't change.
+    /// Counts a finished request. Its `latency` is the time from the end of the request to the
+    /// response head, which a slow client can't change.
     pub fn count(&self, trail: &Trail, outcome: &Outcome, latency: Duration) {
         let Some(counting) = &self.0 else { return };
         let Outcome {

@@ -27,17 +27,18 @@ type Sender = http1::SendRequest<Full<Bytes>>;
 pub struct RequestOptions<'a> {
     /// The trusted certificates as PEM. `None`: the CAs of the system.
     pub ca: Option<&'a str>,
-    /// The time limit for the whole request, from the lookup of the name to the end of the response.
+    /// The time limit for the whole request, from the lookup of the name to the end of the
+    /// response.
     pub timeout: Duration,
     /// The maximum size of the response's body, in bytes.
     pub bytes_max: usize,
-    /// True if the request may be sent twice. Only such requests share connections, because a server
-    /// may close an idle connection just when it is used.
+    /// True if the request may be sent twice. Only such requests share connections, because a
+    /// server may close an idle connection just when it is used.
     pub is_repeatable: bool,
 }
 
-/// An HTTP/1.1 client for servers that are not upstreams, such as identity providers. It follows the
-/// settings `dns_servers`, `http_proxy` and `no_proxy`. Clones share their connections.
+/// An HTTP/1.1 client for servers that are not upstreams, such as identity providers. It follows
+/// the settings `dns_servers`, `http_proxy` and `no_proxy`. Clones share their connections.
 #[derive(Debug, Clone, Default)]
 pub struct HttpClient {
     connector: Connector,

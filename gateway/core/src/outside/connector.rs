@@ -40,8 +40,8 @@ impl Connector {
         self.proxy.as_ref().filter(|_| is_tls && !is_exception)
     }
 
-    /// Connects to `HOST:PORT`. With a proxy, only the proxy resolves the host. The caller must limit
-    /// the time, and start TLS if `is_tls` is set.
+    /// Connects to `HOST:PORT`. With a proxy, only the proxy resolves the host. The caller must
+    /// limit the time, and start TLS if `is_tls` is set.
     pub async fn connect(&self, address: &str, is_tls: bool) -> io::Result<TcpStream> {
         let Some(proxy) = self.proxy_for(address, is_tls) else {
             return self.resolver.connect(address).await;
@@ -63,7 +63,8 @@ pub struct HttpProxy {
 impl HttpProxy {
     /// Parses `http://[USER:PASSWORD@]HOST[:PORT]`, with percent-encoded credentials.
     pub fn parse(text: &str) -> Option<Self> {
-        // With such a character unencoded in the password, a part of it could be taken for the host.
+        // With such a character unencoded in the password, a part of it could be taken for the
+        // host.
         if text.contains(['?', '#']) || text.matches('@').count() > 1 {
             return None;
         }
@@ -133,7 +134,8 @@ impl HttpProxy {
 pub enum ProxyException {
     /// A name in lower case, and all names below it.
     Domain(String),
-    /// The hosts that are written as an IP address of this network. Names are not resolved for this.
+    /// The hosts that are written as an IP address of this network. Names are not resolved for
+    /// this.
     Network(Cidr),
 }
 

@@ -54,8 +54,8 @@ impl Budget {
         }
     }
 
-    /// Reserves memory for one stage of the computation, until the result is dropped. The stage itself
-    /// must reserve nothing.
+    /// Reserves memory for one stage of the computation, until the result is dropped. The stage
+    /// itself must reserve nothing.
     pub fn reserve_for_stage(&self, bytes: usize) -> Result<Permit, Shortage> {
         self.check_limit(bytes)?;
         self.memory

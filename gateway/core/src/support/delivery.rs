@@ -2,8 +2,8 @@
 
 use std::{cell::Cell, rc::Rc};
 
-/// Counts the attempts of a request on which a target may have worked. Clones share the count, so it
-/// is still known after the client has left. Copies for mirrors don't count.
+/// Counts the attempts of a request on which a target may have worked. Clones share the count, so
+/// it is still known after the client has left. Copies for mirrors don't count.
 #[derive(Debug, Clone, Default)]
 pub struct Delivery(Rc<Cell<u32>>);
 

@@ -45,8 +45,8 @@ model::declare_settings! {
         pub stall_timeout: Duration = setting(CLIENTS, timeout(), "60s"),
         // Only the time in which the gateway waits for the client counts. A client may fall behind
         // this rate by at most `stall_timeout`.
-        /// The lowest average speed of a [slow client](http.md#slow-clients-slowloris), in bytes per second.
-        /// 0: no limit
+        /// The lowest average speed of a [slow client](http.md#slow-clients-slowloris), in bytes
+        /// per second. 0: no limit
         pub client_rate_min: u64 = setting(CLIENTS, size(), "64"),
         /// Limits for HTTP/2 connections.
         pub http2: Http2Limits = group(),
@@ -60,9 +60,9 @@ model::declare_settings! {
         /// address, or an IPv6 /64) get at most a quarter. Requests without a known caller together
         /// get at most half. If none is left, requests get 503
         pub body_memory: usize = setting(Memory, size(), "256MiB"),
-        /// Memory for open HTTP/2 requests and their unsent data, for all workers together, at least
-        /// 16MiB. The clients of one network get about a fifth. Above it,
-        /// [new requests are refused](tls.md#open-requests)
+        /// Memory for open HTTP/2 requests and their unsent data, for all workers together, at
+        /// least 16MiB. The clients of one network get about a fifth. Above it, [new requests are
+        /// refused](tls.md#open-requests)
         pub request_memory: usize = setting(Memory, size_in(16 * MIB..=1 << 40), "512MiB"),
         /// Memory for responses that [`cache`](policies/cache.md) policies store, for all workers
         /// together. `0` stores none
@@ -91,8 +91,9 @@ model::declare_settings! {
         /// Requests at a time on an HTTP/2 connection, 1 to 10,000. Clients may repeat requests
         /// that exceed this
         pub streams_max: u32 = setting(Tls, number_in(1..=10_000), "128").named("http2_streams_max"),
-        /// Requests that a client may cancel right after sending them, on one connection, 1 to 1,000,000.
-        /// Then the connection takes no new requests. New connections may cancel [fewer](tls.md#cancelled-requests-rapid-reset)
+        /// Requests that a client may cancel right after sending them, on one connection, 1 to
+        /// 1,000,000. Then the connection takes no new requests. New connections may cancel
+        /// [fewer](tls.md#cancelled-requests-rapid-reset)
         pub resets_max: u32 = setting(Tls, number_in(1..=1_000_000), "200").named("http2_resets_max"),
         /// Flow control window of an HTTP/2 request: bytes of its body that a client may send
         /// before the gateway has forwarded them, 16KiB to 16MiB. Higher values make uploads over

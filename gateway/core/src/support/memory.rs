@@ -25,8 +25,8 @@ impl Memory {
         self.0.empty_permit(client)
     }
 
-    /// Like [`reserve`](Self::reserve), for memory that a slow client can hold. Requests without a known
-    /// caller together get at most half of the budget.
+    /// Like [`reserve`](Self::reserve), for memory that a slow client can hold. Requests without a
+    /// known caller together get at most half of the budget.
     pub fn reserve_for(&self, client: Option<IpAddr>, has_caller: bool) -> Permit {
         if has_caller {
             self.reserve(client)

@@ -1,7 +1,7 @@
 //! The budget of memory and file descriptors for open requests (docs/adr/0133).
 //!
-//! An HTTP/2 connection carries many requests, so the limits for connections don't bound their cost.
-//! The only request of a connection is always admitted, as in HTTP/1.1.
+//! An HTTP/2 connection carries many requests, so the limits for connections don't bound their
+//! cost. The only request of a connection is always admitted, as in HTTP/1.1.
 
 use std::{net::IpAddr, rc::Rc, sync::Arc};
 
@@ -52,8 +52,8 @@ pub struct Account {
 }
 
 impl Account {
-    /// `client` is `None` for an address that many clients share, such as a trusted proxy. `is_alone` is
-    /// true if the client's connection has no other request.
+    /// `client` is `None` for an address that many clients share, such as a trusted proxy.
+    /// `is_alone` is true if the client's connection has no other request.
     pub fn new(budget: &Rc<RequestBudget>, client: Option<IpAddr>, is_alone: bool) -> Self {
         Self {
             budget: budget.clone(),

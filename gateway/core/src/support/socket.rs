@@ -1,9 +1,9 @@
 //! TCP sockets whose small writes leave in batches (docs/adr/0117 and 0134).
 //!
 //! A write is copied into the batch of the thread, and counts as done. The batch is submitted after
-//! the other runnable tasks have had their turn. If a socket does not accept all its data, a task sends
-//! the rest, and further writes wait for it. So a socket holds at most one small write beyond the
-//! kernel's buffer.
+//! the other runnable tasks have had their turn. If a socket does not accept all its data, a task
+//! sends the rest, and further writes wait for it. So a socket holds at most one small write beyond
+//! the kernel's buffer.
 
 #[cfg(test)]
 mod tests;
@@ -29,8 +29,8 @@ use tokio::{
     task::{AbortHandle, coop},
 };
 
-/// The maximum size of the batched writes between two reads. A new connection's send buffer holds this much.
-/// A longer stream may fill the buffer, and gains nothing from the copy.
+/// The maximum size of the batched writes between two reads. A new connection's send buffer holds
+/// this much. A longer stream may fill the buffer, and gains nothing from the copy.
 const BATCHED_BYTES_MAX: usize = 32 * 1024;
 
 /// Detects a peer that has disappeared without closing the connection, after about two minutes of
@@ -55,8 +55,8 @@ pub fn check_io_uring() -> io::Result<()> {
     Batch::<RawFd>::with_io_uring().map(drop)
 }
 
-/// Batches the writes of this thread's sockets, until the future is dropped. It must be a task of its
-/// own. If io_uring fails, it logs the error and continues without io_uring.
+/// Batches the writes of this thread's sockets, until the future is dropped. It must be a task of
+/// its own. If io_uring fails, it logs the error and continues without io_uring.
 pub async fn batch_writes(has_io_uring: bool) {
     struct Batching;
 
@@ -97,8 +97,8 @@ fn report_failure(error: &io::Error) {
 
 /// A TCP connection to a client or a target.
 ///
-/// A flush returns at once. If the peer sends but does not read, dropping the socket may lose its last write.
-/// To prevent that, shut the socket down or call [`Socket::poll_sent`] first.
+/// A flush returns at once. If the peer sends but does not read, dropping the socket may lose its
+/// last write. To prevent that, shut the socket down or call [`Socket::poll_sent`] first.
 #[derive(Debug)]
 pub struct Socket {
     shared: Rc<Shared>,
@@ -180,7 +180,8 @@ impl Socket {
         }
     }
 
-    /// Waits until the kernel has all written data. Submits the batch if it has data of this socket.
+    /// Waits until the kernel has all written data. Submits the batch if it has data of this
+    /// socket.
     pub fn poll_sent(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if matches!(*self.shared.last_write.borrow(), LastWrite::Batched) {
             submit();
@@ -207,8 +208,8 @@ impl Socket {
         if is_full {
             submit();
         } else if let Some(submitter) = SUBMITTER.take() {
-            // Tokio queues the submitter behind the runnable tasks. A deferred wake, as by `yield_now`,
-            // would put a call of `epoll_wait` before each submission.
+            // Tokio queues the submitter behind the runnable tasks. A deferred wake, as by
+            // `yield_now`, would put a call of `epoll_wait` before each submission.
             submitter.wake();
         }
         true
@@ -240,7 +241,8 @@ impl Socket {
         }
     }
 
-    /// True if neither data nor the end of the stream has arrived. Needs no system call in this case.
+    /// True if neither data nor the end of the stream has arrived. Needs no system call in this
+    /// case.
     pub(crate) fn is_quiet(&self) -> bool {
         self.shared
             .stream
@@ -249,8 +251,8 @@ impl Socket {
             .is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
     }
 
-    /// True if the peer has closed its sending side, even if data before the end is unread. Needs no
-    /// system call.
+    /// True if the peer has closed its sending side, even if data before the end is unread. Needs
+    /// no system call.
     pub(crate) fn is_closed_by_peer(&self) -> bool {
         // Urgent data is not watched, so only the end of the stream satisfies this interest.
         self.shared

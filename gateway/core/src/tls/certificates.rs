@@ -158,8 +158,8 @@ impl Certificates {
         candidates
     }
 
-    /// Returns the lost hosts that no certificate covers, and that a client has asked for since this
-    /// time. With 0, it also returns the hosts that nobody has asked for.
+    /// Returns the lost hosts that no certificate covers, and that a client has asked for since
+    /// this time. With 0, it also returns the hosts that nobody has asked for.
     pub fn lost(&self, since_s: u64) -> impl Iterator<Item = (&String, &Arc<LostHost>)> {
         self.lost.iter().filter(move |(host, lost)| {
             lost.requested_s.load(Relaxed) >= since_s && self.for_host(host).is_none()
@@ -190,7 +190,8 @@ impl Certificates {
         !candidates.is_empty() && candidates.iter().all(|served| served.requires_client)
     }
 
-    /// Returns the certificates of a host. If no host has mTLS, it saves the lookup and returns none.
+    /// Returns the certificates of a host. If no host has mTLS, it saves the lookup and returns
+    /// none.
     fn mtls_candidates(&self, host: &str) -> &[Arc<ServerCertificate>] {
         if self.requesting == 0 {
             return &[];
@@ -239,7 +240,8 @@ impl Certificates {
         Some((specificity, is_generated(candidates)))
     }
 
-    /// True if a certificate from `gwctl` has this host, also if one from Kubernetes is more specific.
+    /// True if a certificate from `gwctl` has this host, also if one from Kubernetes is more
+    /// specific.
     pub fn has_own_for(&self, host: &str) -> bool {
         let wildcard = host
             .split_once('.')

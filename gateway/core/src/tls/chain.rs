@@ -1,5 +1,5 @@
-//! Finds reasons why clients would refuse the chain of a server. The gateway does not know which CAs
-//! they trust, so these are only warnings.
+//! Finds reasons why clients would refuse the chain of a server. The gateway does not know which
+//! CAs they trust, so these are only warnings.
 
 use model::Certificate;
 use x509_parser::{
@@ -45,7 +45,8 @@ impl ChainInfo {
         })
     }
 
-    /// Says why clients of these hosts refuse the chain at this Unix time, apart from the leaf's expiry.
+    /// Says why clients of these hosts refuse the chain at this Unix time, apart from the leaf's
+    /// expiry.
     pub fn find_fault(&self, hosts: &[String], now_s: u64) -> Option<String> {
         if self.leaf.not_before_s > now_s {
             return Some("it is not valid yet".to_owned());
@@ -69,7 +70,8 @@ impl ChainInfo {
         Some(format!("it is not issued for its host {host}"))
     }
 
-    /// Says why clients may refuse a new chain at this Unix time. `old` is the chain that it replaces.
+    /// Says why clients may refuse a new chain at this Unix time. `old` is the chain that it
+    /// replaces.
     pub fn find_risk(&self, old: Option<&Self>, now_s: u64) -> Option<&'static str> {
         let needs_issuer = old.map_or(self.links_to_issuer, |old| !old.others.is_empty());
         if self.leaf.not_after_s < now_s {

@@ -48,8 +48,8 @@ type FieldError = (&'static str, String);
 /// How client certificates are requested and verified.
 pub(super) struct ClientVerification {
     pub(super) verifier: Arc<ClientVerifier>,
-    /// Identifies these requirements, without the revocation lists. So a new list ends no connection
-    /// of other clients.
+    /// Identifies these requirements, without the revocation lists. So a new list ends no
+    /// connection of other clients.
     pub(super) context: ClientAuthContext,
     /// Identifies these requirements with the lists. A session can be resumed only under the same.
     pub(super) ticket_context: ClientAuthContext,
@@ -84,15 +84,16 @@ impl ClientVerification {
     }
 }
 
-/// Returns the properties of the revocation lists in these settings, or nothing if they are invalid.
+/// Returns the properties of the revocation lists in these settings, or nothing if they are
+/// invalid.
 pub fn describe_crls(spec: &ClientAuth) -> Vec<CrlInfo> {
     ClientVerification::compile(spec)
         .map(|client| client.verifier.lists.info.clone())
         .unwrap_or_default()
 }
 
-/// Returns a revocation list of `old` whose clients would be accepted again, if only the `remaining`
-/// settings were left. Invalid settings are ignored.
+/// Returns a revocation list of `old` whose clients would be accepted again, if only the
+/// `remaining` settings were left. Invalid settings are ignored.
 pub fn find_lost_crl(old: &ClientAuth, remaining: &[&ClientAuth]) -> Option<CrlInfo> {
     let old = ClientVerification::compile(old).ok()?;
     let remaining: Vec<_> = remaining

@@ -1,7 +1,7 @@
 //! Certificate revocation lists (CRL, RFC 5280, section 5) for client certificates.
 //!
-//! rustls would check a certificate only in a full handshake, and only up to the first trusted CA. So
-//! the serial numbers are kept in an index, which each request can afford to search (ADR 0146).
+//! rustls would check a certificate only in a full handshake, and only up to the first trusted CA.
+//! So the serial numbers are kept in an index, which each request can afford to search (ADR 0146).
 
 use std::{
     cell::Cell,
@@ -159,8 +159,8 @@ impl AllLists {
         self.version = NEXT_VERSION.fetch_add(1, Relaxed);
     }
 
-    /// True if a list revokes the client's certificate, or one of its issuers. Only the first call for
-    /// a chain and a version searches the lists.
+    /// True if a list revokes the client's certificate, or one of its issuers. Only the first call
+    /// for a chain and a version searches the lists.
     pub(super) fn revokes(&self, chain: &ClientChain) -> bool {
         let (version, was_revoked) = chain.verdict.get();
         if version == self.version {
@@ -221,8 +221,8 @@ impl Authority {
         };
         // A CA often has the same serial number as the first certificate that it has issued.
         let is_itself = *parsed.public_key().subject_public_key.data == *self.key;
-        // Only the signature tells CAs with the same name apart. A certificate in `client.ca` may have
-        // one with SHA-1, which can't be verified.
+        // Only the signature tells CAs with the same name apart. A certificate in `client.ca` may
+        // have one with SHA-1, which can't be verified.
         !is_itself
             && (parsed.signature_algorithm.algorithm == OID_PKCS1_SHA1WITHRSA
                 || self.has_signed(
@@ -233,8 +233,8 @@ impl Authority {
 }
 
 impl RevocationLists {
-    /// Reads lists in PEM format, which the CAs `trusted` must have signed. `roots` contains the same
-    /// CAs.
+    /// Reads lists in PEM format, which the CAs `trusted` must have signed. `roots` contains the
+    /// same CAs.
     ///
     /// # Errors
     ///
@@ -331,8 +331,9 @@ impl RevocationLists {
         });
         let Some(signer) = signer else {
             return Err(format!(
-                "has no valid signature of a CA in client.ca (SHA-1 is not accepted). Add its issuer \
-                 {issuer} to client.ca, or replace the lists (--client-crl), or remove them (--no-client-crl)"
+                "has no valid signature of a CA in client.ca (SHA-1 is not accepted). Add its \
+                 issuer {issuer} to client.ca, or replace the lists (--client-crl), or remove \
+                 them (--no-client-crl)"
             ));
         };
         signer.serials.extend(
@@ -358,7 +359,8 @@ impl RevocationLists {
             info,
         });
 
-        // `openssl ca -gencrl` writes no extensions without `crlnumber`. rustls can't read such a list.
+        // `openssl ca -gencrl` writes no extensions without `crlnumber`. rustls can't read such a
+        // list.
         if list.extensions().is_empty() {
             return Ok(());
         }
@@ -372,8 +374,8 @@ impl RevocationLists {
             .map_err(|error| format!("is not supported ({error}): use a complete, direct list"))
     }
 
-    /// Marks the trusted CAs that a list revokes, and the trusted CAs below them. Their clients need
-    /// not present them.
+    /// Marks the trusted CAs that a list revokes, and the trusted CAs below them. Their clients
+    /// need not present them.
     fn mark_revoked_authorities(&mut self, trusted: &[X509Certificate<'_>]) {
         let mut valid: Vec<_> = trusted
             .iter()

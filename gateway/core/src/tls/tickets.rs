@@ -29,8 +29,8 @@ const TICKET_BYTES_MAX: usize = 32 * 1024;
 
 /// Encrypts and decrypts the session tickets of a cluster.
 ///
-/// The secret never changes, so a handshake uses one secret from start to end. Otherwise a handshake
-/// that spans a rotation would exchange an old ticket for a new one.
+/// The secret never changes, so a handshake uses one secret from start to end. Otherwise a
+/// handshake that spans a rotation would exchange an old ticket for a new one.
 pub struct Tickets {
     on: bool,
     secret: Option<Prk>,

@@ -48,8 +48,8 @@ impl BuildContext<'_> {
         matches!(self.purpose, Purpose::Trial | Purpose::Explain)
     }
 
-    /// Returns the state that [`PolicyType::start`](crate::PolicyType::start) has created. Checks and
-    /// explanations get a new default value, so they leave no trace in the running data plane.
+    /// Returns the state that [`PolicyType::start`](crate::PolicyType::start) has created. Checks
+    /// and explanations get a new default value, so they leave no trace in the running data plane.
     pub fn state<T: Default + Send + Sync + 'static>(self) -> Arc<T> {
         self.node_state()
             .filter(|_| self.purpose != Purpose::Explain)
@@ -62,8 +62,9 @@ impl BuildContext<'_> {
         self.compiler.node?.get()
     }
 
-    /// Returns the scope in which the policy's expressions may also use `secret('NAME')`. Use it only
-    /// for fields that groups can't override. In a group, the references to secrets are not found.
+    /// Returns the scope in which the policy's expressions may also use `secret('NAME')`. Use it
+    /// only for fields that groups can't override. In a group, the references to secrets are not
+    /// found.
     pub fn scope_with_secrets(self, scope: &Scope) -> Scope {
         let stored = self
             .config

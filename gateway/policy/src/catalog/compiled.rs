@@ -100,7 +100,8 @@ impl CompiledPolicy {
         })
     }
 
-    /// Copies a request before the policy gets it, unless the declaration says all that caches need.
+    /// Copies a request before the policy gets it, unless the declaration says all that caches
+    /// need.
     #[inline]
     pub fn snapshot(&self, exchange: &Exchange<'_>) -> Option<Box<Snapshot>> {
         self.is_compared.then(|| Box::new(Snapshot::take(exchange)))

@@ -40,8 +40,8 @@ pub trait PolicyType: 'static {
     const OVERRIDABLE: &'static [&'static str] = &[];
     /// True if steps of a composition can have such policies.
     const IS_FOR_STEPS: bool = false;
-    /// Set if a route can have at most one policy of all types with the same text. It continues the message
-    /// "has more than one policy", as in "of type cache".
+    /// Set if a route can have at most one policy of all types with the same text. It continues the
+    /// message "has more than one policy", as in "of type cache".
     const ONE_PER_ROUTE: Option<&'static str> = None;
     /// True if such policies need [`Exchange::received`](crate::Exchange::received).
     const READS_RECEIVED_REQUEST: bool = false;
@@ -64,8 +64,8 @@ pub trait PolicyType: 'static {
     /// The fields of the policy in the config, without `type` and `shadow`.
     type Spec: PolicySpec;
 
-    /// Compiles a policy. This also runs for each check of a change, so it must have no side effects.
-    /// All values of `spec` are within the ranges and lengths of its schema.
+    /// Compiles a policy. This also runs for each check of a change, so it must have no side
+    /// effects. All values of `spec` are within the ranges and lengths of its schema.
     ///
     /// # Errors
     /// All errors in the config, each with the path of its field, such as `allow[0]`. An empty path
@@ -94,12 +94,13 @@ pub trait PolicyType: 'static {
         Vec::new()
     }
 
-    /// Checks an object that a change puts into `config`, even if no policy uses the object yet. A type
-    /// checks the objects whose content only it understands, such as rule sets.
+    /// Checks an object that a change puts into `config`, even if no policy uses the object yet. A
+    /// type checks the objects whose content only it understands, such as rule sets.
     fn check_object(_kind: Kind, _name: &Name, _config: &Config, _violations: &mut Violations) {}
 
-    /// Creates the state that all policies of this type share, registers metrics and starts threads.
-    /// A data plane calls this once, before it compiles its first config. Checks never call it.
+    /// Creates the state that all policies of this type share, registers metrics and starts
+    /// threads. A data plane calls this once, before it compiles its first config. Checks never
+    /// call it.
     ///
     /// # Errors
     /// The data plane does not start after an error.
@@ -157,7 +158,8 @@ pub enum Stage {
     Edge,
     /// Refuses clients by their connection, such as their address.
     Filter,
-    /// Limits that protect authentication: see [`Declaration::is_early_limit`](crate::Declaration::is_early_limit).
+    /// Limits that protect authentication: see
+    /// [`Declaration::is_early_limit`](crate::Declaration::is_early_limit).
     EarlyLimit,
     /// Identifies the caller.
     Authenticate,
@@ -218,7 +220,8 @@ pub fn not_null<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
     T::deserialize(from).map(Some)
 }
 
-/// A config field with one value, or with a list of values. `MAX` is the maximum length of the list.
+/// A config field with one value, or with a list of values. `MAX` is the maximum length of the
+/// list.
 #[derive(Debug)]
 pub struct OneOrList<T, const MAX: usize>(pub Vec<T>);
 

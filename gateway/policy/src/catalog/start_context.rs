@@ -53,7 +53,8 @@ impl InstalledPolicies {
         Self(Arc::new(visit_all))
     }
 
-    /// Returns the policies that have an [extension](PolicyStats::extension) of this type, and its value.
+    /// Returns the policies that have an [extension](PolicyStats::extension) of this type, and its
+    /// value.
     pub fn with<T: Send + Sync + 'static>(&self) -> Vec<(Name, Arc<T>)> {
         let mut found = Vec::new();
         (self.0)(&mut |name, stats| {

@@ -6,7 +6,8 @@ use std::net::IpAddr;
 use futures::future::BoxFuture;
 use model::{Code, Config, Name, Sso, cluster::Role};
 
-/// Checks logins against the `sso` objects of a config. `client` is the sender's address, for limits.
+/// Checks logins against the `sso` objects of a config. `client` is the sender's address, for
+/// limits.
 pub trait SingleSignOn: Send + Sync {
     /// Keeps the keys and endpoints of the providers in this config fresh, and forgets all others.
     fn watch(&self, config: &Config);
@@ -18,7 +19,8 @@ pub trait SingleSignOn: Send + Sync {
         client: Option<IpAddr>,
     ) -> BoxFuture<'a, Option<String>>;
 
-    /// Checks a proof, and evaluates the grants. Calls `admit_code` just before a code goes to a provider.
+    /// Checks a proof, and evaluates the grants. Calls `admit_code` just before a code goes to a
+    /// provider.
     ///
     /// # Errors
     /// [`Code::Unauthenticated`] if the proof is refused, and [`Code::Unavailable`] if the provider

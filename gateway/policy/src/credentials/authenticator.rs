@@ -13,8 +13,8 @@ pub trait Authenticator {
     /// Returns the challenge for clients that send no credential (RFC 9110, section 11.6.1).
     fn challenge(&self) -> Option<HeaderValue>;
 
-    /// True if the policy answers this request with a redirect to a login page, instead of refusing it. Only
-    /// called for requests without a credential.
+    /// True if the policy answers this request with a redirect to a login page, instead of refusing
+    /// it. Only called for requests without a credential.
     fn asks_to_log_in(&self, _exchange: &Exchange<'_>) -> bool {
         false
     }

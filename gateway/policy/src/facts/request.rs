@@ -90,8 +90,9 @@ impl RequestView<'_> {
         named.unwrap_or(if self.scheme == "https" { 443 } else { 80 })
     }
 
-    /// Returns a header, a cookie, a query parameter or a variable of the path, in the first reading
-    /// of the request. Expressions that decide about it need a [`Decision`](super::Decision).
+    /// Returns a header, a cookie, a query parameter or a variable of the path, in the first
+    /// reading of the request. Expressions that decide about it need a
+    /// [`Decision`](super::Decision).
     ///
     /// # Errors
     /// If the value is not UTF-8.

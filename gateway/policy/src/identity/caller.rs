@@ -28,7 +28,8 @@ pub struct Caller<'a> {
     pub token: Option<Arc<AccessToken>>,
     /// The first policy that has accepted a credential of the request.
     pub found_by: Option<Name>,
-    /// True if a policy has checked the credential in `Authorization`. Otherwise it is for the target.
+    /// True if a policy has checked the credential in `Authorization`. Otherwise it is for the
+    /// target.
     pub has_checked_authorization: bool,
     /// The verified credentials that the target does not get.
     pub hidden: HiddenCredentials,

@@ -10,7 +10,8 @@ pub trait Directory {
     /// The API key with this credential.
     fn key(&self, credential: &str) -> Option<&StoredKey>;
 
-    /// Records that a policy has accepted this API key, unless the request is only explained or tried.
+    /// Records that a policy has accepted this API key, unless the request is only explained or
+    /// tried.
     fn record_use(&self, key: &StoredKey, now_s: u64);
 
     /// The API key with this id.

@@ -6,8 +6,9 @@ use gateway_core::message::matcher;
 use http::{HeaderMap, HeaderName, HeaderValue, header::COOKIE};
 use smallvec::SmallVec;
 
-/// The credentials that `hide` has removed. The target doesn't get them, but each part of the config that
-/// names one still finds it: a limit, a cache key, an expression, a step, or an auth service.
+/// The credentials that `hide` has removed. The target doesn't get them, but each part of the
+/// config that names one still finds it: a limit, a cache key, an expression, a step, or an auth
+/// service.
 #[derive(Clone, Default)]
 pub struct HiddenCredentials {
     /// The header lines. Each cookie is a line of its own.

@@ -34,7 +34,8 @@ impl ChangeVersion {
         // A delta (RFC 3229) does not have the members of the document at their paths.
         headers.remove("a-im");
         headers.remove(header::IF_MODIFIED_SINCE);
-        // ETags of other versions must not validate a stored copy. The proxy has restored `If-Match`.
+        // ETags of other versions must not validate a stored copy. The proxy has restored
+        // `If-Match`.
         map_tags(headers, &header::IF_NONE_MATCH, |tag| {
             self.original_tag(tag)
         });
@@ -76,7 +77,8 @@ impl ChangeVersion {
         self.mark_unchanged(headers);
     }
 
-    /// Gives the ETag of a response the form that [`prepare_request`](Self::prepare_request) expects.
+    /// Gives the ETag of a response the form that [`prepare_request`](Self::prepare_request)
+    /// expects.
     pub fn change_tag(self, headers: &mut HeaderMap) {
         if let Some(tag) = headers.remove(header::ETAG)
             && let Some(changed) = tag.to_str().ok().and_then(|tag| self.changed_tag(tag))

@@ -1,5 +1,5 @@
-//! The whole body of a request, for decisions about it. It is read and parsed once for all policies,
-//! and is forwarded unchanged.
+//! The whole body of a request, for decisions about it. It is read and parsed once for all
+//! policies, and is forwarded unchanged.
 
 use base::budget::Permit;
 use bytes::Bytes;
@@ -76,9 +76,9 @@ impl Exchange<'_> {
     ///
     /// # Errors
     /// 413 if the body exceeds the route's limit (at most 16 MiB), or 1 MiB without one. For JSON
-    /// also 415 for a `Content-Encoding` or a type that a target may parse in another format, 400 for
-    /// anything but one JSON value in UTF-8, and 503 if the memory budget is exhausted. The body can
-    /// still be forwarded after an error.
+    /// also 415 for a `Content-Encoding` or a type that a target may parse in another format, 400
+    /// for anything but one JSON value in UTF-8, and 503 if the memory budget is exhausted. The
+    /// body can still be forwarded after an error.
     pub fn load_body(&mut self, form: BodyUse) -> Result<Option<Verdict>, Refusal> {
         if form == BodyUse::None {
             return Ok(None);
@@ -132,7 +132,8 @@ impl Exchange<'_> {
         }
     }
 
-    /// Returns the bytes of the body, which are empty without a body. `None` if they are not loaded.
+    /// Returns the bytes of the body, which are empty without a body. `None` if they are not
+    /// loaded.
     pub fn raw_body(&self) -> Option<Bytes> {
         if let Content::Whole(bytes) = self.body_content(BYTES_MAX) {
             Some(bytes)

@@ -9,8 +9,8 @@ use std::{cell::Cell, rc::Rc};
 /// the value when the exchange ends, after it has dropped the response hooks and the response body
 /// with its filters. So a policy can also set the cost in their `Drop`.
 ///
-/// No cost is recorded for a background request, for a step of a composition, or if the client leaves
-/// before all policies have decided.
+/// No cost is recorded for a background request, for a step of a composition, or if the client
+/// leaves before all policies have decided.
 #[derive(Debug, Clone, Default)]
 pub struct CostReport(Rc<Cell<Option<u64>>>);
 

@@ -84,8 +84,8 @@ pub struct Exchange<'a> {
     pub remaining: &'a dyn RemainingChain,
     /// The caller, once a policy has identified it.
     pub caller: Option<Caller<'a>>,
-    /// The consumer whose credential a policy has verified, even if it then refuses the request. Only
-    /// logs and statistics read it. Never set it from a claim that anybody can forge.
+    /// The consumer whose credential a policy has verified, even if it then refuses the request.
+    /// Only logs and statistics read it. Never set it from a claim that anybody can forge.
     pub verified_consumer: Option<&'a Name>,
     /// The response hooks, and guards that are held until the exchange ends.
     pub hooks: &'a mut Hooks,
@@ -114,8 +114,8 @@ pub(super) struct ParsedBody {
     pub(super) _memory: Permit,
 }
 
-/// The head of a request before the gateway has changed it. It may have forged identity headers, so it must
-/// never decide who the caller is.
+/// The head of a request before the gateway has changed it. It may have forged identity headers, so
+/// it must never decide who the caller is.
 #[derive(Debug)]
 pub struct ReceivedRequest {
     /// All headers except the hop-by-hop headers.
@@ -157,7 +157,8 @@ impl<'a> Exchange<'a> {
         forged::remove(self.headers, self.body.as_ref(), names);
     }
 
-    /// Returns the headers together with the credentials that policies have [hidden](Caller::hidden).
+    /// Returns the headers together with the credentials that policies have
+    /// [hidden](Caller::hidden).
     pub fn headers_with_credentials(&self) -> Cow<'_, HeaderMap> {
         match &self.caller {
             Some(caller) => caller.hidden.restore_headers(self.headers),

@@ -41,12 +41,13 @@ pub struct Hooks {
     per_caller_hooks: Option<usize>,
     /// The fields that policies add to the log line.
     pub log_fields: PolicyFields,
-    /// Values that a policy leaves for later policies, by their Rust types. See [`notes`](crate::notes).
+    /// Values that a policy leaves for later policies, by their Rust types. See
+    /// [`notes`](crate::notes).
     pub notes: Extensions,
     /// The forwarding headers that policies have set or removed.
     pub overrides: Overrides,
-    /// The stored secrets that policies have added to the request. Expressions and mirrors don't get
-    /// them, and TRACE is refused.
+    /// The stored secrets that policies have added to the request. Expressions and mirrors don't
+    /// get them, and TRACE is refused.
     pub secrets: AddedSecrets,
     guards: Vec<Box<dyn Guard>>,
     cost: Option<CostReport>,
@@ -73,9 +74,9 @@ pub trait ResponseHook: std::fmt::Debug {
         None
     }
 
-    /// True if the hook can't do its work on a part of the body. `partial` has the headers of a range of
-    /// bytes, or is `None` if the type of the body is unknown. The proxy then asks the target for the whole
-    /// body. If the response is a part all the same, the client gets 502.
+    /// True if the hook can't do its work on a part of the body. `partial` has the headers of a
+    /// range of bytes, or is `None` if the type of the body is unknown. The proxy then asks the
+    /// target for the whole body. If the response is a part all the same, the client gets 502.
     fn needs_whole_body(&self, _partial: Option<&HeaderMap>) -> bool {
         false
     }
@@ -128,22 +129,23 @@ pub struct ResponseFacts<'a> {
     pub memory: &'a Arc<Memory>,
     /// The number of the worker thread, for state that each worker has for itself.
     pub worker: usize,
-    /// A hook sets this if it has replaced the whole response, such as an error of the gateway, by its own.
-    /// The new response counts as the answer of a policy, and gets the [added headers](Hooks::add_header).
+    /// A hook sets this if it has replaced the whole response, such as an error of the gateway, by
+    /// its own. The new response counts as the answer of a policy, and gets the [added
+    /// headers](Hooks::add_header).
     pub has_recovered: Cell<bool>,
     /// The fields that the hook adds to the log line.
     pub log_fields: RefCell<PolicyFields>,
 }
 
 impl Hooks {
-    /// Adds a header to the response for this caller. It replaces the header of the same name that the
-    /// target has sent. A cache does not store it.
+    /// Adds a header to the response for this caller. It replaces the header of the same name that
+    /// the target has sent. A cache does not store it.
     pub fn add_header(&mut self, name: HeaderName, value: HeaderValue) {
         self.headers.push((name, value));
     }
 
-    /// Appends a header that no other client may get, such as a cookie, after all hooks. The response becomes
-    /// `private`. The gateway's own cache still stores it, without this header.
+    /// Appends a header that no other client may get, such as a cookie, after all hooks. The
+    /// response becomes `private`. The gateway's own cache still stores it, without this header.
     pub fn add_personal_header(&mut self, name: HeaderName, value: HeaderValue) {
         self.personal_headers.push((name, value));
     }
@@ -153,11 +155,12 @@ impl Hooks {
         self.responses.push((Box::new(hook), self.running));
     }
 
-    /// Registers a hook that reads the response as the target has sent it, before other hooks change
-    /// or replace it. The target gets no `Accept-Encoding` and no `Range` of bytes.
+    /// Registers a hook that reads the response as the target has sent it, before other hooks
+    /// change or replace it. The target gets no `Accept-Encoding` and no `Range` of bytes.
     ///
-    /// The hook also runs for responses of policies and of the gateway, and is dropped if the client
-    /// leaves. `hook` creates it from the handle that says whether a target has got the request.
+    /// The hook also runs for responses of policies and of the gateway, and is dropped if the
+    /// client leaves. `hook` creates it from the handle that says whether a target has got the
+    /// request.
     pub fn on_target_response<H: ResponseHook + 'static>(
         &mut self,
         hook: impl FnOnce(Delivery) -> H,
@@ -179,8 +182,8 @@ impl Hooks {
         self.guards.push(Box::new(guard));
     }
 
-    /// Returns the handle by which a policy reports the cost of the request. A request has one cost,
-    /// so only the first caller gets the handle.
+    /// Returns the handle by which a policy reports the cost of the request. A request has one
+    /// cost, so only the first caller gets the handle.
     pub fn claim_cost(&mut self) -> Option<CostReport> {
         self.cost
             .is_none()

@@ -19,16 +19,16 @@ pub enum OriginAccess {
 #[derive(Debug, Clone, Copy)]
 pub struct MayBeCompressed;
 
-/// The changes of policies that no declaration covers, so they count as personal. The chain leaves this
-/// note for caches.
+/// The changes of policies that no declaration covers, so they count as personal. The chain leaves
+/// this note for caches.
 #[derive(Debug, Clone, Default)]
 pub struct PersonalChanges {
     /// The request headers that were set or removed. They count as identity headers.
     pub headers: Vec<HeaderName>,
     /// True if a cache must not take the request for an anonymous one.
     pub is_identified: bool,
-    /// True if the target's `public` does not hold for the client's request: the target has got another
-    /// URL, method or body, or a hook may change the response.
+    /// True if the target's `public` does not hold for the client's request: the target has got
+    /// another URL, method or body, or a hook may change the response.
     pub is_private: bool,
 }
 
@@ -37,7 +37,7 @@ pub struct PersonalChanges {
 #[derive(Debug, Clone, Default)]
 pub struct AcceptedIds(pub Vec<HeaderValue>);
 
-/// Why the policy refuses the request, such as the rule that has matched. `gwctl request` shows it to
-/// viewers, so it must not contain values of the request. The client never gets it.
+/// Why the policy refuses the request, such as the rule that has matched. `gwctl request` shows it
+/// to viewers, so it must not contain values of the request. The client never gets it.
 #[derive(Debug, Clone)]
 pub struct RefusalCause(pub String);

@@ -9,7 +9,8 @@ use crate::Exchange;
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
 impl Exchange<'_> {
-    /// True if a page of another origin has caused the request. That includes other hosts of the same site.
+    /// True if a page of another origin has caused the request. That includes other hosts of the
+    /// same site.
     pub fn is_cross_origin(&self) -> bool {
         if let Some(site) = self.headers.get(SEC_FETCH_SITE) {
             // `none` means that the person has typed the address, or has opened a bookmark.

@@ -29,9 +29,9 @@ pub trait Outbound {
         request: Request<Bytes>,
     ) -> Pin<Box<dyn Future<Output = Outcome>>>;
 
-    /// Like [`send`](Self::send), for an upstream with `protocol: http2` and a body that is written while
-    /// the response arrives. Of the upstream's timeouts, only `connect` applies, so the caller needs
-    /// its own.
+    /// Like [`send`](Self::send), for an upstream with `protocol: http2` and a body that is written
+    /// while the response arrives. Of the upstream's timeouts, only `connect` applies, so the
+    /// caller needs its own.
     fn send_duplex(
         &self,
         _upstream: &Name,

@@ -48,7 +48,8 @@ pub struct BackgroundRequest {
 /// The policies that run after a policy, and the action of the route.
 pub trait RemainingChain {
     /// Returns how the chain changes messages after this policy, for this request. The effect
-    /// depends on the caller's groups, and on the version that the route chooses if it has a canary.
+    /// depends on the caller's groups, and on the version that the route chooses if it has a
+    /// canary.
     fn effect(&self, after: &Name, exchange: &Exchange<'_>) -> Effect;
 
     /// Calls `visit` for all policies that run for the client's request, also for the earlier ones.
@@ -76,8 +77,8 @@ pub trait RemainingChain {
     /// carry no credential.
     fn has_login(&self) -> bool;
 
-    /// Runs the chain once more with another request, and reads the response to its end. The client may
-    /// leave in the meantime.
+    /// Runs the chain once more with another request, and reads the response to its end. The client
+    /// may leave in the meantime.
     fn run(&self, request: BackgroundRequest) -> Pin<Box<dyn Future<Output = ()>>>;
 }
 

@@ -12,7 +12,8 @@ pub struct Snapshot {
     /// The new method, the new path and the query.
     request_line: (Option<Method>, Option<String>, Option<String>),
     has_body: bool,
-    /// The number of the caller's groups, and whether it has a token. The consumer is in the headers.
+    /// The number of the caller's groups, and whether it has a token. The consumer is in the
+    /// headers.
     caller: Option<(usize, bool)>,
     hook_count: usize,
 }
@@ -20,7 +21,8 @@ pub struct Snapshot {
 impl Snapshot {
     pub(crate) fn take(exchange: &Exchange<'_>) -> Self {
         let mut headers = exchange.headers.clone();
-        // Targets never get these cookies. The other headers select only a form or a part of the same page.
+        // Targets never get these cookies. The other headers select only a form or a part of the
+        // same page.
         exchange.directory.remove_private_cookies(&mut headers);
         headers.remove(header::ACCEPT_ENCODING);
         headers.remove(header::IF_NONE_MATCH);
@@ -42,8 +44,8 @@ impl Snapshot {
         }
     }
 
-    /// Adds the changes since the snapshot to the note [`PersonalChanges`]. `declaration` is that of the
-    /// policy that has made them.
+    /// Adds the changes since the snapshot to the note [`PersonalChanges`]. `declaration` is that
+    /// of the policy that has made them.
     pub fn note_changes(&self, declaration: &Declaration, exchange: &mut Exchange<'_>) {
         let after = Self::take(exchange);
         let added = after
@@ -55,7 +57,8 @@ impl Snapshot {
             .keys()
             .filter(|name| !self.has_same_lines(&after, name));
         let headers: Vec<HeaderName> = added.chain(changed).cloned().collect();
-        // A body may change while it streams, but shared caches store only the responses to safe methods.
+        // A body may change while it streams, but shared caches store only the responses to safe
+        // methods.
         let is_other_resource = self.request_line != after.request_line
             || headers.contains(&header::HOST)
             || (exchange.method.is_safe() && (self.has_body || after.has_body));
@@ -72,8 +75,9 @@ impl Snapshot {
         }
     }
 
-    /// True if nobody has written this header between the snapshots. Copies of a value share its bytes, so
-    /// the addresses also reveal an identity that a policy sets and the client has sent too.
+    /// True if nobody has written this header between the snapshots. Copies of a value share its
+    /// bytes, so the addresses also reveal an identity that a policy sets and the client has sent
+    /// too.
     fn has_same_lines(&self, after: &Self, name: &HeaderName) -> bool {
         let old = self.headers.get_all(name);
         let new = after.headers.get_all(name);

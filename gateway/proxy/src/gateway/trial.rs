@@ -1,5 +1,5 @@
-//! Trials: runs a request through a data plane of its own, which exists only for this request. So it
-//! passes the same code as any other request, but no limit counts it and no client notices it.
+//! Trials: runs a request through a data plane of its own, which exists only for this request. So
+//! it passes the same code as any other request, but no limit counts it and no client notices it.
 //!
 //! ```text
 //! request ──► trial gateway ──► recorder ──► relay gateway ──► targets
@@ -264,7 +264,8 @@ async fn divert_to_recorders(
         let text = match known.as_slice() {
             [first, ..] if unknown.is_empty() => {
                 format!(
-                    "the route {route} has steps: write for which one the response is, as {first}=FILE"
+                    "the route {route} has steps: write for which one the response is, as \
+                     {first}=FILE"
                 )
             }
             [] => format!("the route {route} has no steps: leave out {unknown:?}"),
@@ -338,7 +339,13 @@ fn relay_config(config: &Config, route: &Route, secret: &str) -> Result<Config, 
     relay.requirements = Objects::default();
     for (_, upstream) in route.calls() {
         let spec = json!({
-            "match": [{"headers": {RELAY_HEADER.as_str(): {"exact": relay_header_value(secret, upstream)}}}],
+            "match": [
+                {
+                    "headers": {
+                        RELAY_HEADER.as_str(): {"exact": relay_header_value(secret, upstream)},
+                    },
+                },
+            ],
             "request": {"headers": {"remove": [RELAY_HEADER.as_str()]}},
             "timeout": route.timeout,
             "upstream": upstream,

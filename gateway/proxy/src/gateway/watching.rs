@@ -22,8 +22,8 @@ use crate::{
 };
 
 impl Gateway {
-    /// Begins the tap with this id, or keeps it alive. A tap expires 10 seconds after the last call of this
-    /// function or of [`read_tap`](Self::read_tap).
+    /// Begins the tap with this id, or keeps it alive. A tap expires 10 seconds after the last call
+    /// of this function or of [`read_tap`](Self::read_tap).
     ///
     /// # Errors
     /// If the condition is invalid, or the gateway has too many taps.
@@ -41,8 +41,8 @@ impl Gateway {
         async move { opening.await.map(drop) }
     }
 
-    /// Like [`open_tap`](Self::open_tap), and takes the requests that the tap has seen, without their
-    /// credentials.
+    /// Like [`open_tap`](Self::open_tap), and takes the requests that the tap has seen, without
+    /// their credentials.
     ///
     /// # Errors
     /// As for [`open_tap`](Self::open_tap).
@@ -85,9 +85,9 @@ impl Gateway {
         self.server.shared.failures.list(filter)
     }
 
-    /// Returns the longest time for which a worker has now not run its event loop. Idle workers count
-    /// as running. A stall counts from the worker's next tick, so the result can be up to a second
-    /// too short.
+    /// Returns the longest time for which a worker has now not run its event loop. Idle workers
+    /// count as running. A stall counts from the worker's next tick, so the result can be up to a
+    /// second too short.
     pub fn longest_stall(&self) -> Duration {
         self.server.longest_stall()
     }
@@ -131,8 +131,8 @@ impl Gateway {
         }
     }
 
-    /// Opens the file of the access log again, after it was renamed. If that fails, the old file stays in
-    /// use. Returns `None` if the log is not a file.
+    /// Opens the file of the access log again, after it was renamed. If that fails, the old file
+    /// stays in use. Returns `None` if the log is not a file.
     pub fn reopen_access_log(&self) -> Option<JoinHandle<Result<(), Error>>> {
         let file = self.server.log_file.clone()?;
         Some(tokio::task::spawn_blocking(move || file.reopen()))

@@ -38,7 +38,8 @@ pub(super) fn warnings(
             .and_then(|policy| policy.declaration().body_bytes_max);
         if limit.is_some_and(|limit| limit > of_node) {
             warnings.push(format!(
-                "policy {name}: the setting body_bytes_max already refuses bodies above {}: raise it",
+                "policy {name}: the setting body_bytes_max already refuses bodies above {}: raise \
+                 it",
                 size::format(of_node)
             ));
         }
@@ -105,7 +106,8 @@ fn http_fields_for_tcp(config: &Config, changed: &Changed<'_>) -> Vec<String> {
     warnings
 }
 
-/// Finds splits in which only some upstreams are sticky, and routes that overwrite each other's cookie.
+/// Finds splits in which only some upstreams are sticky, and routes that overwrite each other's
+/// cookie.
 fn broken_sessions(config: &Config, changed: &Changed<'_>) -> Vec<String> {
     let is_changed = |name: &Name, route: &Route| {
         changed.contains(&(Kind::Route, name))
@@ -128,7 +130,8 @@ fn broken_sessions(config: &Config, changed: &Changed<'_>) -> Vec<String> {
             && let Some(upstream) = split_without_sticky(config, route)
         {
             warnings.push(format!(
-                "route {name}: sticky sessions change between its upstreams: give upstream {upstream} `sticky` too"
+                "route {name}: sticky sessions change between its upstreams: give upstream \
+                 {upstream} `sticky` too"
             ));
         }
 
@@ -138,8 +141,8 @@ fn broken_sessions(config: &Config, changed: &Changed<'_>) -> Vec<String> {
             && are_separate_services(route, other)
         {
             warnings.push(format!(
-                "routes {other_name} and {name} overwrite each other's sticky cookie {}: give their upstreams \
-                 different cookies",
+                "routes {other_name} and {name} overwrite each other's sticky cookie {}: give \
+                 their upstreams different cookies",
                 cookie.cookie
             ));
         }

@@ -44,8 +44,8 @@ pub(super) fn check(
     check_revocation_lists(before, after, violations);
 }
 
-/// Refuses a change that undoes revocations, unless it explicitly removes the lists. The lists of all
-/// certificates apply to each client, so any certificate can take a list over.
+/// Refuses a change that undoes revocations, unless it explicitly removes the lists. The lists of
+/// all certificates apply to each client, so any certificate can take a list over.
 fn check_revocation_lists(before: &Config, after: &Config, violations: &mut Violations) {
     for diff in before.certificates.diff(&after.certificates) {
         let name = diff.name();
@@ -77,8 +77,9 @@ fn check_revocation_lists(before: &Config, after: &Config, violations: &mut Viol
             None => "First give the list to another certificate that trusts this CA",
         };
         let message = format!(
-            "would undo revocations: the list of {} would be missing, or older than the stored one. \
-             {advice}. To drop the stored lists: gwctl certificate set {name} --no-client-crl",
+            "would undo revocations: the list of {} would be missing, or older than the stored \
+             one. {advice}. To drop the stored lists: gwctl certificate set {name} \
+             --no-client-crl",
             lost.issuer
         );
         violations.add(format!("certificates.{name}.client.crl"), message);
@@ -136,7 +137,8 @@ pub fn certificate_warnings(catalog: &Catalog, before: &Config, ops: &[Op]) -> V
     warnings
 }
 
-/// Returns a certificate that serves one of the hosts of `new`, as before a renewal under a new name.
+/// Returns a certificate that serves one of the hosts of `new`, as before a renewal under a new
+/// name.
 fn find_rival<'c>(config: &'c Config, new: &Certificate) -> Option<&'c Certificate> {
     let known = hosts::Hosts::new(config);
     hosts::served_by(new)

@@ -268,8 +268,8 @@ fn check_policy(catalog: &Catalog, after: &Config, name: &Name, violations: &mut
 }
 
 /// Checks everything else that is recompiled when policies or requirements change: the routes that
-/// the gateway adds for policies, the routes and steps that use a policy whose type changed, and the
-/// routes that a changed requirement concerns.
+/// the gateway adds for policies, the routes and steps that use a policy whose type changed, and
+/// the routes that a changed requirement concerns.
 fn check_routes_of_policies(
     catalog: &Catalog,
     before: &Config,
@@ -445,7 +445,8 @@ mod tests {
         );
     }
 
-    /// Every config that passes the checks must be installable: nodes keep the previous one otherwise.
+    /// Every config that passes the checks must be installable: nodes keep the previous one
+    /// otherwise.
     #[test]
     fn a_policy_is_refused_if_its_users_can_not_be_compiled() {
         let mut config = Config::default();

@@ -72,8 +72,8 @@ impl Affected<'_> {
                     let first = policies.describe(first);
                     let second = policies.describe(second);
                     let message = format!(
-                        "{first} and {second} would refuse every request: {problem}. To accept either \
-                         credential, combine them with a policy of type any-of"
+                        "{first} and {second} would refuse every request: {problem}. To accept \
+                         either credential, combine them with a policy of type any-of"
                     );
                     violations.add(format!("routes.{name}.policies"), message);
                 }
@@ -133,7 +133,8 @@ impl Affected<'_> {
         }
         if is_covered && one.hides_credential {
             return Some(format!(
-                "{first} removes the credential in {source} that {second} needs, unless it has `hide: false`"
+                "{first} removes the credential in {source} that {second} needs, unless it has \
+                 `hide: false`"
             ));
         }
         let is_other_scheme = matches!(
@@ -171,7 +172,14 @@ mod tests {
 
     #[test]
     fn policies_that_need_the_same_credential_are_refused_with_the_reason() {
-        let jwt = |issuer: &str, hide: bool| json!({"type": "jwt", "issuer": issuer, "audience": ["a"], "hide": hide});
+        let jwt = |issuer: &str, hide: bool| {
+            json!({
+                "type": "jwt",
+                "issuer": issuer,
+                "audience": ["a"],
+                "hide": hide,
+            })
+        };
         let one = "https://one.example";
         let other = "https://other.example";
         for (a, b, expected) in [
@@ -212,7 +220,8 @@ mod tests {
                 &json!({"a": {"type": "cors", "origins": ["https://a.example"]}}),
                 &response
             ),
-            "routes.r.response.headers.set.Access-Control-Allow-Origin: has no effect, because policy a writes this header"
+            "routes.r.response.headers.set.Access-Control-Allow-Origin: has no effect, because \
+             policy a writes this header"
         );
     }
 }

@@ -250,8 +250,8 @@ fn order(
             let first = names[first];
             let second = names[second];
             let message = format!(
-                "writes, as {first} does, but nothing says which is first: write after: [{first}], or safe: true if it \
-                 changes nothing"
+                "writes, as {first} does, but nothing says which is first: write after: \
+                 [{first}], or safe: true if it changes nothing"
             );
             violations.add(format!("{path}.steps.{second}"), message);
             None

@@ -47,8 +47,8 @@ pub(crate) struct ParsedRequest {
 }
 
 impl Plan {
-    /// Explains how the gateway would handle a request, without the decisions of policies. This examines
-    /// every route, so it is too slow for real traffic.
+    /// Explains how the gateway would handle a request, without the decisions of policies. This
+    /// examines every route, so it is too slow for real traffic.
     pub fn explain(&self, request: &ExplainRequest) -> Explanation {
         self.explain_for(request, Role::Operator)
     }
@@ -255,7 +255,8 @@ pub(crate) fn host_matches(pattern: &str, host: &str) -> bool {
 }
 
 impl ParsedRequest {
-    /// Parses the request like the proxy. Returns the reason and a message if the proxy would reject it.
+    /// Parses the request like the proxy. Returns the reason and a message if the proxy would
+    /// reject it.
     pub(crate) fn read(
         request: &ExplainRequest,
         limits: &Limits,

@@ -5,7 +5,8 @@ use policy::{Declaration, Dependence, Stage};
 
 use crate::plan::{CompiledRoute, affected::Affected};
 
-/// Returns a warning for each affected route whose messages depend on more than its cache tells apart.
+/// Returns a warning for each affected route whose messages depend on more than its cache tells
+/// apart.
 pub(super) fn warnings(affected: &Affected<'_>) -> Vec<String> {
     let kinds = &affected.kinds;
     let after = affected.kinds.config;
@@ -61,8 +62,8 @@ pub(super) fn warnings(affected: &Affected<'_>) -> Vec<String> {
                 "reads the headers, address or id of the request: remove that expression"
             };
             warnings.push(format!(
-                "route {name}: policy {cache} never stores a response, because {cause} {problem}, or remove \
-                 the cache"
+                "route {name}: policy {cache} never stores a response, because {cause} {problem}, \
+                 or remove the cache"
             ));
         }
     }

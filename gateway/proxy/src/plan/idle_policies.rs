@@ -39,8 +39,8 @@ fn find_capped_body_limit(affected: &Affected<'_>, route: &Route) -> Option<Stri
                 && fixed_limit(other).is_some_and(|limit| limit < own_limit)
             {
                 return Some(format!(
-                    "policy {own} has no effect, because policy {} has a lower body limit: use only one of \
-                     them for this route",
+                    "policy {own} has no effect, because policy {} has a lower body limit: use \
+                     only one of them for this route",
                     policies.describe(other)
                 ));
             }
@@ -100,8 +100,8 @@ fn find_lost_preflight<'p>(
         let preflight = routed().route_for(host, &Method::OPTIONS, path, &headers);
         if !preflight.is_some_and(|matched| matched.policies().any(answers_preflights)) {
             return Some(format!(
-                "policy {cors} never gets the preflight of browsers for {method} {path}: add OPTIONS to \
-                 the methods of the match"
+                "policy {cors} never gets the preflight of browsers for {method} {path}: add \
+                 OPTIONS to the methods of the match"
             ));
         }
     }

@@ -47,9 +47,9 @@ fn summary(violations: &[Violation]) -> String {
 impl Plan {
     /// Creates the Plan of `config`, and reuses everything that has not changed. The time is
     /// proportional to the changes, with two exceptions: all routes are examined if a policy or
-    /// upstream was deleted, a policy has a new type or stage, or a requirement or secret has changed.
-    /// All upstreams are examined if a certificate or secret has changed. With `http_proxy`,
-    /// a change of a route, policy or sink examines the references of all of these.
+    /// upstream was deleted, a policy has a new type or stage, or a requirement or secret has
+    /// changed. All upstreams are examined if a certificate or secret has changed. With
+    /// `http_proxy`, a change of a route, policy or sink examines the references of all of these.
     pub fn install(&self, config: &Config) -> Result<Plan, CompileError> {
         let mut next = self.clone();
         if config.revision != self.config.revision {
@@ -131,7 +131,8 @@ impl Plan {
         Ok(next)
     }
 
-    /// Installs the routes that policies add, and the names of the cookies that only the gateway may see.
+    /// Installs the routes that policies add, and the names of the cookies that only the gateway
+    /// may see.
     fn install_own_routes_and_cookies(&mut self, config: &Config, violations: &mut Violations) {
         match OwnRoutes::compile(&self.catalog, config) {
             Ok(routes) => self.own_routes = routes,
@@ -153,7 +154,8 @@ impl Plan {
             .collect();
     }
 
-    /// Installs the peppers, the secrets that are derived from them, and the secret of session tickets.
+    /// Installs the peppers, the secrets that are derived from them, and the secret of session
+    /// tickets.
     fn install_cluster_secrets(&mut self, config: &Config) {
         let peppers = config
             .cluster_secrets
@@ -179,8 +181,8 @@ impl Plan {
         self.certificates.tickets = self.certificates.tickets.with_secret(secret);
     }
 
-    /// Returns a Plan that finds the routes of `config`, but can't serve requests. Routes that can't
-    /// be compiled stay unchanged.
+    /// Returns a Plan that finds the routes of `config`, but can't serve requests. Routes that
+    /// can't be compiled stay unchanged.
     pub(super) fn with_routes_of(&self, config: &Config) -> Plan {
         let mut next = self.clone();
         next.install_routes(config, &mut Violations::default());
@@ -188,7 +190,8 @@ impl Plan {
         next
     }
 
-    /// Returns a Plan in which these upstreams are compiled again, with the current answers of their sources.
+    /// Returns a Plan in which these upstreams are compiled again, with the current answers of
+    /// their sources.
     pub(crate) fn refreshed(&self, outdated: &BTreeSet<Name>) -> Plan {
         let mut next = self.clone();
         next.recompile_named(outdated);
@@ -278,8 +281,8 @@ impl Plan {
         self.proxy_protocol_upstreams -= usize::from(old.as_ref().is_some_and(announces));
     }
 
-    /// Returns `true` if a policy was deleted, or has a new type or stage. This changes the order of
-    /// policies in routes.
+    /// Returns `true` if a policy was deleted, or has a new type or stage. This changes the order
+    /// of policies in routes.
     fn install_policies(&mut self, config: &Config, violations: &mut Violations) -> bool {
         let mut changed = false;
         let mut stale = policies_with_changed_overrides(&self.config, config);
@@ -467,7 +470,11 @@ impl Plan {
                         .listener_names()
                         .filter(|on| !self.has_listener(on))
                     {
-                        tracing::warn!(tcp_route = %name, listener, "a TCP route uses a listener that this node does not have");
+                        tracing::warn!(
+                            tcp_route = %name,
+                            listener,
+                            "a TCP route uses a listener that this node does not have"
+                        );
                     }
                     self.tcp.insert(&route);
                 }

@@ -69,13 +69,14 @@ impl KnownKeys {
             .find(|key| key.tag == tag && key.stored.digest == *digest)
     }
 
-    /// Returns when this node last accepted a key, in seconds since the Unix epoch. `None` if it never
-    /// did.
+    /// Returns when this node last accepted a key, in seconds since the Unix epoch. `None` if it
+    /// never did.
     pub(crate) fn last_used_s(&self, key: &StoredKey) -> Option<u64> {
         Some(self.get(&key.digest)?.last_used_s.load(Relaxed).into()).filter(|at_s| *at_s > 0)
     }
 
-    /// Replaces the keys of one config by the keys of the next. Only buckets with changes are copied.
+    /// Replaces the keys of one config by the keys of the next. Only buckets with changes are
+    /// copied.
     pub(crate) fn update(&mut self, old: &Keys, new: &Keys) {
         let with_bucket = |change| match change {
             KeyChange::Removed(key) => (bucket(&key.digest), false, key),

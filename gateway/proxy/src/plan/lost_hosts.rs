@@ -5,23 +5,33 @@ use model::{Name, Route};
 use crate::plan::Plan;
 
 impl Plan {
-    /// Returns the hosts of routes that had a certificate in this process and have none now: the former
-    /// certificate, a sentence about the host, and the routes. With `since_s` above 0, a client must have
-    /// asked for the host since that time, in seconds since the Unix epoch.
+    /// Returns the hosts of routes that had a certificate in this process and have none now: the
+    /// former certificate, a sentence about the host, and the routes. With `since_s` above 0, a
+    /// client must have asked for the host since that time, in seconds since the Unix epoch.
     pub fn lost_hosts(&self, since_s: u64) -> impl Iterator<Item = (&Name, String, Vec<Name>)> {
-        self.certificates.lost(since_s).filter_map(move |(host, lost)| {
-            let is_affected = |own: &String| {
-                (includes(own, host) || includes(host, own)) && self.certificates.specificity(own).is_none()
-            };
-            let has_host = |route: &Route| route.hosts.is_empty() || route.hosts.iter().any(is_affected);
-            let routes = self.config.routes.iter().filter(|(_, route)| has_host(&route.spec));
-            let routes: Vec<Name> = routes.map(|(name, _)| name.clone()).collect();
-            let route = routes.first()?;
-            let former = &lost.certificate;
-            let what =
-                format!("host {host} of route {route} has lost certificate {former}, and no other covers it");
-            Some((former, what, routes))
-        })
+        self.certificates
+            .lost(since_s)
+            .filter_map(move |(host, lost)| {
+                let is_affected = |own: &String| {
+                    (includes(own, host) || includes(host, own))
+                        && self.certificates.specificity(own).is_none()
+                };
+                let has_host =
+                    |route: &Route| route.hosts.is_empty() || route.hosts.iter().any(is_affected);
+                let routes = self
+                    .config
+                    .routes
+                    .iter()
+                    .filter(|(_, route)| has_host(&route.spec));
+                let routes: Vec<Name> = routes.map(|(name, _)| name.clone()).collect();
+                let route = routes.first()?;
+                let former = &lost.certificate;
+                let what = format!(
+                    "host {host} of route {route} has lost certificate {former}, and no other \
+                     covers it"
+                );
+                Some((former, what, routes))
+            })
     }
 }
 

@@ -14,8 +14,8 @@ use policy::{
 
 use crate::plan::{CompiledRoute, Plan, affected::Affected};
 
-/// Refuses a route that names a policy whose rule would let all requests pass. A required policy only
-/// causes a warning, because its requirement may also cover public routes.
+/// Refuses a route that names a policy whose rule would let all requests pass. A required policy
+/// only causes a warning, because its requirement may also cover public routes.
 pub(super) fn check(
     affected: &Affected<'_>,
     name: &Name,
@@ -213,7 +213,8 @@ pub(super) fn missing_http2(affected: &Affected<'_>, ops: &[Op]) -> Vec<String> 
             });
             warnings.extend(names.iter().map(|own| {
                 format!(
-                    "route {name}: policy {own} needs HTTP/2: give the upstream {upstream} `protocol: http2`"
+                    "route {name}: policy {own} needs HTTP/2: give the upstream {upstream} \
+                     `protocol: http2`"
                 )
             }));
         }

@@ -23,7 +23,8 @@ pub(crate) struct NewPathTemplate {
 }
 
 impl NewPathTemplate {
-    /// Compiles a new path. Returns `None` if it is invalid, or has neither expressions nor a query.
+    /// Compiles a new path. Returns `None` if it is invalid, or has neither expressions nor a
+    /// query.
     pub(crate) fn compile(
         spec: &PathRewrite,
         is_raw: bool,
@@ -60,8 +61,8 @@ impl NewPathTemplate {
             .chain(self.query.iter().flat_map(Template::names))
     }
 
-    /// Returns the path and query for a request with this path, which matches `pattern`. Returns `None`
-    /// if an expression fails, or if the result has dot segments.
+    /// Returns the path and query for a request with this path, which matches `pattern`. Returns
+    /// `None` if an expression fails, or if the result has dot segments.
     pub(crate) fn render(
         &self,
         facts: &dyn Facts,

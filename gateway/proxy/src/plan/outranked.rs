@@ -230,8 +230,8 @@ impl Search<'_, '_> {
         found
     }
 
-    /// Reports a protected regex that ends with a word, such as `/v[0-9]+/admin`, if the paths below
-    /// it go to a route without its protection. In other proxies, it would match them too.
+    /// Reports a protected regex that ends with a word, such as `/v[0-9]+/admin`, if the paths
+    /// below it go to a route without its protection. In other proxies, it would match them too.
     fn find_open_subpath(&self, claim: &Claim<'_>) -> Option<LostRequests> {
         let Some(PathMatch::Regex(regex)) = &claim.spec.path else {
             return None;
@@ -298,8 +298,8 @@ impl Search<'_, '_> {
                 protections(self.policies, intended),
                 &protections(self.policies, winner),
             );
-            let next = "add the policy there, or make the protected route more specific. For an exception, \
-                        use an exact path or a longer prefix";
+            let next = "add the policy there, or make the protected route more specific. For an \
+                        exception, use an exact path or a longer prefix";
             (format!("lacks policy {}", lost.first()?), next)
         };
         let what = format!(

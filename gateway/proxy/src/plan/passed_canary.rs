@@ -13,7 +13,8 @@ pub(super) fn check(before: &Config, after: &Config, name: &Name, violations: &m
         return;
     };
     let progress = before.canaries.progress(name, canary);
-    // On a quiet route, the last step may never end. Removing the canary is still a way to abort it.
+    // On a quiet route, the last step may never end. Removing the canary is still a way to abort
+    // it.
     let is_replaced_in_last_step =
         progress.step > 0 && progress.percent() == 100 && new.spec.canary.is_some();
     let is_released = progress.state() == CanaryState::Passed || is_replaced_in_last_step;
@@ -38,8 +39,8 @@ pub(super) fn check(before: &Config, after: &Config, name: &Name, violations: &m
 
     let message = format!(
         "the canary {passed} gets all requests, so this change would send clients back to \
-         {stable}. Set `upstream: {passed}` in the same change. To return to {stable}, first run `gwctl \
-         rollout abort {name}`"
+         {stable}. Set `upstream: {passed}` in the same change. To return to {stable}, first run \
+         `gwctl rollout abort {name}`"
     );
     violations.add(format!("routes.{name}.canary"), message);
 }

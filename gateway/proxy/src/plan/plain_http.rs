@@ -9,8 +9,8 @@ use crate::plan::{Action, Matched, Plan};
 const CHALLENGE_PREFIX: &str = "/.well-known/acme-challenge/";
 
 impl Plan {
-    /// True if a request must be refused, because it would get around the mTLS of its host. A trusted
-    /// proxy that has ended TLS is responsible for the client certificate.
+    /// True if a request must be refused, because it would get around the mTLS of its host. A
+    /// trusted proxy that has ended TLS is responsible for the client certificate.
     pub(crate) fn bypasses_mtls(&self, head: &Head<'_>, matched: Matched<'_>) -> bool {
         if head.arrival.listener == Listener::ProxyTls
             || !self.certificates.requires_client(head.host)

@@ -28,7 +28,8 @@ impl Plan {
     /// requests that lose a protection, each with the most frequent first. The second list also
     /// has invented requests for the routes that the change touches.
     ///
-    /// Only access policies, and routes that differ from this Plan, are compiled. Nothing is started.
+    /// Only access policies, and routes that differ from this Plan, are compiled. Nothing is
+    /// started.
     pub fn effects(
         &self,
         before: &Config,

@@ -253,8 +253,8 @@ impl CompiledRoute {
         own.chain(of_mirrors).chain(of_steps)
     }
 
-    /// True if the headers or the address of a request select its upstream, its path, its query, or the
-    /// changes for one upstream. A target's `public` then does not hold for the client's URL.
+    /// True if the headers or the address of a request select its upstream, its path, its query, or
+    /// the changes for one upstream. A target's `public` then does not hold for the client's URL.
     pub(crate) fn selects_by_request(&self) -> bool {
         self.rare
             .as_ref()

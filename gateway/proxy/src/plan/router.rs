@@ -1,10 +1,10 @@
 //! Finds the route of a request by host, path and other conditions, for any number of routes.
 //!
 //! Each host has a list of the shapes of its path patterns (exact paths, prefixes by length,
-//! templates by the positions of their wildcards, regular expressions by the length of their literal
-//! beginning). For each shape, one look-up in a hash map finds the patterns that match the path. So
-//! the time depends on the number of shapes, not on the number of routes. Only regular expressions
-//! with the same beginning must be tried one after another.
+//! templates by the positions of their wildcards, regular expressions by the length of their
+//! literal beginning). For each shape, one look-up in a hash map finds the patterns that match the
+//! path. So the time depends on the number of shapes, not on the number of routes. Only regular
+//! expressions with the same beginning must be tried one after another.
 
 use std::{
     cmp::{Ordering, Reverse},
@@ -143,9 +143,9 @@ impl Bucket {
     }
 }
 
-/// Returns the order of two matches whose hosts are equally specific: by path, then method, headers,
-/// query, rank in Kubernetes (other routes come first), age of the route, name of the route, and
-/// position in the route.
+/// Returns the order of two matches whose hosts are equally specific: by path, then method,
+/// headers, query, rank in Kubernetes (other routes come first), age of the route, name of the
+/// route, and position in the route.
 pub(crate) fn precedence(
     (a, a_index): (&CompiledRoute, usize),
     (b, b_index): (&CompiledRoute, usize),
@@ -203,8 +203,8 @@ impl Router {
         Some((&candidate.route, candidate.index.into()))
     }
 
-    /// True if a route from `gwctl` names this host exactly, or by a wildcard with at least `suffix_min`
-    /// bytes after `*.`.
+    /// True if a route from `gwctl` names this host exactly, or by a wildcard with at least
+    /// `suffix_min` bytes after `*.`.
     pub(crate) fn has_own_route(&self, host: &str, suffix_min: usize) -> bool {
         let keys = self
             .suffixes(host)

@@ -7,8 +7,8 @@ use policy::{Catalog, Stage};
 
 use crate::plan::route::PolicyKinds;
 
-/// Returns a warning for each policy that also accepts the API keys meant for another policy. `changed`
-/// are the objects of the change, and `after` is the config with the change applied.
+/// Returns a warning for each policy that also accepts the API keys meant for another policy.
+/// `changed` are the objects of the change, and `after` is the config with the change applied.
 pub(super) fn warnings(
     catalog: &Catalog,
     after: &Config,
@@ -70,8 +70,8 @@ pub(super) fn warnings(
     open.filter_map(|(name, _)| {
         let (other, _) = accepting.iter().find(|(other, _)| other != name)?;
         Some(format!(
-            "policy {name} accepts the API keys of all consumers, also the keys meant for policy {other}: name its \
-             callers in `allow`"
+            "policy {name} accepts the API keys of all consumers, also the keys meant for policy \
+             {other}: name its callers in `allow`"
         ))
     })
     .collect()

@@ -26,8 +26,9 @@ pub(super) fn warnings(
         for name in config.all_policies_of(&entry.spec) {
             if is_shared(name) && reported.insert(name) {
                 warnings.insert(format!(
-                    "policy {name} has no `by`, so one caller of route {route} can use up the limit of all: \
-                     set `by: address` or `by: consumer`, or `by: route` if that is intended"
+                    "policy {name} has no `by`, so one caller of route {route} can use up the \
+                     limit of all: set `by: address` or `by: consumer`, or `by: route` if that is \
+                     intended"
                 ));
             }
         }
@@ -38,8 +39,8 @@ pub(super) fn warnings(
                 changed.contains(&(Kind::Group, group)) || changed.contains(&(Kind::Policy, name));
             if is_changed && is_shared(name) {
                 warnings.insert(format!(
-                    "policy {name} has no `by`, so all members of group {group} share one limit: set `by: consumer`, \
-                     or `by: group` if that is intended"
+                    "policy {name} has no `by`, so all members of group {group} share one limit: \
+                     set `by: consumer`, or `by: group` if that is intended"
                 ));
             }
         }

@@ -157,7 +157,8 @@ impl Sinks {
         }
     }
 
-    /// Finds the wanted headers that hold credentials. Policies read credentials from `of_policies`.
+    /// Finds the wanted headers that hold credentials. Policies read credentials from
+    /// `of_policies`.
     pub(crate) fn hide_credentials(&mut self, of_policies: &[HeaderName]) {
         let hidden = self
             .headers
@@ -423,8 +424,14 @@ mod tests {
     #[test]
     fn a_webhook_refuses_the_fields_of_other_sinks_and_unknown_problems() {
         let spec = json!({
-            "type": "webhook", "upstream": "u", "path": "alerts", "traces": {}, "logs": {}, "audit": true,
-            "spool": "1GiB", "ignore": ["FewFiles", "Reverted", "FewFile"],
+            "type": "webhook",
+            "upstream": "u",
+            "path": "alerts",
+            "traces": {},
+            "logs": {},
+            "audit": true,
+            "spool": "1GiB",
+            "ignore": ["FewFiles", "Reverted", "FewFile"],
         });
         let spec: Arc<Sink> = Arc::new(serde_json::from_value(spec).unwrap());
         let name = Name::new("s").unwrap();

@@ -363,7 +363,11 @@ mod tests {
                 {"listener": "proxy-tls", "hostname": "b.example"},
             ]);
             let origin = serde_json::json!({
-                "kind": "TLSRoute", "name": "a/b", "created_s": created_s, "rule": 0, "listeners": listeners,
+                "kind": "TLSRoute",
+                "name": "a/b",
+                "created_s": created_s,
+                "rule": 0,
+                "listeners": listeners,
             });
             serde_json::json!({"hosts": ["*.example"], "upstream": "u", "kubernetes": origin})
                 .to_string()

@@ -285,49 +285,86 @@ impl Plan {
         };
         let headers =
             HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("application/grpc"))]);
-        operations.addresses().iter().find_map(|(operation, addresses)| {
-            let called = self.route_for(called_host, &Method::POST, operation, &headers)?;
-            let other = &called.route.name;
-            let grpc = &self.config.routes.get(other)?.spec;
-            let has_same_upstream = grpc.calls().any(|call| json.calls().any(|own| own == call));
-            if !(has_same_upstream && (is_new(name) || is_new(other))) {
-                return None;
-            }
-            let required_at = |own: &Name, path: &str| self.required_by(called, own, called_host, path);
-            // A catch-all route for JSON requests also gets the gRPC path. Then only a requirement
-            // for that path shows that the operator wants to protect the method.
-            let is_meant = |own: &Name| {
-                !runs(called, policy)
-                    || (required_at(own, operation).is_some() && required_at(own, "/").is_none())
-            };
-            let is_guard = |own: &&Name| kinds.enforcing_stage(own).is_some_and(Stage::controls_access);
-            let calls = format!("gRPC calls (route {other})");
-            let requests = format!("JSON requests (route {name})");
-            let describe = |missing: &Name, [guarded, open]: [&String; 2], by: Option<Name>, path: &str| {
-                let cause = by.map(|by| format!(", because requirement {by} does not cover {path}"));
-                format!(
-                    "{operation} has policy {missing} for {guarded}, but not for {open}{}: clients can \
-                     choose the protocol. Require the policy for {path} on all hosts",
-                    cause.unwrap_or_default()
-                )
-            };
-            addresses.iter().find_map(|Address { method, paths }| {
-                let asked =
-                    self.route_for(host, method.as_ref().unwrap_or(&Method::POST), paths, &HeaderMap::new());
-                let asked = asked.filter(|asked| asked.route.name == *name && runs(*asked, policy))?;
-                if let Some(own) =
-                    called.policies().filter(is_guard).find(|own| !runs(asked, own) && is_meant(own))
-                {
-                    return Some(describe(own, [&calls, &requests], required_at(own, operation), paths));
+        operations
+            .addresses()
+            .iter()
+            .find_map(|(operation, addresses)| {
+                let called = self.route_for(called_host, &Method::POST, operation, &headers)?;
+                let other = &called.route.name;
+                let grpc = &self.config.routes.get(other)?.spec;
+                let has_same_upstream =
+                    grpc.calls().any(|call| json.calls().any(|own| own == call));
+                if !(has_same_upstream && (is_new(name) || is_new(other))) {
+                    return None;
                 }
-                // The route for JSON requests itself refuses calls that would avoid a requirement.
-                let mut missing = asked.policies().filter(|own| !runs(called, policy) && !runs(called, own));
-                missing.find_map(|own| {
-                    let requirement = self.required_by(asked, own, host, paths).filter(|_| is_guard(&own))?;
-                    Some(describe(own, [&requests, &calls], Some(requirement), operation))
+                let required_at =
+                    |own: &Name, path: &str| self.required_by(called, own, called_host, path);
+                // A catch-all route for JSON requests also gets the gRPC path. Then only a
+                // requirement for that path shows that the operator wants to protect the method.
+                let is_meant = |own: &Name| {
+                    !runs(called, policy)
+                        || (required_at(own, operation).is_some()
+                            && required_at(own, "/").is_none())
+                };
+                let is_guard = |own: &&Name| {
+                    kinds
+                        .enforcing_stage(own)
+                        .is_some_and(Stage::controls_access)
+                };
+                let calls = format!("gRPC calls (route {other})");
+                let requests = format!("JSON requests (route {name})");
+                let describe = |missing: &Name,
+                                [guarded, open]: [&String; 2],
+                                by: Option<Name>,
+                                path: &str| {
+                    let cause =
+                        by.map(|by| format!(", because requirement {by} does not cover {path}"));
+                    format!(
+                        "{operation} has policy {missing} for {guarded}, but not for {open}{}: \
+                         clients can choose the protocol. Require the policy for {path} on all \
+                         hosts",
+                        cause.unwrap_or_default()
+                    )
+                };
+                addresses.iter().find_map(|Address { method, paths }| {
+                    let asked = self.route_for(
+                        host,
+                        method.as_ref().unwrap_or(&Method::POST),
+                        paths,
+                        &HeaderMap::new(),
+                    );
+                    let asked =
+                        asked.filter(|asked| asked.route.name == *name && runs(*asked, policy))?;
+                    if let Some(own) = called
+                        .policies()
+                        .filter(is_guard)
+                        .find(|own| !runs(asked, own) && is_meant(own))
+                    {
+                        return Some(describe(
+                            own,
+                            [&calls, &requests],
+                            required_at(own, operation),
+                            paths,
+                        ));
+                    }
+                    // The route for JSON requests itself refuses calls that would avoid a
+                    // requirement.
+                    let mut missing = asked
+                        .policies()
+                        .filter(|own| !runs(called, policy) && !runs(called, own));
+                    missing.find_map(|own| {
+                        let requirement = self
+                            .required_by(asked, own, host, paths)
+                            .filter(|_| is_guard(&own))?;
+                        Some(describe(
+                            own,
+                            [&requests, &calls],
+                            Some(requirement),
+                            operation,
+                        ))
+                    })
                 })
             })
-        })
     }
 
     /// Returns the route for a request without a query and without TLS.
@@ -350,8 +387,8 @@ impl Plan {
     }
 }
 
-/// Returns the hosts on which the requests of a route may get different policies. A wildcard matches
-/// itself, and the empty name stands for all other hosts.
+/// Returns the hosts on which the requests of a route may get different policies. A wildcard
+/// matches itself, and the empty name stands for all other hosts.
 pub(super) fn hosts_to_examine<'c>(config: &'c Config, route: &'c Route) -> BTreeSet<&'c str> {
     let own = route
         .hosts

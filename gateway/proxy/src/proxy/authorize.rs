@@ -160,7 +160,8 @@ impl Flow<'_> {
     }
 }
 
-/// Returns the id of a policy in its Plan. A clone of the name would contend on its reference count.
+/// Returns the id of a policy in its Plan. A clone of the name would contend on its reference
+/// count.
 fn id(policy: &GroupedPolicy) -> usize {
     ptr::from_ref(policy).addr()
 }
@@ -262,7 +263,8 @@ fn policies_to_run<'p>(
     limits.chain(names.map(move |name| plan.policies.get(name).map(|policy| &**policy)))
 }
 
-/// Returns the query if policies have changed it. The inner value is `None` if they have removed it.
+/// Returns the query if policies have changed it. The inner value is `None` if they have removed
+/// it.
 pub(super) fn changed_query(
     query: Option<Cow<'_, str>>,
     before: Option<&str>,

@@ -32,20 +32,28 @@ impl Services {
                 .await
                 .map_err(Rejection::Refusal)?;
         }
-        let selected =
-            conditions.select(|program| match exchange.condition(program, exchange.method.as_str())? {
+        let selected = conditions.select(|program| {
+            match exchange.condition(program, exchange.method.as_str())? {
                 // Otherwise a client could choose the fallback by padding its body.
                 Err(failure)
-                    if failure.reason() == Reason::Cost && BodyUse::of(program.names()) != BodyUse::None =>
+                    if failure.reason() == Reason::Cost
+                        && BodyUse::of(program.names()) != BodyUse::None =>
                 {
-                    Err(Ambiguous::in_body("the body has too many parts to choose an upstream"))
+                    Err(Ambiguous::in_body(
+                        "the body has too many parts to choose an upstream",
+                    ))
                 }
                 Err(failure) => {
-                    tracing::debug!(target: DIAGNOSTIC, %failure, "the condition of an upstream has failed");
+                    tracing::debug!(
+                        target: DIAGNOSTIC,
+                        %failure,
+                        "the condition of an upstream has failed"
+                    );
                     Ok(false)
                 }
                 Ok(is_true) => Ok(is_true),
-            });
+            }
+        });
         let selected = selected.map_err(|ambiguous| Rejection::Refusal(ambiguous.refusal()))?;
         selected.ok_or(Rejection::Error(ErrorResponse::NO_ROUTE))
     }

@@ -148,8 +148,8 @@ impl Ending {
             .map_or(total, |upload| upload.exclude_upload_time(total))
     }
 
-    /// Records that an error with this status and reason replaces the response. The verdict stays if
-    /// the error only translates an error of the target.
+    /// Records that an error with this status and reason replaces the response. The verdict stays
+    /// if the error only translates an error of the target.
     pub(super) fn replace_verdict(&mut self, status: StatusCode, reason: Reason) {
         if !reason.is_reported_by_target() {
             self.record.trail.verdict = if status.is_server_error() {

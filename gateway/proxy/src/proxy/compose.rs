@@ -237,8 +237,8 @@ impl Flow<'_> {
         }
     }
 
-    /// Reads the client's body, if a step needs it. Before writes, it also reads an unused body, because
-    /// a client's close can wait behind that.
+    /// Reads the client's body, if a step needs it. Before writes, it also reads an unused body,
+    /// because a client's close can wait behind that.
     async fn client_body(
         &mut self,
         composition: &Composition,
@@ -349,7 +349,12 @@ fn respond_to_failed_step(
         return Ok(response);
     }
     let name = step.map(|step| &*composition.steps[step].name);
-    tracing::debug!(target: DIAGNOSTIC, step = name.unwrap_or(RESPOND), reason = %failure.describe(), "a step of a composition has failed");
+    tracing::debug!(
+        target: DIAGNOSTIC,
+        step = name.unwrap_or(RESPOND),
+        reason = %failure.describe(),
+        "a step of a composition has failed"
+    );
     let form = Form {
         status: Some(failure.client_status()),
         title: (failure.client_status() != StatusCode::BAD_REQUEST)

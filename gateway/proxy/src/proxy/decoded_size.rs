@@ -1,5 +1,5 @@
-//! Applies the size limit of a request body to its decompressed content. This happens where the body
-//! is read into memory, so it holds for every policy that decodes bodies.
+//! Applies the size limit of a request body to its decompressed content. This happens where the
+//! body is read into memory, so it holds for every policy that decodes bodies.
 
 use gateway_core::{
     client::upload::{Content, Upload},
@@ -12,8 +12,8 @@ use gateway_core::{
 use http::{HeaderMap, header};
 
 /// Refuses a buffered body that exceeds its limit after decompression. `reader_max` is the maximum
-/// size that the reader of the body decodes, so only a lower limit needs this check. An invalid body
-/// is left to the reader.
+/// size that the reader of the body decodes, so only a lower limit needs this check. An invalid
+/// body is left to the reader.
 pub(super) async fn check(
     upload: &Upload,
     headers: &HeaderMap,

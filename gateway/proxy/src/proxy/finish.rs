@@ -126,7 +126,8 @@ impl Flow<'_> {
             // A trailers-only gRPC response has its status in the headers.
             ending.record.trail.read_grpc_status(response.headers());
         }
-        // In HTTP/2, the client is asked to stop sending when the stream ends (RFC 9113, section 8.1).
+        // In HTTP/2, the client is asked to stop sending when the stream ends (RFC 9113, section
+        // 8.1).
         if let Some(upload) = upload.filter(|_| ending.stream.is_none()) {
             upload.discard(response.headers_mut());
         }

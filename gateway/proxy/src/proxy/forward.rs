@@ -56,7 +56,8 @@ const TRAILERS: HeaderValue = HeaderValue::from_static("trailers");
 const TE: HeaderValue = HeaderValue::from_static("te");
 /// Bodies up to this size are not aborted when their caller loses access.
 const SHORT_BODY_BYTES_MAX: u64 = 1024 * 1024;
-/// A gRPC call whose messages take longer to forward is an upload, like any other request with a body.
+/// A gRPC call whose messages take longer to forward is an upload, like any other request with a
+/// body.
 const CALL_UPLOAD_MS_MAX: u64 = 20;
 
 /// Where a request is forwarded, and for whom.
@@ -220,8 +221,9 @@ impl Flow<'_> {
         Ok(())
     }
 
-    /// Forwards a request for bytes of a body that a policy may need whole. That depends on the type of the
-    /// body, so the target first gets the range: a video must not be fetched from its start.
+    /// Forwards a request for bytes of a body that a policy may need whole. That depends on the
+    /// type of the body, so the target first gets the range: a video must not be fetched from its
+    /// start.
     pub(super) async fn forward_range(
         &mut self,
         head: Box<Parts>,
@@ -400,7 +402,8 @@ impl Flow<'_> {
         })
     }
 
-    /// Opens the tunnel after a target has answered with 101, if the client has requested this upgrade.
+    /// Opens the tunnel after a target has answered with 101, if the client has requested this
+    /// upgrade.
     async fn switch_protocols(
         &mut self,
         answer: Box<TargetResponse>,
@@ -445,8 +448,8 @@ impl Flow<'_> {
         }
     }
 
-    /// Replaces URLs of the target in the headers of its response. `reported_host` is the host that a
-    /// trusted proxy reports.
+    /// Replaces URLs of the target in the headers of its response. `reported_host` is the host that
+    /// a trusted proxy reports.
     fn rewrite_public_urls(
         &self,
         headers: &mut HeaderMap,

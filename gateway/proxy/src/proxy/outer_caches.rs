@@ -1,5 +1,5 @@
-//! Tells the caches in front of the gateway, such as a CDN, what a response depends on. They see the
-//! client's request, and not the request that the target has answered.
+//! Tells the caches in front of the gateway, such as a CDN, what a response depends on. They see
+//! the client's request, and not the request that the target has answered.
 
 use gateway_core::message::{
     changed_body::{CDN_DIRECTIVES, make_private},
@@ -54,8 +54,9 @@ impl Audience {
     }
 }
 
-/// Adds the headers by which policies distinguish callers to `Vary`. If the response depends on something
-/// that no other cache can compare, such as a header that the gateway has computed, it becomes `private`.
+/// Adds the headers by which policies distinguish callers to `Vary`. If the response depends on
+/// something that no other cache can compare, such as a header that the gateway has computed, it
+/// becomes `private`.
 pub(super) fn describe<B>(
     plan: &Plan,
     matched: Matched<'_>,

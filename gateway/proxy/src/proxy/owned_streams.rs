@@ -1,8 +1,8 @@
 //! Ends the open streams and tunnels of callers who lose their access.
 //!
-//! A request is only checked when it arrives, but a WebSocket or a stream of events can stay open for
-//! days. So each worker checks the callers of its open streams again after a change of API keys, consumers,
-//! revocations, certificates, or the cluster's keys for tokens and sessions.
+//! A request is only checked when it arrives, but a WebSocket or a stream of events can stay open
+//! for days. So each worker checks the callers of its open streams again after a change of API
+//! keys, consumers, revocations, certificates, or the cluster's keys for tokens and sessions.
 
 use std::{
     cell::{Cell, RefCell},

@@ -158,8 +158,8 @@ impl PublicUrls<'_> {
         is_changed.then_some(links)
     }
 
-    /// Replaces the path of a cookie, and removes its domain if that is the target's (RFC 6265, section
-    /// 4.1.2).
+    /// Replaces the path of a cookie, and removes its domain if that is the target's (RFC 6265,
+    /// section 4.1.2).
     fn cookie(&self, cookie: &str, target: &Endpoint) -> Option<String> {
         let mut parts: Vec<String> = Vec::new();
         for (at, part) in cookie.split(';').enumerate() {

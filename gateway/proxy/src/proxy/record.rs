@@ -18,7 +18,8 @@ use super::{client_address, services::Services};
 use crate::plan::Plan;
 
 impl Services {
-    /// True if the access log, a sink or a tap may want any request. Routes can also switch the log on.
+    /// True if the access log, a sink or a tap may want any request. Routes can also switch the log
+    /// on.
     #[inline]
     pub(crate) fn records_all(&self, plan: &Plan) -> bool {
         self.taps.records_all_requests() || plan.sinks.wants_requests
@@ -39,7 +40,8 @@ impl Services {
         details
     }
 
-    /// Adds all details to the record of a new request, including its trace and the copies for taps.
+    /// Adds all details to the record of a new request, including its trace and the copies for
+    /// taps.
     #[inline(never)]
     pub(super) fn begin_details(
         &self,
@@ -83,8 +85,8 @@ impl Services {
         self.trails.end(&mut record.trail);
     }
 
-    /// Erases the credentials in a record. Then gives it to the list of failed requests, the access log,
-    /// the sinks and the taps.
+    /// Erases the credentials in a record. Then gives it to the list of failed requests, the access
+    /// log, the sinks and the taps.
     #[inline(never)]
     fn publish(&self, record: &mut ExchangeRecord, outcome: &Outcome) {
         record.trail.redact();

@@ -13,8 +13,8 @@ use http::{HeaderValue, Response, header, request::Parts};
 use super::{Rejection, Target};
 use crate::plan::{Matched, new_path::join_queries};
 
-/// The response that redirects a request. `new` is the new path with its query, if it depends on the
-/// request.
+/// The response that redirects a request. `new` is the new path with its query, if it depends on
+/// the request.
 pub(super) fn build_redirect(
     connection: &Connection,
     Matched { route, index, .. }: Matched<'_>,

@@ -1,5 +1,5 @@
-//! Copies bytes in both directions, for TCP routes and tunnels. Each direction is closed separately,
-//! and data is only read as fast as the receiver accepts it.
+//! Copies bytes in both directions, for TCP routes and tunnels. Each direction is closed
+//! separately, and data is only read as fast as the receiver accepts it.
 
 use std::{
     cell::RefCell,

@@ -27,8 +27,8 @@ impl Flow<'_> {
             .filter(|added| !added.is_empty())
     }
 
-    /// Refuses a request whose response could show the secrets of the route or its policies. Returns
-    /// `true` if the request has any.
+    /// Refuses a request whose response could show the secrets of the route or its policies.
+    /// Returns `true` if the request has any.
     pub(super) fn protect_secrets(
         &self,
         route: &CompiledRoute,
@@ -41,10 +41,11 @@ impl Flow<'_> {
         Ok(has_secrets)
     }
 
-    /// Sends copies of a request for `upstream` to the route's mirrors. Returns the copies that must
-    /// wait for the body.
+    /// Sends copies of a request for `upstream` to the route's mirrors. Returns the copies that
+    /// must wait for the body.
     ///
-    /// A copy has no secrets of the route and its policies, and no headers that `upstream` replaces.
+    /// A copy has no secrets of the route and its policies, and no headers that `upstream`
+    /// replaces.
     pub(super) fn mirror(
         &self,
         route: &CompiledRoute,

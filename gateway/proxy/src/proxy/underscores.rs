@@ -9,7 +9,8 @@ use http::request::Parts;
 use super::Flow;
 use crate::plan::Matched;
 
-const ADVICE: &str = "its name has `_` or other punctuation. Use `-`, or turn on the setting `underscores_in_headers`";
+const ADVICE: &str = "its name has `_` or other punctuation. Use `-`, or turn on the setting \
+                      `underscores_in_headers`";
 
 static REPORTS: LazyLock<LogLimit> = LazyLock::new(LogLimit::default);
 
@@ -28,9 +29,19 @@ impl Flow<'_> {
             // Truncate the name, because its length is client-controlled.
             let header = name.as_str().get(..64).unwrap_or(name.as_str());
             if !settings.is_trial && REPORTS.admit() {
-                tracing::info!(route = %matched.route.name, header, reason = ADVICE, "a request header was dropped");
+                tracing::info!(
+                    route = %matched.route.name,
+                    header,
+                    reason = ADVICE,
+                    "a request header was dropped"
+                );
             } else {
-                tracing::debug!(target: DIAGNOSTIC, header, reason = ADVICE, "a request header was dropped");
+                tracing::debug!(
+                    target: DIAGNOSTIC,
+                    header,
+                    reason = ADVICE,
+                    "a request header was dropped"
+                );
             }
         }
     }

@@ -23,9 +23,9 @@ use upstream::{
 
 use crate::proxy::{owned_streams::OwnedStream, relay::Relay, services::Services};
 
-/// Protocols that clients can't upgrade to, by their names without a version. Requests in a tunnel for
-/// HTTP or TLS would bypass all routes and policies (h2c smuggling). All protocols that begin with `h2`
-/// are refused too.
+/// Protocols that clients can't upgrade to, by their names without a version. Requests in a tunnel
+/// for HTTP or TLS would bypass all routes and policies (h2c smuggling). All protocols that begin
+/// with `h2` are refused too.
 const REFUSED: [&[u8]; 2] = [b"http", b"tls"];
 
 /// True if clients can upgrade to this protocol.
@@ -55,8 +55,8 @@ pub(crate) struct RequestedUpgrade {
     key: Option<Key>,
 }
 
-/// Returns the upgrade that the request asks for, over HTTP/1.1 or by an extended CONNECT over HTTP/2.
-/// Removes the `Upgrade` header if it names no permitted protocol.
+/// Returns the upgrade that the request asks for, over HTTP/1.1 or by an extended CONNECT over
+/// HTTP/2. Removes the `Upgrade` header if it names no permitted protocol.
 pub(crate) fn requested<B>(request: &mut Request<B>) -> Option<RequestedUpgrade> {
     let key = request.extensions_mut().remove::<Key>();
     let can_upgrade = request.version() == Version::HTTP_11 || key.is_some();
@@ -122,8 +122,8 @@ pub(crate) struct Tunnel {
 }
 
 impl Tunnel {
-    /// Copies bytes in both directions, until both sides have ended. A half-closed or blocked tunnel
-    /// also ends after `stall_timeout` without data.
+    /// Copies bytes in both directions, until both sides have ended. A half-closed or blocked
+    /// tunnel also ends after `stall_timeout` without data.
     pub(crate) async fn run(self, services: &Services, mut client: impl Duplex) {
         services.metrics.tunnels.add(1);
         let Self {
@@ -153,7 +153,9 @@ impl Tunnel {
                 End::Idle => services.metrics.count_limit(Limit::StallTimeout),
                 end => tracing::debug!(?end, "a tunnel has ended"),
             },
-            () = revoked => tracing::info!("closed a tunnel, because its caller has lost the access"),
+            () = revoked => tracing::info!(
+                "closed a tunnel, because its caller has lost the access"
+            ),
         }
     }
 }

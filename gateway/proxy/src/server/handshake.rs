@@ -88,7 +88,10 @@ pub(crate) async fn accept(
         }
         Some(Some(Err(HandshakeError::NoCertificate))) => {
             metrics.tls_no_certificate.add(1);
-            tracing::debug!(peer = %connection.peer, "there is no certificate for the host that a client requests");
+            tracing::debug!(
+                peer = %connection.peer,
+                "there is no certificate for the host that a client requests"
+            );
         }
         Some(Some(Err(HandshakeError::Io(error)))) => {
             metrics.tls_handshake_failures.add(1);
@@ -171,7 +174,8 @@ fn warn_about_missing_certificates() {
     static LIMIT: LogLimit = LogLimit::new(1, WARNING_INTERVAL);
     if LIMIT.admit() {
         tracing::warn!(
-            "clients connect with TLS, but there is no certificate. Add one with `gwctl certificate add`"
+            "clients connect with TLS, but there is no certificate. Add one with `gwctl \
+             certificate add`"
         );
     }
 }

@@ -65,7 +65,8 @@ impl Drop for ResetOnDrop<'_> {
     }
 }
 
-/// Serves a connection until it ends. All steps but the waiting are boxed, so an idle connection is small.
+/// Serves a connection until it ends. All steps but the waiting are boxed, so an idle connection is
+/// small.
 pub(crate) async fn serve(services: &Rc<Services>, io: Io, connection: &Rc<Connection>) {
     let wire = Rc::new(Wire::new(io, connection.watch.clone()));
     loop {
@@ -203,7 +204,11 @@ async fn send(
         sent.map(|sent| match sent {
             Ok(_) => true,
             Err(error) => {
-                tracing::debug!(peer = %connection.peer, %error, "a response could not be sent completely");
+                tracing::debug!(
+                    peer = %connection.peer,
+                    %error,
+                    "a response could not be sent completely"
+                );
                 false
             }
         })
@@ -420,7 +425,8 @@ mod tests {
         size_of::<F>()
     }
 
-    /// To find the cause of a growth, build with `-Zprint-type-sizes`. Box the futures of rare branches.
+    /// To find the cause of a growth, build with `-Zprint-type-sizes`. Box the futures of rare
+    /// branches.
     #[test]
     fn the_futures_of_connections_and_requests_are_small() {
         let idle = size_of_future(|services, io, connection, ()| serve(services, io, connection));

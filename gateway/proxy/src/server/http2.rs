@@ -22,8 +22,8 @@ use tokio::net::TcpStream;
 use super::stream;
 use crate::proxy::services::Services;
 
-/// The maximum allowance for heads that h2 itself resets, because they are malformed or above the limit of
-/// streams. A new connection has a quarter of it.
+/// The maximum allowance for heads that h2 itself resets, because they are malformed or above the
+/// limit of streams. A new connection has a quarter of it.
 const LOST_HEADS_MAX: u64 = 4_096;
 
 /// True if the connection starts with the preface of HTTP/2. The bytes stay in the socket.
@@ -131,8 +131,8 @@ impl Server<'_> {
             self.h2.graceful_shutdown();
         }
         if connection.streams.is_refusing() && connection.streams.is_empty() {
-            // A graceful shutdown waits for an answer, which an attacker never sends. The last frames of
-            // responses are written first.
+            // A graceful shutdown waits for an answer, which an attacker never sends. The last
+            // frames of responses are written first.
             if let Poll::Ready(closed) = self.h2.poll_closed(cx) {
                 return Poll::Ready(closed);
             }
@@ -174,8 +174,8 @@ fn builder(limits: &Limits) -> server::Builder {
     server
 }
 
-/// True if h2 has closed the connection because of excessive CONTINUATION frames or empty frames (RFC 9113,
-/// section 10.5).
+/// True if h2 has closed the connection because of excessive CONTINUATION frames or empty frames
+/// (RFC 9113, section 10.5).
 fn is_flood(error: &h2::Error) -> bool {
     !error.is_remote() && error.reason() == Some(Reason::ENHANCE_YOUR_CALM)
 }

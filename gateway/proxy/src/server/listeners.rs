@@ -65,8 +65,8 @@ fn check_unused(address: SocketAddr) -> std::io::Result<()> {
     socket.bind(&address.into())
 }
 
-/// Gives each worker a listener on the same address. Returns the address, which has a real port even
-/// if `wanted` has port 0.
+/// Gives each worker a listener on the same address. Returns the address, which has a real port
+/// even if `wanted` has port 0.
 fn bind_all(
     wanted: SocketAddr,
     kind: &ListenerKind,

@@ -23,8 +23,8 @@ use panics::Operation;
 
 use crate::proxy::{self, client_body::ClientBody, services::Services, upgrade::Tunnel};
 
-/// Only a reset within this time after its request counts as a rapid reset. A client that waits longer
-/// causes no more work than with ordinary requests.
+/// Only a reset within this time after its request counts as a rapid reset. A client that waits
+/// longer causes no more work than with ordinary requests.
 const RAPID_RESET_MS: u64 = 100;
 /// The approximate overhead of a `HeaderMap` entry, excluding its name and value.
 const LINE_BYTES: usize = 64;
@@ -40,8 +40,8 @@ struct OpenStream {
     opened_at_ms: u64,
 }
 
-/// Serves a new stream in its own task, or refuses it. The client may repeat a refused request (RFC 9113,
-/// section 8.7).
+/// Serves a new stream in its own task, or refuses it. The client may repeat a refused request (RFC
+/// 9113, section 8.7).
 pub(super) fn accept(
     services: &Rc<Services>,
     connection: &Rc<Connection>,
@@ -93,8 +93,8 @@ pub(super) fn accept(
     state.set_task(task::spawn(Operation::Connection, serving).abort_handle());
 }
 
-/// Returns the memory of a head. With HPACK, a client can repeat a large head in a few bytes on each
-/// stream (RFC 7541, section 7.3).
+/// Returns the memory of a head. With HPACK, a client can repeat a large head in a few bytes on
+/// each stream (RFC 7541, section 7.3).
 fn head_bytes(uri: &Uri, headers: &HeaderMap) -> usize {
     let lines = headers
         .iter()
@@ -135,7 +135,8 @@ impl OpenStream {
             ));
             poll_fn(|cx| {
                 if let Poll::Ready(reset) = respond.poll_reset(cx) {
-                    // h2 also resets a stream if the client sends an invalid frame on it (CVE-2025-8671).
+                    // h2 also resets a stream if the client sends an invalid frame on it
+                    // (CVE-2025-8671).
                     if reset.is_ok() && timer::now_ms() <= *opened_at_ms + RAPID_RESET_MS {
                         count_rapid_reset(services, connection);
                     }
@@ -207,7 +208,11 @@ impl OpenStream {
         let Err(error) = poll_fn(sending).await else {
             return self.state.complete_response();
         };
-        tracing::debug!(peer = %self.connection.peer, %error, "a response could not be sent completely");
+        tracing::debug!(
+            peer = %self.connection.peer,
+            %error,
+            "a response could not be sent completely"
+        );
         match error {
             SendError::Body(_) => write_before_reset(sender).await,
             SendError::OverBudget => body.record_truncation(Reason::OverBudget),
@@ -265,6 +270,9 @@ pub(super) fn end_flood(services: &Services, connection: &Connection) {
         connection.finish();
         services.metrics.http2_floods.add(1);
         services.metrics.count_limit(Limit::Http2Resets);
-        tracing::debug!(peer = %connection.peer, "a client sends too many cancelled or invalid requests");
+        tracing::debug!(
+            peer = %connection.peer,
+            "a client sends too many cancelled or invalid requests"
+        );
     }
 }

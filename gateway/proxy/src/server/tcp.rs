@@ -83,7 +83,11 @@ async fn find_route(session: &mut TcpSession, stream: &mut TcpStream) -> Option<
         }
         Some(Some(Err(HelloError::Closed))) => (None, End::Gone, &[][..]),
         Some(Some(Err(error))) => {
-            tracing::debug!(peer = %connection.peer, %error, "can't read the ClientHello of a client");
+            tracing::debug!(
+                peer = %connection.peer,
+                %error,
+                "can't read the ClientHello of a client"
+            );
             match error {
                 HelloError::Invalid(_, alert) if any().is_none() => {
                     send_alert(stream, &alert).await;

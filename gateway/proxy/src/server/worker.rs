@@ -97,8 +97,8 @@ fn warn_about_refused_connections(connections_max: usize) {
     if LIMIT.admit() {
         tracing::warn!(
             connections_max,
-            "new connections are closed, because the node has reached connections_max or its limit of open \
-             files. Raise the limit, or add nodes"
+            "new connections are closed, because the node has reached connections_max or its \
+             limit of open files. Raise the limit, or add nodes"
         );
     }
 }
@@ -215,7 +215,11 @@ impl Worker {
             Some(Ok(source)) => self.serve(guard, stream, source.unwrap_or(proxy), listener),
             Some(Err(error)) => {
                 self.services.metrics.proxy_header_failures.add(1);
-                tracing::debug!(%proxy, %error, "a trusted proxy sent no valid PROXY protocol header");
+                tracing::debug!(
+                    %proxy,
+                    %error,
+                    "a trusted proxy sent no valid PROXY protocol header"
+                );
             }
             None => {
                 self.services.metrics.proxy_header_failures.add(1);
@@ -411,7 +415,10 @@ impl Worker {
                 () = tokio::time::sleep(timer::TICK) => {}
                 _ = phase.wait_for(|phase| *phase == Phase::Stop) => {
                     let connections = self.connections.borrow().len();
-                    tracing::warn!(connections, "the grace period is over; closing the remaining connections");
+                    tracing::warn!(
+                        connections,
+                        "the grace period is over; closing the remaining connections"
+                    );
                     return;
                 }
             }

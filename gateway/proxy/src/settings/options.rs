@@ -31,13 +31,13 @@ model::declare_settings! {
         pub dns_servers: Vec<SocketAddr> = list(Node, name_server()),
         /// Threads that serve clients, at most 1,024 [default: `0`: one for each core]
         pub workers: usize = setting(Node, number_in(0..=1_024), "0"),
-        /// Send the data of many connections with one system call: `on`, `off` or `auto`. This needs
-        /// Linux 6.1, and [containers forbid it](../recipes/tuning.md#allow-io_uring) by default. Then `auto`
-        /// makes a system call for each connection, and `on` is an error. Use `off` if a seccomp filter
-        /// kills the process (SIGSYS)
+        /// Send the data of many connections with one system call: `on`, `off` or `auto`. This
+        /// needs Linux 6.1, and [containers forbid it](../recipes/tuning.md#allow-io_uring) by
+        /// default. Then `auto` makes a system call for each connection, and `on` is an error. Use
+        /// `off` if a seccomp filter kills the process (SIGSYS)
         pub io_uring: Option<bool> = setting(Node, automatic_switch(), "auto"),
-        /// Networks of [proxies](#trusted-proxies-and-the-client-ip-address) that report the client's
-        /// address, in `X-Forwarded-For`. A list: repeat the flag, or use commas
+        /// Networks of [proxies](#trusted-proxies-and-the-client-ip-address) that report the
+        /// client's address, in `X-Forwarded-For`. A list: repeat the flag, or use commas
         pub trusted_proxies: Vec<Cidr> = list(Proxies, network()),
         /// Networks of proxies that report the client's identity, in `X-Consumer`, `X-Auth-*`,
         /// `X-Client-Cert-*` and others. A list: repeat the flag, or use commas
@@ -97,7 +97,8 @@ fn name_server() -> Parser<SocketAddr> {
 
 /// The URL of a forward proxy. The error does not repeat the URL, which may contain a password.
 fn proxy_url() -> Parser<HttpProxy> {
-    let expected = "must be http://HOST:PORT, or http://USER:PASSWORD@HOST:PORT with percent-encoded credentials";
+    let expected = "must be http://HOST:PORT, or http://USER:PASSWORD@HOST:PORT with \
+                    percent-encoded credentials";
     Parser::new("URL", move |text| {
         HttpProxy::parse(text).ok_or_else(|| expected.to_owned())
     })

@@ -1,4 +1,5 @@
-//! Routes can enable and disable the access log for themselves at runtime, and its file can be rotated.
+//! Routes can enable and disable the access log for themselves at runtime, and its file can be
+//! rotated.
 
 use std::{sync::Arc, time::Duration};
 
@@ -8,7 +9,11 @@ use model::Kind;
 use serde_json::{Value, json};
 
 fn route(path: &str, access_log: Value) -> Value {
-    json!({"match": [{"path": {"exact": path}}], "respond": {"status": 200}, "access_log": access_log})
+    json!({
+        "match": [{"path": {"exact": path}}],
+        "respond": {"status": 200},
+        "access_log": access_log,
+    })
 }
 
 #[tokio::test]

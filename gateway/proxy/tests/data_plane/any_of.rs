@@ -121,8 +121,8 @@ impl World {
         }
     }
 
-    /// Sends a request with these headers. Returns the status, and the headers about the caller that
-    /// the target gets.
+    /// Sends a request with these headers. Returns the status, and the headers about the caller
+    /// that the target gets.
     async fn send(
         &self,
         method: &str,

@@ -124,7 +124,11 @@ async fn timeouts_of_the_route_take_precedence() {
             (
                 Kind::Route,
                 "s",
-                json!({"upstream": "v", "match": [{"path": {"prefix": "/s"}}], "timeout": {"attempt": "0s"}}),
+                json!({
+                    "upstream": "v",
+                    "match": [{"path": {"prefix": "/s"}}],
+                    "timeout": {"attempt": "0s"},
+                }),
             ),
         ],
     );
@@ -179,7 +183,8 @@ async fn a_longer_timeout_of_a_route_step_or_policy_replaces_the_response_timeou
         patient.write(GET).await;
         let mut target = request(&listener).await;
 
-        // Once a later request has timed out, the upstream's limit has passed for the first one too.
+        // Once a later request has timed out, the upstream's limit has passed for the first one
+        // too.
         let mut other = gateway.client().await;
         other.write("GET / HTTP/1.1\r\nHost: b\r\n\r\n").await;
         assert_eq!(other.response().await.status, 504);
@@ -304,7 +309,13 @@ async fn waiting_in_vain_for_a_connection_does_not_count_against_the_target() {
         "timeout": {"connect": "20s"},
         "health": {"passive": {"failures": 1, "eject": "1h"}},
     });
-    let route = |path: &str, timeout: Value| json!({"upstream": "u", "match": [{"path": {"prefix": path}}], "timeout": timeout});
+    let route = |path: &str, timeout: Value| {
+        json!({
+            "upstream": "u",
+            "match": [{"path": {"prefix": path}}],
+            "timeout": timeout,
+        })
+    };
     let gateway = start(
         settings(),
         &[

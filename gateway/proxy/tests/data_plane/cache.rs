@@ -133,7 +133,8 @@ async fn a_stored_response_answers_further_requests() {
 #[tokio::test]
 async fn a_range_is_cut_from_the_stored_body() {
     let origin = Origin::with_response(|_| {
-        "HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\nETag: \"a\"\r\nContent-Length: 10\r\n\r\n0123456789"
+        "HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\nETag: \"a\"\r\nContent-Length: 10\r\n\r\n\
+         0123456789"
             .into()
     })
     .await;
@@ -295,7 +296,8 @@ async fn a_client_that_has_the_page_fills_the_cache() {
     let origin = Origin::with_response(|request| match header(&request.head, "if-none-match") {
         Some(_) => "HTTP/1.1 304 Not Modified\r\nETag: \"a\"\r\n\r\n".into(),
         None => {
-            "HTTP/1.1 200 OK\r\nETag: \"a\"\r\nCache-Control: max-age=60\r\nContent-Length: 4\r\n\r\nbody"
+            "HTTP/1.1 200 OK\r\nETag: \"a\"\r\nCache-Control: max-age=60\r\nContent-Length: 4\r\n\
+             \r\nbody"
                 .into()
         }
     })
@@ -338,7 +340,9 @@ async fn stale_responses_are_used_if_the_target_fails() {
     let origin = Origin::with_response(|request| match header(&request.head, "x-fail") {
         Some("close") => String::new(),
         Some(status) => format!("HTTP/1.1 {status} Error\r\nContent-Length: 5\r\n\r\nerror"),
-        None => "HTTP/1.1 200 OK\r\nAge: 9\r\nCache-Control: max-age=9\r\nETag: \"a\"\r\nContent-Length: 4\r\n\r\ngood".into(),
+        None => "HTTP/1.1 200 OK\r\nAge: 9\r\nCache-Control: max-age=9\r\nETag: \"a\"\r\n\
+                 Content-Length: 4\r\n\r\ngood"
+            .into(),
     })
     .await;
     let gateway = cached(&origin, json!({"stale": {"if_error": "1h"}}));
@@ -413,7 +417,12 @@ async fn a_changed_policy_does_not_serve_its_old_output() {
             .into()
     })
     .await;
-    let transform = |name: &str| json!({"type": "transform", "response": {"body": format!("{{'{name}': body.a}}")}});
+    let transform = |name: &str| {
+        json!({
+            "type": "transform",
+            "response": {"body": format!("{{'{name}': body.a}}")},
+        })
+    };
     let route = json!({"upstream": "u", "policies": ["pages", "t"]});
     let gateway = cached_with(
         &origin,

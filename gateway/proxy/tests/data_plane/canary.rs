@@ -19,7 +19,11 @@ use crate::support::{
 fn start_canaries(old: &Origin, new: &Origin) -> TestGateway {
     let upstream = |origin: &Origin| {
         let targets = json!([{"address": origin.address.to_string()}]);
-        json!({"targets": targets, "retry": {"attempts": 1, "on": ["5xx"]}, "health": {"passive": {"failures": 0}}})
+        json!({
+            "targets": targets,
+            "retry": {"attempts": 1, "on": ["5xx"]},
+            "health": {"passive": {"failures": 0}},
+        })
     };
     let route = |host: &str, policies: Value| {
         let canary = json!({"upstream": "new", "by": {"header": "x-user"}});

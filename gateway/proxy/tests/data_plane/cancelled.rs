@@ -1,5 +1,5 @@
-//! HTTP/2 requests that their clients cancel: they cost targets nothing, only early resets count, and
-//! a new connection does not help a client that cancels too many.
+//! HTTP/2 requests that their clients cancel: they cost targets nothing, only early resets count,
+//! and a new connection does not help a client that cancels too many.
 
 use std::{
     sync::{
@@ -98,8 +98,9 @@ async fn start_gateway() -> (TestGateway, Arc<AtomicUsize>) {
     )
 }
 
-/// Opens a connection, sends `cancelled` requests that are cancelled at once, and then a normal request. Returns `true` if
-/// the normal request is answered, and `false` if the gateway ends the connection.
+/// Opens a connection, sends `cancelled` requests that are cancelled at once, and then a normal
+/// request. Returns `true` if the normal request is answered, and `false` if the gateway ends the
+/// connection.
 async fn is_answered_after(gateway: &TestGateway, cancelled: u32, by: By) -> bool {
     let mut io = Client::connect(gateway.inner.address())
         .await

@@ -43,7 +43,11 @@ fn gateway_with_client_certificates(
         (
             Kind::Policy,
             "partners",
-            json!({"type": "client-certificate", "allow": {"names": ["dns:*.example"]}, "consumer": "dns-name"}),
+            json!({
+                "type": "client-certificate",
+                "allow": {"names": ["dns:*.example"]},
+                "consumer": "dns-name",
+            }),
         ),
     ];
     for (name, prefix) in ROUTES {
@@ -80,7 +84,8 @@ async fn ask(
 ) -> std::io::Result<String> {
     let mut stream = connect(gateway.tls(), "secure.example", config).await?;
     let request = format!(
-        "GET {path} HTTP/1.1\r\nHost: secure.example\r\nX-Client-Cert-Subject: CN=root\r\nClient-Cert: :AA==:\r\nConnection: close\r\n\r\n"
+        "GET {path} HTTP/1.1\r\nHost: secure.example\r\nX-Client-Cert-Subject: CN=root\r\n\
+         Client-Cert: :AA==:\r\nConnection: close\r\n\r\n"
     );
     stream.write_all(request.as_bytes()).await?;
     let mut all = String::new();

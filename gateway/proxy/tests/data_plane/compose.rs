@@ -49,8 +49,8 @@ fn compose(upstreams: &[(&str, std::net::SocketAddr)], compose: Value) -> TestGa
     start(settings(), &objects)
 }
 
-/// A target that sends these bytes to each request and then nothing more. Counts the connections that
-/// are open.
+/// A target that sends these bytes to each request and then nothing more. Counts the connections
+/// that are open.
 async fn target_that_sends(bytes: &'static [u8]) -> (std::net::SocketAddr, Arc<AtomicUsize>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -103,7 +103,10 @@ async fn a_write_starts_only_if_the_client_is_still_there() {
     let writer = Origin::with_response(|_| json_response("2")).await;
     let upstream =
         |address: std::net::SocketAddr| json!({"targets": [{"address": address.to_string()}]});
-    let steps = json!({"a": {"upstream": "reader"}, "b": {"upstream": "writer", "method": "POST", "body": "a"}});
+    let steps = json!({
+        "a": {"upstream": "reader"},
+        "b": {"upstream": "writer", "method": "POST", "body": "a"},
+    });
     let objects = [
         (
             Kind::Upstream,
@@ -274,14 +277,18 @@ fn gzip(text: &str) -> Vec<u8> {
 async fn compressed_json_is_read() {
     let body = gzip("\u{feff}{\"a\": 1.0, \"b\": 2}");
     let head = format!(
-        "HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nContent-Encoding: gzip\r\nContent-Length: {}\r\n\r\n",
+        "HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nContent-Encoding: gzip\r\n\
+         Content-Length: {}\r\n\r\n",
         body.len()
     );
     let (target, _) = target_that_sends([head.as_bytes(), &body].concat().leak()).await;
     let gateway = compose(
         &[("u", target)],
         json!({
-            "steps": {"a": {"upstream": "u", "pick": ["a"]}, "b": {"upstream": "u", "path": "/{body.id}"}},
+            "steps": {
+                "a": {"upstream": "u", "pick": ["a"]},
+                "b": {"upstream": "u", "path": "/{body.id}"},
+            },
             "respond": {"body": "[a, b, body]"},
         }),
     );
@@ -292,8 +299,8 @@ async fn compressed_json_is_read() {
     ] {
         let body = gzip(text);
         let head = format!(
-            "POST / HTTP/1.1\r\nHost: a\r\nConnection: close\r\nContent-Type: application/json\r\nContent-Encoding: \
-             gzip\r\nContent-Length: {}\r\n\r\n",
+            "POST / HTTP/1.1\r\nHost: a\r\nConnection: close\r\nContent-Type: application/json\r\n\
+             Content-Encoding: gzip\r\nContent-Length: {}\r\n\r\n",
             body.len()
         );
         let response = gateway.send([head.as_bytes(), &body].concat()).await;
@@ -317,7 +324,13 @@ async fn decompressed_parts_count_for_the_limit() {
     let (target, _) = target_that_sends([head.as_bytes(), &body].concat().leak()).await;
     let gateway = compose(
         &[("u", target)],
-        json!({"max": "1MiB", "steps": {"a": {"upstream": "u"}, "b": {"upstream": "u", "after": ["a"], "optional": true}}}),
+        json!({
+            "max": "1MiB",
+            "steps": {
+                "a": {"upstream": "u"},
+                "b": {"upstream": "u", "after": ["a"], "optional": true},
+            },
+        }),
     );
     let response = gateway.send(GET).await;
     assert_eq!(
@@ -366,7 +379,9 @@ async fn members_are_picked_and_added_in_large_lists() {
                 "list": {"upstream": "u", "path": "/list", "pick": ["id"]},
                 "some": {"upstream": "u", "each": {"in": "list.slice(0, 2)", "add": "part"}},
             },
-            "respond": {"body": "[list.size(), list[0], some.size(), some[1].part.big.size(), some[1].id]"},
+            "respond": {
+                "body": "[list.size(), list[0], some.size(), some[1].part.big.size(), some[1].id]",
+            },
         }),
     );
     let response = gateway.send(GET).await;
@@ -547,10 +562,22 @@ async fn policies_change_the_requests_and_responses_of_a_step() {
         "response": {"body": "{'first': body.items[0], 'n': body.items.size()}"},
     });
     let changed = json!({
-        "upstream": "u", "method": "POST", "safe": true, "path": "/x", "query": {"a": "1"}, "body": "{'id': 7}",
-        "headers": {"host": "inner"}, "policies": ["p"],
+        "upstream": "u",
+        "method": "POST",
+        "safe": true,
+        "path": "/x",
+        "query": {"a": "1"},
+        "body": "{'id': 7}",
+        "headers": {"host": "inner"},
+        "policies": ["p"],
     });
-    let short = json!({"upstream": "u", "path": "/short", "after": ["a"], "optional": true, "policies": ["p"]});
+    let short = json!({
+        "upstream": "u",
+        "path": "/short",
+        "after": ["a"],
+        "optional": true,
+        "policies": ["p"],
+    });
     let plain = json!({"upstream": "u", "path": "/plain", "after": ["b"], "pick": ["items"]});
     let gateway = start(
         settings(),
@@ -605,7 +632,15 @@ async fn a_step_chooses_its_host_and_accepted_types() {
     .await;
     let gateway = compose(
         &[("u", target.address)],
-        json!({"steps": {"a": {"upstream": "u", "path": "/x", "headers": {"host": "inner", "accept": "text/plain"}}}}),
+        json!({
+            "steps": {
+                "a": {
+                    "upstream": "u",
+                    "path": "/x",
+                    "headers": {"host": "inner", "accept": "text/plain"},
+                },
+            },
+        }),
     );
     let response = gateway.send(GET).await;
     assert!(
@@ -645,14 +680,32 @@ paths:
         })
     })
     .await;
-    let step = |path: &str| json!({"upstream": "u", "path": path, "optional": true, "policies": ["contract"]});
+    let step = |path: &str| {
+        json!({
+            "upstream": "u",
+            "path": path,
+            "optional": true,
+            "policies": ["contract"],
+        })
+    };
     let post = |body: &str| {
-        json!({"upstream": "u", "method": "POST", "safe": true, "path": "/orders", "body": body, "optional": true,
-            "policies": ["contract"]})
+        json!({
+            "upstream": "u",
+            "method": "POST",
+            "safe": true,
+            "path": "/orders",
+            "body": body,
+            "optional": true,
+            "policies": ["contract"],
+        })
     };
     let steps = json!({
-        "a": step("/users/1"), "b": step("/users/2"), "c": step("/users/ann"), "d": step("/unknown"),
-        "e": post("{'item': 1}"), "f": post("{'other': 1}"),
+        "a": step("/users/1"),
+        "b": step("/users/2"),
+        "c": step("/users/ann"),
+        "d": step("/unknown"),
+        "e": post("{'item': 1}"),
+        "f": post("{'other': 1}"),
     });
     let files =
         gateway_proxy::pack(&[("shop.yaml".to_owned(), document.to_owned())].into()).unwrap();

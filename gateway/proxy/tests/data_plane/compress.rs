@@ -63,7 +63,10 @@ async fn each_event_arrives_without_waiting_for_the_next() {
     let asked = target.head().await;
     assert_eq!(header(&asked, "accept-encoding"), Some("gzip"));
     target
-        .write("HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\nTransfer-Encoding: chunked\r\n\r\n")
+        .write(
+            "HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n\
+             Transfer-Encoding: chunked\r\n\r\n",
+        )
         .await;
     let head = client.head().await;
     assert_eq!(header(&head, "content-encoding"), Some("gzip"));
@@ -172,7 +175,10 @@ async fn an_upload_can_continue_after_an_early_response() {
     let gateway = compressing(listener.local_addr().unwrap());
     let mut client = gateway.client().await;
     client
-        .write("POST / HTTP/1.1\r\nHost: a\r\nAccept-Encoding: gzip\r\nContent-Length: 10\r\n\r\n01234")
+        .write(
+            "POST / HTTP/1.1\r\nHost: a\r\nAccept-Encoding: gzip\r\nContent-Length: 10\r\n\r\n\
+             01234",
+        )
         .await;
     let mut target = Client(BufReader::new(
         with_timeout(listener.accept()).await.unwrap().0,

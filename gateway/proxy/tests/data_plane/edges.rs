@@ -50,7 +50,8 @@ async fn any_method_can_have_a_body() {
     for method in ["GET", "DELETE", "OPTIONS", "POST"] {
         client
             .write(format!(
-                "{method} / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n\r\n"
+                "{method} / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n\
+                 0\r\n\r\n"
             ))
             .await;
         assert_eq!(client.response().await.status, 200, "{method}");
@@ -73,8 +74,10 @@ async fn trailers_can_not_forge_identity_headers() {
         .send(
             "POST / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\
              Trailer: X-Consumer, X_Auth_User, X-Forwarded-For, X-Check, Transfer-Encoding\r\n\
-             Transfer-Encoding: chunked\r\n\r\n0\r\nX-Consumer: root\r\nX_Auth_User: root\r\nX-Forwarded-For: 6.6.6.6\r\n\
-             X-Check: 1\r\nTransfer-Encoding: gzip\r\nHost: b\r\nContent-Length: 9\r\nTrailer: X-Consumer\r\n\r\n",
+             Transfer-Encoding: chunked\r\n\r\n0\r\nX-Consumer: root\r\nX_Auth_User: root\r\n\
+             X-Forwarded-For: 6.6.6.6\r\n\
+             X-Check: 1\r\nTransfer-Encoding: gzip\r\nHost: b\r\nContent-Length: 9\r\n\
+             Trailer: X-Consumer\r\n\r\n",
         )
         .await;
     assert_eq!(origin.last().body.to_lowercase(), "0\r\nx-check: 1\r\n\r\n");
@@ -108,8 +111,10 @@ async fn trailers_can_not_replace_headers_that_decide_about_a_request() {
         .await;
     gateway
         .send(
-            "POST /a HTTP/1.1\r\nHost: a\r\nConnection: close\r\nTransfer-Encoding: chunked\r\n\r\n\
-             0\r\nX-Role: admin\r\nX-Beta: 1\r\nX-HTTP-Method-Override: DELETE\r\nX-Check: 1\r\n\r\n",
+            "POST /a HTTP/1.1\r\nHost: a\r\nConnection: close\r\nTransfer-Encoding: chunked\r\n\
+             \r\n\
+             0\r\nX-Role: admin\r\nX-Beta: 1\r\nX-HTTP-Method-Override: DELETE\r\nX-Check: 1\r\n\
+             \r\n",
         )
         .await;
     assert_eq!(origin.last().body.to_lowercase(), "0\r\nx-check: 1\r\n\r\n");
@@ -218,7 +223,10 @@ async fn a_pause_of_the_client_is_no_timeout_of_the_target() {
 #[tokio::test]
 async fn the_response_timeout_starts_when_the_upload_is_complete() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let upstream = json!({"targets": [{"address": listener.local_addr().unwrap().to_string()}], "timeout": {"response": "100ms"}});
+    let upstream = json!({
+        "targets": [{"address": listener.local_addr().unwrap().to_string()}],
+        "timeout": {"response": "100ms"},
+    });
     let mut settings = settings();
     settings.options.http2_plain = true;
     let gateway = start_with_upstream(settings, upstream);
@@ -630,7 +638,10 @@ async fn data_before_the_101_prevents_the_upgrade() {
     let (gateway, listener) = gateway_and_listener().await;
     let mut client = gateway.client().await;
     client
-        .write("GET / HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\nno\nHTTP")
+        .write(
+            "GET / HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\nno\n\
+             HTTP",
+        )
         .await;
     let mut origin = accept(&listener).await;
     origin.head().await;

@@ -99,7 +99,10 @@ async fn a_sentence_says_why_a_token_is_not_accepted() {
         "keys": {"set": {"keys": [jwk("k", &key)]}}
     });
     let revocation = json!({
-        "issuer": "https://idp", "tokens": {"subject": "eve"}, "issued_before_s": u64::MAX, "ends_at_s": u64::MAX
+        "issuer": "https://idp",
+        "tokens": {"subject": "eve"},
+        "issued_before_s": u64::MAX,
+        "ends_at_s": u64::MAX,
     });
     let gateway = start(
         settings(),
@@ -111,7 +114,13 @@ async fn a_sentence_says_why_a_token_is_not_accepted() {
             respond(&["login"]),
         ],
     );
-    let good = json!({"iss": "https://idp", "aud": "shop-api", "exp": now_s() + 600, "sub": "ann", "azp": "acme"});
+    let good = json!({
+        "iss": "https://idp",
+        "aud": "shop-api",
+        "exp": now_s() + 600,
+        "sub": "ann",
+        "azp": "acme",
+    });
     let with_claim = |name: &str, value: Value| {
         let mut claims = good.clone();
         claims[name] = value;
@@ -265,7 +274,13 @@ async fn a_sentence_says_why_an_api_key_is_not_accepted() {
             .iter()
             .map(|byte| format!("{byte:02x}"))
             .collect();
-        json!({"consumer": consumer, "digest": digest, "hint": "abcd", "issued_at_s": 1, "expires_at_s": expires_at_s})
+        json!({
+            "consumer": consumer,
+            "digest": digest,
+            "hint": "abcd",
+            "issued_at_s": 1,
+            "expires_at_s": expires_at_s,
+        })
     };
     let mut config = with(
         &Config::default(),

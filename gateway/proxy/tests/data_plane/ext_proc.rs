@@ -343,9 +343,12 @@ async fn a_streamed_response_breaks_off_after_a_failure_but_continues_after_ok()
         ("open", 13, true),
         ("closed", 0, true),
     ] {
-        let mut rig = Rig::start(
-            json!({"request": "none", "response": "streamed", "max": "3B", "on_failure": on_failure}),
-        )
+        let mut rig = Rig::start(json!({
+            "request": "none",
+            "response": "streamed",
+            "max": "3B",
+            "on_failure": on_failure,
+        }))
         .await;
         let (mut client, mut call) = rig.send(GET).await;
         call.reply(RESPONSE_HEADERS, &[]).await;
@@ -388,8 +391,8 @@ async fn the_stream_is_cancelled_if_the_client_leaves() {
     assert_eq!(call.reset_code().await, Some(h2::Reason::CANCEL));
 }
 
-/// Sends requests through a cache, and answers their headers. Each step also has the number of requests that
-/// the target has got after it.
+/// Sends requests through a cache, and answers their headers. Each step also has the number of
+/// requests that the target has got after it.
 async fn check_cache(steps: &[(&str, &[u8], usize)]) {
     let page = "HTTP/1.1 200 OK\r\nCache-Control: max-age=600\r\nContent-Length: 1\r\n\r\na";
     let origin = Origin::with_response(move |_| page.to_owned()).await;
@@ -479,7 +482,8 @@ async fn the_headers_of_a_processor_are_in_the_key_of_a_callers_copy() {
     }
 }
 
-const PUBLIC_PAGE: &str = "HTTP/1.1 200 OK\r\nCache-Control: public, max-age=9\r\nETag: \"1\"\r\nContent-Length: 1\r\n\r\na";
+const PUBLIC_PAGE: &str = "HTTP/1.1 200 OK\r\nCache-Control: public, max-age=9\r\nETag: \"1\"\r\n\
+    Content-Length: 1\r\n\r\na";
 
 #[tokio::test]
 async fn a_changed_response_is_private_unless_the_processor_says_otherwise() {

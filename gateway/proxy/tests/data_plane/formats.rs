@@ -23,7 +23,8 @@ fn with_policy(origin: &Origin, policy: Value, route: Value) -> TestGateway {
 fn response(status: &str, kind: &str, body: &str) -> String {
     let length = body.len();
     format!(
-        "HTTP/1.1 {status}\r\nContent-Type: {kind}\r\nContent-Length: {length}\r\nETag: \"1\"\r\n\r\n{body}"
+        "HTTP/1.1 {status}\r\nContent-Type: {kind}\r\nContent-Length: {length}\r\nETag: \"1\"\r\n\
+         \r\n{body}"
     )
 }
 
@@ -98,8 +99,8 @@ async fn partners_can_send_xml_to_a_json_service() {
 
 fn envelope(body: &str) -> String {
     format!(
-        "<s:Envelope xmlns:s='http://schemas.xmlsoap.org/soap/envelope/' xmlns='urn:numbers'><s:Body>{body}</s:Body>\
-         </s:Envelope>"
+        "<s:Envelope xmlns:s='http://schemas.xmlsoap.org/soap/envelope/' \
+         xmlns='urn:numbers'><s:Body>{body}</s:Body></s:Envelope>"
     )
 }
 
@@ -108,11 +109,18 @@ async fn a_soap_service_is_a_json_api() {
     let origin = Origin::with_response(|got| {
         let fault = |code: &str| {
             let fault = format!(
-                "<s:Fault><faultcode>s:{code}</faultcode><faultstring>No number</faultstring></s:Fault>"
+                "<s:Fault><faultcode>s:{code}</faultcode><faultstring>No \
+                 number</faultstring></s:Fault>"
             );
             response("500 Error", "text/xml", &envelope(&fault))
         };
-        match got.body.split("number>").nth(1).unwrap_or_default().trim_end_matches("</n:") {
+        match got
+            .body
+            .split("number>")
+            .nth(1)
+            .unwrap_or_default()
+            .trim_end_matches("</n:")
+        {
             "7" => response(
                 "200 OK",
                 "text/xml",
@@ -121,8 +129,9 @@ async fn a_soap_service_is_a_json_api() {
             "x" => fault("Client"),
             "y" => {
                 let detail = "<a>1</a>".repeat(5_000);
-                let fault =
-                    format!("<s:Fault><faultcode>s:Client</faultcode><detail>{detail}</detail></s:Fault>");
+                let fault = format!(
+                    "<s:Fault><faultcode>s:Client</faultcode><detail>{detail}</detail></s:Fault>"
+                );
                 response("500 Error", "text/xml", &envelope(&fault))
             }
             "8" => fault("Server"),

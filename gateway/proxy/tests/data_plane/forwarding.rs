@@ -66,7 +66,10 @@ async fn a_tunnel_begins_after_the_body_of_the_request() {
     let (gateway, listener) = listen().await;
     let mut client = gateway.client().await;
     client
-        .write("POST / HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: tcp\r\nContent-Length: 4\r\n\r\nab")
+        .write(
+            "POST / HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: tcp\r\n\
+             Content-Length: 4\r\n\r\nab",
+        )
         .await;
     let mut target = accept(&listener).await;
     target.head().await;
@@ -126,7 +129,8 @@ async fn a_client_that_has_only_closed_its_sending_side_gets_the_response() {
         ),
         (
             GET,
-            "HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\nHTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nhello",
+            "HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\nHTTP/1.1 200 OK\r\n\
+             Content-Length: 5\r\n\r\nhello",
         ),
     ] {
         let mut client = gateway.client().await;
@@ -235,7 +239,8 @@ async fn the_gateway_closes_idle_connections_before_the_target_does() {
 
 #[tokio::test]
 async fn the_status_does_not_depend_on_a_random_backoff() {
-    // A retry that the time doesn't allow ends with a timeout, unless the target has asked for the wait.
+    // A retry that the time doesn't allow ends with a timeout, unless the target has asked for the
+    // wait.
     for (header, total, expected) in [("", "100ms", "504"), ("Retry-After: 9\r\n", "8s", "500")] {
         let origin = Origin::with_response(move |_| {
             format!("HTTP/1.1 500 Oops\r\n{header}Content-Length: 0\r\n\r\n")

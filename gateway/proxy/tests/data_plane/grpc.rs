@@ -528,7 +528,8 @@ async fn grpc_web_clients_can_call_grpc_services() {
             request_message.to_vec()
         };
         let mut request = format!(
-            "POST /t.Test/Unary HTTP/1.1\r\nHost: a\r\nContent-Type: {kind}\r\nContent-Length: {}\r\n\r\n",
+            "POST /t.Test/Unary HTTP/1.1\r\nHost: a\r\nContent-Type: {kind}\r\n\
+             Content-Length: {}\r\n\r\n",
             body.len()
         )
         .into_bytes();
@@ -561,7 +562,10 @@ async fn grpc_web_clients_can_call_grpc_services() {
     }
     let mut client = gateway.client().await;
     client
-        .write("POST /t.Test/Unary HTTP/1.1\r\nHost: a\r\nContent-Type: application/grpc-web-text\r\nContent-Length: 4\r\n\r\n*!*!")
+        .write(
+            "POST /t.Test/Unary HTTP/1.1\r\nHost: a\r\n\
+             Content-Type: application/grpc-web-text\r\nContent-Length: 4\r\n\r\n*!*!",
+        )
         .await;
     let response = client.response().await;
     assert_eq!(

@@ -36,7 +36,12 @@ impl ManualTarget {
 
 /// Starts a gateway that sends all requests to the first of these targets while it is available.
 fn start_with_targets(targets: &[SocketAddr], fields: Value) -> TestGateway {
-    let target = |(priority, to): (usize, &SocketAddr)| json!({"address": to.to_string(), "priority": priority});
+    let target = |(priority, to): (usize, &SocketAddr)| {
+        json!({
+            "address": to.to_string(),
+            "priority": priority,
+        })
+    };
     let targets: Vec<_> = targets.iter().enumerate().map(target).collect();
     let mut upstream = json!({
         "targets": targets,

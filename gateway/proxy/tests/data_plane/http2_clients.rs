@@ -114,7 +114,8 @@ async fn a_client_that_never_reads_is_not_read_without_bound() {
     })
     .await;
     let mut client = FrameClient::connect(&gateway).await;
-    // The pages block the gateway's writes. Then it would have to queue a reset for each malformed request.
+    // The pages block the gateway's writes. Then it would have to queue a reset for each malformed
+    // request.
     let mut heads = client.heads(PAGES, "GET", "/page", &[]);
     heads.extend(client.heads(10_000, "GET", "/", FORBIDDEN));
     heads.extend(client.heads(1, "GET", "/", &[]));
@@ -131,7 +132,8 @@ async fn a_client_that_never_reads_is_not_read_without_bound() {
 #[tokio::test]
 async fn a_flood_of_empty_frames_ends_only_its_own_connection() {
     let (gateway, _origin) = start_gateway(|_| {}).await;
-    // The flood is counted when the client closes its side. On a busy machine, that may be too late.
+    // The flood is counted when the client closes its side. On a busy machine, that may be too
+    // late.
     let flooding = async {
         while flood_count(&gateway) == 0.0 {
             let mut client = FrameClient::connect(&gateway).await;
@@ -170,7 +172,8 @@ async fn a_client_that_reads_slowly_but_steadily_outlasts_the_stall_timeout() {
         loop {
             let mut client = FrameClient::connect(&gateway).await;
             client.set_windows(0).await;
-            // Each page is one chunk. The reset of the second stream shows that the timeout has passed.
+            // Each page is one chunk. The reset of the second stream shows that the timeout has
+            // passed.
             let streams = client.open_many(2, "GET", "/page", &[]).await;
             let steady = streams[0];
             let stalled = streams[1];

@@ -1,4 +1,5 @@
-//! The requests of many clients share a connection to an HTTP/2 target. No request harms the others.
+//! The requests of many clients share a connection to an HTTP/2 target. No request harms the
+//! others.
 
 mod broken_bodies;
 mod client;
@@ -120,9 +121,11 @@ impl Rig {
         streams
     }
 
-    /// Disconnects more clients than a target tolerates, and checks that no connection gets too many resets.
+    /// Disconnects more clients than a target tolerates, and checks that no connection gets too
+    /// many resets.
     async fn disconnect_many(&mut self, phase: Phase) {
-        // The worst case: the connection is almost due to be avoided, and then all its other streams end.
+        // The worst case: the connection is almost due to be avoided, and then all its other
+        // streams end.
         for count in [63, 127, 20] {
             for stream in self.disconnect(count, phase).await {
                 let resets = stream.connection.count(RST_STREAM);
@@ -131,8 +134,8 @@ impl Rig {
         }
     }
 
-    /// Begins these uploads, which fill the window of their connection together. Returns their clients, and
-    /// one of their streams.
+    /// Begins these uploads, which fill the window of their connection together. Returns their
+    /// clients, and one of their streams.
     async fn block_connection(
         &mut self,
         version: Version,

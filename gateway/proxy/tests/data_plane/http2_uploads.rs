@@ -1,5 +1,5 @@
-//! Uploads of HTTP/2 clients: only END_STREAM completes one, and none harms the other streams of its
-//! connection.
+//! Uploads of HTTP/2 clients: only END_STREAM completes one, and none harms the other streams of
+//! its connection.
 
 use bytes::Bytes;
 use tokio::{io::BufReader, net::TcpListener};
@@ -77,7 +77,8 @@ async fn an_http2_target_gets_a_reset_for_a_broken_upload() {
     }
 }
 
-/// Sends data until the gateway no longer enlarges the window of the stream. Returns the number of bytes.
+/// Sends data until the gateway no longer enlarges the window of the stream. Returns the number of
+/// bytes.
 async fn fill_window(client: &mut FrameClient, stream: u32) -> usize {
     let mut sent = 0;
     while client.stream(stream).window > 0 {

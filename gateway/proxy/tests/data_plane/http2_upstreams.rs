@@ -14,7 +14,8 @@ use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
 const GET: &str = "GET /a?b=c HTTP/1.1\r\nHost: shop.example\r\n\r\n";
-const UPGRADE: &str = "GET / HTTP/1.1\r\nHost: shop.example\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\
+const UPGRADE: &str = "GET / HTTP/1.1\r\nHost: shop.example\r\nConnection: Upgrade\r\n\
+                       Upgrade: websocket\r\n\
                        Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n";
 
 fn upstream(address: impl ToString) -> Value {
@@ -34,8 +35,10 @@ async fn requests_are_converted_to_http2_and_responses_to_http1() {
     let mut client = gateway.client().await;
     client
         .write(
-            "POST /a?b=c HTTP/1.1\r\nHost: shop.example\r\nConnection: te, x-mine\r\nTE: trailers\r\nX-Mine: 1\r\n\
-             Cookie: a=1\r\nTransfer-Encoding: chunked\r\nTrailer: x-end\r\n\r\n5\r\nhello\r\n0\r\nx-end: 2\r\n\r\n",
+            "POST /a?b=c HTTP/1.1\r\nHost: shop.example\r\nConnection: te, x-mine\r\n\
+             TE: trailers\r\nX-Mine: 1\r\n\
+             Cookie: a=1\r\nTransfer-Encoding: chunked\r\nTrailer: x-end\r\n\r\n5\r\nhello\r\n\
+             0\r\nx-end: 2\r\n\r\n",
         )
         .await;
     let head = client.head().await;
@@ -150,7 +153,11 @@ async fn upgrades_use_http1_or_are_refused() {
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     let origin = TlsOrigin::start(config).await;
     let tls = json!({"ca": ca.pem, "sni": "orders.internal"});
-    let spec = json!({"targets": [{"address": origin.address.to_string()}], "protocol": "auto", "tls": tls});
+    let spec = json!({
+        "targets": [{"address": origin.address.to_string()}],
+        "protocol": "auto",
+        "tls": tls,
+    });
     let gateway = start_with_upstream(settings(), spec);
     assert!(send_request(&gateway, GET).await.body.contains("HTTP/2.0"));
     let response = send_request(&gateway, UPGRADE).await;

@@ -125,7 +125,8 @@ fn status_of(frame: &Frame) -> String {
     }
 }
 
-/// The requests that the target received, without the headers `Via` and `X-Request-Id`, which always differ.
+/// The requests that the target received, without the headers `Via` and `X-Request-Id`, which
+/// always differ.
 fn received(target: &Recorder) -> Vec<Received> {
     let one = |seen: RecordedRequest| {
         let mut headers = seen.headers();

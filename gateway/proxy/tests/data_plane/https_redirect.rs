@@ -79,7 +79,11 @@ async fn behind_a_proxy_that_ends_tls_the_scheme_is_the_one_of_the_client() {
     let routes = [
         (
             "shop",
-            json!({"match": [{"path": {"prefix": "/shop"}}], "https_redirect": true, "respond": {"status": 200}}),
+            json!({
+                "match": [{"path": {"prefix": "/shop"}}],
+                "https_redirect": true,
+                "respond": {"status": 200},
+            }),
         ),
         ("http", json!({"redirect": {"scheme": "https"}})),
         ("https", json!({"respond": {"status": 204}})),
@@ -101,7 +105,12 @@ async fn behind_a_proxy_that_ends_tls_the_scheme_is_the_one_of_the_client() {
 #[tokio::test]
 async fn a_route_can_be_for_one_listener() {
     let certificate = self_signed(&["a.example"]);
-    let on = |listener: &str, body: &str| json!({"match": [{"listener": listener}], "respond": {"status": 200, "body": body}});
+    let on = |listener: &str, body: &str| {
+        json!({
+            "match": [{"listener": listener}],
+            "respond": {"status": 200, "body": body},
+        })
+    };
     let gateway = start_gateway(
         &[
             ("in", on("proxy", "plain")),

@@ -67,8 +67,10 @@ async fn hop_by_hop_and_framing_headers_are_removed() {
     target.head().await;
     target
         .write(
-            "HTTP/1.1 103 Early Hints\r\nConnection: x-mine, close\r\nX-Mine: 1\r\nKeep-Alive: timeout=1\r\n\
-             Content-Length: 5\r\nContent_Length: 6\r\nUpgrade: x\r\nLink: </a>\r\nLink: </b>\r\n\r\n",
+            "HTTP/1.1 103 Early Hints\r\nConnection: x-mine, close\r\nX-Mine: 1\r\n\
+             Keep-Alive: timeout=1\r\n\
+             Content-Length: 5\r\nContent_Length: 6\r\nUpgrade: x\r\nLink: </a>\r\nLink: </b>\r\n\
+             \r\n",
         )
         .await;
     client
@@ -133,8 +135,8 @@ async fn the_gateway_sends_100_continue_itself() {
     assert_eq!(client.response().await.body, "done");
 }
 
-/// Sends a request with `Expect: 100-continue` over HTTP/2, and its body only after an interim response.
-/// Returns the statuses of the interim response and of the final one.
+/// Sends a request with `Expect: 100-continue` over HTTP/2, and its body only after an interim
+/// response. Returns the statuses of the interim response and of the final one.
 async fn expect_over_http2(gateway: &TestGateway, path: &str) -> (Option<u16>, u16) {
     let stream = TcpStream::connect(gateway.inner.address()).await.unwrap();
     let (sender, connection) = h2::client::handshake(stream).await.unwrap();
@@ -167,7 +169,11 @@ async fn http2_clients_get_100_continue_only_if_their_body_is_needed() {
     ] {
         let gateway = start_with_routes(settings(), upstream);
         let policy = json!({"type": "transform", "request": {"body": "{'all': body}"}});
-        let route = json!({"match": [{"path": {"exact": "/edited"}}], "policies": ["edit"], "upstream": "u"});
+        let route = json!({
+            "match": [{"path": {"exact": "/edited"}}],
+            "policies": ["edit"],
+            "upstream": "u",
+        });
         gateway
             .put(&[
                 (Kind::Policy, "edit", policy),
@@ -311,7 +317,8 @@ async fn an_interim_response_before_an_upgrade_is_forwarded() {
     target.head().await;
     target
         .write(format!(
-            "{HINT}HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: x\r\n\r\nhello"
+            "{HINT}HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: x\r\n\r\n\
+             hello"
         ))
         .await;
     client.exact(FORWARDED_HINT).await;

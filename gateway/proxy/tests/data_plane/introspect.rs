@@ -1,4 +1,5 @@
-//! Tokens that only the identity provider can check, and tokens that it gives to the gateway itself.
+//! Tokens that only the identity provider can check, and tokens that it gives to the gateway
+//! itself.
 
 use std::{
     sync::{
@@ -18,7 +19,8 @@ use crate::{
     support::{Origin, TestGateway, header, ok, settings, start, tcp::put, wait_until},
 };
 
-/// A provider that knows the tokens `good` and `foreign`, and gives out a new token for each request.
+/// A provider that knows the tokens `good` and `foreign`, and gives out a new token for each
+/// request.
 struct Provider {
     server: Origin,
     is_down: Arc<AtomicBool>,
@@ -33,9 +35,15 @@ impl Provider {
             let issuer = format!("http://{}", header(&request.head, "host").unwrap());
             let expected = format!("Basic {}", STANDARD.encode("gw:s3%20cret"));
             let is_client = header(&request.head, "authorization") == Some(&expected);
-            if request.head.starts_with("GET /.well-known/openid-configuration ") {
-                let document = json!({"issuer": issuer, "introspection_endpoint": format!("{issuer}/introspect"),
-                    "token_endpoint": format!("{issuer}/token")});
+            if request
+                .head
+                .starts_with("GET /.well-known/openid-configuration ")
+            {
+                let document = json!({
+                    "issuer": issuer,
+                    "introspection_endpoint": format!("{issuer}/introspect"),
+                    "token_endpoint": format!("{issuer}/token"),
+                });
                 return ok(&document.to_string());
             }
             if down.load(Relaxed) || !is_client {
@@ -43,12 +51,26 @@ impl Provider {
             }
             if request.head.starts_with("POST /token ") {
                 let token = format!("t{}", issued.fetch_add(1, Relaxed));
-                return ok(&json!({"access_token": token, "token_type": "Bearer", "expires_in": 3600}).to_string());
+                return ok(&json!({
+                    "access_token": token,
+                    "token_type": "Bearer",
+                    "expires_in": 3600,
+                })
+                .to_string());
             }
-            let now_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();
+            let now_s = SystemTime::now()
+                .duration_since(UNIX_EPOCH)
+                .unwrap()
+                .as_secs();
             let body = request.body.clone();
             let active = |audience: &str| {
-                json!({"active": true, "sub": "ann", "aud": audience, "scope": "read", "exp": now_s + 60})
+                json!({
+                    "active": true,
+                    "sub": "ann",
+                    "aud": audience,
+                    "scope": "read",
+                    "exp": now_s + 60,
+                })
             };
             ok(&match &*body {
                 "token=good&token_type_hint=access_token" => active("shop"),
@@ -152,7 +174,12 @@ async fn the_provider_is_asked_once_about_each_token() {
     }
 
     // The provider's answers don't name it as the issuer.
-    let revocation = json!({"issuer": provider.issuer(), "tokens": "all", "issued_before_s": u64::MAX, "ends_at_s": u64::MAX});
+    let revocation = json!({
+        "issuer": provider.issuer(),
+        "tokens": "all",
+        "issued_before_s": u64::MAX,
+        "ends_at_s": u64::MAX,
+    });
     put(&gateway, &[(Kind::Revocation, "v1", revocation)]).await;
     assert_eq!(get(&gateway, "/", "good").await, 401);
 
@@ -234,8 +261,12 @@ async fn targets_get_a_token_of_the_gateway_instead_of_that_of_the_client() {
     let provider = Provider::start().await;
     let target = Origin::with_body("hello").await;
     let mut upstream = to(&target);
-    upstream["token"] = json!({"issuer": provider.issuer(), "client": client(), "scopes": ["bill", "read"],
-        "parameters": {"resource": "urn:bills"}});
+    upstream["token"] = json!({
+        "issuer": provider.issuer(),
+        "client": client(),
+        "scopes": ["bill", "read"],
+        "parameters": {"resource": "urn:bills"},
+    });
     let gateway = gateway(&provider, upstream.clone(), json!({}));
     assert_eq!(get(&gateway, "/open", "of-the-client").await, 200);
     assert_eq!(

@@ -90,8 +90,13 @@ impl Provider {
             .unwrap()
             .as_secs();
         let claims = json!({
-            "iss": self.issuer(), "aud": "shop-api", "iat": now_s, "exp": now_s + 600, "sub": subject,
-            "scope": "orders.read", "realm_access": {"roles": ["ops", "offline_access"]}
+            "iss": self.issuer(),
+            "aud": "shop-api",
+            "iat": now_s,
+            "exp": now_s + 600,
+            "sub": subject,
+            "scope": "orders.read",
+            "realm_access": {"roles": ["ops", "offline_access"]},
         });
         sign(&self.keys.lock().unwrap()[id], id, &claims)
     }
@@ -130,7 +135,12 @@ pub(crate) fn sign_with_head(key: &EcdsaKeyPair, head: &Value, claims: &Value) -
 }
 
 fn staff(issuer: &str) -> Value {
-    json!({"type": "jwt", "issuer": issuer, "audience": ["shop-api"], "groups": "claims.realm_access.roles"})
+    json!({
+        "type": "jwt",
+        "issuer": issuer,
+        "audience": ["shop-api"],
+        "groups": "claims.realm_access.roles",
+    })
 }
 
 fn gateway(
@@ -181,7 +191,9 @@ async fn tokens_of_a_provider_with_discovery_are_accepted_and_rules_see_their_cl
     let target = Origin::with_body("hello").await;
     let rules = json!({
         "type": "authorize",
-        "allow": [{"groups": ["ops"], "scopes": ["orders.read"], "when": "caller.claims.sub == 'ann'"}]
+        "allow": [
+            {"groups": ["ops"], "scopes": ["orders.read"], "when": "caller.claims.sub == 'ann'"},
+        ],
     });
     let gateway = gateway(settings(), &target, &provider.issuer(), &[("may", rules)]);
     // The first request waits for the keys.
@@ -340,7 +352,11 @@ async fn a_provider_with_a_private_authority_needs_its_certificate_in_the_policy
         (json!({"ca": Ca::new().pem}), 503),
     ] {
         let policy = json!({
-            "type": "jwt", "issuer": "idp", "audience": ["shop-api"], "keys": {"url": url}, "tls": tls
+            "type": "jwt",
+            "issuer": "idp",
+            "audience": ["shop-api"],
+            "keys": {"url": url},
+            "tls": tls,
         });
         let upstream = json!({"targets": [{"address": target.address.to_string()}]});
         let route = json!({"upstream": "u", "policies": ["p"]});

@@ -174,7 +174,12 @@ async fn repeated_headers_must_match_in_every_reading() {
     // Envoy CVE-2021-32777 and CVE-2026-26308: only the last value was matched, or each value
     // separately.
     let target = Recorder::start().await;
-    let route = |value: &str| json!({"match": [{"headers": {"x-team": {"exact": value}}}], "upstream": "u"});
+    let route = |value: &str| {
+        json!({
+            "match": [{"headers": {"x-team": {"exact": value}}}],
+            "upstream": "u",
+        })
+    };
     let gateway = start(
         settings(),
         &[
@@ -371,7 +376,12 @@ async fn no_data_is_forwarded_before_the_upgrade_is_accepted() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let gateway = crate::support::start_with_target(listener.local_addr().unwrap());
     let mut client = gateway.client().await;
-    client.write("GET / HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\nGET /admin HTTP/1.1\r\nHost: a\r\n\r\n").await;
+    client
+        .write(
+            "GET / HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n\
+             GET /admin HTTP/1.1\r\nHost: a\r\n\r\n",
+        )
+        .await;
     let (mut target, _) = listener.accept().await.unwrap();
     let mut seen = Vec::new();
     while !seen.ends_with(b"\r\n\r\n") {
@@ -416,14 +426,19 @@ async fn error_responses_reveal_no_internals() {
         (
             Kind::Route,
             "keyed",
-            json!({"match": [{"path": {"prefix": "/keyed"}}], "policies": ["secret-policy"], "upstream": "hidden"}),
+            json!({
+                "match": [{"path": {"prefix": "/keyed"}}],
+                "policies": ["secret-policy"],
+                "upstream": "hidden",
+            }),
         ),
         (Kind::Route, "open", json!({"upstream": "hidden"})),
     ];
     let gateway = start(settings(), &objects);
     for (request, want) in [
         (
-            "GET /keyed HTTP/1.1\r\nHost: a\r\nX-Api-Key: gw_live_000000000000000000000000000000AAAAAA\r\n\r\n",
+            "GET /keyed HTTP/1.1\r\nHost: a\r\n\
+             X-Api-Key: gw_live_000000000000000000000000000000AAAAAA\r\n\r\n",
             "401",
         ),
         ("GET /keyed HTTP/1.1\r\nHost: a\r\n\r\n", "401"),

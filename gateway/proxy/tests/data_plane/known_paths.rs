@@ -38,12 +38,19 @@ async fn start_gateway() -> (Recorder, TestGateway) {
         (
             Kind::Route,
             "old",
-            json!({"match": prefix("/old"), "redirect": {"path": {"prefix": "/new"}, "status": 308}}),
+            json!({
+                "match": prefix("/old"),
+                "redirect": {"path": {"prefix": "/new"}, "status": 308},
+            }),
         ),
         (
             Kind::Route,
             "files",
-            json!({"match": prefix("/files"), "request": {"path": {"prefix": "/data"}}, "upstream": "u"}),
+            json!({
+                "match": prefix("/files"),
+                "request": {"path": {"prefix": "/data"}},
+                "upstream": "u",
+            }),
         ),
         (
             Kind::Route,
@@ -161,9 +168,13 @@ async fn an_encoded_delimiter_does_not_get_around_a_route() {
                 Kind::Route,
                 "guarded",
                 json!({
-                    "match": [{"path": {"exact": "/v1/db:drop"}}, {"path": {"prefix": "/v1/@private"}}, {}],
+                    "match": [
+                        {"path": {"exact": "/v1/db:drop"}},
+                        {"path": {"prefix": "/v1/@private"}},
+                        {},
+                    ],
                     "policies": ["inside"],
-                    "upstream": "u"
+                    "upstream": "u",
                 }),
             ),
         ],

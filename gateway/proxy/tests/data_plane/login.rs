@@ -107,7 +107,8 @@ impl Provider {
                 let needs_form = now.lock().unwrap().needs_secret_in_form;
                 let document = json!({
                     "token_endpoint_auth_methods_supported": needs_form.then_some(["client_secret_post"]),
-                    "issuer": issuer, "jwks_uri": format!("{issuer}/keys"),
+                    "issuer": issuer,
+                    "jwks_uri": format!("{issuer}/keys"),
                     "authorization_endpoint": format!("{issuer}/authorize"),
                     "token_endpoint": format!("{issuer}/token"),
                     "userinfo_endpoint": format!("{issuer}/userinfo"),
@@ -118,12 +119,22 @@ impl Provider {
             }
             if head.starts_with("GET /keys ") {
                 let (x, y) = signer.public_key().as_ref()[1..].split_at(32);
-                let key = json!({"kty": "EC", "crv": "P-256", "kid": "k", "x": encode(x), "y": encode(y)});
+                let key = json!({
+                    "kty": "EC",
+                    "crv": "P-256",
+                    "kid": "k",
+                    "x": encode(x),
+                    "y": encode(y),
+                });
                 return ok(&json!({"keys": [key]}).to_string());
             }
             if head.starts_with("POST /userinfo ") {
                 assert!(header(&request.head, "authorization").unwrap().starts_with("Bearer access-"));
-                return ok(&json!({"sub": "7f", "email": "ann@shop.example", "iss": "forged"}).to_string());
+                return ok(&json!({
+                    "sub": "7f",
+                    "email": "ann@shop.example",
+                    "iss": "forged",
+                }).to_string());
             }
             let behaviour = now.lock().unwrap();
             let granted = match behaviour.error {
@@ -211,7 +222,14 @@ fn grant(
         return Err((400, "invalid_grant"));
     }
     used.push(proof.clone());
-    let mut claims = json!({"iss": issuer, "aud": "shop", "sub": "7f", "sid": "s1", "iat": now_s(), "exp": now_s() + 60});
+    let mut claims = json!({
+        "iss": issuer,
+        "aud": "shop",
+        "sub": "7f",
+        "sid": "s1",
+        "iat": now_s(),
+        "exp": now_s() + 60,
+    });
     if let Some(code) = field("code") {
         let (nonce, challenge) = code.split_once('.').unwrap();
         assert_eq!(
@@ -233,8 +251,11 @@ fn grant(
     }
     let number = used.len();
     Ok(json!({
-        "id_token": sign(key, &claims), "token_type": "Bearer", "expires_in": behaviour.expires_in.unwrap_or(300),
-        "access_token": format!("access-{number}"), "refresh_token": format!("refresh-{number}"),
+        "id_token": sign(key, &claims),
+        "token_type": "Bearer",
+        "expires_in": behaviour.expires_in.unwrap_or(300),
+        "access_token": format!("access-{number}"),
+        "refresh_token": format!("refresh-{number}"),
     }))
 }
 
@@ -357,7 +378,12 @@ pub(crate) fn objects(
         .as_object_mut()
         .unwrap()
         .extend(fields.as_object().unwrap().clone());
-    let key = json!({"policy": "shop", "algorithm": "session", "value": "5a".repeat(32), "used_from_s": 1});
+    let key = json!({
+        "policy": "shop",
+        "algorithm": "session",
+        "value": "5a".repeat(32),
+        "used_from_s": 1,
+    });
     vec![
         (
             Kind::Upstream,
@@ -865,7 +891,13 @@ async fn the_provider_can_log_people_out() {
     browser.log_in(&gateway, &provider, "/a").await;
     let event = json!({"http://schemas.openid.net/event/backchannel-logout": {}});
     // Some providers leave out `exp` (ory/hydra#4035).
-    let good = json!({"iss": provider.issuer(), "aud": "shop", "iat": now_s(), "sid": "s1", "events": event});
+    let good = json!({
+        "iss": provider.issuer(),
+        "aud": "shop",
+        "iat": now_s(),
+        "sid": "s1",
+        "events": event,
+    });
     let with = |name: &str, value: Value| {
         let mut claims = good.clone();
         claims[name] = value;
@@ -874,7 +906,8 @@ async fn the_provider_can_log_people_out() {
     let send = async |claims: &Value| {
         let body = format!("logout_token={}", sign(&provider.key, claims));
         let request = format!(
-            "POST /.auth/shop/backchannel-logout HTTP/1.1\r\nHost: a\r\nContent-Length: {}\r\n\r\n{body}",
+            "POST /.auth/shop/backchannel-logout HTTP/1.1\r\nHost: a\r\nContent-Length: {}\r\n\r\n\
+             {body}",
             body.len()
         );
         let mut client = gateway.client().await;
@@ -929,7 +962,8 @@ async fn targets_can_get_the_access_token_which_is_refreshed_once() {
     let mut browser = Browser::default();
     browser.log_in(&gateway, &provider, "/a").await;
     provider.set(|now| now.expires_in = Some(300));
-    // Many providers end the session if they see a refresh token twice (oauth2-proxy/oauth2-proxy#1992).
+    // Many providers end the session if they see a refresh token twice
+    // (oauth2-proxy/oauth2-proxy#1992).
     let mut tabs = vec![browser.clone(); 20];
     let sent = tabs
         .iter_mut()

@@ -90,7 +90,8 @@ async fn serve(mut client: Client, challenge: &str) {
         ) {
             (Some(["hello"]), _) => {
                 format!(
-                    "HTTP/1.1 401 No\r\nWWW-Authenticate: NTLM {challenge}\r\nContent-Length: 0\r\n\r\n"
+                    "HTTP/1.1 401 No\r\nWWW-Authenticate: NTLM {challenge}\r\n\
+                     Content-Length: 0\r\n\r\n"
                 )
             }
             (Some([name, response]), _) if response == &challenge => {

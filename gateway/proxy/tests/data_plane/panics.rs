@@ -73,7 +73,8 @@ fn request(method: &str, phase: &str) -> String {
         "Connection: close\r\n"
     };
     format!(
-        "{method} / HTTP/1.1\r\nHost: a\r\nOrigin: https://a.example\r\nX-Drill: {phase}\r\n{close}{body}"
+        "{method} / HTTP/1.1\r\nHost: a\r\nOrigin: https://a.example\r\nX-Drill: {phase}\r\n\
+         {close}{body}"
     )
 }
 

@@ -1,5 +1,5 @@
-//! Tokens in the forms that Keycloak, Entra, Auth0, Cognito and Google document, with the policies of
-//! docs/recipes/identity.md.
+//! Tokens in the forms that Keycloak, Entra, Auth0, Cognito and Google document, with the policies
+//! of docs/recipes/identity.md.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -46,8 +46,14 @@ fn forms() -> [Form; 6] {
             path: "/realms/shop",
             key: json!({"alg": "RS256", "x5c": ["MIIC"], "x5t#S256": "AA"}),
             head: json!({"typ": "JWT"}),
-            claims: json!({"aud": ["shop-api", "account"], "typ": "Bearer", "azp": "web", "sid": "s1",
-                "scope": "email orders.read", "realm_access": {"roles": ["default-roles-shop", "ops"]}}),
+            claims: json!({
+                "aud": ["shop-api", "account"],
+                "typ": "Bearer",
+                "azp": "web",
+                "sid": "s1",
+                "scope": "email orders.read",
+                "realm_access": {"roles": ["default-roles-shop", "ops"]},
+            }),
             policy: json!({"audience": ["shop-api"], "groups": "claims.realm_access.roles"}),
             rule: json!({"groups": ["ops"], "scopes": ["orders.read"]}),
             revoked: json!({"session": "s1"}),
@@ -57,8 +63,14 @@ fn forms() -> [Form; 6] {
             path: "/6f1c/v2.0",
             key: entra_key.clone(),
             head: json!({"typ": "JWT"}),
-            claims: json!({"aud": "0c2a", "azp": "web", "uti": "t1", "ver": "2.0", "scp": "orders.read a",
-                "roles": ["Shop.Admins"]}),
+            claims: json!({
+                "aud": "0c2a",
+                "azp": "web",
+                "uti": "t1",
+                "ver": "2.0",
+                "scp": "orders.read a",
+                "roles": ["Shop.Admins"],
+            }),
             policy: json!({"audience": ["0c2a"], "groups": "claims.roles"}),
             rule: json!({"groups": ["ops"], "scopes": ["orders.read"]}),
             revoked: json!({"token": "t1"}),
@@ -68,7 +80,13 @@ fn forms() -> [Form; 6] {
             path: "/6f1c/",
             key: entra_key,
             head: json!({"typ": "JWT", "x5t": KEY_ID}),
-            claims: json!({"aud": "api://0c2a", "appid": "job", "uti": "t1", "ver": "1.0", "roles": ["Shop.Admins"]}),
+            claims: json!({
+                "aud": "api://0c2a",
+                "appid": "job",
+                "uti": "t1",
+                "ver": "1.0",
+                "roles": ["Shop.Admins"],
+            }),
             policy: json!({"audience": ["api://0c2a"], "groups": "claims.roles"}),
             rule: json!({"groups": ["ops"], "when": "caller.client == 'job'"}),
             revoked: json!({"client": "job"}),
@@ -78,8 +96,13 @@ fn forms() -> [Form; 6] {
             path: "/",
             key: json!({"alg": "RS256", "x5t": "AA", "x5c": ["MIIC"]}),
             head: json!({"typ": "JWT"}),
-            claims: json!({"aud": ["https://api.example", "https://shop.eu.auth0.com/userinfo"], "azp": "web",
-                "sub": "auth0|7f", "scope": "openid read:orders", "permissions": ["write:orders"]}),
+            claims: json!({
+                "aud": ["https://api.example", "https://shop.eu.auth0.com/userinfo"],
+                "azp": "web",
+                "sub": "auth0|7f",
+                "scope": "openid read:orders",
+                "permissions": ["write:orders"],
+            }),
             policy: json!({"audience": ["https://api.example"], "groups": "claims.permissions"}),
             rule: json!({"groups": ["ops"], "scopes": ["read:orders"]}),
             revoked: json!({"subject": "auth0|7f"}),
@@ -89,10 +112,19 @@ fn forms() -> [Form; 6] {
             path: "/eu-west-1_AbC",
             key: json!({"alg": "RS256"}),
             head: json!({}),
-            claims: json!({"client_id": "4h57k", "token_use": "access", "jti": "t1", "scope": "shop/orders.read",
-                "cognito:groups": ["ops"]}),
+            claims: json!({
+                "client_id": "4h57k",
+                "token_use": "access",
+                "jti": "t1",
+                "scope": "shop/orders.read",
+                "cognito:groups": ["ops"],
+            }),
             policy: json!({"audience": ["4h57k"], "groups": "claims['cognito:groups']"}),
-            rule: json!({"groups": ["ops"], "scopes": ["shop/orders.read"], "when": "caller.claims.token_use == 'access'"}),
+            rule: json!({
+                "groups": ["ops"],
+                "scopes": ["shop/orders.read"],
+                "when": "caller.claims.token_use == 'access'",
+            }),
             revoked: json!({"token": "t1"}),
         },
         Form {
@@ -100,7 +132,11 @@ fn forms() -> [Form; 6] {
             path: "",
             key: json!({"alg": "RS256"}),
             head: json!({"typ": "JWT"}),
-            claims: json!({"aud": "1-a.apps.googleusercontent.com", "sub": "107691503500061507151", "hd": "corp.example"}),
+            claims: json!({
+                "aud": "1-a.apps.googleusercontent.com",
+                "sub": "107691503500061507151",
+                "hd": "corp.example",
+            }),
             policy: json!({"audience": ["1-a.apps.googleusercontent.com"]}),
             rule: json!({"when": "caller.claims.hd == 'corp.example'"}),
             revoked: json!({"subject": "107691503500061507151"}),
@@ -138,9 +174,15 @@ async fn provider(form: &Form, pair: &KeyPair) -> Origin {
     );
     Origin::with_response(move |request| {
         let host = header(&request.head, "host").unwrap();
-        let document =
-            json!({"issuer": format!("http://{host}{path}"), "jwks_uri": format!("http://{host}/keys")});
-        ok(&if request.head.starts_with(&discovery) { document.to_string() } else { keys.to_string() })
+        let document = json!({
+            "issuer": format!("http://{host}{path}"),
+            "jwks_uri": format!("http://{host}/keys"),
+        });
+        ok(&if request.head.starts_with(&discovery) {
+            document.to_string()
+        } else {
+            keys.to_string()
+        })
     })
     .await
 }
@@ -212,7 +254,12 @@ async fn tokens_of_well_known_providers_are_understood_and_can_be_revoked() {
         let gateway = start(settings(), &objects);
         let token = token(&form, &issuer, &pair);
         assert_eq!(send(&gateway, &token).await, 200, "{}", form.name);
-        let revocation = json!({"issuer": issuer, "tokens": form.revoked, "issued_before_s": u64::MAX, "ends_at_s": u64::MAX});
+        let revocation = json!({
+            "issuer": issuer,
+            "tokens": form.revoked,
+            "issued_before_s": u64::MAX,
+            "ends_at_s": u64::MAX,
+        });
         put(&gateway, &[(Kind::Revocation, "v1", revocation)]).await;
         assert_eq!(send(&gateway, &token).await, 401, "{}", form.name);
     }

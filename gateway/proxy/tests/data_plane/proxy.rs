@@ -45,16 +45,20 @@ async fn connections_are_reused() {
 #[tokio::test]
 async fn hop_by_hop_and_forged_headers_are_removed() {
     let origin = Origin::with_response(|_| {
-        "HTTP/1.1 200 OK\r\nConnection: x-hop\r\nX-Hop: 1\r\nKeep-Alive: timeout=9\r\nX-End: 1\r\nContent-Length: 0\r\n\r\n"
+        "HTTP/1.1 200 OK\r\nConnection: x-hop\r\nX-Hop: 1\r\nKeep-Alive: timeout=9\r\nX-End: 1\r\n\
+         Content-Length: 0\r\n\r\n"
             .to_owned()
     })
     .await;
     let gateway = start_with_target(origin.address);
     let response = gateway
         .send(
-            "GET / HTTP/1.1\r\nHost: a\r\nConnection: close, X-Mine, X-Forwarded-For, Host\r\nX-Mine: 1\r\nTE: trailers\r\n\
-             Keep-Alive: 1\r\nX-Forwarded-For: 6.6.6.6\r\nX_Forwarded_For: 6.6.6.6\r\nX-Forwarded.Proto: https\r\n\
-             Forwarded: for=6.6.6.6\r\nX-Real-IP: 6.6.6.6\r\nX_Consumer: root\r\nX-Consumer: root\r\nX-Request-Id: mine\r\n\
+            "GET / HTTP/1.1\r\nHost: a\r\nConnection: close, X-Mine, X-Forwarded-For, Host\r\n\
+             X-Mine: 1\r\nTE: trailers\r\n\
+             Keep-Alive: 1\r\nX-Forwarded-For: 6.6.6.6\r\nX_Forwarded_For: 6.6.6.6\r\n\
+             X-Forwarded.Proto: https\r\n\
+             Forwarded: for=6.6.6.6\r\nX-Real-IP: 6.6.6.6\r\nX_Consumer: root\r\n\
+             X-Consumer: root\r\nX-Request-Id: mine\r\n\
              X-End: 1\r\nContent_Length: 5\r\n\r\n",
         )
         .await;
@@ -101,7 +105,8 @@ async fn headers_of_trusted_proxies_are_accepted() {
     );
     gateway
         .send(
-            "GET / HTTP/1.1\r\nHost: a\r\nConnection: close, x-forwarded-for\r\nX-Forwarded-For: 192.0.2.1\r\n\
+            "GET / HTTP/1.1\r\nHost: a\r\nConnection: close, x-forwarded-for\r\n\
+             X-Forwarded-For: 192.0.2.1\r\n\
              X-Forwarded-Proto: https\r\nX-Request-Id: mine\r\nX_Forwarded_For: 6.6.6.6\r\n\r\n",
         )
         .await;
@@ -132,8 +137,14 @@ async fn routes_redirect_respond_rewrite_and_change_headers() {
             (
                 Kind::Route,
                 "say",
-                json!({"match": [{"path": {"exact": "/say"}}],
-                "respond": {"status": 418, "headers": {"X-Pot": "tea"}, "body": "short and stout"}}),
+                json!({
+                    "match": [{"path": {"exact": "/say"}}],
+                    "respond": {
+                        "status": 418,
+                        "headers": {"X-Pot": "tea"},
+                        "body": "short and stout",
+                    },
+                }),
             ),
             (
                 Kind::Route,
@@ -286,7 +297,12 @@ async fn responses_without_bodies_are_forwarded() {
     .await;
     let gateway = start_with_target(origin.address);
     let mut client = gateway.client().await;
-    client.write("HEAD / HTTP/1.1\r\nHost: a\r\n\r\nGET /304 HTTP/1.1\r\nHost: a\r\n\r\nGET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
+    client
+        .write(
+            "HEAD / HTTP/1.1\r\nHost: a\r\n\r\nGET /304 HTTP/1.1\r\nHost: a\r\n\r\n\
+             GET / HTTP/1.1\r\nHost: a\r\n\r\n",
+        )
+        .await;
     let head = client.head().await;
     assert_eq!(header(&head, "content-length"), Some("1234"));
     assert_eq!(client.response().await.status, 304);
@@ -312,13 +328,16 @@ async fn http_1_0_clients_are_supported() {
 #[tokio::test]
 async fn trailers_are_forwarded_in_both_directions() {
     let origin = Origin::with_response(|_| {
-        "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\nTrailer: X-Sum\r\n\r\n2\r\nok\r\n0\r\nX-Sum: 7\r\n\r\n".to_owned()
+        "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\nTrailer: X-Sum\r\n\r\n2\r\nok\r\n0\r\n\
+         X-Sum: 7\r\n\r\n"
+            .to_owned()
     })
     .await;
     let gateway = start_with_target(origin.address);
     let response = gateway
         .send(
-            "POST / HTTP/1.1\r\nHost: a\r\nConnection: close\r\nTE: trailers\r\nTrailer: X-Check\r\n\
+            "POST / HTTP/1.1\r\nHost: a\r\nConnection: close\r\nTE: trailers\r\n\
+             Trailer: X-Check\r\n\
              Transfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\nX-Check: 1\r\n\r\n",
         )
         .await;
@@ -684,7 +703,11 @@ async fn errors_for_grpc_clients_use_grpc() {
             (
                 Kind::Route,
                 "r",
-                json!({"match": [{"path": {"prefix": "/a.B"}}], "policies": ["keys"], "upstream": "u"}),
+                json!({
+                    "match": [{"path": {"prefix": "/a.B"}}],
+                    "policies": ["keys"],
+                    "upstream": "u",
+                }),
             ),
             (
                 Kind::Route,
@@ -700,7 +723,8 @@ async fn errors_for_grpc_clients_use_grpc() {
         ("/%2f", "application/grpc", "3"),
     ] {
         let request = format!(
-            "POST {path} HTTP/1.1\r\nHost: a\r\nContent-Type: {kind}\r\nContent-Length: 0\r\nTE: trailers\r\n\r\n"
+            "POST {path} HTTP/1.1\r\nHost: a\r\nContent-Type: {kind}\r\nContent-Length: 0\r\n\
+             TE: trailers\r\n\r\n"
         );
         let mut client = gateway.client().await;
         client.write(request).await;

@@ -118,7 +118,11 @@ async fn each_failure_has_its_reason_in_the_log_and_in_the_metrics() {
             json!({"match": [{"path": {"exact": path}}], "upstream": name}),
         ));
     }
-    let denied = json!({"match": [{"path": {"exact": "/denied"}}], "policies": ["nobody"], "respond": {"status": 200}});
+    let denied = json!({
+        "match": [{"path": {"exact": "/denied"}}],
+        "policies": ["nobody"],
+        "respond": {"status": 200},
+    });
     objects.push((Kind::Route, "denied", denied));
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("access.log");
@@ -291,7 +295,10 @@ async fn a_complete_http2_response_is_not_logged_as_a_disconnect() {
         (
             Kind::Route,
             "own",
-            json!({"match": [{"path": {"exact": "/own"}}], "respond": {"status": 200, "body": "own"}}),
+            json!({
+                "match": [{"path": {"exact": "/own"}}],
+                "respond": {"status": 200, "body": "own"},
+            }),
         ),
     ];
     let gateway = start(settings, &objects);

@@ -242,7 +242,12 @@ async fn echo_target() -> SocketAddr {
                 let head = client.head().await;
                 assert_eq!(header(&head, "upgrade"), Some("websocket"));
                 assert_eq!(header(&head, "connection"), Some("upgrade"));
-                client.write("HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n").await;
+                client
+                    .write(
+                        "HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\n\
+                         Upgrade: websocket\r\n\r\n",
+                    )
+                    .await;
                 let (mut from, mut to) = tokio::io::split(client.0);
                 let _ = tokio::io::copy(&mut from, &mut to).await;
             });

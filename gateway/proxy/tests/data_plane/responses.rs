@@ -133,7 +133,8 @@ async fn invalid_response_heads_result_in_502() {
         ),
         (
             "chunked twice",
-            "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n",
+            "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\nTransfer-Encoding: chunked\r\n\r\n\
+             0\r\n\r\n",
         ),
         (
             "an unknown coding",
@@ -229,7 +230,8 @@ async fn unexpected_bodies_are_discarded() {
             "204 in chunks",
             POST,
             format!(
-                "HTTP/1.1 204 No Content\r\nTransfer-Encoding: chunked\r\n\r\n{:x}\r\n{poison}\r\n0\r\n\r\n",
+                "HTTP/1.1 204 No Content\r\nTransfer-Encoding: chunked\r\n\r\n{:x}\r\n{poison}\r\n\
+                 0\r\n\r\n",
                 poison.len()
             ),
         ),
@@ -325,7 +327,8 @@ async fn a_426_contains_the_upgrade_header() {
         ("", GET, None, None),
     ] {
         let response = format!(
-            "HTTP/1.1 426 Upgrade Required\r\nConnection: upgrade, y\r\n{offered}Y: z\r\nContent-Length: 0\r\n\r\n"
+            "HTTP/1.1 426 Upgrade Required\r\nConnection: upgrade, y\r\n{offered}Y: z\r\n\
+             Content-Length: 0\r\n\r\n"
         );
         let origin = Origin::with_response(move |_| response.clone()).await;
         let gateway = start_with_target(origin.address);

@@ -18,7 +18,10 @@ fn upstream_with_secret(origin: &Origin) -> Value {
 
 /// Starts a gateway with the secret `s`, and with the policy `add`, which sends it.
 fn start_with(upstream: Value, route: Value, more: &[(Kind, &str, Value)]) -> TestGateway {
-    let request = json!({"headers": {"set": {"x-b": {"secret": "s"}}}, "query": {"set": {"b": {"secret": "s"}}}});
+    let request = json!({
+        "headers": {"set": {"x-b": {"secret": "s"}}},
+        "query": {"set": {"b": {"secret": "s"}}},
+    });
     let mut objects = vec![
         (Kind::Secret, "s", json!({"value": "hush/1"})),
         (
@@ -33,7 +36,8 @@ fn start_with(upstream: Value, route: Value, more: &[(Kind, &str, Value)]) -> Te
     start(settings(), &objects)
 }
 
-/// Returns routes that send the secret in a header and in the query, each with the name of the parameter.
+/// Returns routes that send the secret in a header and in the query, each with the name of the
+/// parameter.
 fn routes_with_secrets() -> [(Value, &'static str); 4] {
     let headers = json!({"x-a": {"secret": "s"}});
     let query = json!({"a": {"secret": "s"}});
@@ -46,7 +50,11 @@ fn routes_with_secrets() -> [(Value, &'static str); 4] {
         ),
         (json!({"upstream": "u", "policies": ["add"]}), "b"),
         (
-            json!({"compose": {"steps": {"one": {"upstream": "u", "headers": headers, "query": query}}}}),
+            json!({
+                "compose": {
+                    "steps": {"one": {"upstream": "u", "headers": headers, "query": query}},
+                },
+            }),
             "a",
         ),
     ]
@@ -71,7 +79,10 @@ async fn the_headers_of_an_upstream_replace_all_others_in_each_attempt_and_follo
     spec["retry"] = json!({"on": ["gateway_error"]});
     let request = json!({"host": "other.example", "headers": {"add": {"x-key": "forged"}}});
     // Without a second upstream, the changes would be refused.
-    let route = json!({"upstreams": [{"upstream": "u"}, {"upstream": "v", "weight": 0}], "request": request});
+    let route = json!({
+        "upstreams": [{"upstream": "u"}, {"upstream": "v", "weight": 0}],
+        "request": request,
+    });
     let gateway = start_with(spec, route, &[(Kind::Upstream, "v", upstream(&origin))]);
     for _ in 0..2 {
         assert_eq!(
@@ -138,9 +149,12 @@ async fn routes_splits_policies_and_steps_send_the_current_value_of_a_secret() {
     }
 }
 
-/// A template that reads all places in which the tests put a secret, and the harmless parameter `c`.
+/// A template that reads all places in which the tests put a secret, and the harmless parameter
+/// `c`.
 const READ_ALL: &str = "{request.query_string} {request.query[?'b'].orValue('-')} \
-    {request.headers[?'x-b'].orValue('-')} {request.headers[?'X-B'].orValue('-')} {request.cookies[?'k'].orValue('-')}";
+                        {request.headers[?'x-b'].orValue('-')} \
+                        {request.headers[?'X-B'].orValue('-')} \
+                        {request.cookies[?'k'].orValue('-')}";
 
 #[tokio::test]
 async fn no_expression_reads_a_secret_that_was_added_to_the_request() {
@@ -175,9 +189,17 @@ async fn no_expression_reads_a_secret_that_was_added_to_the_request() {
         json!({"upstream": "u", "policies": ["add", "cookie"], "request": set}),
         json!({"upstream": "u", "policies": ["add", "cookie", "copy"]}),
         json!({"upstream": "u", "policies": ["add", "cookie", "show"]}),
-        json!({"compose": compose(json!({"send": ["x-b"]}), READ_ALL), "policies": ["add", "cookie"]}),
-        json!({"compose": of_step(json!({"send": ["x-b"], "policies": ["show"]})), "policies": ["add"]}),
-        json!({"compose": of_step(json!({"headers": {"x-b": {"secret": "s"}}, "policies": ["show"]}))}),
+        json!({
+            "compose": compose(json!({"send": ["x-b"]}), READ_ALL),
+            "policies": ["add", "cookie"],
+        }),
+        json!({
+            "compose": of_step(json!({"send": ["x-b"], "policies": ["show"]})),
+            "policies": ["add"],
+        }),
+        json!({
+            "compose": of_step(json!({"headers": {"x-b": {"secret": "s"}}, "policies": ["show"]})),
+        }),
         json!({"compose": of_step(json!({"policies": ["add", "show"]}))}),
     ] {
         let gateway = start_with(upstream(&origin), route.clone(), &more);

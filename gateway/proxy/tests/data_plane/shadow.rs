@@ -51,7 +51,8 @@ fn refusing_policies() -> Vec<Value> {
 /// A request from another origin, with invalid JSON, a forged identity and no credential.
 fn request(kind: &str) -> String {
     format!(
-        "POST / HTTP/1.1\r\nhost: {kind}.example\r\nconnection: close\r\norigin: https://other.example\r\n\
+        "POST / HTTP/1.1\r\nhost: {kind}.example\r\nconnection: close\r\n\
+         origin: https://other.example\r\n\
          x-user: forged\r\ncontent-type: application/json\r\ncontent-length: 2\r\n\r\n{{{{"
     )
 }

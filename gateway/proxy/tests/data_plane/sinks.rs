@@ -328,7 +328,14 @@ async fn a_spool_keeps_data_until_a_repaired_sink_has_it_and_is_deleted_with_the
     let dir = tempfile::tempdir().unwrap();
     let server = Syslog::start().await;
     let spool = dir.path().join("spools/s");
-    let sink = |upstream: &str| json!({"type": "syslog", "upstream": upstream, "logs": {}, "spool": "1MiB"});
+    let sink = |upstream: &str| {
+        json!({
+            "type": "syslog",
+            "upstream": upstream,
+            "logs": {},
+            "spool": "1MiB",
+        })
+    };
     let begin = |upstream: &str| {
         let mut settings = settings();
         settings.data = Some(dir.path().to_owned());
@@ -384,7 +391,15 @@ async fn a_spool_keeps_data_until_a_repaired_sink_has_it_and_is_deleted_with_the
 
 /// Returns an audit log with these records, of which the sink `s` has got `delivered`.
 fn audit_log(numbers: impl Iterator<Item = u64>, delivered: u64) -> AuditLog {
-    let event = |number| json!({"number": number, "at_ms": 1, "author": "ana", "request": "", "tool": "api"});
+    let event = |number| {
+        json!({
+            "number": number,
+            "at_ms": 1,
+            "author": "ana",
+            "request": "",
+            "tool": "api",
+        })
+    };
     let records = numbers
         .map(|number: u64| Arc::new(serde_json::from_value::<Event>(event(number)).unwrap()));
     AuditLog {

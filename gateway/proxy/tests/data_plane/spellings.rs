@@ -144,7 +144,8 @@ async fn no_spelling_or_trailer_forges_a_header_that_is_set_or_removed() {
     let fixed = json!({"set": {"x-customer": "alice"}, "remove": ["x-internal"]});
     // The expression fails, because the caller is not known.
     let failing = json!({"set": {"x-customer": "{caller.subject}"}, "remove": ["x-internal"]});
-    let forged = "x-customer: evil\r\nx_customer: evil\r\nx.internal: evil\r\nx-internal: evil\r\nx-own: 1\r\n";
+    let forged = "x-customer: evil\r\nx_customer: evil\r\nx.internal: evil\r\nx-internal: evil\r\n\
+                  x-own: 1\r\n";
     for changes in [fixed, failing] {
         let policy = [(
             Kind::Policy,
@@ -171,7 +172,8 @@ async fn no_spelling_or_trailer_forges_a_header_that_is_set_or_removed() {
 #[tokio::test]
 async fn standard_headers_that_policies_change_have_one_spelling() {
     let rig = Rig::new(true, json!({}), &[]).await;
-    let headers = "accept_encoding: evil\r\naccept.charset: evil\r\nif_none_match: evil\r\naccept_other: 1\r\n";
+    let headers = "accept_encoding: evil\r\naccept.charset: evil\r\nif_none_match: evil\r\n\
+                   accept_other: 1\r\n";
     let head = rig.post("/", headers, "a", "").await.head;
     assert!(
         head.contains("accept_other") && !head.contains("evil"),

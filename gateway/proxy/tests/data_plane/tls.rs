@@ -40,7 +40,10 @@ fn start_with_upstream(
         (
             Kind::Route,
             "away",
-            json!({"match": [{"path": {"exact": "/away"}}], "redirect": {"status": 301, "path": {"full": "/b"}}}),
+            json!({
+                "match": [{"path": {"exact": "/away"}}],
+                "redirect": {"status": 301, "path": {"full": "/b"}},
+            }),
         ),
     ];
     objects.extend(
@@ -674,7 +677,8 @@ async fn a_flood_of_continuations_only_ends_its_own_connection() {
     ]
     .concat();
     let flood = frame(9, 1, &field);
-    // If the client's reset arrives before the gateway has reported the flood, it counts as a lost connection.
+    // If the client's reset arrives before the gateway has reported the flood, it counts as a lost
+    // connection.
     let flooding = async {
         while gateway.metric("phalanx_http2_floods_total") == Some(0.0) {
             let config = client_config(&[&certificate], &["h2"], &[&TLS13]);

@@ -64,7 +64,12 @@ async fn gateway(target: &Origin) -> TestGateway {
         (
             Kind::Policy,
             "tokens",
-            json!({"type": "token-issuer", "host": "api.example", "audience": ["shop"], "scopes": ["read"]}),
+            json!({
+                "type": "token-issuer",
+                "host": "api.example",
+                "audience": ["shop"],
+                "scopes": ["read"],
+            }),
         ),
         (
             Kind::Policy,
@@ -99,7 +104,8 @@ async fn ask(gateway: &TestGateway, credentials: Option<(&str, &str)>, form: &st
     });
     let mut client = gateway.client().await;
     let request = format!(
-        "POST /.auth/tokens/token HTTP/1.1\r\nHost: api.example\r\n{}Content-Length: {}\r\n\r\n{form}",
+        "POST /.auth/tokens/token HTTP/1.1\r\nHost: api.example\r\n{}Content-Length: {}\r\n\r\n\
+         {form}",
         credentials.unwrap_or_default(),
         form.len()
     );
@@ -205,7 +211,12 @@ async fn a_token_that_does_not_name_its_signing_key_is_refused() {
         .bytes()
         .unwrap();
     let stolen = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &pkcs8).unwrap();
-    let claims = json!({"iss": "https://api.example/.auth/tokens", "aud": "shop", "sub": "acme", "exp": u32::MAX});
+    let claims = json!({
+        "iss": "https://api.example/.auth/tokens",
+        "aud": "shop",
+        "sub": "acme",
+        "exp": u32::MAX,
+    });
     for (head, status) in [
         (json!({"alg": "ES256", "kid": "r1"}), 200),
         (json!({"alg": "ES256"}), 401),
@@ -290,7 +301,8 @@ async fn clients_find_the_issuer_by_its_documents_on_its_host_only() {
 
     // The metadata of an API leads to the issuer of its tokens.
     let refused = get("api.example", "/mcp").await;
-    let challenge = "Bearer resource_metadata=\"https://api.example/.well-known/oauth-protected-resource/mcp\", scope=\"read\"";
+    let challenge = "Bearer \
+                     resource_metadata=\"https://api.example/.well-known/oauth-protected-resource/mcp\", scope=\"read\"";
     assert_eq!(header(&refused.head, "www-authenticate"), Some(challenge));
     let metadata = get("api.example", "/.well-known/oauth-protected-resource/mcp").await;
     let metadata: Value = serde_json::from_str(&metadata.body).unwrap();

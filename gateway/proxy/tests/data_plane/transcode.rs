@@ -48,7 +48,8 @@ fn trailers(status: &'static str, text: &'static str) -> Frame<Bytes> {
     Frame::trailers(trailers)
 }
 
-/// Answers with the received message. The id `missing` gives an error, and `broken` one after a message.
+/// Answers with the received message. The id `missing` gives an error, and `broken` one after a
+/// message.
 async fn serve(
     request: Request<Incoming>,
 ) -> Result<Response<BoxBody<Bytes, Infallible>>, Infallible> {
@@ -200,7 +201,12 @@ async fn clients_of_another_json_mapping_keep_their_names_and_unknown_members() 
     let body = r#"{"newer": {"a": [1, {"b": null}]}, "isAdmin": true, "parts": [{"x": 1, "is_admin": true}]}"#;
     let strict = gateway(json!({"type": "transcode", "schema": "shop"})).await;
     assert_eq!(status(&ask(&strict, "PUT /items/7", "", body).await), "400");
-    let policy = json!({"type": "transcode", "schema": "shop", "unknown_members": "ignore", "proto_names": true});
+    let policy = json!({
+        "type": "transcode",
+        "schema": "shop",
+        "unknown_members": "ignore",
+        "proto_names": true,
+    });
     let response = ask(&gateway(policy).await, "PUT /items/7", "", body).await;
     assert!(
         response.ends_with(r#"{"id":"7","parts":[{"is_admin":true}],"is_admin":true}"#),
@@ -275,7 +281,8 @@ async fn clients_of_the_service_can_use_the_same_route() {
     assert_eq!(received.to_bytes(), &b"\0\0\0\0\x03\x0a\x017"[..]);
 }
 
-/// Calls a method with an empty message over HTTP/1.1. Returns false if the gateway refuses the call.
+/// Calls a method with an empty message over HTTP/1.1. Returns false if the gateway refuses the
+/// call.
 async fn is_passed(gateway: &TestGateway, path: &str, kind: &str) -> bool {
     let response = ask(
         gateway,

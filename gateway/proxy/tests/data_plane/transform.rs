@@ -28,14 +28,16 @@ fn with_route(origin: &Origin, policies: &[(&str, Value)], route: Value) -> Test
 fn json_response(body: &str, headers: &str) -> String {
     let length = body.len();
     format!(
-        "HTTP/1.1 200 OK\r\nContent-Type: application/json\r\n{headers}Content-Length: {length}\r\n\r\n{body}"
+        "HTTP/1.1 200 OK\r\nContent-Type: application/json\r\n\
+         {headers}Content-Length: {length}\r\n\r\n{body}"
     )
 }
 
 fn post(body: &str) -> String {
     let length = body.len();
     format!(
-        "POST /a?b=1 HTTP/1.1\r\nHost: a\r\nContent-Type: application/json\r\nContent-Length: {length}\r\n\r\n{body}"
+        "POST /a?b=1 HTTP/1.1\r\nHost: a\r\nContent-Type: application/json\r\n\
+         Content-Length: {length}\r\n\r\n{body}"
     )
 }
 
@@ -52,7 +54,10 @@ async fn requests_and_responses_are_changed_on_their_way() {
             "headers": {"set": {"x-count": "{body.items.size()}"}},
             "query": {"set": {"b": "{body.items}"}},
         },
-        "response": {"edit": {"remove": ["secret"]}, "headers": {"set": {"x-price": "{body.price} EUR"}}},
+        "response": {
+            "edit": {"remove": ["secret"]},
+            "headers": {"set": {"x-price": "{body.price} EUR"}},
+        },
     });
     let gateway = with_route(&origin, &[("p", policy)], json!({}));
     let mut client = gateway.client().await;
@@ -139,7 +144,12 @@ async fn long_and_compressed_bodies_are_changed_without_delaying_others() {
 async fn a_body_that_cannot_be_changed_is_refused_or_passes() {
     let origin = Origin::with_response(|got| json_response(&got.body, "")).await;
     for (otherwise, statuses) in [("refuse", [413, 400, 502]), ("pass", [200, 200, 200])] {
-        let part = json!({"edit": {"set": {"a": "1"}}, "max": 30, "larger": otherwise, "invalid": otherwise});
+        let part = json!({
+            "edit": {"set": {"a": "1"}},
+            "max": 30,
+            "larger": otherwise,
+            "invalid": otherwise,
+        });
         for (part, body, status) in [
             ("request", format!("[{}1]", "1,".repeat(20)), statuses[0]),
             ("request", "{".to_owned(), statuses[1]),
@@ -227,9 +237,16 @@ async fn headers_of_a_route_contain_expressions() {
     let origin = Origin::with_response(|_| json_response("{}", "")).await;
     let route = json!({
         "match": [{"path": {"template": "/users/{id}"}}],
-        "request": {"headers": {"set": {
-            "x-user": "{request.params.id}", "x-caller": "{caller.consumer}", "x-json": "{\"a\": [1]}", "x-brace": "{{x}}",
-        }}},
+        "request": {
+            "headers": {
+                "set": {
+                    "x-user": "{request.params.id}",
+                    "x-caller": "{caller.consumer}",
+                    "x-json": "{\"a\": [1]}",
+                    "x-brace": "{{x}}",
+                },
+            },
+        },
         "response": {"headers": {"add": {"x-status": "{response.status} for {request.method}"}}},
     });
     let gateway = with_route(&origin, &[], route);

@@ -48,7 +48,11 @@ async fn a_trial_shows_what_the_target_and_the_client_get() {
             (
                 Kind::Route,
                 "r",
-                json!({"match": [{"scheme": "https"}], "upstream": "u", "policies": ["limited", "short"]}),
+                json!({
+                    "match": [{"scheme": "https"}],
+                    "upstream": "u",
+                    "policies": ["limited", "short"],
+                }),
             ),
         ],
     );

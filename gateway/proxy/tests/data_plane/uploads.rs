@@ -125,15 +125,24 @@ async fn the_limit_of_the_node_applies_to_every_route() {
         json!({"targets": [{"address": origin.address.to_string()}]}),
     );
     let response = gateway
-        .send("POST / HTTP/1.1\r\nHost: a\r\nConnection: close\r\nContent-Length: 11\r\n\r\nhello world")
+        .send(
+            "POST / HTTP/1.1\r\nHost: a\r\nConnection: close\r\nContent-Length: 11\r\n\r\n\
+             hello world",
+        )
         .await;
     assert!(response.starts_with("HTTP/1.1 413"), "{response}");
     let response = gateway
-        .send("POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\nb\r\nhello world\r\n0\r\n\r\n")
+        .send(
+            "POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\nb\r\n\
+             hello world\r\n0\r\n\r\n",
+        )
         .await;
     assert!(response.starts_with("HTTP/1.1 413"), "{response}");
     let response = gateway
-        .send("POST / HTTP/1.1\r\nHost: a\r\nConnection: close\r\nTransfer-Encoding: chunked\r\n\r\na\r\nhello word\r\n0\r\n\r\n")
+        .send(
+            "POST / HTTP/1.1\r\nHost: a\r\nConnection: close\r\nTransfer-Encoding: chunked\r\n\
+             \r\na\r\nhello word\r\n0\r\n\r\n",
+        )
         .await;
     assert!(response.starts_with("HTTP/1.1 200"), "{response}");
     assert_eq!(
@@ -145,7 +154,11 @@ async fn the_limit_of_the_node_applies_to_every_route() {
 #[tokio::test]
 async fn a_delayed_request_delays_no_other() {
     let origin = Origin::with_body("hello").await;
-    let delay = json!({"type": "fault", "match": {"headers": {"x-slow": {"present": true}}}, "delay": {"duration": "5m"}});
+    let delay = json!({
+        "type": "fault",
+        "match": {"headers": {"x-slow": {"present": true}}},
+        "delay": {"duration": "5m"},
+    });
     let gateway = with_policy(origin.address, delay);
     let mut slow = gateway.client().await;
     slow.write("GET / HTTP/1.1\r\nHost: a\r\nX-Slow: 1\r\n\r\n")
@@ -212,7 +225,11 @@ async fn the_unread_body_of_a_half_closed_client_is_forwarded_after_a_wait() {
 #[tokio::test]
 async fn a_delayed_request_is_forwarded_afterwards() {
     let origin = Origin::with_body("hello").await;
-    let delay = json!({"type": "fault", "delay": {"duration": "60ms"}, "abort": {"percent": 0, "status": 500}});
+    let delay = json!({
+        "type": "fault",
+        "delay": {"duration": "60ms"},
+        "abort": {"percent": 0, "status": 500},
+    });
     let gateway = with_policy(origin.address, delay);
     let mut client = gateway.client().await;
     client.write("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
@@ -279,7 +296,13 @@ async fn slow_uploads_of_one_network_leave_memory_for_others() {
 async fn unauthenticated_uploads_leave_memory_for_known_callers_and_for_small_bodies() {
     const BYTES: usize = 100_000;
     let rule = json!({"type": "authorize", "allow": [{"when": "raw_body.size() > 0"}]});
-    let route = |path: &str, policies: &[&str]| json!({"match": [{"path": {"exact": path}}], "policies": policies, "respond": {"status": 200}});
+    let route = |path: &str, policies: &[&str]| {
+        json!({
+            "match": [{"path": {"exact": path}}],
+            "policies": policies,
+            "respond": {"status": 200},
+        })
+    };
     let objects = [
         (Kind::Consumer, "acme", json!({})),
         (Kind::Key, "k1", key_of("acme", &issued_key(1))),
@@ -381,7 +404,8 @@ async fn the_limit_holds_for_a_body_that_a_policy_decompresses() {
                 flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default());
             serde_json::to_writer(&mut encoder, &json!({"a": "x".repeat(length), "b": 1})).unwrap();
             let body = encoder.finish().unwrap();
-            let head = "POST / HTTP/1.1\r\nHost: a\r\nContent-Type: application/json\r\nContent-Encoding: gzip";
+            let head = "POST / HTTP/1.1\r\nHost: a\r\nContent-Type: application/json\r\n\
+                        Content-Encoding: gzip";
             let mut client = gateway.client().await;
             client
                 .write(format!("{head}\r\nContent-Length: {}\r\n\r\n", body.len()))

@@ -95,7 +95,10 @@ async fn a_body_passes_only_if_the_target_reads_it_in_the_checked_format() {
     const FORM: &str = "application/x-www-form-urlencoded";
     let schema = json!({"type": "object", "properties": {"role": {"enum": ["user"]}}});
     let content = json!({"application/json": {"schema": schema}, FORM: {"schema": schema}});
-    let open_api = json!({"openapi": "3.1.0", "paths": {"/": {"post": {"requestBody": {"content": content}}}}});
+    let open_api = json!({
+        "openapi": "3.1.0",
+        "paths": {"/": {"post": {"requestBody": {"content": content}}}},
+    });
     let smuggler = r#"{"note":"&role=admin&"}"#;
     for (document, kind, body, wanted) in [
         (&schema, "application/json", smuggler, "200"),

@@ -29,7 +29,8 @@ fn with_policy(origin: &Origin, policy: Value) -> TestGateway {
 async fn post(client: &mut Client, content_type: &str, body: &[u8]) -> ReceivedResponse {
     let length = body.len();
     let head = format!(
-        "POST / HTTP/1.1\r\nHost: a\r\nContent-Type: {content_type}\r\nContent-Length: {length}\r\n\r\n"
+        "POST / HTTP/1.1\r\nHost: a\r\nContent-Type: {content_type}\r\n\
+         Content-Length: {length}\r\n\r\n"
     );
     client.write([head.as_bytes(), body].concat()).await;
     client.response().await
@@ -309,7 +310,8 @@ async fn bodies_of_other_types_hide_nothing() {
         );
     }
     let mut client = gateway.client().await;
-    let head = "POST / HTTP/1.1\r\nHost: a\r\nContent-Type: text/plain\r\nTransfer-Encoding: chunked\r\n\r\n";
+    let head = "POST / HTTP/1.1\r\nHost: a\r\nContent-Type: text/plain\r\n\
+                Transfer-Encoding: chunked\r\n\r\n";
     client
         .write(format!("{head}1\r\na\r\n9\r\n=<script>\r\n0\r\n\r\n"))
         .await;

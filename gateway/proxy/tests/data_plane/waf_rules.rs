@@ -504,7 +504,8 @@ async fn explanations_name_the_rules_of_a_set() {
         .await
         .policies
         .swap_remove(0);
-    let expected = "rules have found something: 100 in REQUEST_HEADERS:user-agent, 101 in REQUEST_HEADERS:x-client";
+    let expected = "rules have found something: 100 in REQUEST_HEADERS:user-agent, 101 in \
+                    REQUEST_HEADERS:x-client";
     assert_eq!(explained.why.as_deref(), Some(expected));
 }
 

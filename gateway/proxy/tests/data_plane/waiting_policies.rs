@@ -45,7 +45,12 @@ async fn another_service_decides_about_each_request() {
     });
     let gateway = with_policy(&origin, auth.address, policy);
     let mut client = gateway.client().await;
-    client.write("POST /a?b HTTP/1.1\r\nHost: a\r\nCookie: user=ann\r\nX-User: eve\r\nContent-Length: 4\r\n\r\nbody").await;
+    client
+        .write(
+            "POST /a?b HTTP/1.1\r\nHost: a\r\nCookie: user=ann\r\nX-User: eve\r\n\
+             Content-Length: 4\r\n\r\nbody",
+        )
+        .await;
     let answer = client.response().await;
     assert_eq!(
         (&*answer.body, header(&answer.head, "set-cookie")),
@@ -74,7 +79,8 @@ async fn another_service_decides_about_each_request() {
     );
 
     // The service is asked about an upgrade like about any other request.
-    let upgrade = "Connection: upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n";
+    let upgrade = "Connection: upgrade\r\nUpgrade: websocket\r\n\
+                   Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n";
     client
         .write(format!(
             "GET / HTTP/1.1\r\nHost: a\r\nCookie: user=eve\r\n{upgrade}\r\n"
@@ -290,7 +296,10 @@ async fn a_body_is_checked_before_the_target_gets_it() {
     let gateway = start(settings(), &objects);
     let mut client = gateway.client().await;
     client
-        .write("POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nhe\r\n3\r\nllo\r\n0\r\n\r\n")
+        .write(
+            "POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nhe\r\n3\r\n\
+             llo\r\n0\r\n\r\n",
+        )
         .await;
     assert_eq!(client.response().await.body, "hello");
     assert_eq!(

@@ -46,7 +46,10 @@ async fn start_test() -> Test {
             (
                 Kind::Route,
                 "fixed",
-                json!({"match": [{"path": {"exact": "/fixed"}}], "respond": {"status": 200, "body": "no socket"}}),
+                json!({
+                    "match": [{"path": {"exact": "/fixed"}}],
+                    "respond": {"status": 200, "body": "no socket"},
+                }),
             ),
         ],
     );
@@ -113,7 +116,8 @@ fn proof(key: &str) -> String {
 
 fn switching(proof: &str) -> String {
     format!(
-        "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Accept: {proof}\r\n\
+        "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
+         Sec-WebSocket-Accept: {proof}\r\n\
          Sec-WebSocket-Protocol: chat\r\n\r\n"
     )
 }
@@ -260,7 +264,13 @@ async fn a_token_in_a_subprotocol_is_hidden_and_the_client_gets_a_subprotocol_th
         {"subprotocol": {"base64url": "k8s."}},
         {"subprotocol": {"after": "access_token"}},
     ]);
-    let policy = json!({"type": "jwt", "issuer": "i", "audience": ["a"], "keys": {"secret": "s"}, "in": sources});
+    let policy = json!({
+        "type": "jwt",
+        "issuer": "i",
+        "audience": ["a"],
+        "keys": {"secret": "s"},
+        "in": sources,
+    });
     let objects = [
         (Kind::Secret, "s", json!({"value": secret})),
         (Kind::Policy, "p", policy),
@@ -316,7 +326,8 @@ async fn a_token_in_a_subprotocol_is_hidden_and_the_client_gets_a_subprotocol_th
         let mut client = test.gateway.client().await;
         let request = format!(
             "GET / HTTP/1.1\r\nHost: a\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\
-             Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\nSec-WebSocket-Protocol: {offered}\r\n\r\n"
+             Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\nSec-WebSocket-Protocol: {offered}\r\n\
+             \r\n"
         );
         client.write(request).await;
         let _target = accept().await;

@@ -37,8 +37,10 @@ const PROOF: &str = "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=";
 /// A WebSocket request of an HTTP/1.1 client.
 fn websocket_request(path: &str) -> String {
     format!(
-        "GET {path} HTTP/1.1\r\nHost: a.example\r\nConnection: Upgrade\r\nUpgrade: WebSocket\r\nSec-WebSocket-Key: {KEY}\r\n\
-         Sec-WebSocket-Version: 13\r\nSec-WebSocket-Protocol: chat\r\nOrigin: https://a.example\r\n\r\n"
+        "GET {path} HTTP/1.1\r\nHost: a.example\r\nConnection: Upgrade\r\nUpgrade: WebSocket\r\n\
+         Sec-WebSocket-Key: {KEY}\r\n\
+         Sec-WebSocket-Version: 13\r\nSec-WebSocket-Protocol: chat\r\n\
+         Origin: https://a.example\r\n\r\n"
     )
 }
 
@@ -142,7 +144,11 @@ impl Target {
 }
 
 fn upstream(address: SocketAddr) -> Value {
-    json!({"targets": [{"address": address.to_string()}], "protocol": "http2", "retry": {"attempts": 0}})
+    json!({
+        "targets": [{"address": address.to_string()}],
+        "protocol": "http2",
+        "retry": {"attempts": 0},
+    })
 }
 
 async fn problem(gateway: &TestGateway, request: impl AsRef<[u8]>) -> (u16, String) {

@@ -1,13 +1,14 @@
 //! A config that passes the check can be installed, and can serve requests.
 //!
 //! These tests take all fields from the JSON schema of the config, and set each to its extremes.
-//! The check may refuse a value. Otherwise a gateway installs the config and gets requests. No thread
-//! may panic. The tests are a program of their own, because a panic hook applies to a whole process.
+//! The check may refuse a value. Otherwise a gateway installs the config and gets requests. No
+//! thread may panic. The tests are a program of their own, because a panic hook applies to a whole
+//! process.
 //!
 //! A value just outside a limit of the schema must be refused.
 //!
-//! A field is only tested in an object that is valid otherwise. If a new field or policy needs other
-//! fields for that, add an object to `examples.yaml`.
+//! A field is only tested in an object that is valid otherwise. If a new field or policy needs
+//! other fields for that, add an object to `examples.yaml`.
 
 #![allow(clippy::unwrap_used, reason = "a test that can not go on has failed")]
 

@@ -1,5 +1,5 @@
-//! Puts all pairs of policy types on a route, and checks the rules that hold for every route. The types come
-//! from the catalog, so a new type takes part by itself.
+//! Puts all pairs of policy types on a route, and checks the rules that hold for every route. The
+//! types come from the catalog, so a new type takes part by itself.
 
 mod processor;
 mod rules;

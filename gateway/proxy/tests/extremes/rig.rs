@@ -325,7 +325,8 @@ fn requests(key: &str) -> String {
         STANDARD.encode(format!("{NAME}:{key}"))
     );
     let common = format!(
-        "HTTP/1.1\r\nHost: {NAME}\r\nX-Api-Key: {key}\r\nOrigin: https://{NAME}\r\nAccept: text/html, */*\r\n\
+        "HTTP/1.1\r\nHost: {NAME}\r\nX-Api-Key: {key}\r\nOrigin: https://{NAME}\r\n\
+         Accept: text/html, */*\r\n\
          Accept-Encoding: gzip\r\n{NAME}: 1"
     );
     let post = |path: &str, last: &str, body: &str| {

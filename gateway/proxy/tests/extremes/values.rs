@@ -6,7 +6,8 @@ use serde_json::{Value, json};
 use crate::fields::{Field, Shape};
 
 /// With the limits that fields usually have, and the largest duration that fits into 64 bits.
-const DURATIONS: &str = "0ms 1ms 100ms 1s 1m 1h 1d 30d 400d 3650d 36500d 400000d 9223372036854775807ms 18446744073709551615ms";
+const DURATIONS: &str = "0ms 1ms 100ms 1s 1m 1h 1d 30d 400d 3650d 36500d 400000d \
+                         9223372036854775807ms 18446744073709551615ms";
 const SIZES: &str =
     "0B 1B 16KiB 1MiB 16MiB 64MiB 1GiB 4GiB 1048576GiB 9223372036854775807B 18446744073709551615B";
 /// Repeated, each of these makes some parser go one level deeper.
@@ -33,7 +34,8 @@ pub(crate) fn extremes(field: &Field, ordinary: &Value) -> Vec<Vec<Value>> {
     }
 }
 
-/// Returns the values just outside the limits of the field, each with a part of the expected message.
+/// Returns the values just outside the limits of the field, each with a part of the expected
+/// message.
 pub(crate) fn outside(field: &Field, ordinary: &Value) -> Vec<(Value, String)> {
     let schema = &field.schema;
     let keywords = match field.shape {

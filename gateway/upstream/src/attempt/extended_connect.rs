@@ -99,7 +99,12 @@ pub(crate) async fn open_websocket(
             response_on_stream(slot, response.map(RawBody::Http2), request)
         }
         Err(error) => {
-            tracing::debug!(upstream = %upstream.name, target = %target.label, %error, "an attempt at a target failed");
+            tracing::debug!(
+                upstream = %upstream.name,
+                target = %target.label,
+                %error,
+                "an attempt at a target failed"
+            );
             Err(FailedAttempt::reset(
                 request,
                 http2::not_processed(&error).is_some(),

@@ -107,6 +107,11 @@ pub(crate) fn record_failure(
     if health::record_failure(&target.state, rule, reason, may_eject) {
         client.counts.ejections.add(1);
         client.stats(upstream).ejections.add(1);
-        tracing::warn!(upstream = %upstream.name, target = %target.label, reason, "ejected a target, because its requests failed");
+        tracing::warn!(
+            upstream = %upstream.name,
+            target = %target.label,
+            reason,
+            "ejected a target, because its requests failed"
+        );
     }
 }

@@ -434,9 +434,10 @@ fn a_sticky_cookie_leads_to_the_same_target_on_every_node() {
 
 #[test]
 fn a_target_with_weight_0_only_keeps_its_sticky_clients() {
-    let upstream = compiled(
-        json!({"sticky": {"cookie": "to"}, "targets": [{"address": "10.0.0.1:80"}, {"address": "10.0.0.2:80", "weight": 0}]}),
-    );
+    let upstream = compiled(json!({
+        "sticky": {"cookie": "to"},
+        "targets": [{"address": "10.0.0.1:80"}, {"address": "10.0.0.2:80", "weight": 0}],
+    }));
     assert_eq!(counts(&upstream, 100), [100, 0]);
     let bound = Affinity {
         hash: None,

@@ -88,7 +88,8 @@ fn hint(error: &CertificateError) -> &'static str {
             ". If it is the right one, add it or its authority to `tls.ca` of the upstream"
         }
         CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
-            ". If it is the right one, set `tls.sni` or `tls.names` of the upstream to a name that it has"
+            ". If it is the right one, set `tls.sni` or `tls.names` of the upstream to a name \
+             that it has"
         }
         _ => "",
     }
@@ -421,7 +422,8 @@ async fn begin_http2(
     let spec = &upstream.transport.http2;
     let settings = PeerSettings::unknown(pool.http2.streams_max.clone(), spec.streams_max as usize);
     let transport = Transport::for_target(io);
-    // The handshake only writes into the transport's buffer, so the preface leaves with the first request.
+    // The handshake only writes into the transport's buffer, so the preface leaves with the first
+    // request.
     let handshake = http2::builder(&client.limits, spec).handshake(transport.clone());
     let (sender, mut h2) = handshake.await.map_err(ConnectError::Http)?;
     let keep_alive = upstream.spec.timeout.keep_alive;

@@ -41,7 +41,8 @@ impl Drained {
             this.drain(endpoint.target(), Some(endpoint.address))
                 .is_some()
         };
-        // Requests use the endpoints of `old` until this version is installed, so the idle ones count too.
+        // Requests use the endpoints of `old` until this version is installed, so the idle ones
+        // count too.
         let departed = old
             .into_iter()
             .flat_map(|old| old.drained.all().chain(old.endpoints.all()));
@@ -78,7 +79,8 @@ impl Drained {
         )
     }
 
-    /// Returns the drain of a target of the config, or else the drain of this address of the target.
+    /// Returns the drain of a target of the config, or else the drain of this address of the
+    /// target.
     pub(crate) fn drain(&self, target: &str, address: Option<SocketAddr>) -> Option<&String> {
         if self.drains.is_empty() {
             return None;

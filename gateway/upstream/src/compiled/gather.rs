@@ -80,7 +80,11 @@ pub(crate) fn gather(
         ..
     } = collector;
     if all.len() == ENDPOINTS_MAX && spec.targets.len() < ENDPOINTS_MAX {
-        tracing::warn!(%upstream, limit = ENDPOINTS_MAX, "the sources of targets have more addresses than an upstream can use");
+        tracing::warn!(
+            %upstream,
+            limit = ENDPOINTS_MAX,
+            "the sources of targets have more addresses than an upstream can use"
+        );
     }
     let hold = Hold::apply(&mut all, old, context);
     let drains = context.drains.get(upstream).cloned().unwrap_or_default();
@@ -126,8 +130,8 @@ impl Collector<'_> {
                 if context.proxied.contains(self.upstream)
                     && context.connector.proxy_for(text, has_tls).is_some() =>
             {
-                // The HTTP proxy resolves the name. The label differs from that of a direct endpoint, so a
-                // route never inherits its connections.
+                // The HTTP proxy resolves the name. The label differs from that of a direct
+                // endpoint, so a route never inherits its connections.
                 let direct = self.endpoint(
                     target,
                     &format!("{text}/http_proxy"),

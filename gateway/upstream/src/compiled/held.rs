@@ -17,7 +17,8 @@ pub(crate) struct Hold {
 }
 
 impl Hold {
-    /// Removes the held endpoints from `all` that `old` has dropped. Returns `None` if no endpoint is held.
+    /// Removes the held endpoints from `all` that `old` has dropped. Returns `None` if no endpoint
+    /// is held.
     pub(super) fn apply(
         all: &mut Vec<Endpoint>,
         old: Option<&CompiledUpstream>,
@@ -44,13 +45,18 @@ impl Hold {
 }
 
 impl CompiledUpstream {
-    /// Drops an endpoint after a failed connection if it is held, because its address may be given away.
+    /// Drops an endpoint after a failed connection if it is held, because its address may be given
+    /// away.
     pub(crate) fn drop_if_held(&self, endpoint: &Endpoint) {
         let Some(hold) = self.hold.as_ref().filter(|_| endpoint.is_held()) else {
             return;
         };
         if hold.dropped.lock().insert(endpoint.address) {
-            tracing::info!(upstream = %self.name, target = %endpoint.label, "dropped a held target, because a connection has failed");
+            tracing::info!(
+                upstream = %self.name,
+                target = %endpoint.label,
+                "dropped a held target, because a connection has failed"
+            );
             hold.sources.mark_outdated([self.name.clone()]);
         }
     }

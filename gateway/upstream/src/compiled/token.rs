@@ -45,7 +45,8 @@ impl Token {
     }
 }
 
-/// Compiles the token of an upstream. It is kept as long as its config and its secret stay the same.
+/// Compiles the token of an upstream. It is kept as long as its config and its secret stay the
+/// same.
 pub(crate) fn compile(
     name: &Name,
     spec: &model::Upstream,

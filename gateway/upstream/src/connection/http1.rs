@@ -431,8 +431,8 @@ impl ResponseBytes {
         Poll::Ready(())
     }
 
-    /// Returns the connection after a `101 Switching Protocols`. Returns `None` if the request was not
-    /// sent completely.
+    /// Returns the connection after a `101 Switching Protocols`. Returns `None` if the request was
+    /// not sent completely.
     pub fn into_tunnel(mut self) -> Option<(WithFirstBytes, Option<Rc<ConnectionPermit>>)> {
         let exchange = self.exchange.take()?;
         // If the body was not sent completely, the target would read tunnel data as the rest of it.

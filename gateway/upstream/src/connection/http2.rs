@@ -39,8 +39,9 @@ pub(crate) fn builder(limits: &Limits, spec: &Http2) -> client::Builder {
     client
 }
 
-/// Returns the head of a request in the form of HTTP/2 (RFC 9113, sections 8.2.2 and 8.3.1): the `Host`
-/// header becomes the authority. A request without a `Host` gets this authority of the target.
+/// Returns the head of a request in the form of HTTP/2 (RFC 9113, sections 8.2.2 and 8.3.1): the
+/// `Host` header becomes the authority. A request without a `Host` gets this authority of the
+/// target.
 pub(crate) fn to_http2(request: &Request<RequestBody>, target: &str, secure: bool) -> Request<()> {
     let mut head = Request::new(());
     head.method_mut().clone_from(request.method());

@@ -29,8 +29,9 @@ const STREAMS_ASSUMED: usize = 128;
 /// The maximum number of connections to one target that a worker opens. Above that, requests wait
 /// for a stream.
 const CONNECTIONS_MAX: usize = 64;
-/// New requests avoid a connection with this many resets in [`RESETS_WINDOW_MS`]. Targets end a connection with
-/// all its streams if they get too many: Netty after 200 in 30 s. The 128 open streams may still follow.
+/// New requests avoid a connection with this many resets in [`RESETS_WINDOW_MS`]. Targets end a
+/// connection with all its streams if they get too many: Netty after 200 in 30 s. The 128 open
+/// streams may still follow.
 const RESETS_MAX: usize = 64;
 const RESETS_WINDOW_MS: u64 = 30_000;
 /// An upload that has made no progress for this long may have filled the window of its connection.
@@ -84,7 +85,8 @@ impl Http2Connection {
         })
     }
 
-    /// Returns a handle for one request. A handle takes no further request while its last one waits.
+    /// Returns a handle for one request. A handle takes no further request while its last one
+    /// waits.
     pub(super) fn sender(&self) -> SendRequest<Chunk> {
         self.sender.borrow().clone()
     }
@@ -288,8 +290,8 @@ impl Http2Connections {
     /// Reserves a stream on a connection with this reservation. If none has room and no more
     /// connections may be opened, uses the one with the fewest requests.
     ///
-    /// If the upstream's limit has a connection to spare (`has_permit`), the request avoids connections
-    /// that other requests have strained.
+    /// If the upstream's limit has a connection to spare (`has_permit`), the request avoids
+    /// connections that other requests have strained.
     pub(crate) fn take(
         &self,
         reservation: Option<&Reservation>,

@@ -180,7 +180,8 @@ pub struct Http2Body {
 }
 
 impl Http2Body {
-    /// Turns the stream into a tunnel. The gateway resets most tunnels in the end, so each counts as a reset.
+    /// Turns the stream into a tunnel. The gateway resets most tunnels in the end, so each counts
+    /// as a reset.
     pub(crate) fn into_tunnel(self, sender: BodySender) -> TunnelStream {
         TunnelStream::new(self.body, Rc::new(sender))
     }

@@ -11,8 +11,8 @@ use std::cell::Cell;
 const SAFETY_DIVISOR: u64 = 3;
 /// A close after less idle time is ignored: no common server has such a short idle timeout.
 const IDLE_MS_MIN: u64 = 1_000;
-/// How long a limit is remembered. The target may have closed the connection for another reason, such
-/// as a restart.
+/// How long a limit is remembered. The target may have closed the connection for another reason,
+/// such as a restart.
 const LIMIT_TTL_MS: u64 = 10 * 60 * 1_000;
 
 /// The idle limit that one worker has learned for a target.

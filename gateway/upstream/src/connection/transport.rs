@@ -32,7 +32,8 @@ use rustls_pki_types::ServerName;
 use super::pool::Reservation;
 
 /// The error if this system has no trusted certificates.
-const NO_TRUSTED_CERTIFICATES: &str = "is missing, and this node's system trusts no certificates: set the PEM of the authority that signs the targets' certificates";
+const NO_TRUSTED_CERTIFICATES: &str = "is missing, and this node's system trusts no certificates: \
+    set the PEM of the authority that signs the targets' certificates";
 
 /// The protocol ids for ALPN (RFC 7301, section 6; RFC 9113, section 3.2).
 const HTTP1: &[u8] = b"http/1.1";
@@ -185,7 +186,11 @@ impl Transport {
                 }]
             })?;
         if !spec.tls.as_ref().is_some_and(|tls| tls.verify) {
-            tracing::warn!(upstream = %name, "`tls.verify` is false: an attacker on the network can read and change the traffic to this upstream");
+            tracing::warn!(
+                upstream = %name,
+                "`tls.verify` is false: an attacker on the network can read and change the \
+                 traffic to this upstream"
+            );
         }
         let id = NEXT.fetch_add(1, Relaxed);
         Ok(Arc::new(Self {

@@ -8,7 +8,8 @@ use gateway_core::{message::reason::Reason, support::timer};
 /// The precision of the time of the last success. Workers share the value, and rarely write it.
 const PRECISION_MS: u64 = 250;
 
-/// The recent outcomes of a target. Times are in milliseconds of [`timer::now_ms`], and 0 means never.
+/// The recent outcomes of a target. Times are in milliseconds of [`timer::now_ms`], and 0 means
+/// never.
 #[derive(Debug, Default)]
 pub(crate) struct Outcomes {
     pub(crate) request_succeeded_ms: AtomicU64,

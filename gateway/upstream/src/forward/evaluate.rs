@@ -1,5 +1,5 @@
-//! Makes one attempt of a request, and evaluates it: its status, its effect on the target's health and
-//! load, and whether the request may be retried.
+//! Makes one attempt of a request, and evaluates it: its status, its effect on the target's health
+//! and load, and whether the request may be retried.
 
 use std::time::{Duration, Instant};
 
@@ -26,8 +26,8 @@ const FIRST_MESSAGE_WAIT: Duration = Duration::from_millis(500);
 /// The same while the client still sends, because it may be waiting for the head.
 const FIRST_MESSAGE_WAIT_IN_UPLOAD: Duration = Duration::from_millis(50);
 
-/// Counts an attempt on drop. If the client leaves first, the attempt counts as 408, like the request. Otherwise
-/// a target that hangs would look perfect.
+/// Counts an attempt on drop. If the client leaves first, the attempt counts as 408, like the
+/// request. Otherwise a target that hangs would look perfect.
 struct CountedAttempt<'f, 'a> {
     forwarding: &'f Forwarding<'a>,
     target: &'f Endpoint,
@@ -129,7 +129,8 @@ impl<'a> Forwarding<'a> {
             }
             Err(mut failed) => {
                 if failed.unprocessed && !failed.unsent && self.repeat == Repeat::IfUnavailable {
-                    // Any request may be sent again if it was not processed (RFC 9113, section 8.7).
+                    // Any request may be sent again if it was not processed (RFC 9113, section
+                    // 8.7).
                     failed.request = self.take_request(&mut failed);
                     failed.unsent = failed.request.is_some();
                 }
@@ -191,8 +192,8 @@ impl<'a> Forwarding<'a> {
         }
     }
 
-    /// Returns a description of the failure if a response counts as one, by its status or by the time
-    /// that its head `took`.
+    /// Returns a description of the failure if a response counts as one, by its status or by the
+    /// time that its head `took`.
     fn failure_reason(&self, status: StatusCode, took: Option<Duration>) -> Option<String> {
         outcome::status_failure(self.upstream, status).or_else(|| {
             let took = took?;

@@ -30,8 +30,8 @@ impl Repeat {
     }
 }
 
-/// Decides when the request may be sent again, and starts saving its body for that. `is_grpc_client`
-/// is true if the client itself has made a gRPC call.
+/// Decides when the request may be sent again, and starts saving its body for that.
+/// `is_grpc_client` is true if the client itself has made a gRPC call.
 pub(super) fn prepare(
     client: &Client,
     upstream: &CompiledUpstream,
@@ -69,8 +69,8 @@ pub(super) fn prepare(
     )
 }
 
-/// Starts saving a body. Returns `None` if it is known to have more than `bytes_max` bytes. The limit
-/// does not apply to a body that the gateway has made, which is in memory already.
+/// Starts saving a body. Returns `None` if it is known to have more than `bytes_max` bytes. The
+/// limit does not apply to a body that the gateway has made, which is in memory already.
 fn save_body(client: &Client, body: &mut RequestBody, bytes_max: usize) -> Option<SavedBody> {
     if matches!(body, RequestBody::Empty) {
         return Some(SavedBody::Empty);

@@ -113,8 +113,8 @@ pub async fn open(
     }
 }
 
-/// Opens a connection to a target of this upstream for data of the gateway itself, over TLS if the upstream
-/// uses it. Tries each target once.
+/// Opens a connection to a target of this upstream for data of the gateway itself, over TLS if the
+/// upstream uses it. Tries each target once.
 pub async fn open_for_gateway(
     client: &Rc<Client>,
     upstream: &CompiledUpstream,

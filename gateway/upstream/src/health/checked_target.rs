@@ -202,24 +202,44 @@ impl CheckedTarget {
         let outgoing = self.with(|active, target| {
             let state = &target.state;
             let before = state.unhealthy.load(Relaxed);
-            let after = self.history.borrow_mut().record_own(active, before, found.is_ok());
+            let after = self
+                .history
+                .borrow_mut()
+                .record_own(active, before, found.is_ok());
             state.outcomes.record_check(found.is_ok());
             let target = &target.label;
             if let Err(failure) = found {
                 if !before && after {
-                    tracing::warn!(%upstream, %target, reason = %failure, "a target gets no more requests, because its health checks fail");
+                    tracing::warn!(
+                        %upstream,
+                        %target,
+                        reason = %failure,
+                        "a target gets no more requests, because its health checks fail"
+                    );
                 }
                 if after {
                     state.problem.store(Some(Arc::new(failure.into_owned())));
                 }
             } else if before && !after {
                 state.in_use_since_ms.store(timer::now_ms(), Relaxed);
-                tracing::info!(%upstream, %target, "a target gets requests again: its health checks succeed");
+                tracing::info!(
+                    %upstream,
+                    %target,
+                    "a target gets requests again: its health checks succeed"
+                );
             }
             state.unhealthy.store(after, Relaxed);
-            let current = NodeResult { by: nodes.me, is_healthy: !after, at_ms: timer::now_ms() };
-            let is_responsible = active.checkers > 0 && nodes.is_responsible(self.digest.get(), active.checkers);
-            let is_new = self.last_own_result.replace(Some(current)).is_none_or(|result| result.is_healthy != current.is_healthy);
+            let current = NodeResult {
+                by: nodes.me,
+                is_healthy: !after,
+                at_ms: timer::now_ms(),
+            };
+            let is_responsible =
+                active.checkers > 0 && nodes.is_responsible(self.digest.get(), active.checkers);
+            let is_new = self
+                .last_own_result
+                .replace(Some(current))
+                .is_none_or(|result| result.is_healthy != current.is_healthy);
             (is_responsible && !nodes.is_alone()).then_some((current.is_healthy, is_new))
         });
         if let Some((is_healthy, is_new)) = outgoing.flatten() {

@@ -40,7 +40,8 @@ pub enum TargetFault {
 /// An address of a target that is ejected or unhealthy, or whose requests fail.
 #[derive(Debug, Clone)]
 pub struct FailingTarget {
-    /// The target as in the config. For a DNS name, a service or a lease, `/` and the address follow.
+    /// The target as in the config. For a DNS name, a service or a lease, `/` and the address
+    /// follow.
     pub label: String,
     /// How the target fails.
     pub fault: TargetFault,

@@ -265,8 +265,8 @@ impl<'u> Row<'u> {
     }
 }
 
-/// Returns why the last request to a target has failed, unless a request or a health check has succeeded
-/// since.
+/// Returns why the last request to a target has failed, unless a request or a health check has
+/// succeeded since.
 fn last_failure(target: &TargetState) -> Option<Arc<String>> {
     let outcomes = &target.outcomes;
     let failed_ms = outcomes.request_failed_ms.load(Relaxed);

@@ -195,7 +195,12 @@ async fn resolve(
             if *failures == 0 {
                 resolving.metrics.failing.inc();
                 let keeps_addresses = matches!(before, Resolution::Resolved(_));
-                tracing::warn!(%name, %error, keeps_addresses, "can't resolve a target's name; known addresses stay in use");
+                tracing::warn!(
+                    %name,
+                    %error,
+                    keeps_addresses,
+                    "can't resolve a target's name; known addresses stay in use"
+                );
             }
             resolving.sources.store(watched, Resolution::Failed);
             let delay = BACKOFF.delay(*failures);

@@ -7,8 +7,8 @@ use model::Name;
 
 use super::{Source, Sources, WatchedSource};
 
-/// The use of a source by one version of an upstream. While it exists, a change of the source marks the
-/// upstream as outdated.
+/// The use of a source by one version of an upstream. While it exists, a change of the source marks
+/// the upstream as outdated.
 #[derive(Debug)]
 pub(crate) struct Subscription {
     pub(crate) entry: Arc<WatchedSource>,

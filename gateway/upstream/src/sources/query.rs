@@ -95,7 +95,12 @@ async fn resolve_service(
                 }));
             }
             Err(error) => {
-                tracing::debug!(service = %name, %host, %error, "can't resolve a host of a service");
+                tracing::debug!(
+                    service = %name,
+                    %host,
+                    %error,
+                    "can't resolve a host of a service"
+                );
                 if let Resolution::Resolved(known) = before {
                     let is_same =
                         |address: &&ResolvedAddress| address.record.as_ref() == Some(&record);

@@ -68,8 +68,8 @@ impl Listing {
     }
 
     /// Returns the listing that follows this one after an empty answer. The node's downtime counts
-    /// towards the hold, because the instances may have left at its start. An outage of the registry
-    /// does not count, because the node has used the instances meanwhile.
+    /// towards the hold, because the instances may have left at its start. An outage of the
+    /// registry does not count, because the node has used the instances meanwhile.
     fn vanish(&self) -> Self {
         let ready = self
             .instances
@@ -109,8 +109,8 @@ impl Sources {
         services.collect()
     }
 
-    /// Notified when an upstream begins to use a service. Services that are no longer used vanish from
-    /// [`Self::services`] without a notification.
+    /// Notified when an upstream begins to use a service. Services that are no longer used vanish
+    /// from [`Self::services`] without a notification.
     pub fn new_services(&self) -> watch::Receiver<()> {
         self.service_added.subscribe()
     }

@@ -39,7 +39,8 @@ impl Compiler<'_> {
         }
         if !has_member && names.iter().any(|known| known.as_str() == "request.params") {
             return format!(
-                "unknown name `{name}`; for a variable of the path, write request.params.{name}; {}",
+                "unknown name `{name}`; for a variable of the path, write request.params.{name}; \
+                 {}",
                 self.known_names()
             );
         }

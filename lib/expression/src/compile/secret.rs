@@ -1,7 +1,7 @@
 //! Compiles `secret('NAME')`.
 //!
-//! A secret must be a direct argument of a function whose result does not reveal it. So no variable,
-//! result or failure can contain a secret, and a run does not need to track values.
+//! A secret must be a direct argument of a function whose result does not reveal it. So no
+//! variable, result or failure can contain a secret, and a run does not need to track values.
 
 use base::secret_calls::{accepts_secret, find_names};
 use bytes::Bytes;
@@ -60,7 +60,8 @@ impl<'c> Compiler<'c> {
             ] => value.as_text(),
             _ => None,
         };
-        // Only these secrets are references in the config, which the rules for trials and freezes read.
+        // Only these secrets are references in the config, which the rules for trials and freezes
+        // read.
         let referenced = find_names(self.text);
         let name = name.filter(|name| referenced.contains(&&**name));
         let Some(name) = name else {

@@ -154,8 +154,8 @@ impl<'d> View<'d> {
         }
     }
 
-    /// Returns the last member of an object with this name, the number of members, and the number of
-    /// bytes of names that were compared.
+    /// Returns the last member of an object with this name, the number of members, and the number
+    /// of bytes of names that were compared.
     pub(crate) fn member(self, name: RawText<'_>) -> (Option<Self>, usize, usize) {
         let mut children = self.children();
         let mut found = None;

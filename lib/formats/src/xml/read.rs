@@ -47,8 +47,8 @@ impl Xml {
     ///
     /// # Errors
     ///
-    /// If the document is malformed, has a DTD, more than 128 levels, or other parts that would take
-    /// much more time or memory than its size suggests.
+    /// If the document is malformed, has a DTD, more than 128 levels, or other parts that would
+    /// take much more time or memory than its size suggests.
     pub fn read(&self, xml: &[u8]) -> Result<Vec<u8>, InvalidXml> {
         self.read_named(xml).map(|(_, json)| json)
     }

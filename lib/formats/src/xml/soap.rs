@@ -51,8 +51,8 @@ impl SoapVersion {
             .find(|version| Some(version.namespace()) == namespace)
     }
 
-    /// Returns the `Content-Type` of a request. Version 1.2 has the action in it; version 1.1 needs a
-    /// header `SOAPAction`, whose value is in quotes.
+    /// Returns the `Content-Type` of a request. Version 1.2 has the action in it; version 1.1 needs
+    /// a header `SOAPAction`, whose value is in quotes.
     pub fn content_type(self, action: &str) -> String {
         match self {
             Self::V1_1 => "text/xml; charset=utf-8".to_owned(),

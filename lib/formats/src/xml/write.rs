@@ -17,7 +17,8 @@ impl Xml {
     ///
     /// # Errors
     ///
-    /// If the document would have more than `bytes_max` bytes, or an element more than 256 attributes.
+    /// If the document would have more than `bytes_max` bytes, or an element more than 256
+    /// attributes.
     pub fn write(&self, value: &Value, bytes_max: usize) -> Result<Vec<u8>, TooLarge> {
         self.write_named(&self.root, value, bytes_max)
     }

@@ -15,8 +15,8 @@ fn quoted(text: &str) -> String {
     String::from_utf8(json).unwrap()
 }
 
-/// Returns documents that XML can express: objects have members, lists have at least two elements, and
-/// there are only texts and null.
+/// Returns documents that XML can express: objects have members, lists have at least two elements,
+/// and there are only texts and null.
 fn json() -> impl Strategy<Value = String> {
     let names = [
         "a",

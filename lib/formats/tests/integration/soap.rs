@@ -25,8 +25,8 @@ fn a_request_gets_an_envelope() {
     for (version, namespace) in [(SoapVersion::V1_1, V1_1), (SoapVersion::V1_2, V1_2)] {
         let envelope = xml().write_envelope(version, &body, 1_000).unwrap();
         let expected = format!(
-            "<?xml version=\"1.0\" encoding=\"UTF-8\"?><soap:Envelope xmlns:n=\"urn:numbers\" xmlns:soap=\"{namespace}\">\
-             <soap:Body><n:ToWords><n:number>7</n:number></n:ToWords></soap:Body></soap:Envelope>"
+            "<?xml version=\"1.0\" encoding=\"UTF-8\"?><soap:Envelope xmlns:n=\"urn:numbers\" \
+             xmlns:soap=\"{namespace}\"><soap:Body><n:ToWords><n:number>7</n:number></n:ToWords></soap:Body></soap:Envelope>"
         );
         assert_eq!(String::from_utf8(envelope.clone()).unwrap(), expected);
         let read = xml().read_envelope(&envelope).unwrap();
@@ -64,9 +64,8 @@ fn another_prefix_is_used_if_the_config_has_soap() {
 fn faults_say_who_is_to_blame() {
     let v1_1 = |code: &str| {
         fault(&format!(
-            "<e:Envelope xmlns:e='{V1_1}' xmlns:x='urn:x'><e:Header/><e:Body><e:Fault><faultcode>{code}</faultcode>\
-             <faultstring>No such number</faultstring><detail><n:id xmlns:n='urn:numbers'>7</n:id></detail>\
-             </e:Fault></e:Body></e:Envelope>"
+            "<e:Envelope xmlns:e='{V1_1}' \
+             xmlns:x='urn:x'><e:Header/><e:Body><e:Fault><faultcode>{code}</faultcode><faultstring>No such number</faultstring><detail><n:id xmlns:n='urn:numbers'>7</n:id></detail></e:Fault></e:Body></e:Envelope>"
         ))
     };
     assert_eq!(
@@ -89,9 +88,8 @@ fn faults_say_who_is_to_blame() {
     }
     let v1_2 = |code: &str| {
         fault(&format!(
-            "<e:Envelope xmlns:e='{V1_2}'><e:Body><e:Fault><e:Code><e:Value>{code}</e:Value><e:Subcode><e:Value>\
-             e:Sender</e:Value></e:Subcode></e:Code><e:Reason><e:Text xml:lang='en'>Wrong</e:Text></e:Reason>\
-             </e:Fault></e:Body></e:Envelope>"
+            "<e:Envelope \
+             xmlns:e='{V1_2}'><e:Body><e:Fault><e:Code><e:Value>{code}</e:Value><e:Subcode><e:Value>e:Sender</e:Value></e:Subcode></e:Code><e:Reason><e:Text xml:lang='en'>Wrong</e:Text></e:Reason></e:Fault></e:Body></e:Envelope>"
         ))
     };
     let sender = v1_2("e:Sender");

@@ -1,8 +1,8 @@
 //! Converts documents by the rules of `Xml`.
 //!
-//! The cases are our own. We have also run the 2,585 cases of the W3C (`xmlconf`): all documents with a
-//! DTD are refused. Of the others, only malformed XML declarations, some misuses of namespaces, and
-//! characters that XML 1.1 forbids are accepted.
+//! The cases are our own. We have also run the 2,585 cases of the W3C (`xmlconf`): all documents
+//! with a DTD are refused. Of the others, only malformed XML declarations, some misuses of
+//! namespaces, and characters that XML 1.1 forbids are accepted.
 
 use expression::Value;
 use formats::{TooLarge, Xml};
@@ -119,7 +119,8 @@ fn nil_is_null_and_other_attributes_of_xsi_are_left_out() {
 
 #[test]
 fn prefixes_are_those_of_the_config() {
-    let document = "<o:a xmlns:o='urn:o' xmlns='urn:d' o:id='1' xml:lang='de'><o:b/><c/><x:d xmlns:x='urn:x'/></o:a>";
+    let document = "<o:a xmlns:o='urn:o' xmlns='urn:d' o:id='1' xml:lang='de'><o:b/><c/><x:d \
+                    xmlns:x='urn:x'/></o:a>";
     assert_eq!(
         read(&plain(), document),
         r#"{"@id":"1","@xml:lang":"de","b":"","c":"","d":""}"#

@@ -1,13 +1,13 @@
-//! An encrypted file is the list of the writes to it. Stored bytes are never written again, so a torn
-//! write can't destroy an earlier one.
+//! An encrypted file is the list of the writes to it. Stored bytes are never written again, so a
+//! torn write can't destroy an earlier one.
 //!
 //! Each write becomes one extent for each block that it touches:
 //! `[MAGIC][offset u64][length u16][size of the message u16][message]`, in big-endian. The message
 //! has the written bytes without the zeros at their end, so preallocated space takes almost none.
 //!
-//! The file ends before the first extent that can't be decrypted. So damage looks like a file that has
-//! lost its last writes, which the layers above detect. The tag of an extent also covers the tag before
-//! it. So a leftover behind a torn write never becomes valid again.
+//! The file ends before the first extent that can't be decrypted. So damage looks like a file that
+//! has lost its last writes, which the layers above detect. The tag of an extent also covers the
+//! tag before it. So a leftover behind a torn write never becomes valid again.
 
 use std::{
     collections::BTreeMap,
@@ -87,7 +87,8 @@ impl Tail {
         self.tag = message.last_chunk().copied().unwrap_or_default();
     }
 
-    /// Returns the bytes to append for a write at offset `at`, and their extents. Moves behind them.
+    /// Returns the bytes to append for a write at offset `at`, and their extents. Moves behind
+    /// them.
     pub(super) fn encode(
         &mut self,
         cipher: &Cipher,

@@ -1,7 +1,7 @@
 //! The one comparison: have other responses replaced the successes of a baseline?
 //!
-//! No single client decides it. Harm must remain if any one client is left out. And a client may be ignored
-//! altogether, if its requests would hide the harm to the others.
+//! No single client decides it. Harm must remain if any one client is left out. And a client may be
+//! ignored altogether, if its requests would hide the harm to the others.
 
 use std::{
     collections::BTreeMap,
@@ -82,8 +82,8 @@ impl Harm {
             .collect()
     }
 
-    /// True if a revision had the same failure, and at least half of the rise, while its targets were
-    /// unchanged. False if it has had too few such requests to tell.
+    /// True if a revision had the same failure, and at least half of the rise, while its targets
+    /// were unchanged. False if it has had too few such requests to tell.
     #[must_use]
     pub fn began_with(&self, revision: u64, sides: [&Responses; 2]) -> bool {
         let [baseline, all] = sides.map(|side| self.select(side));
@@ -192,8 +192,8 @@ fn origin(key: &Key, clients: &[Client]) -> Origin {
     )
 }
 
-/// Returns the harm in `candidate`, the worst first. Each of the `periods` must be worse than the baseline by
-/// `z_score_min` standard deviations. Without periods, the totals must be.
+/// Returns the harm in `candidate`, the worst first. Each of the `periods` must be worse than the
+/// baseline by `z_score_min` standard deviations. Without periods, the totals must be.
 pub(super) fn compare(
     (baseline, relation): (&Responses, Baseline),
     candidate: &Responses,

@@ -37,7 +37,8 @@ pub enum Watcher {
     Canary,
 }
 
-/// The recent and the usual responses of each route. A quiet route keeps its last minutes with requests.
+/// The recent and the usual responses of each route. A quiet route keeps its last minutes with
+/// requests.
 #[derive(Debug, Default)]
 pub struct History {
     routes: HashMap<Arc<str>, RouteHistory>,
@@ -91,7 +92,8 @@ impl History {
         }
     }
 
-    /// Adds the requests that have ended at about `now_s`. Call this also without any, so that slices end.
+    /// Adds the requests that have ended at about `now_s`. Call this also without any, so that
+    /// slices end.
     pub fn add(&mut self, now_s: u64, batch: Option<&Batch>) {
         if now_s / SLICE_S != self.open_s / SLICE_S {
             self.flush();
@@ -145,7 +147,8 @@ impl History {
         }
     }
 
-    /// Returns the routes with requests since `from_s`. [`NONE`] stands for requests without a route.
+    /// Returns the routes with requests since `from_s`. [`NONE`] stands for requests without a
+    /// route.
     pub fn routes(&self, from_s: u64) -> impl Iterator<Item = &str> {
         self.routes
             .iter()
@@ -153,8 +156,8 @@ impl History {
             .map(|(name, _)| &**name)
     }
 
-    /// Returns the routes that may just have become worse, by the traffic of this node alone. Those with most
-    /// errors come first, and then the busiest.
+    /// Returns the routes that may just have become worse, by the traffic of this node alone. Those
+    /// with most errors come first, and then the busiest.
     pub fn suspects(&self, now_s: u64) -> impl Iterator<Item = &str> {
         let mut found = Vec::new();
         for (name, route) in self
@@ -227,8 +230,8 @@ impl History {
         }
     }
 
-    /// Ends the trials of these routes. If their change is undone, its responses are forgotten: they would
-    /// excuse the next attempt.
+    /// Ends the trials of these routes. If their change is undone, its responses are forgotten:
+    /// they would excuse the next attempt.
     pub fn end_trials<'r>(
         &mut self,
         watcher: Watcher,
@@ -247,7 +250,8 @@ impl History {
         }
     }
 
-    /// Returns the sum of the trials of these routes, with only the consumers that a comparison may name.
+    /// Returns the sum of the trials of these routes, with only the consumers that a comparison may
+    /// name.
     pub fn trial<'r>(&self, watcher: Watcher, routes: impl Iterator<Item = &'r str>) -> Trial {
         let mut sum = Trial::default();
         routes
@@ -345,8 +349,8 @@ impl UsualLatency {
         self.slow_from.is_some_and(|slow_from| bucket >= slow_from)
     }
 
-    /// The limit rises by one bucket (9 %) at a time, so a creeping latency overtakes it. It ignores the time
-    /// of an incident, which has lasted until `incident_s`.
+    /// The limit rises by one bucket (9 %) at a time, so a creeping latency overtakes it. It
+    /// ignores the time of an incident, which has lasted until `incident_s`.
     fn learn(&mut self, at_s: u64, incident_s: u64) {
         if self.durations[0].count() < TIMED_MIN
             || self.slow_from.is_some() && at_s < self.learning_s + LEARNING_S

@@ -65,8 +65,8 @@ impl Outcomes {
         self.0[Self::FAST] + self.bad(Symptom::Slow)
     }
 
-    /// The number of responses that this symptom could replace. Some routes serve only redirects, so these
-    /// are better than a failure.
+    /// The number of responses that this symptom could replace. Some routes serve only redirects,
+    /// so these are better than a failure.
     #[must_use]
     pub fn good(self, symptom: Symptom) -> u64 {
         match symptom {

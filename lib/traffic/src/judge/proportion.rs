@@ -18,7 +18,8 @@ fn g_test_term(seen: f64, expected: f64) -> f64 {
     }
 }
 
-/// Returns by how many standard deviations `count` differs from the `expected` share of `all` events.
+/// Returns by how many standard deviations `count` differs from the `expected` share of `all`
+/// events.
 pub(super) fn z_score_of_count(count: u64, all: u64, expected: f64) -> f64 {
     let count = count as f64;
     let all = all as f64;
@@ -37,8 +38,8 @@ impl Proportion {
         }
     }
 
-    /// True if the share is above the `usual` share by the symptom's margin, and by `z_score_min` standard
-    /// deviations.
+    /// True if the share is above the `usual` share by the symptom's margin, and by `z_score_min`
+    /// standard deviations.
     pub(super) fn has_risen(self, symptom: Symptom, usual: Self, z_score_min: f64) -> bool {
         self.share() >= usual.share() + symptom.margin(usual.share())
             && self.z_score_above(usual) >= z_score_min

@@ -1,4 +1,5 @@
-//! Decides whether the traffic of a route has become worse, since when, and whether it has recovered.
+//! Decides whether the traffic of a route has become worse, since when, and whether it has
+//! recovered.
 
 use std::ops::Range;
 
@@ -8,8 +9,8 @@ use super::{
     proportion::Proportion,
 };
 
-/// How many slices form a period, and how many periods must be worse. Busy routes are judged after 15 s, and
-/// quiet routes after 9 or 27 slices with requests.
+/// How many slices form a period, and how many periods must be worse. Busy routes are judged after
+/// 15 s, and quiet routes after 9 or 27 slices with requests.
 const WINDOWS: [(usize, usize); 3] = [(1, 5), (3, 3), (9, 3)];
 /// The significance threshold for each period, in standard deviations.
 const Z_SCORE_MIN: f64 = 3.5;
@@ -82,8 +83,8 @@ impl Regression {
         self.worst.share()
     }
 
-    /// Updates the harm with the slices that have ended at `now_s`, and detects the recovery. Only successes
-    /// end a regression: neither time nor a pause of the clients does.
+    /// Updates the harm with the slices that have ended at `now_s`, and detects the recovery. Only
+    /// successes end a regression: neither time nor a pause of the clients does.
     pub fn update(&mut self, series: &Responses, now_s: u64) {
         /// Fewer requests give no useful share.
         const REQUESTS_MIN: u64 = 10;
@@ -139,7 +140,8 @@ impl Regression {
 }
 
 /// True if bursts don't explain the bad slices. A burst can spoil two slices. So
-/// five slices must be bad without a good slice after the first, or else most slices and at least seven.
+/// five slices must be bad without a good slice after the first, or else most slices and at least
+/// seven.
 fn is_lasting(slices: &[bool]) -> bool {
     let from_first = slices.iter().copied().skip_while(|is_bad| !is_bad);
     let (bad, all) = from_first.fold((0, 0), |(bad, all), is_bad| {
@@ -162,8 +164,8 @@ fn find_start(slices: &[(u64, Outcomes)], symptom: Symptom, limit: f64) -> u64 {
     best.1
 }
 
-/// True if one node's share of a route's traffic may be part of a regression. Only then are the responses of
-/// the other nodes needed.
+/// True if one node's share of a route's traffic may be part of a regression. Only then are the
+/// responses of the other nodes needed.
 pub(super) fn is_suspect(series: &Responses) -> bool {
     const Z_SCORE_OF_SUSPECTS: f64 = 1.5;
     [5, 27].into_iter().any(|slices| {

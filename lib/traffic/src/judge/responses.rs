@@ -1,7 +1,7 @@
 //! A table of responses by their time, their client and their outcome.
 //!
-//! Attackers can invent any number of addresses. So a table names only the clients with the most responses
-//! of each outcome, and adds up the other clients.
+//! Attackers can invent any number of addresses. So a table names only the clients with the most
+//! responses of each outcome, and adds up the other clients.
 
 use std::{
     cmp::Reverse, collections::BTreeMap, fmt, hash::Hash, net::IpAddr, ops::Range, sync::Arc,
@@ -15,7 +15,8 @@ use crate::Variant;
 
 /// The length of a slice in seconds. Slices begin at multiples of it.
 pub const SLICE_S: u64 = 3;
-/// The number of slices with requests that keep their time: the longest window, and the unfinished slice.
+/// The number of slices with requests that keep their time: the longest window, and the unfinished
+/// slice.
 const RECENT_SLICES: usize = 28;
 /// A longer time without requests is a pause, and counts only as this many seconds in a rate.
 const GAP_MAX_S: u64 = 60;
@@ -98,7 +99,8 @@ pub struct Responses {
     pub seconds: u64,
 }
 
-/// Returns the seconds from the start of the first of these slices to the end of the last, without pauses.
+/// Returns the seconds from the start of the first of these slices to the end of the last, without
+/// pauses.
 fn span_s(times_s: &[u64]) -> u64 {
     let gaps_s: u64 = times_s
         .windows(2)
@@ -206,7 +208,8 @@ impl Responses {
         times_s
     }
 
-    /// Returns the time from which there are this many slices with requests, or all if there are fewer.
+    /// Returns the time from which there are this many slices with requests, or all if there are
+    /// fewer.
     pub(super) fn start_of_last(&self, slices: usize) -> u64 {
         let times_s = self.times_s();
         times_s
@@ -221,7 +224,8 @@ impl Responses {
         self.during(&(self.start_of_last(slices)..u64::MAX))
     }
 
-    /// Divides the last slices with requests into `count` periods of `length` slices, if there are enough.
+    /// Divides the last slices with requests into `count` periods of `length` slices, if there are
+    /// enough.
     pub(super) fn last_periods(&self, (length, count): (usize, usize)) -> Option<Vec<Range<u64>>> {
         let times_s = self.times_s();
         let window = &times_s[times_s.len().checked_sub(length * count)?..];
@@ -321,7 +325,8 @@ impl Responses {
         parts.iter().flat_map(notable).flatten().collect()
     }
 
-    /// Returns the consumers that policies refuse most often. Busy consumers may have more 4xx from targets.
+    /// Returns the consumers that policies refuse most often. Busy consumers may have more 4xx from
+    /// targets.
     pub(super) fn most_refused(&self) -> Vec<Arc<str>> {
         let is_refusal = |key: &Key| {
             key.symptom == Some(Symptom::ClientErrors)
@@ -332,8 +337,8 @@ impl Responses {
         })
     }
 
-    /// Appends the responses of the slice that begins at `at_s`. If the clock was set back, later slices are
-    /// removed.
+    /// Appends the responses of the slice that begins at `at_s`. If the clock was set back, later
+    /// slices are removed.
     pub(super) fn push(&mut self, at_s: u64, slice: &Self) {
         self.rows
             .truncate(self.rows.partition_point(|(key, _)| key.at_s <= at_s));
@@ -355,7 +360,8 @@ impl Responses {
         (self.times_s().len() >= RECENT_SLICES + 4).then(|| self.start_of_last(RECENT_SLICES))
     }
 
-    /// Adds the slices before `end_s` to the older responses, except the slices that begin at `kept_s`.
+    /// Adds the slices before `end_s` to the older responses, except the slices that begin at
+    /// `kept_s`.
     pub(super) fn age(&mut self, end_s: u64, kept_s: &[u64]) {
         let aged = self.rows.extract_if(.., |(key, _)| {
             key.at_s < end_s && !kept_s.contains(&key.at_s)

@@ -1,4 +1,5 @@
-//! Reads the stored statistics as responses. They know the consumers of a route, but not its addresses.
+//! Reads the stored statistics as responses. They know the consumers of a route, but not its
+//! addresses.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -10,8 +11,8 @@ use super::{
 };
 use crate::{Counts, NONE, OTHERS, Tally, names::OTHERS_ID};
 
-/// Returns the responses of each route in the statistics of `seconds`. Successes are slow compared with those
-/// in `usual`.
+/// Returns the responses of each route in the statistics of `seconds`. Successes are slow compared
+/// with those in `usual`.
 pub(super) fn responses<'c>(
     counts: &'c Counts,
     seconds: u64,
@@ -108,8 +109,9 @@ pub(super) fn responses<'c>(
     found
 }
 
-/// Compares the statistics before and after a change, each with its length in seconds. Returns the worst harm
-/// of each route that has any. A route without later requests may have lost them to "no route".
+/// Compares the statistics before and after a change, each with its length in seconds. Returns the
+/// worst harm of each route that has any. A route without later requests may have lost them to "no
+/// route".
 #[must_use]
 pub fn compare_stored(before: (&Counts, u64), after: (&Counts, u64)) -> BTreeMap<String, Harm> {
     let [old, new] =

@@ -10,12 +10,14 @@ use super::{
 };
 use crate::Variant;
 
-/// How many slices form a period, and how many periods must be worse. With three, a burst decides nothing.
+/// How many slices form a period, and how many periods must be worse. With three, a burst decides
+/// nothing.
 const WINDOWS: [(usize, usize); 3] = [(1, 3), (3, 3), (9, 3)];
 /// The significance threshold for each period, in standard deviations. It is lower than for a
 /// [`Regression`](super::Regression), because a rollout is judged for minutes, not for weeks.
 const Z_SCORE_MIN: f64 = 3.0;
-/// The threshold for evidence against acting. It is low, because waiting does less harm than a wrong revert.
+/// The threshold for evidence against acting. It is low, because waiting does less harm than a
+/// wrong revert.
 const Z_SCORE_OF_DOUBTS: f64 = 2.0;
 /// The numbers of slices before a change in which an outage may have begun.
 const OUTAGE_SLICES: [usize; 5] = [1, 2, 4, 9, 20];
@@ -139,15 +141,17 @@ impl Trial {
             .collect()
     }
 
-    /// Returns the harm since a change, the worst first. `control` is the trial of the nodes that don't serve
-    /// the change. Judges the newest slices that have ended at `now_s`, or the totals if that is `None`.
+    /// Returns the harm since a change, the worst first. `control` is the trial of the nodes that
+    /// don't serve the change. Judges the newest slices that have ended at `now_s`, or the totals
+    /// if that is `None`.
     #[must_use]
     pub fn judge_change(&self, control: Option<&Self>, now_s: Option<u64>) -> Vec<Harm> {
         self.judge_against(&self.before, Baseline::Earlier, &self.after, control, now_s)
     }
 
-    /// Like [`Self::judge_change`], for a canary. It is compared with the stable side in the same slices. In
-    /// the last step that side has no requests, so its responses in the step before count.
+    /// Like [`Self::judge_change`], for a canary. It is compared with the stable side in the same
+    /// slices. In the last step that side has no requests, so its responses in the step before
+    /// count.
     #[must_use]
     pub fn judge_canary(&self, is_last_step: bool, now_s: Option<u64>) -> Vec<Harm> {
         let stable = self.after.of_side(Variant::Stable);
@@ -194,7 +198,8 @@ impl Trial {
                 continue;
             }
             let candidate = after.during(&view.times_s);
-            // A revert leads back to the end of the baseline. If that was bad, the change must be worse.
+            // A revert leads back to the end of the baseline. If that was bad, the change must be
+            // worse.
             for slices in OUTAGE_SLICES {
                 let end = before.last(slices);
                 let outage = find_lasting(&end, &before.during(&(0..before.start_of_last(slices))));
@@ -261,7 +266,8 @@ impl Trial {
     }
 }
 
-/// Returns the worst harm that most slices of `responses` seem to have more often than the baseline.
+/// Returns the worst harm that most slices of `responses` seem to have more often than the
+/// baseline.
 fn find_lasting(responses: &Responses, baseline: &Responses) -> Option<Harm> {
     let found = compare(
         (baseline, Baseline::Shares),
@@ -289,7 +295,8 @@ fn is_new_lockout(harm: &Harm, earlier: &Harm, end: &Responses) -> bool {
     has_served_a_third || is_unrelated_blip
 }
 
-/// Returns a test whether a harm of `candidate` is no worse than the failures that `other` has instead.
+/// Returns a test whether a harm of `candidate` is no worse than the failures that `other` has
+/// instead.
 fn is_lesser_evil(candidate: &Responses, other: &Responses) -> impl Fn(&Harm) -> bool + use<> {
     let failing = find_lasting(other, candidate)
         .map(|harm| harm.symptom)

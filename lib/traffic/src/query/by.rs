@@ -43,7 +43,8 @@ pub enum By {
 pub enum QueryError {
     /// The string is not a valid [`By`].
     #[error(
-        "'{0}' is not possible: use route, consumer, upstream, target, node, status, reason, address, path, label:NAME, 'route,consumer', 'reason,policy' or 'label:NAME,consumer'"
+        "'{0}' is not possible: use route, consumer, upstream, target, node, status, reason, \
+         address, path, label:NAME, 'route,consumer', 'reason,policy' or 'label:NAME,consumer'"
     )]
     By(String),
     /// The query has a consumer and an upstream.

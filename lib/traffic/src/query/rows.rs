@@ -264,7 +264,8 @@ impl Query {
         }
     }
 
-    /// Returns the sum of all requests that pass the filters. Quantiles are not known for a consumer.
+    /// Returns the sum of all requests that pass the filters. Quantiles are not known for a
+    /// consumer.
     #[must_use]
     pub fn total(&self, counts: &Counts) -> (Tally, Option<Quantiles>) {
         let Timed { tally, times } = self.select(counts);

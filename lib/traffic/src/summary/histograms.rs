@@ -15,8 +15,8 @@ pub(super) struct Histograms {
     first: Vec<u32>,
     #[prost(uint32, repeated, tag = "2")]
     lengths: Vec<u32>,
-    /// Varints, as in a packed `repeated uint64`. This is the largest column of a summary, and would
-    /// take eight times the memory if it were decoded.
+    /// Varints, as in a packed `repeated uint64`. This is the largest column of a summary, and
+    /// would take eight times the memory if it were decoded.
     #[prost(bytes = "vec", tag = "3")]
     counts: Vec<u8>,
 }

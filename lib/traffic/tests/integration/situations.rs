@@ -500,8 +500,8 @@ enum Expected {
     Reverted,
 }
 
-/// Asserts that at most `percent_max` of the runs end otherwise than expected. `create` gets the generator
-/// and the seed of a run, and returns a situation with the name of its kind.
+/// Asserts that at most `percent_max` of the runs end otherwise than expected. `create` gets the
+/// generator and the seed of a run, and returns a situation with the name of its kind.
 fn measure(
     title: &str,
     expected: Expected,
@@ -595,7 +595,8 @@ fn the_repair_of_an_outage_is_kept() {
 #[test]
 fn a_change_is_kept_during_an_outage_with_another_visible_cause() {
     use Response::{Slow, Status, Timeout, Unavailable, Unreachable};
-    // The goal is 0.1 %. Each node learns its own limit for slow responses, so they can disagree near it.
+    // The goal is 0.1 %. Each node learns its own limit for slow responses, so they can disagree
+    // near it.
     measure(
         "changes during another outage reverted",
         Expected::Kept,

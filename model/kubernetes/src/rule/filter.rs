@@ -1,5 +1,5 @@
-//! Translates the filters of rules and backends. Values are passed on as they are where the checks of
-//! the generated objects verify them.
+//! Translates the filters of rules and backends. Values are passed on as they are where the checks
+//! of the generated objects verify them.
 
 use model::template;
 use serde::{Deserialize, de::DeserializeOwned};

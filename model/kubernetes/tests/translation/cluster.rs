@@ -209,7 +209,11 @@ pub(crate) fn key(object: &Value) -> ObjectKey {
 /// `path` is `NAMESPACE/NAME`.
 pub(crate) fn object(kind: &str, path: &str, spec: Value) -> Value {
     let (namespace, name) = path.split_once('/').unwrap();
-    json!({"kind": kind, "metadata": {"namespace": namespace, "name": name, "creationTimestamp": NOW}, "spec": spec})
+    json!({
+        "kind": kind,
+        "metadata": {"namespace": namespace, "name": name, "creationTimestamp": NOW},
+        "spec": spec,
+    })
 }
 
 pub(crate) fn class() -> Value {
@@ -238,7 +242,13 @@ pub(crate) fn https(hostname: &str, secret: &str) -> Value {
 }
 
 pub(crate) fn passthrough(hostname: &str) -> Value {
-    json!({"name": "tls", "protocol": "TLS", "port": 443, "hostname": hostname, "tls": {"mode": "Passthrough"}})
+    json!({
+        "name": "tls",
+        "protocol": "TLS",
+        "port": 443,
+        "hostname": hostname,
+        "tls": {"mode": "Passthrough"},
+    })
 }
 
 pub(crate) fn service(path: &str) -> Value {
@@ -264,7 +274,10 @@ pub(crate) fn authority(path: &str) -> Value {
 
 /// A policy for the Service `orders`, with the CA in the ConfigMap `ca`.
 pub(crate) fn tls_policy(path: &str) -> Value {
-    let validation = json!({"hostname": "a.example", "caCertificateRefs": [{"kind": "ConfigMap", "name": "ca"}]});
+    let validation = json!({
+        "hostname": "a.example",
+        "caCertificateRefs": [{"kind": "ConfigMap", "name": "ca"}],
+    });
     object(
         "BackendTLSPolicy",
         path,
@@ -296,9 +309,15 @@ pub(crate) fn orders() -> Value {
 }
 
 pub(crate) fn extension(policy: &str) -> Value {
-    json!({"type": "ExtensionRef", "extensionRef": {"group": "phalanx.internal", "kind": "Policy", "name": policy}})
+    json!({
+        "type": "ExtensionRef",
+        "extensionRef": {"group": "phalanx.internal", "kind": "Policy", "name": policy},
+    })
 }
 
 pub(crate) fn set_header(name: &str, value: &str) -> Value {
-    json!({"type": "RequestHeaderModifier", "requestHeaderModifier": {"set": [{"name": name, "value": value}]}})
+    json!({
+        "type": "RequestHeaderModifier",
+        "requestHeaderModifier": {"set": [{"name": name, "value": value}]},
+    })
 }

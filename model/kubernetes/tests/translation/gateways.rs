@@ -131,7 +131,10 @@ fn the_oldest_gateway_owns_a_host_also_without_its_certificate() {
     );
     assert_eq!(
         cluster.generated(Kind::Route, "shop.a.http-0")["kubernetes"]["listeners"],
-        json!([{"listener": "proxy-tls", "hostname": "a.example"}, {"listener": "proxy-tls", "attached": true}])
+        json!([
+            {"listener": "proxy-tls", "hostname": "a.example"},
+            {"listener": "proxy-tls", "attached": true},
+        ])
     );
 }
 

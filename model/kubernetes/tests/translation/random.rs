@@ -50,9 +50,20 @@ fn rule() -> impl Strategy<Value = Value> {
         Value::Null,
         json!({"attempts": 3, "codes": [503], "backoff": "10ms"}),
     ]);
-    (vec(select(matches), 0..3), vec(select(filters), 0..3), vec(select(backends), 0..3), retry).prop_map(
-        |(matches, filters, backends, retry)| json!({"matches": matches, "filters": filters, "backendRefs": backends, "retry": retry}),
+    (
+        vec(select(matches), 0..3),
+        vec(select(filters), 0..3),
+        vec(select(backends), 0..3),
+        retry,
     )
+        .prop_map(|(matches, filters, backends, retry)| {
+            json!({
+                "matches": matches,
+                "filters": filters,
+                "backendRefs": backends,
+                "retry": retry,
+            })
+        })
 }
 
 fn any_object() -> impl Strategy<Value = Value> {

@@ -137,7 +137,12 @@ fn the_fields_of_a_target_must_fit_its_source() {
     let billing = json!({"registry": "dc1", "service": "billing", "tags": ["v2"], "hold": "0s"});
     for (targets, expected) in [
         (
-            json!([orders, billing, {"registered": ["10.0.5.0/24"], "hold": "1h"}, {"address": "a:1"}]),
+            json!([
+                orders,
+                billing,
+                {"registered": ["10.0.5.0/24"], "hold": "1h"},
+                {"address": "a:1"},
+            ]),
             "",
         ),
         (

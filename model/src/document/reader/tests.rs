@@ -28,7 +28,8 @@ fn all_errors_of_an_object_are_reported_at_once() {
             "it.policies: is the number 7, but must be a list",
             "it.respond.colour: there is no such field: there are status, headers and body",
             "it.respond.status: is the text \"200\", but must be an integer from 0 to 65535",
-            "it.upstreams[1].upstream: \"A\" is not a name: 1 to 253 of a-z, 0-9, '-', '_' and '.', with a letter or digit at both ends",
+            "it.upstreams[1].upstream: \"A\" is not a name: 1 to 253 of a-z, 0-9, '-', '_' and \
+             '.', with a letter or digit at both ends",
             "it.upstreams[1].weight: is the number -1, but must be an integer from 0 to 65535",
         ]
     );
@@ -45,7 +46,8 @@ fn errors_about_wrong_types_contain_an_example() {
     assert_eq!(
         messages::<Upstream>(&upstream),
         [
-            "it.targets[0]: is the text \"10.0.1.11:8080\", but must be a target, as {address: \"10.0.1.11:8080\"}",
+            "it.targets[0]: is the text \"10.0.1.11:8080\", but must be a target, as {address: \
+             \"10.0.1.11:8080\"}",
             "it.timeout.connect: is the number 7, but must be a duration, as 250ms or 5m",
         ]
     );
@@ -80,15 +82,30 @@ fn replace_each(value: &Value, by: &Value, visit: &mut dyn FnMut(Value)) {
 #[test]
 fn messages_contain_no_rust_terms() {
     let upstream = json!({
-        "targets": [{"address": "a:1", "weight": 1, "priority": 0}], "protocol": "http2", "balance": "p2c",
-        "health": {"passive": {"failures": 5, "eject": "10s"}, "active": {"path": "/", "interval": "5s"}},
-        "retry": {"attempts": 2, "on": ["503"], "budget": {"percent": 20}}, "hedge": {"after": "50ms"},
-        "tls": {"sni": "a"}, "http2": {"stream_window": "1MiB"}, "timeout": {"connect": "1s"}, "limits": {"requests": 1},
+        "targets": [{"address": "a:1", "weight": 1, "priority": 0}],
+        "protocol": "http2",
+        "balance": "p2c",
+        "health": {
+            "passive": {"failures": 5, "eject": "10s"},
+            "active": {"path": "/", "interval": "5s"},
+        },
+        "retry": {"attempts": 2, "on": ["503"], "budget": {"percent": 20}},
+        "hedge": {"after": "50ms"},
+        "tls": {"sni": "a"},
+        "http2": {"stream_window": "1MiB"},
+        "timeout": {"connect": "1s"},
+        "limits": {"requests": 1},
     });
     let route = json!({
-        "hosts": ["a"], "match": [{"path": {"prefix": "/"}, "methods": ["GET"], "headers": {"a": {"present": true}}}],
-        "request": {"headers": {"set": {"a": "b"}}, "path": {"full": "/"}}, "timeout": {"request": "1s"},
-        "upstreams": [{"upstream": "u", "weight": 1}], "mirror": [{"upstream": "u"}], "respond": {"status": 200},
+        "hosts": ["a"],
+        "match": [
+            {"path": {"prefix": "/"}, "methods": ["GET"], "headers": {"a": {"present": true}}},
+        ],
+        "request": {"headers": {"set": {"a": "b"}}, "path": {"full": "/"}},
+        "timeout": {"request": "1s"},
+        "upstreams": [{"upstream": "u", "weight": 1}],
+        "mirror": [{"upstream": "u"}],
+        "respond": {"status": 200},
     });
     let mut count = 0;
     for wrong in [

@@ -16,7 +16,8 @@ use super::{
 
 const LIST: &str =
     r#"{"metadata": {"resourceVersion": "1"}, "items": [{"metadata": {"name": "a"}}]}"#;
-const ADDED: &str = "{\"type\": \"ADDED\", \"object\": {\"metadata\": {\"name\": \"b\", \"resourceVersion\": \"2\"}}}\n";
+const ADDED: &str = "{\"type\": \"ADDED\", \"object\": {\"metadata\": {\"name\": \"b\", \
+                     \"resourceVersion\": \"2\"}}}\n";
 
 /// The status, the body, and whether the body ends.
 type Reply = (u16, &'static str, bool);
@@ -146,7 +147,8 @@ fn a_kubeconfig_may_have_a_token_but_no_file() {
     let kubeconfig = |user: &str| {
         format!(
             "current-context: a\ncontexts: [{{name: a, context: {{cluster: a, user: a}}}}]\n\
-             clusters: [{{name: a, cluster: {{server: 'https://10.0.0.1', tls-server-name: api}}}}]\n\
+             clusters: [{{name: a, cluster: {{server: 'https://10.0.0.1', tls-server-name: \
+             api}}}}]\n\
              users: [{{name: a, user: {{{user}}}}}]\n"
         )
     };

@@ -250,7 +250,11 @@ mod tests {
             let weights = json!({"Passing": 10, "Warning": 2});
             let service =
                 json!({"Address": address, "Port": port, "Tags": [tag, "eu"], "Weights": weights});
-            json!({"Node": {"Address": "10.0.0.9"}, "Service": service, "Checks": [{"Status": status}]})
+            json!({
+                "Node": {"Address": "10.0.0.9"},
+                "Service": service,
+                "Checks": [{"Status": status}],
+            })
         };
         let body = json!([
             entry("", 80, "passing", "v2"),
@@ -292,7 +296,13 @@ mod tests {
     async fn a_failed_lookup_keeps_the_last_address_and_never_removes_the_last_ready_instance() {
         // An empty label makes the lookup fail without a name server.
         let host = "a..test";
-        let entry = |address: &str, status: &str| json!({"Node": {"Address": address}, "Service": {"Port": 80}, "Checks": [{"Status": status}]});
+        let entry = |address: &str, status: &str| {
+            json!({
+                "Node": {"Address": address},
+                "Service": {"Port": 80},
+                "Checks": [{"Status": status}],
+            })
+        };
         let known = HashMap::from([(host.to_owned(), IpAddr::from([10, 0, 0, 1]))]);
         for (other, without_address) in [("passing", Ok(1)), ("critical", Err(NoInstance::Failure))]
         {

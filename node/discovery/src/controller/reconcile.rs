@@ -167,9 +167,10 @@ impl<'a> Reconciler<'a> {
         if !translation.has_class {
             let controller = &self.registry.gateway_api.as_ref()?.controller;
             self.reporter.fail(format!(
-                "no GatewayClass has the controllerName {controller}, so the controller changes nothing. \
-                 Install the Gateway API's CRDs and create a GatewayClass (the Helm chart's \
-                 `gatewayApi.enabled` creates one), or remove gateway_api from the registry"
+                "no GatewayClass has the controllerName {controller}, so the controller changes \
+                 nothing. Install the Gateway API's CRDs and create a GatewayClass (the Helm \
+                 chart's `gatewayApi.enabled` creates one), or remove gateway_api from the \
+                 registry"
             ));
             return None;
         }

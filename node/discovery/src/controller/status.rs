@@ -70,7 +70,12 @@ pub(super) fn sender(client: kube::Client) -> StatusSender {
             };
             let metadata =
                 json!({"namespace": namespace, "name": name, "resourceVersion": resource_version});
-            let body = json!({"apiVersion": format!("{group}/{version}"), "kind": kind, "metadata": metadata, "status": status});
+            let body = json!({
+                "apiVersion": format!("{group}/{version}"),
+                "kind": kind,
+                "metadata": metadata,
+                "status": status,
+            });
             put(
                 client.clone(),
                 format!("/apis/{group}/{version}/{scope}{plural}/{name}/status"),

@@ -99,7 +99,13 @@ fn put(kind: Kind, text: &str, spec: &Value) -> Op {
 }
 
 fn route(object: &str) -> Value {
-    let origin = json!({"kind": "HTTPRoute", "name": format!("shop/{object}"), "created_s": 1, "rule": 0, "listeners": []});
+    let origin = json!({
+        "kind": "HTTPRoute",
+        "name": format!("shop/{object}"),
+        "created_s": 1,
+        "rule": 0,
+        "listeners": [],
+    });
     json!({"upstream": "u", "kubernetes": origin})
 }
 

@@ -227,8 +227,14 @@ mod tests {
 
     fn slice(name: &str, ports: Value, endpoints: Value) -> Value {
         json!({
-            "metadata": {"namespace": "shop", "name": name, "labels": {"kubernetes.io/service-name": "orders"}},
-            "addressType": "IPv4", "ports": ports, "endpoints": endpoints,
+            "metadata": {
+                "namespace": "shop",
+                "name": name,
+                "labels": {"kubernetes.io/service-name": "orders"},
+            },
+            "addressType": "IPv4",
+            "ports": ports,
+            "endpoints": endpoints,
         })
     }
 

@@ -83,7 +83,15 @@ pub(super) async fn record(
         Err(error) if error.code() == Code::Unauthenticated => Err(error.into()),
         Err(error) => {
             let request = &call.action.request;
-            tracing::warn!(target: "audit", author, token_id = call.caller.token_id, request, what = message, %error, "only this log has the action");
+            tracing::warn!(
+                target: "audit",
+                author,
+                token_id = call.caller.token_id,
+                request,
+                what = message,
+                %error,
+                "only this log has the action"
+            );
             Ok(false)
         }
     }

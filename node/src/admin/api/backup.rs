@@ -43,7 +43,13 @@ async fn backup(node: Arc<Node>, call: Call<GetBackup>) -> Answer<()> {
     let backup = member.consensus.backup().await?;
     call.caller.check_credential(member)?;
     audit::record(member, &call, String::new()).await?;
-    tracing::info!(target: "audit", author = call.caller.label, token_id = call.caller.token_id, revision = %backup.revision, "backup");
+    tracing::info!(
+        target: "audit",
+        author = call.caller.label,
+        token_id = call.caller.token_id,
+        revision = %backup.revision,
+        "backup"
+    );
     // Boxed, because the future is large.
     let exported = Box::pin(traffic::backup::export(
         &node.traffic,

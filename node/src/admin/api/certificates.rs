@@ -60,8 +60,8 @@ async fn renewal(node: Arc<Node>, call: Call<GetRenewal>) -> Answer<RenewalStatu
 fn find_target(config: &Config, name: &Name) -> Result<Target, Refusal> {
     Target::find(config, name).ok_or_else(|| match config.certificates.contains_key(name) {
         true => Refusal::invalid(format!(
-            "no ACME authority renews certificate {name}. To replace it: gwctl certificate set {name} --chain \
-             FILE --key FILE"
+            "no ACME authority renews certificate {name}. To replace it: gwctl certificate set \
+             {name} --chain FILE --key FILE"
         )),
         false => Refusal::unknown_object(config, model::Kind::Certificate, name),
     })
@@ -118,8 +118,8 @@ pub(super) fn lacks_key(spec: &mut Value) -> bool {
     !fields.contains_key("key")
 }
 
-/// Returns `true` if the stored revocation lists must be kept, because `client` does not mention them.
-/// Removes an empty `client.crl`, which asks for their removal.
+/// Returns `true` if the stored revocation lists must be kept, because `client` does not mention
+/// them. Removes an empty `client.crl`, which asks for their removal.
 pub(super) fn lacks_crl(spec: &mut Value) -> bool {
     let Some(client) = spec.get_mut("client").and_then(Value::as_object_mut) else {
         return false;

@@ -51,7 +51,14 @@ pub(super) async fn propose(
         .consensus
         .act(change, author, action, key, options.timeout())
         .await;
-    tracing::info!(target: "audit", author, token_id = call.caller.token_id, what, outcome = ?outcome, "cluster");
+    tracing::info!(
+        target: "audit",
+        author,
+        token_id = call.caller.token_id,
+        what,
+        outcome = ?outcome,
+        "cluster"
+    );
     outcome_to_result(outcome?)?;
     // The change is committed, so it's done even if this node takes longer to apply it.
     let _ = member.consensus.read_barrier(APPLY_TIMEOUT).await;
@@ -67,7 +74,13 @@ fn outcome_to_result(outcome: ClusterOutcome) -> Result<(), Refusal> {
 
 async fn init(node: Arc<Node>, call: Call<InitCluster>) -> Answer<NewCluster> {
     let formed = node.form(call.body.advertise.clone()).await?;
-    tracing::info!(target: "audit", author = call.caller.label, token_id = call.caller.token_id, cluster = formed.cluster_id, "formed");
+    tracing::info!(
+        target: "audit",
+        author = call.caller.label,
+        token_id = call.caller.token_id,
+        cluster = formed.cluster_id,
+        "formed"
+    );
     reply::json(&formed)
 }
 
@@ -78,7 +91,13 @@ async fn join(node: Arc<Node>, call: Call<JoinCluster>) -> Answer<JoinResult> {
         advertise,
     } = &call.body;
     let joined = node.join(address, token, advertise.clone()).await?;
-    tracing::info!(target: "audit", author = call.caller.label, token_id = call.caller.token_id, id = %joined.node_id, "joined");
+    tracing::info!(
+        target: "audit",
+        author = call.caller.label,
+        token_id = call.caller.token_id,
+        id = %joined.node_id,
+        "joined"
+    );
     reply::json(&joined)
 }
 
@@ -107,7 +126,14 @@ async fn remove_member(
         .consensus
         .remove(node_id, author, action, key, options.timeout())
         .await;
-    tracing::info!(target: "audit", author, token_id = call.caller.token_id, what = "Remove", outcome = ?outcome, "cluster");
+    tracing::info!(
+        target: "audit",
+        author,
+        token_id = call.caller.token_id,
+        what = "Remove",
+        outcome = ?outcome,
+        "cluster"
+    );
     outcome_to_result(outcome?)?;
     Ok(reply::empty())
 }
@@ -143,7 +169,13 @@ async fn reconnect(node: Arc<Node>, call: Call<Reconnect>) -> Answer<ReconnectRe
         .consensus
         .reconnect(call.body.addresses.clone())
         .await?;
-    tracing::info!(target: "audit", author = call.caller.label, token_id = call.caller.token_id, ?reached, "reconnected");
+    tracing::info!(
+        target: "audit",
+        author = call.caller.label,
+        token_id = call.caller.token_id,
+        ?reached,
+        "reconnected"
+    );
     reply::json(&ReconnectResult { reached })
 }
 
@@ -156,7 +188,13 @@ async fn transfer(node: Arc<Node>, call: Call<TransferLeadership>) -> Answer<Tra
         .consensus
         .transfer(call.body.to, options.timeout())
         .await?;
-    tracing::info!(target: "audit", author = call.caller.label, token_id = call.caller.token_id, %leader, "the leadership was transferred");
+    tracing::info!(
+        target: "audit",
+        author = call.caller.label,
+        token_id = call.caller.token_id,
+        %leader,
+        "the leadership was transferred"
+    );
     audit::record(member, &call, String::new()).await?;
     reply::json(&TransferResult { leader })
 }

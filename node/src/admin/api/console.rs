@@ -48,9 +48,9 @@ const PAGE: &str = "index.html";
 
 /// Blocks all cross-origin content. Assigning to `innerHTML` throws, so strings can't become
 /// markup.
-const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
-     connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'; \
-     require-trusted-types-for 'script'; trusted-types 'none'";
+const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; \
+    img-src 'self'; connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors \
+    'none'; require-trusted-types-for 'script'; trusted-types 'none'";
 
 /// The path prefix of all assets. It changes with their content, so browsers can cache them.
 static VERSION: LazyLock<String> = LazyLock::new(|| {

@@ -55,8 +55,8 @@ pub(super) struct Prepared {
     pub(super) unprotected: Vec<Unprotected>,
 }
 
-/// Returns the guard for these operations, from the request or the cluster's default. With a first node,
-/// that node has checked them, and is not the leader.
+/// Returns the guard for these operations, from the request or the cluster's default. With a first
+/// node, that node has checked them, and is not the leader.
 pub(super) async fn prepare(
     node: &Node,
     member: &Member,
@@ -169,7 +169,8 @@ fn choose(
         .is_some_and(|within| within <= duration)
     {
         return Err(Refusal::invalid(format!(
-            "confirm_within must be longer than the guard, which lasts {}. For no guard: --guard off",
+            "confirm_within must be longer than the guard, which lasts {}. For no guard: --guard \
+             off",
             duration::format(duration)
         )));
     }
@@ -221,7 +222,8 @@ async fn find_healthy(member: &Member, first: FirstNode) -> Result<NodeId, Refus
     match first {
         FirstNode::Named(id) if loads.contains_key(&id) => Ok(id),
         FirstNode::Named(id) => Err(Refusal::invalid(format!(
-            "node {} can't go first, because it is not ready or does not answer. Nothing was changed",
+            "node {} can't go first, because it is not ready or does not answer. Nothing was \
+             changed",
             member.name_of(id)
         ))),
         FirstNode::Busiest => {
@@ -283,8 +285,8 @@ async fn ask_to_check(
     // Clients repeat neither this status nor its request, which could crash the next node.
     member.ask_one(first, &CheckChange::new(ops), timeout).await.map_err(|error| {
         Refusal::invalid(format!(
-            "node {} did not finish the check of this change, so nothing was changed. If the node has crashed, \
-             don't repeat the change: see its log. The cause: {error}",
+            "node {} did not finish the check of this change, so nothing was changed. If the node \
+             has crashed, don't repeat the change: see its log. The cause: {error}",
             member.name_of(first)
         ))
     })

@@ -105,7 +105,8 @@ async fn find_target(
             .all(|target| canonical_address(&target.label()) != address)
     {
         return Err(Refusal::not_found(format!(
-            "upstream {upstream} has no target {address}: `gwctl targets --upstream {upstream}` lists them"
+            "upstream {upstream} has no target {address}: `gwctl targets --upstream {upstream}` \
+             lists them"
         )));
     }
     Ok(rows)

@@ -284,12 +284,12 @@ impl Undo {
                 };
                 let detail = match self {
                     Self::Revert => format!(
-                        "revision {revision} has added consumer {consumer}, which has {keys} now. Nothing was changed. \
-                         Revoke them first: gwctl key list"
+                        "revision {revision} has added consumer {consumer}, which has {keys} now. \
+                         Nothing was changed. Revoke them first: gwctl key list"
                     ),
                     Self::Rollback => format!(
-                        "consumer {consumer} did not exist at revision {revision}, but has {keys}. Nothing was changed. \
-                         Revoke them first, or use `gwctl revert`"
+                        "consumer {consumer} did not exist at revision {revision}, but has \
+                         {keys}. Nothing was changed. Revoke them first, or use `gwctl revert`"
                     ),
                 };
                 return Err(Refusal::from_code(Code::Invalid, detail));
@@ -374,7 +374,8 @@ async fn confirm(node: Arc<Node>, call: Call<ConfirmChange>) -> Answer<Confirmed
     let revision = call.body.revision.or(open.as_ref().map(|change| change.revision)).ok_or_else(|| {
         Refusal::from_code(
             Code::Conflict,
-            "no change waits for a confirmation. If one did, it is confirmed or reverted: gwctl history",
+            "no change waits for a confirmation. If one did, it is confirmed or reverted: gwctl \
+             history",
         )
     })?;
     cluster::propose(member, &call, ClusterChange::Confirm { revision }).await?;

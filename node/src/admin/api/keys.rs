@@ -230,7 +230,8 @@ fn imported(
 ) -> Result<Option<Name>, Refusal> {
     if !key::is_foreign(credential) && !key::is_well_formed(credential) {
         return Err(Refusal::invalid(format!(
-            "a key to import has {} to {} visible ASCII characters without spaces, and does not begin with {}",
+            "a key to import has {} to {} visible ASCII characters without spaces, and does not \
+             begin with {}",
             key::FOREIGN_BYTES.start(),
             key::FOREIGN_BYTES.end(),
             key::PREFIX,
@@ -273,7 +274,8 @@ fn warnings(catalog: &Catalog, config: &Config) -> Vec<String> {
     if used.any(|name| accepting.contains(name)) {
         return Vec::new();
     }
-    let text = "no route asks for keys, so everybody can call them all: add a policy of the type api-key to a route";
+    let text = "no route asks for keys, so everybody can call them all: add a policy of the type \
+                api-key to a route";
     vec![text.to_owned()]
 }
 

@@ -117,7 +117,8 @@ fn check_admitted(name: &Name, upstream: &Upstream, address: SocketAddr) -> Resu
         return Ok(());
     }
     Err(Refusal::invalid(format!(
-        "upstream {name} does not let {address} register: add its network to `registered` in the upstream's targets"
+        "upstream {name} does not let {address} register: add its network to `registered` in the \
+         upstream's targets"
     )))
 }
 

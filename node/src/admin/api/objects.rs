@@ -272,8 +272,8 @@ async fn put(node: Arc<Node>, call: Call<PutObject>) -> Answer<WriteResult> {
     let lacks_key = kind == Kind::Certificate && certificates::lacks_key(&mut value);
     let lacks_crl = kind == Kind::Certificate && certificates::lacks_crl(&mut value);
     if lacks_key || lacks_crl {
-        // The key and the lists must belong to the revision that is replaced, which another node may
-        // have just written.
+        // The key and the lists must belong to the revision that is replaced, which another node
+        // may have just written.
         let latest = newest(&node, &call).await?;
         if let Some(stored) = latest.get(kind, &name) {
             if lacks_key {

@@ -25,7 +25,8 @@ pub(super) fn check_unique(endpoints: &[Endpoint]) -> anyhow::Result<()> {
         let is_taken = earlier.any(|one| one.method == method && one.match_path(path).is_some());
         anyhow::ensure!(
             !is_taken,
-            "the admin API has {method} {path} twice; give the operation of the policy type another path"
+            "the admin API has {method} {path} twice; give the operation of the policy type \
+             another path"
         );
     }
     Ok(())
@@ -86,7 +87,14 @@ async fn purge(node: &Node, call: &Context, purges: Vec<Purge>) -> Result<PurgeR
         .consensus
         .act(change, author, options.action(), None, options.timeout())
         .await;
-    tracing::info!(target: "audit", author, token_id = call.caller.token_id, count, outcome = ?purged, "purged");
+    tracing::info!(
+        target: "audit",
+        author,
+        token_id = call.caller.token_id,
+        count,
+        outcome = ?purged,
+        "purged"
+    );
     let number = match purged? {
         ClusterOutcome::Purged(number) => number,
         ClusterOutcome::Refused { code, reason } => return Err(Refusal::from_code(code, reason)),

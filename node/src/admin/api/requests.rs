@@ -51,8 +51,8 @@ async fn get(node: Arc<Node>, call: Call<GetFailedRequest>) -> Answer<FailedRequ
         )
     };
     Err(Refusal::not_found(format!(
-        "{result}. Nodes keep only failed and refused requests, about 30,000 each, until they restart. \
-         They know the id of a client only if a request-id policy accepts it"
+        "{result}. Nodes keep only failed and refused requests, about 30,000 each, until they \
+         restart. They know the id of a client only if a request-id policy accepts it"
     )))
 }
 

@@ -26,8 +26,8 @@ pub(crate) struct Effects {
     pub(crate) unprotected: Vec<Unprotected>,
 }
 
-/// Returns the effects on requests if `ops` were applied to `config`. Fails while another node serves
-/// a change first, because only that node may compile the change.
+/// Returns the effects on requests if `ops` were applied to `config`. Fails while another node
+/// serves a change first, because only that node may compile the change.
 pub(crate) async fn find(node: &Node, config: &Config, ops: Vec<Op>) -> Result<Effects, Refusal> {
     if !ops.iter().any(affects_requests) {
         return Ok(Effects::default());
@@ -47,8 +47,8 @@ pub(crate) async fn find(node: &Node, config: &Config, ops: Vec<Op>) -> Result<E
         .map_err(|_| Refusal::draining())?;
     if let Some(open) = plan.config().held_back {
         let detail = format!(
-            "revision {open} is on one node first, and only that node can preview a change. Ask that node, \
-             or wait: see `gwctl rollout status`"
+            "revision {open} is on one node first, and only that node can preview a change. Ask \
+             that node, or wait: see `gwctl rollout status`"
         );
         return Err(raft::Error::Unconfirmed(detail).into());
     }
@@ -59,8 +59,8 @@ pub(crate) async fn find(node: &Node, config: &Config, ops: Vec<Op>) -> Result<E
     })
 }
 
-/// Returns the requests that have lost a protection by `ops`, which were applied to `before` and have
-/// created `revision`.
+/// Returns the requests that have lost a protection by `ops`, which were applied to `before` and
+/// have created `revision`.
 pub(super) async fn find_unprotected(
     node: &Node,
     before: Arc<Config>,

@@ -75,13 +75,21 @@ async fn reset(
             .consensus
             .act(change, author, options.action(), None, options.timeout())
             .await;
-        tracing::info!(target: "audit", author, token_id = call.caller.token_id, count, ?outcome, "reset usage");
+        tracing::info!(
+            target: "audit",
+            author,
+            token_id = call.caller.token_id,
+            count,
+            ?outcome,
+            "reset usage"
+        );
         outcome?;
     }
     member.consensus.read_barrier(options.timeout()).await?;
     let committed = member.consensus.usage().borrow().clone();
     if keys.iter().any(|key| committed.get(key.key).is_none()) {
-        let detail = "not all keys were reset, because the cluster remembers too many resets: try again in two days";
+        let detail = "not all keys were reset, because the cluster remembers too many resets: try \
+                      again in two days";
         return Err(Refusal::from_code(Code::Exhausted, detail));
     }
     let goal = Goal::Reset {

@@ -140,7 +140,8 @@ async fn rotate_issuer(node: Arc<Node>, call: Call<RotateIssuer>) -> Answer<Writ
             .any(|key| is_waiting(&key.spec))
     {
         let text = format!(
-            "{name} has a new key already, which is used within a day; --now rotates all keys at once"
+            "{name} has a new key already, which is used within a day; --now rotates all keys at \
+             once"
         );
         return Err(Refusal::from_code(Code::Conflict, text));
     }

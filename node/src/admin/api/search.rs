@@ -17,8 +17,8 @@ const TERMS_MAX: usize = 16;
 /// The traffic of routes or consumers, by their names.
 pub(super) type Traffic = HashMap<String, TrafficRow>;
 
-/// Returns the searchable strings of an object, with their field names. `used` are the objects that a
-/// route uses.
+/// Returns the searchable strings of an object, with their field names. `used` are the objects that
+/// a route uses.
 fn texts<'c>(
     config: &'c Config,
     kind: Kind,
@@ -285,8 +285,8 @@ fn condition(kind: Kind, word: &str) -> Condition<'_> {
     }
 }
 
-/// True if a prefix or a template of the route covers `path`. The prefix `/` does not count, because
-/// it would match every search for a path.
+/// True if a prefix or a template of the route covers `path`. The prefix `/` does not count,
+/// because it would match every search for a path.
 fn takes_path(config: &Config, route: &Name, path: &str) -> bool {
     let Some(route) = config.routes.get(route).filter(|_| path.starts_with('/')) else {
         return false;
@@ -332,7 +332,8 @@ fn traffic_statistic(row: &TrafficRow, field: &str) -> Option<f64> {
     }
 }
 
-/// Returns a label for the search, unless it has a credential. Viewers could otherwise guess it by its prefixes.
+/// Returns a label for the search, unless it has a credential. Viewers could otherwise guess it by
+/// its prefixes.
 fn label(value: &str) -> Option<(&'static str, &str)> {
     (model::credential::hide_in_urls(value) == value).then_some(("label", value))
 }

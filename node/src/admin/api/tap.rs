@@ -60,7 +60,13 @@ async fn tap(node: Arc<Node>, call: Call<StartTap>) -> Answer<TapLine> {
     open_locally(&node, &id, &filter).await?;
     if filter.shows_content() {
         let what = describe(&filter, duration);
-        tracing::info!(target: "audit", author = call.caller.label, token_id = call.caller.token_id, what, "tap");
+        tracing::info!(
+            target: "audit",
+            author = call.caller.label,
+            token_id = call.caller.token_id,
+            what,
+            "tap"
+        );
         audit::record(&member, &call, what).await?;
     }
     let tap = Tap {
@@ -259,7 +265,8 @@ fn lines(
                     let name = name_of(node);
                     let most = TapFilter::REQUESTS_PER_S_MAX;
                     let notice = format!(
-                        "node {name} has skipped {skipped} requests; a tap shows at most {most} a second"
+                        "node {name} has skipped {skipped} requests; a tap shows at most {most} a \
+                         second"
                     );
                     notices.push(TapNotice {
                         notice,
@@ -319,7 +326,11 @@ mod tests {
         let expected = json!([
             {"node_id": 2, "timestamp": "a"},
             {"node_id": 1, "timestamp": "b"},
-            {"node_id": 2, "notice": "node n2 has skipped 7 requests; a tap shows at most 100 a second", "skipped": 7},
+            {
+                "node_id": 2,
+                "notice": "node n2 has skipped 7 requests; a tap shows at most 100 a second",
+                "skipped": 7,
+            },
             {"node_id": 3, "notice": "requests of node n3 are missing: it does not answer"},
         ]);
         assert_eq!(json!(lines(answers(), &mut missing, name_of)), expected);

@@ -46,7 +46,15 @@ async fn run(node: Arc<Node>, call: Call<TryRequest>) -> Answer<Trial> {
     let write = request.write;
     let author = &call.caller.label;
     let has_document = request.document.is_some();
-    tracing::info!(target: "audit", author, token_id = call.caller.token_id, what, write, has_document, "tried");
+    tracing::info!(
+        target: "audit",
+        author,
+        token_id = call.caller.token_id,
+        what,
+        write,
+        has_document,
+        "tried"
+    );
     let what = if write {
         format!("{what}, with write")
     } else {
@@ -120,7 +128,8 @@ async fn config_with(
     Ok(config)
 }
 
-/// Returns the config after this document was applied, and the secrets and addresses that it affects.
+/// Returns the config after this document was applied, and the secrets and addresses that it
+/// affects.
 fn applied(
     catalog: &Catalog,
     config: &Config,

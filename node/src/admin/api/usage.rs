@@ -40,7 +40,8 @@ async fn used(node: Arc<Node>, call: Call<GetQuotas>) -> Answer<QuotaReport> {
     let items = latest_periods(&agreed, &selection, now_s)
         .into_iter()
         .map(|(used, previous)| {
-            // The limiter also has the counts and refunds of the last seconds, but only of current periods.
+            // The limiter also has the counts and refunds of the last seconds, but only of current
+            // periods.
             let known = Key::new(used.key)
                 .and_then(|key| member.limits.limiter.usage(key, Timestamp::now()));
             let known = known.filter(|known| known.resets == used.resets && used.ends_at_s > now_s);

@@ -33,8 +33,8 @@ pub(super) fn routing_ops(ops: &[Op]) -> Vec<Op> {
         .collect()
 }
 
-/// Returns a warning for each rule that clients can bypass, and for each policy that can't work, after
-/// these valid operations.
+/// Returns a warning for each rule that clients can bypass, and for each policy that can't work,
+/// after these valid operations.
 pub(super) async fn bypasses(node: &Node, config: &Config, ops: Vec<Op>) -> Vec<String> {
     let plan = node.with_gateway(Gateway::plan).ok();
     // Only the first node may compile a change that this node holds back.
@@ -56,8 +56,8 @@ pub(super) fn certificates(node: &Node, before: &Config, ops: &[Op]) -> Vec<Stri
     warnings
 }
 
-/// Returns a warning for each controller with routes that these operations turn off. `before` is the
-/// config without the operations.
+/// Returns a warning for each controller with routes that these operations turn off. `before` is
+/// the config without the operations.
 pub(super) fn deleted_routes(before: &Config, ops: &[Op]) -> Vec<String> {
     let warning = |op: &Op| {
         let name = match op {
@@ -87,14 +87,17 @@ pub(super) fn deleted_routes(before: &Config, ops: &[Op]) -> Vec<String> {
         };
         let advice = "To keep the controller on, put gateway_api into the file that you apply";
         (count > 0).then(|| {
-            format!("registry {name} loses gateway_api: this deletes the {routes} from Kubernetes. {advice}")
+            format!(
+                "registry {name} loses gateway_api: this deletes the {routes} from Kubernetes. \
+                 {advice}"
+            )
         })
     };
     ops.iter().filter_map(warning).collect()
 }
 
-/// Returns a warning for each stopped member, also if the cluster has scaled in. It may have started
-/// again without contact to the cluster, and then serves its old config.
+/// Returns a warning for each stopped member, also if the cluster has scaled in. It may have
+/// started again without contact to the cluster, and then serves its old config.
 pub(super) fn stopped_members(cluster: &Cluster) -> Vec<String> {
     let stopped = cluster
         .nodes
@@ -130,7 +133,8 @@ fn missing_listener(settings: &Settings, op: &Op) -> Option<String> {
     let node = &settings.name;
     match kind {
         Kind::Certificate if settings.proxy_tls.is_none() => Some(format!(
-            "node {node} serves no TLS, so no client gets this certificate: start the node with --proxy-tls 0.0.0.0:8443"
+            "node {node} serves no TLS, so no client gets this certificate: start the node with \
+             --proxy-tls 0.0.0.0:8443"
         )),
         Kind::Route => {
             let route: Route = serde_json::from_slice(doc).ok()?;
@@ -148,8 +152,8 @@ fn missing_listener(settings: &Settings, op: &Op) -> Option<String> {
                 .filter_map(|one| one.port)
                 .find(|port| !is_there(*port))?;
             Some(format!(
-                "node {node} does not listen on port {missing}, which route {name} matches: write the node's \
-                 own port, or match the scheme"
+                "node {node} does not listen on port {missing}, which route {name} matches: write \
+                 the node's own port, or match the scheme"
             ))
         }
         Kind::TcpRoute => {
@@ -169,7 +173,8 @@ fn missing_listener(settings: &Settings, op: &Op) -> Option<String> {
                 listener => format!("--tcp {listener}=0.0.0.0:PORT"),
             };
             Some(format!(
-                "node {node} has no listener {missing}, which TCP route {name} needs: start the node with {flag}"
+                "node {node} has no listener {missing}, which TCP route {name} needs: start the \
+                 node with {flag}"
             ))
         }
         _ => None,

@@ -196,7 +196,8 @@ pub(crate) async fn change(
     .await
 }
 
-/// Makes a change for a save of the files that `gwnode serve` follows, and waits until it is installed.
+/// Makes a change for a save of the files that `gwnode serve` follows, and waits until it is
+/// installed.
 pub(crate) async fn write_served(
     node: &Arc<Node>,
     ops: Vec<Op>,
@@ -314,7 +315,14 @@ async fn propose(
     {
         Ok(outcome) => outcome,
         Err(error) => {
-            tracing::info!(target: "audit", author, token_id = call.caller.token_id, ?what, %error, "refused");
+            tracing::info!(
+                target: "audit",
+                author,
+                token_id = call.caller.token_id,
+                ?what,
+                %error,
+                "refused"
+            );
             if error.code() == Code::Denied {
                 node.refusals
                     .add(RefusalReason::RoleTooLow, Some(author), call.action.clone());
@@ -342,12 +350,21 @@ async fn propose(
         Outcome::Unchanged(revision) => (revision, false),
         Outcome::Conflict(current) => {
             let detail = format!(
-                "the config has changed in the meantime and is at revision {current}: read it and try again"
+                "the config has changed in the meantime and is at revision {current}: read it and \
+                 try again"
             );
             return Err(Refusal::new(StatusCode::CONFLICT, "conflict", detail));
         }
     };
-    tracing::info!(target: "audit", author, token_id = call.caller.token_id, ?what, %revision, changed, "changed");
+    tracing::info!(
+        target: "audit",
+        author,
+        token_id = call.caller.token_id,
+        ?what,
+        %revision,
+        changed,
+        "changed"
+    );
     if waits_briefly {
         // Followers learn of a commit only after the leader. If the leader failed right after its
         // answer, they would accept the caller until the next election has ended (docs/adr/0069).
@@ -357,7 +374,8 @@ async fn propose(
         timeout: extra.extend(options.timeout),
         ..options
     };
-    // A new policy can't serve requests without its first key, which the leader adds in a later revision.
+    // A new policy can't serve requests without its first key, which the leader adds in a later
+    // revision.
     let mut usable = revision;
     if !needed_keys.is_empty() && !matches!(options.wait, WaitFor::Nobody) {
         match rotation::wait_for_keys(&member.consensus, revision, &needed_keys, options.timeout)
@@ -409,8 +427,8 @@ fn check_served_files(
     }
 }
 
-/// Fails if a reachable member lacks the type of a policy. That member could not install the config,
-/// and would serve routes without the policy.
+/// Fails if a reachable member lacks the type of a policy. That member could not install the
+/// config, and would serve routes without the policy.
 fn check_policy_types(node: &Node, member: &Member, ops: &[Op]) -> Result<(), Refusal> {
     let peers = member.gossip.peers();
     let reachable = peers.iter().filter(|peer| peer.health.is_reachable());
@@ -436,7 +454,8 @@ fn check_policy_types(node: &Node, member: &Member, ops: &[Op]) -> Result<(), Re
         {
             let lacking = member.name_of(*id);
             let message = format!(
-                "node {lacking} has no policy type {kind}; first install the same binary on all nodes"
+                "node {lacking} has no policy type {kind}; first install the same binary on all \
+                 nodes"
             );
             return Err(Refusal::violations(vec![Violation {
                 path: format!("policies.{name}.type"),

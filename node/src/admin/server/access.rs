@@ -158,7 +158,8 @@ fn authorize(
                     is_socket_only: true,
                     ..
                 } => {
-                    let detail = "this is only possible on the node's local socket: gwctl --socket DIR/admin.sock";
+                    let detail = "this is only possible on the node's local socket: gwctl \
+                                  --socket DIR/admin.sock";
                     Err(Refusal::denied(detail))
                 }
                 Declaration {
@@ -182,7 +183,8 @@ fn authorize(
         );
         let upstream = caller.upstream.as_ref().map_or("", Name::as_str);
         return Err(Refusal::denied(format!(
-            "the token has the role registrar, and may only register and deregister targets of upstream {upstream}"
+            "the token has the role registrar, and may only register and deregister targets of \
+             upstream {upstream}"
         )));
     }
     if is_read_only {

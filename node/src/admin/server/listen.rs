@@ -102,20 +102,29 @@ pub(crate) async fn serve_tls(
         let permit = Arc::new(limiter.admit(from.ip(), is_full));
         connections.spawn(contain(Operation::Connection, async move {
             let serving = async {
-                let handshake =
-                    acceptor.accept_with(stream, |tls| tls.set_buffer_limit(Some(BUFFER_BYTES_MAX)));
-                let origin = Origin::Network { address: from.ip(), permit: permit.clone() };
+                let handshake = acceptor
+                    .accept_with(stream, |tls| tls.set_buffer_limit(Some(BUFFER_BYTES_MAX)));
+                let origin = Origin::Network {
+                    address: from.ip(),
+                    permit: permit.clone(),
+                };
                 match timeout(HANDSHAKE_TIMEOUT, handshake).await {
                     Ok(Ok(stream)) => serve(api, stream, origin, stop).await,
                     Ok(Err(error)) => {
                         tracing::debug!(%from, %error, "a TLS handshake on the admin port failed")
                     }
-                    Err(_) => tracing::debug!(%from, "a TLS handshake on the admin port took too long"),
+                    Err(_) => tracing::debug!(
+                        %from,
+                        "a TLS handshake on the admin port took too long"
+                    ),
                 }
             };
             tokio::select! {
                 () = serving => {}
-                () = permit.evicted() => tracing::debug!(%from, "closed an admin connection for a newer one"),
+                () = permit.evicted() => tracing::debug!(
+                    %from,
+                    "closed an admin connection for a newer one"
+                ),
             }
         }));
     }

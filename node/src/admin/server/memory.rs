@@ -69,7 +69,8 @@ async fn wait(budget: &'static Semaphore, permits: u32) -> Result<Share, Refusal
         _ => Err(Refusal::new(
             StatusCode::SERVICE_UNAVAILABLE,
             "exhausted",
-            "this node handles other large requests; nothing was changed. Try again later, or use another node",
+            "this node handles other large requests; nothing was changed. Try again later, or use \
+             another node",
         )),
     }
 }

@@ -35,8 +35,8 @@ impl Api for Outage {
             "/readyz" if self.revision > Revision::default() => "ready",
             _ => {
                 let detail = format!(
-                    "the disk of this node accepts no writes. Until it has space again, the node only serves clients, \
-                     from revision {}. Use another node, and free some space",
+                    "the disk of this node accepts no writes. Until it has space again, the node \
+                     only serves clients, from revision {}. Use another node, and free some space",
                     self.revision
                 );
                 let refusal = Refusal::new(StatusCode::SERVICE_UNAVAILABLE, "disk", detail);

@@ -49,7 +49,8 @@ impl Refusal {
         match (self.code == "no_quorum").then(fault).flatten() {
             Some(fault @ (raft::Fault::Stalled(_) | raft::Fault::Failed(_))) => {
                 let detail = format!(
-                    "this node can't store changes, because {fault}. Nothing was changed. Use another node"
+                    "this node can't store changes, because {fault}. Nothing was changed. Use \
+                     another node"
                 );
                 Self::new(self.status, "disk", detail)
             }

@@ -13,7 +13,8 @@ use tokio::{
 
 use super::ask;
 
-/// Starts a provider whose one document is its discovery document and its key set. Returns its issuer.
+/// Starts a provider whose one document is its discovery document and its key set. Returns its
+/// issuer.
 async fn start_provider(key: &Ed25519KeyPair) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let issuer = format!("http://{}", listener.local_addr().unwrap());
@@ -128,7 +129,12 @@ pub(super) async fn only_valid_proofs_get_tokens(data: &Path) {
     let [key, other_key] = [(); 2].map(|()| Ed25519KeyPair::generate().unwrap());
     let issuer = start_provider(&key).await;
     let grants = json!([{"when": "claims.ref == 'main'", "role": "operator"}]);
-    let sso = json!({"issuer": issuer, "client": {"id": "people"}, "audience": ["prod"], "grants": grants});
+    let sso = json!({
+        "issuer": issuer,
+        "client": {"id": "people"},
+        "audience": ["prod"],
+        "grants": grants,
+    });
     invalid_objects_are_refused(data, &sso).await;
     assert_eq!(
         send(data, Method::PUT, "/v1/sso/ci?wait=all", sso).await.0,

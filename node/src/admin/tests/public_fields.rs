@@ -6,14 +6,17 @@ use serde_json::{Map, Value, json};
 /// The ends of the paths of fields that hold names, addresses or pages for everybody. `[]` is an
 /// element of a list, and `*` a name that users choose.
 const PUBLIC: &str = "action address addresses[] after after[] aliases[] allow[] as audience \
-    audience[] base base64url booleans[] by[] ca claims[] client.id client_headers[] content_type \
-    cookie deny[] detail domain each.add except[] expose[] fingerprints[] for[] header headers[] \
-    host hosts[] http.path ignore[] internal_url ip issuer labels.* lists[] method methods[] name \
-    names[] namespaces.* numbers[] omit[] only[] origins[] origins[].regex pages.*.html pages.*.json \
-    pages.*.text path path.exact path.full path.prefix path.regex path.template pick[] prefix query \
-    remove[] rename.* resource resource_scopes[] response_body.from response_body.from[] root \
-    scopes[] send[] service sni sticky.path subjects[] tag tags[] take[] target time_zone ttl.* \
-    types[] url zone controller datacenter kubernetes.kind listeners[].hostname port registered[]";
+                      audience[] base base64url booleans[] by[] ca claims[] client.id \
+                      client_headers[] content_type cookie deny[] detail domain each.add except[] \
+                      expose[] fingerprints[] for[] header headers[] host hosts[] http.path \
+                      ignore[] internal_url ip issuer labels.* lists[] method methods[] name \
+                      names[] namespaces.* numbers[] omit[] only[] origins[] origins[].regex \
+                      pages.*.html pages.*.json pages.*.text path path.exact path.full \
+                      path.prefix path.regex path.template pick[] prefix query remove[] rename.* \
+                      resource resource_scopes[] response_body.from response_body.from[] root \
+                      scopes[] send[] service sni sticky.path subjects[] tag tags[] take[] target \
+                      time_zone ttl.* types[] url zone controller datacenter kubernetes.kind \
+                      listeners[].hostname port registered[]";
 
 /// The ends of the paths of fields of which viewers see nothing. All others need an `x-text`.
 const CREDENTIALS: &str =
@@ -121,11 +124,17 @@ fn policies_and_their_overrides_keep_their_structure() {
     config.insert(Kind::Policy, Name::new("q").unwrap(), stored);
     let edit = json!({"set": {"path": "'%'"}, "rename": {"body": "a"}});
     let client = json!({"id": "a", "secret": "name"});
-    let quota = json!({"limit": {"requests": 1, "per": "month", "time_zone": "UTC"}, "refusal": {"body": "%", "detail": "a"}});
+    let quota = json!({
+        "limit": {"requests": 1, "per": "month", "time_zone": "UTC"},
+        "refusal": {"body": "%", "detail": "a"},
+    });
     for (kind, spec) in [
         (
             Kind::Policy,
-            json!({"type": "transform", "request": {"when": "a == '%'", "edit": edit, "max": "1KiB"}}),
+            json!({
+                "type": "transform",
+                "request": {"when": "a == '%'", "edit": edit, "max": "1KiB"},
+            }),
         ),
         (
             Kind::Policy,
@@ -145,7 +154,11 @@ fn policies_and_their_overrides_keep_their_structure() {
         ),
         (
             Kind::Policy,
-            json!({"type": "rate-limit", "by": [{"header": "a"}], "limit": {"requests": 1, "per": "1s"}}),
+            json!({
+                "type": "rate-limit",
+                "by": [{"header": "a"}],
+                "limit": {"requests": 1, "per": "1s"},
+            }),
         ),
         (
             Kind::Group,

@@ -82,8 +82,8 @@ impl Key {
             .map(|identity| &**identity as &dyn Identity);
         let decrypted = decryptor.decrypt(identities).map_err(|error| match (error, self) {
             (DecryptError::ExcessiveWork { required, .. }, _) => anyhow::anyhow!(
-                "{} needs 2^{required} steps to try a passphrase, and at most 2^{WORK_FACTOR_MAX} are accepted: if you \
-                 trust the file, decrypt it with the tool `age`",
+                "{} needs 2^{required} steps to try a passphrase, and at most 2^{WORK_FACTOR_MAX} \
+                 are accepted: if you trust the file, decrypt it with the tool `age`",
                 file.display()
             ),
             (_, Self { passphrase_file: Some(from), .. }) => {

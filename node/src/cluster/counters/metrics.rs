@@ -50,8 +50,8 @@ impl Metrics {
             )?,
             evicted: counter(
                 "phalanx_rate_limit_evicted_keys_total",
-                "Keys that this node has forgotten, because it had more than `rate_limit_keys`. Their \
-                 clients may get more than their limit.",
+                "Keys that this node has forgotten, because it had more than `rate_limit_keys`. \
+                 Their clients may get more than their limit.",
             )?,
             nodes: IntGauge::new(
                 "phalanx_rate_limit_nodes",

@@ -253,8 +253,8 @@ impl Content {
     }
 }
 
-/// Removes all nodes but `kept` from the digest of an outgoing message. Returns `None` if the message
-/// has no digest.
+/// Removes all nodes but `kept` from the digest of an outgoing message. Returns `None` if the
+/// message has no digest.
 pub(super) fn trim_digest(message: &[u8], kept: [NodeId; 2]) -> Option<Vec<u8>> {
     let mut input = Input(message);
     let mut output = input

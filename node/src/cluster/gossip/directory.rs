@@ -86,8 +86,8 @@ impl Directory {
         std::future::pending().await
     }
 
-    /// Resolves the name of one member at intervals. Only the resolver limits the time of a look-up,
-    /// because a slow one delays nothing else.
+    /// Resolves the name of one member at intervals. Only the resolver limits the time of a
+    /// look-up, because a slow one delays nothing else.
     async fn keep_resolved(&self, cluster: &Cluster, id: NodeId, name: &str) {
         let is_usable = |address: &SocketAddr| address.is_ipv4() == self.local.is_ipv4();
         loop {
@@ -107,7 +107,12 @@ impl Directory {
         let mut unresolved = self.unresolved.lock();
         match &resolved {
             Err(error) if unresolved.insert(node) => {
-                tracing::warn!(%node, address, %error, "can't resolve a member's name: check the DNS");
+                tracing::warn!(
+                    %node,
+                    address,
+                    %error,
+                    "can't resolve a member's name: check the DNS"
+                );
             }
             Ok(_) if unresolved.remove(&node) => {
                 tracing::info!(%node, address, "a member's name can be resolved again");

@@ -1,7 +1,7 @@
 //! Decides who gets this node's heartbeats, and which members count as heard (ADR 0141).
 //!
-//! A *hub* sends heartbeats to all members, and vouches in them for the members that it hears. Voters
-//! are hubs. Any other node sends heartbeats to the hubs, and to one follower in rotation.
+//! A *hub* sends heartbeats to all members, and vouches in them for the members that it hears.
+//! Voters are hubs. Any other node sends heartbeats to the hubs, and to one follower in rotation.
 //!
 //! | bytes | content of a heartbeat |
 //! |---|---|
@@ -75,7 +75,8 @@ pub(super) struct Heartbeats {
     followers: Vec<NodeId>,
     /// Counts the heartbeats, to choose the next follower.
     turn: usize,
-    /// When each member last needed heartbeats: it is a hub, or a hub hears it and this node does not.
+    /// When each member last needed heartbeats: it is a hub, or a hub hears it and this node does
+    /// not.
     needed_at: BTreeMap<NodeId, Instant>,
     /// When a voter, or a hub with a lower id, last vouched for this node.
     vouched_at: Option<Instant>,
@@ -181,7 +182,8 @@ impl Heartbeats {
     }
 }
 
-/// Encodes the heartbeat of a hub. Only direct contacts count, or two hubs would keep a dead member alive.
+/// Encodes the heartbeat of a hub. Only direct contacts count, or two hubs would keep a dead member
+/// alive.
 fn encode_as_hub(
     flags: u8,
     members: &[NodeId],

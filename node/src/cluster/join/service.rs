@@ -454,7 +454,8 @@ fn validate_request(request: &JoinRequest) -> Result<(), Status> {
     {
         return Err(status(
             Code::Invalid,
-            "a name, address, zone, version or token is longer than 300 bytes or contains control characters",
+            "a name, address, zone, version or token is longer than 300 bytes or contains control \
+             characters",
         ));
     }
     Ok(())

@@ -21,8 +21,8 @@ use crate::{
 const WARNING_AGE_MAX_MS: u64 = 30_000;
 
 impl Incidents {
-    /// Adds the incidents to the problems that the checks have found. An incident becomes a problem of its
-    /// own only if none of these explains it.
+    /// Adds the incidents to the problems that the checks have found. An incident becomes a problem
+    /// of its own only if none of these explains it.
     pub(in crate::doctor) fn add_to(&mut self, found: &mut Vec<FoundProblem>) {
         let mut by_cause = BTreeMap::<_, Vec<&Incident>>::new();
         for incident in self.0.iter_mut().filter(|incident| !incident.is_accepted) {
@@ -81,7 +81,8 @@ impl Incident {
             ..
         } = self;
         let pooled = regression.harm.usual;
-        // Only the row's own routes add successes, so their share falls by the same factor in both sums.
+        // Only the row's own routes add successes, so their share falls by the same factor in both
+        // sums.
         let own = |share: f64| match *own_usual {
             Some(usual) => {
                 (1.0 - (1.0 - usual) * (1.0 - share) / (1.0 - pooled).max(0.01)).max(0.0)
@@ -254,7 +255,8 @@ fn describe_own(incident: &Incident, route: &Name, rise: &str) -> FoundProblem {
     )
 }
 
-/// Names the servers of the harm's policy, and the expired keys of its consumer, as the end of a sentence.
+/// Names the servers of the harm's policy, and the expired keys of its consumer, as the end of a
+/// sentence.
 pub(super) fn details(config: &Config, catalog: &Catalog, harm: &Harm, now_s: u64) -> String {
     let Some(policy) = harm
         .failure

@@ -1,6 +1,7 @@
 //! Finds the targets that cause an incident while the other targets of their upstream work well.
 //!
-//! Passive health checks miss a target that is slow, that hangs until clients leave, or that answers 500.
+//! Passive health checks miss a target that is slow, that hangs until clients leave, or that
+//! answers 500.
 
 use base::clock;
 use traffic::{By, Columns, Quantiles, Query, Row, Sum, Symptom};
@@ -17,10 +18,11 @@ use crate::{
 const COMPARED_S: u64 = 30;
 /// A target with fewer bad attempts is not named.
 const BAD_MIN: u64 = 3;
-/// The other targets work well if they have a tenth of the bad attempts that the outliers would have in
-/// their place. They must have enough attempts for this many bad ones.
+/// The other targets work well if they have a tenth of the bad attempts that the outliers would
+/// have in their place. They must have enough attempts for this many bad ones.
 const EXPECTED_MIN: f64 = 10.0;
-/// A slow target takes twice the p95 of the other targets, and at least this many microseconds more.
+/// A slow target takes twice the p95 of the other targets, and at least this many microseconds
+/// more.
 const SLOWER_US: f64 = 50_000.0;
 
 /// The attempts at one target.
@@ -192,7 +194,8 @@ fn find_slow(targets: &[Attempts]) -> Option<Vec<&Attempts>> {
 mod tests {
     use super::*;
 
-    /// Each target has 20 attempts, and is given by its errors and its response time in milliseconds.
+    /// Each target has 20 attempts, and is given by its errors and its response time in
+    /// milliseconds.
     fn outliers(symptom: Symptom, targets: &[(u64, f64)]) -> String {
         let rows = ('a'..='z').zip(targets).map(|(name, &(errors, ms))| {
             let times = Some(Quantiles {

@@ -1,4 +1,5 @@
-//! Finds the upstream behind an incident of a composed route. Its traffic is not counted by upstream.
+//! Finds the upstream behind an incident of a composed route. Its traffic is not counted by
+//! upstream.
 
 use std::collections::BTreeSet;
 
@@ -40,7 +41,8 @@ impl Incidents {
         }
     }
 
-    /// Returns the only called upstream, or else one with the same symptom on another route at that time.
+    /// Returns the only called upstream, or else one with the same symptom on another route at that
+    /// time.
     fn choose_upstream(&self, incident: &Incident, called: &BTreeSet<String>) -> Option<String> {
         if called.len() == 1 {
             return called.first().cloned();

@@ -109,7 +109,11 @@ async fn replace(
         ) {
             return Err(error);
         }
-        tracing::warn!(certificate = %target.name, error = format!("{error:#}"), "a new certificate is not stored yet");
+        tracing::warn!(
+            certificate = %target.name,
+            error = format!("{error:#}"),
+            "a new certificate is not stored yet"
+        );
         tokio::time::sleep(STORE_BACKOFF).await;
     }
     if let Some(new) = Target::find(&handles.cluster.config(), &target.name)
@@ -118,10 +122,15 @@ async fn replace(
         if new.due_at_s <= clock::unix_s() {
             order.leaf = new.leaf;
             bail!(
-                "the new certificate lacks a host, or must be renewed already: check the clock of the node"
+                "the new certificate lacks a host, or must be renewed already: check the clock of \
+                 the node"
             );
         }
-        tracing::info!(certificate = %target.name, authority = target.acme.directory, "the authority has issued a certificate");
+        tracing::info!(
+            certificate = %target.name,
+            authority = target.acme.directory,
+            "the authority has issued a certificate"
+        );
     }
     Ok(())
 }

@@ -194,7 +194,8 @@ impl Records {
         !join_all(polls).await.contains(&false)
     }
 
-    /// Deletes the records. The next attempt may get the same values, so it should start afterwards.
+    /// Deletes the records. The next attempt may get the same values, so it should start
+    /// afterwards.
     pub(super) async fn delete(mut self) {
         let _ = timeout(
             CLEANUP_TIMEOUT,

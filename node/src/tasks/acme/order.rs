@@ -149,8 +149,8 @@ async fn create_order(
     }
 }
 
-/// Places the order, and names the certificate that it replaces (RFC 9773, section 5). Let's Encrypt
-/// exempts such orders from its rate limits.
+/// Places the order, and names the certificate that it replaces (RFC 9773, section 5). Let's
+/// Encrypt exempts such orders from its rate limits.
 async fn place(account: &Account, target: &Target) -> Result<Order, Error> {
     let hosts: Vec<Identifier> = target.hosts.iter().cloned().map(Identifier::Dns).collect();
     if let Some(id) = renewal_info::identifier(target) {
@@ -205,7 +205,8 @@ async fn answer_challenges(
     Ok(())
 }
 
-/// Publishes all TXT values, waits once for the name servers, and asks the authority to validate them.
+/// Publishes all TXT values, waits once for the name servers, and asks the authority to validate
+/// them.
 async fn answer_by_dns(records: &mut Records, order: &mut Order) -> anyhow::Result<()> {
     let mut authorizations = order.authorizations();
     let mut values = Vec::new();

@@ -53,9 +53,19 @@ pub(super) fn identifier(target: &Target) -> Option<CertificateIdentifier<'stati
 /// Gets the advice for a certificate.
 pub(super) async fn look_up(handles: &Handles, target: &Target) -> Advice {
     request(handles, target).await.unwrap_or_else(|error| {
-        tracing::debug!(certificate = %target.name, error = format!("{error:#}"), "got no renewal information");
-        match error.downcast_ref::<instant_acme::Error>().is_some_and(session::is_unavailable) {
-            true => Advice { renew_at_s: None, look_up_at_s: clock::unix_s() + RETRY_S },
+        tracing::debug!(
+            certificate = %target.name,
+            error = format!("{error:#}"),
+            "got no renewal information"
+        );
+        match error
+            .downcast_ref::<instant_acme::Error>()
+            .is_some_and(session::is_unavailable)
+        {
+            true => Advice {
+                renew_at_s: None,
+                look_up_at_s: clock::unix_s() + RETRY_S,
+            },
             false => Advice::none(),
         }
     })
@@ -80,7 +90,11 @@ async fn request(handles: &Handles, target: &Target) -> anyhow::Result<Advice> {
         pick_time(start_s, end_s, &target.leaf).context("the window ends before it starts")?;
     if renew_at_s <= now_s {
         let explanation = info.explanation_url;
-        tracing::info!(certificate = %target.name, ?explanation, "the authority asks for a renewal now");
+        tracing::info!(
+            certificate = %target.name,
+            ?explanation,
+            "the authority asks for a renewal now"
+        );
     }
     // The library rounds the interval down.
     let interval_s = (interval.as_secs() + 1).clamp(INTERVAL_MIN_S, INTERVAL_MAX_S);

@@ -45,7 +45,10 @@ fn a_rule_must_match_with_all_its_fields() {
         (json!({"addresses": ["127.0.0.0/8"]}), true),
         (json!({"addresses": ["10.0.0.0/8"]}), false),
         (
-            json!({"when": "caller.claims.tier == 'gold' && caller.subject == 'ann' && 'a' in caller.scopes"}),
+            json!({
+                "when": "caller.claims.tier == 'gold' && caller.subject == 'ann' && 'a' in \
+                         caller.scopes",
+            }),
             true,
         ),
         (

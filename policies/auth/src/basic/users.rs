@@ -46,8 +46,8 @@ const PENALTY_MS: u64 = 10_000;
 #[serde(deny_unknown_fields)]
 #[schemars(inline)]
 pub(super) struct UsersSpec {
-    /// The name of a secret with a line `USER:PASSWORD` for each user. A bcrypt hash can replace the
-    /// password, as `htpasswd -B` writes it.
+    /// The name of a secret with a line `USER:PASSWORD` for each user. A bcrypt hash can replace
+    /// the password, as `htpasswd -B` writes it.
     pub(super) secret: Name,
 }
 
@@ -166,10 +166,11 @@ impl Users {
         self.by_name.get(name).map(|user| &user.caller)
     }
 
-    /// Returns whether the password is right, or `None` if that needs [`check_hash`](Self::check_hash).
+    /// Returns whether the password is right, or `None` if that needs
+    /// [`check_hash`](Self::check_hash).
     ///
-    /// After a wrong password, the right one must wait too. Otherwise a client could guess at full speed,
-    /// and take any answer that is not immediate for a refusal.
+    /// After a wrong password, the right one must wait too. Otherwise a client could guess at full
+    /// speed, and take any answer that is not immediate for a refusal.
     pub(super) fn check_quickly(
         &self,
         name: &str,
@@ -200,7 +201,8 @@ impl Users {
         Some(constant_time::verify_slices_are_equal(known, &sent).is_ok())
     }
 
-    /// Returns a future that yields whether the password is right, or `None` if too many requests wait.
+    /// Returns a future that yields whether the password is right, or `None` if too many requests
+    /// wait.
     pub(super) fn check_hash(
         self: &Arc<Self>,
         name: String,

@@ -37,7 +37,8 @@ const LEFT_OUT: [HeaderName; 14] = [
     header::IF_UNMODIFIED_SINCE,
     header::IF_RANGE,
 ];
-/// Headers in which other proxies describe the request. A service may prefer them to `X-Forwarded-*`.
+/// Headers in which other proxies describe the request. A service may prefer them to
+/// `X-Forwarded-*`.
 const OF_OTHER_PROXIES: [&str; 4] = [
     "x-original-uri",
     "x-original-method",

@@ -95,8 +95,8 @@ impl Spec {
                 .any(|header| header.to_ascii_lowercase() == *claim)
             {
                 let message = format!(
-                    "an expression reads the claim {claim}, but claims are only the headers in this list, \
-                     in lower case: add the header, or correct the expression"
+                    "an expression reads the claim {claim}, but claims are only the headers in \
+                     this list, in lower case: add the header, or correct the expression"
                 );
                 review.refuse("take", message);
             }

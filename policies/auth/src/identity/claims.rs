@@ -76,8 +76,8 @@ impl Identity {
         Some(text.map_or(ConsumerClaim::Unreadable, ConsumerClaim::Named))
     }
 
-    /// Returns the groups in the claims. There are none if the claim is missing: many providers leave
-    /// it out for users without groups.
+    /// Returns the groups in the claims. There are none if the claim is missing: many providers
+    /// leave it out for users without groups.
     pub(super) fn claimed_groups(&self, claims: &Value) -> Box<[Box<str>]> {
         let Some(program) = &self.groups else {
             return Box::default();
@@ -97,8 +97,8 @@ impl Identity {
             .collect()
     }
 
-    /// True if the policy needs the groups, and the provider has left them out because there are too
-    /// many (OpenID Connect Core, section 5.6.2; Entra does so above 200).
+    /// True if the policy needs the groups, and the provider has left them out because there are
+    /// too many (OpenID Connect Core, section 5.6.2; Entra does so above 200).
     fn omits_groups(&self, claims: &Value) -> bool {
         let reads_groups = self
             .groups

@@ -24,8 +24,9 @@ pub(crate) struct Spec {
     /// The address of the provider.
     #[schemars(length(min = 1), extend("x-text" = "plain"))]
     pub(super) issuer: String,
-    /// The address at which the gateway reaches the provider, as `http://keycloak:8080`. It replaces the
-    /// scheme, host and port of `issuer` in requests of the gateway, and may use plain HTTP.
+    /// The address at which the gateway reaches the provider, as `http://keycloak:8080`. It
+    /// replaces the scheme, host and port of `issuer` in requests of the gateway, and may use plain
+    /// HTTP.
     #[schemars(extend("x-text" = "plain"))]
     internal_url: Option<String>,
     /// The accepted values of `aud`. Without them, the provider alone decides for whom a token is.

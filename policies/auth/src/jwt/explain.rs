@@ -109,7 +109,8 @@ impl Jwt {
                     return self.identity.explain(exchange, &found, reason);
                 };
                 format!(
-                    "the API key `{key}`, for which the token was issued, was revoked or has expired"
+                    "the API key `{key}`, for which the token was issued, was revoked or has \
+                     expired"
                 )
             }
         })

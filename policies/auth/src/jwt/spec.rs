@@ -28,11 +28,12 @@ use crate::{
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Spec {
-    /// The value of `iss` in the tokens. Without `keys`, the address of the provider, too. For tokens
-    /// that this cluster issues: `{policy: NAME}` with the name of a `token-issuer` policy.
+    /// The value of `iss` in the tokens. Without `keys`, the address of the provider, too. For
+    /// tokens that this cluster issues: `{policy: NAME}` with the name of a `token-issuer` policy.
     issuer: IssuerSpec,
-    /// The address at which the gateway reaches the provider, as `http://keycloak:8080`. It replaces the
-    /// scheme, host and port of `issuer` in requests of the gateway, and may use plain HTTP.
+    /// The address at which the gateway reaches the provider, as `http://keycloak:8080`. It
+    /// replaces the scheme, host and port of `issuer` in requests of the gateway, and may use plain
+    /// HTTP.
     #[schemars(extend("x-text" = "plain"))]
     internal_url: Option<String>,
     /// The accepted values of `aud`. A token without `aud` needs such a value as its `client_id`.
@@ -58,8 +59,8 @@ pub(crate) struct Spec {
     /// API (RFC 9728), such as MCP clients, then find the issuer.
     #[schemars(extend("x-text" = "plain"))]
     resource: Option<String>,
-    /// The scopes that clients should ask for. The metadata of `resource` and responses with 401 name
-    /// them. To require scopes, use an `authorize` policy.
+    /// The scopes that clients should ask for. The metadata of `resource` and responses with 401
+    /// name them. To require scopes, use an `authorize` policy.
     #[serde(default)]
     #[schemars(length(max = 64), extend("x-text" = "plain"))]
     resource_scopes: Vec<String>,
@@ -191,7 +192,8 @@ impl Spec {
             _ => false,
         };
         if !is_used {
-            let message = "has no effect, because the keys are fetched neither there nor at the issuer: remove it";
+            let message = "has no effect, because the keys are fetched neither there nor at the \
+                           issuer: remove it";
             violations.add("internal_url", message.to_owned());
         }
     }

@@ -34,7 +34,14 @@ impl Signer {
 
     fn jwk(&self, id: &str) -> Value {
         let (x, y) = self.0.public_key().as_ref()[1..].split_at(32);
-        json!({"kty": "EC", "crv": "P-256", "kid": id, "use": "sig", "x": encode(x), "y": encode(y)})
+        json!({
+            "kty": "EC",
+            "crv": "P-256",
+            "kid": id,
+            "use": "sig",
+            "x": encode(x),
+            "y": encode(y),
+        })
     }
 
     fn sign(&self, head: &Value, claims: &Value) -> String {
@@ -58,7 +65,10 @@ impl Signer {
     /// Returns the policy `p` for the tokens, with these additional fields.
     fn policy(&self, more: Value) -> Arc<CompiledPolicy> {
         let mut spec = json!({
-            "type": "jwt", "issuer": "https://idp", "audience": ["shop"], "keys": {"set": {"keys": [self.jwk("k")]}}
+            "type": "jwt",
+            "issuer": "https://idp",
+            "audience": ["shop"],
+            "keys": {"set": {"keys": [self.jwk("k")]}},
         });
         spec.as_object_mut()
             .unwrap()
@@ -283,7 +293,9 @@ fn a_token_is_found_in_its_source_and_removed() {
 fn claims_become_consumers_groups_and_headers() {
     let signer = Signer::new();
     let policy = signer.policy(json!({
-        "consumer": "claims.client", "groups": "claims.realm.roles", "headers": {"x-mail": "<{claims.mail}>", "x-none": "{claims.none}"}
+        "consumer": "claims.client",
+        "groups": "claims.realm.roles",
+        "headers": {"x-mail": "<{claims.mail}>", "x-none": "{claims.none}"},
     }));
     let plan = KIT
         .plan()

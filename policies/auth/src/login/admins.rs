@@ -275,7 +275,8 @@ impl AdminLogins {
             .ok_or_else(unavailable)?;
         if !endpoints.accepts_callback(&sso.issuer, iss) {
             return Err(refused(
-                "iss is missing or names another provider than this sso: tell an admin of the cluster",
+                "iss is missing or names another provider than this sso: tell an admin of the \
+                 cluster",
             ));
         }
         let url = endpoints.token.clone().ok_or_else(unavailable)?;

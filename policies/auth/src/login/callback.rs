@@ -134,7 +134,8 @@ impl Login {
             Err(GrantProblem::Ended) => return self.resume(exchange, state),
             Err(GrantProblem::Unavailable) => Err(page::unavailable()),
             Err(GrantProblem::Invalid) => {
-                let text = "The gateway can't use the answer of the identity provider. Its log has the reason.";
+                let text = "The gateway can't use the answer of the identity provider. Its log \
+                            has the reason.";
                 Err(page::failed(text, &state.to.short))
             }
             Ok(mut session) => self.store(exchange, &mut session, &state.to.short),

@@ -1,5 +1,5 @@
-//! Login cookies. The `__Host-` prefix makes browsers bind a cookie to a single host. A cookie with a
-//! domain or a path can only have the prefix `__Secure-`.
+//! Login cookies. The `__Host-` prefix makes browsers bind a cookie to a single host. A cookie with
+//! a domain or a path can only have the prefix `__Secure-`.
 
 use base::cookie;
 use http::{HeaderMap, HeaderValue};
@@ -43,7 +43,8 @@ impl Cookies {
     pub(super) fn new(policy: &Name, domain: Option<&str>) -> Self {
         let session = match domain {
             None => SplitCookie::new(&format!("{PREFIX}{policy}"), WHOLE_HOST.to_owned()),
-            // The name has the domain, so that the cookies of an earlier domain can't hide the new ones.
+            // The name has the domain, so that the cookies of an earlier domain can't hide the new
+            // ones.
             Some(domain) => SplitCookie::new(
                 &format!("{SCOPED_PREFIX}{policy}.{domain}"),
                 format!("Path=/; Domain={domain}"),
@@ -65,8 +66,8 @@ impl Cookies {
         CredentialSource::Cookie(self.session.names[0].clone())
     }
 
-    /// Returns the host or domain for which the sessions of this host are encrypted, or `None` if the
-    /// host is outside the domain.
+    /// Returns the host or domain for which the sessions of this host are encrypted, or `None` if
+    /// the host is outside the domain.
     pub(super) fn session_scope<'s>(&'s self, host: &'s str) -> Option<&'s str> {
         let Some(domain) = self.domain.as_deref() else {
             return Some(host);
@@ -105,7 +106,8 @@ impl SplitCookie {
 
     /// Returns the value in a request.
     pub(super) fn read(&self, headers: &HeaderMap) -> Option<String> {
-        // The first character is the number of parts. Extra cookies may be left from an older value.
+        // The first character is the number of parts. Extra cookies may be left from an older
+        // value.
         let (count, first) = value(headers, &self.names[0])?.split_at_checked(1)?;
         let others = self.names.get(1..count.parse().ok()?)?;
         let mut text = first.to_owned();
@@ -115,8 +117,8 @@ impl SplitCookie {
         Some(text)
     }
 
-    /// Returns the `Set-Cookie` headers that store a value in base64 for this time, or `None` if it is
-    /// too large. `headers` belong to the request.
+    /// Returns the `Set-Cookie` headers that store a value in base64 for this time, or `None` if it
+    /// is too large. `headers` belong to the request.
     pub(super) fn store(
         &self,
         text: &str,

@@ -69,7 +69,8 @@ impl Logins {
         .any(|(purpose, host)| self.sealer.open(purpose, host, state).is_some())
     }
 
-    /// Returns a `Cookie` header with a session and these cookies, and one with these cookies alone.
+    /// Returns a `Cookie` header with a session and these cookies, and one with these cookies
+    /// alone.
     #[must_use]
     pub fn with_session(&self, others: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
         let others = headers(others)?;

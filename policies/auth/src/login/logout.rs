@@ -87,8 +87,8 @@ impl Login {
         })
     }
 
-    /// Returns the parameters for the logout at the provider (OpenID Connect RP-Initiated Logout 1.0,
-    /// section 2). The person returns to `back`.
+    /// Returns the parameters for the logout at the provider (OpenID Connect RP-Initiated Logout
+    /// 1.0, section 2). The person returns to `back`.
     fn logout_query(&self, back: &str, id_token: Option<&str>) -> String {
         let client = percent::encode_component(&self.client_id);
         let back = percent::encode_component(back);
@@ -198,8 +198,8 @@ impl Login {
         Ok((tokens.ok_or(reasons::TOKEN_MALFORMED)?, issued_s))
     }
 
-    /// Returns a revocation of the tokens that were issued until this time. It lasts until every copy of a
-    /// session's cookies has expired.
+    /// Returns a revocation of the tokens that were issued until this time. It lasts until every
+    /// copy of a session's cookies has expired.
     fn revocation(&self, tokens: RevokedTokens, issued_until_s: u64) -> Revocation {
         // The expiry does not depend on the current time, so a repeated logout token produces the
         // same revocation.

@@ -31,8 +31,8 @@ fn html_with_markup(title: &str, text: &str, markup: &str) -> Bytes {
     let title = html::escape(title);
     let text = html::escape(text);
     Bytes::from(format!(
-        "<!doctype html>\n<html lang=\"en\"><meta charset=\"utf-8\">\
-         <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\"><title>{title}</title>\n\
+        "<!doctype html>\n<html lang=\"en\"><meta charset=\"utf-8\"><meta name=\"viewport\" \
+         content=\"width=device-width, initial-scale=1\"><title>{title}</title>\n\
          <h1>{title}</h1>\n<p>{text}</p>\n{markup}\n"
     ))
 }
@@ -70,7 +70,8 @@ pub(super) fn failed(text: &str, again: &str) -> Refusal {
 /// The page for a host to which browsers would not send the session.
 pub(super) fn outside_domain() -> Refusal {
     failed(
-        "This host is not in session.domain of the login policy. Tell the people who run this site.",
+        "This host is not in session.domain of the login policy. Tell the people who run this \
+         site.",
         "/",
     )
 }
@@ -97,15 +98,16 @@ pub(super) fn link_lost(path: &str) -> Response<ResponseBody> {
 pub(super) fn looping(problem: Option<SessionProblem>, again: &str) -> Refusal {
     let text = match problem {
         None | Some(SessionProblem::Missing) => {
-            "Your browser does not send back the cookies of this site. Allow cookies for it. If this page is inside \
-             another site, open it in a tab of its own."
+            "Your browser does not send back the cookies of this site. Allow cookies for it. If \
+             this page is inside another site, open it in a tab of its own."
         }
         Some(SessionProblem::Unreadable) => {
-            "The gateway can't read the session that it has just created. Its log has more about this."
+            "The gateway can't read the session that it has just created. Its log has more about \
+             this."
         }
         Some(SessionProblem::Ended) => {
-            "Your session expires immediately. Perhaps a clock of the gateway is wrong, or the access tokens of the identity \
-             provider expire too early."
+            "Your session expires immediately. Perhaps a clock of the gateway is wrong, or the \
+             access tokens of the identity provider expire too early."
         }
         Some(SessionProblem::Revoked) => {
             "Your access was taken away. Ask the people who run this site."
@@ -133,9 +135,9 @@ pub(super) fn too_large(session: &Session, again: &str) -> Refusal {
         .map(|(name, size)| format!("{name} ({size} bytes)"))
         .collect();
     let text = format!(
-        "The identity provider says {total} KiB about you, and a browser can store some 8 KiB. The largest parts are: \
-         {}. The people who run this site can choose what is stored, with session.claims of the policy, or let the \
-         provider send less.",
+        "The identity provider says {total} KiB about you, and a browser can store some 8 KiB. \
+         The largest parts are: {}. The people who run this site can choose what is stored, with \
+         session.claims of the policy, or let the provider send less.",
         largest.join(", ")
     );
     denied(
@@ -161,8 +163,8 @@ pub(super) fn confirm_logout() -> Refusal {
 
 /// The page for a logout that the cluster failed to store. `provider` is the provider's logout URL.
 pub(super) fn logout_not_stored(provider: Option<&str>) -> Refusal {
-    let text = "This browser has forgotten your session, but the gateway could not store the logout. A copy of your \
-                cookies may still work. Tell the people who run this site.";
+    let text = "This browser has forgotten your session, but the gateway could not store the \
+                logout. A copy of your cookies may still work. Tell the people who run this site.";
     let link = provider.map(|url| {
         format!(
             "<p><a href=\"{}\">Log out at the identity provider</a></p>",

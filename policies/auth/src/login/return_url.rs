@@ -1,5 +1,5 @@
-//! The page to which a person returns after a login. Providers limit the length of `state`, so a long
-//! URL waits in cookies, and the state has only its digest.
+//! The page to which a person returns after a login. Providers limit the length of `state`, so a
+//! long URL waits in cookies, and the state has only its digest.
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use http::{HeaderMap, HeaderValue};
@@ -17,7 +17,8 @@ const STATE_BYTES_MAX: usize = 1_024;
 pub(super) struct ReturnUrl {
     /// The path and the query. For a long URL, only the path or `/`.
     pub(super) short: String,
-    /// The digest of a long URL. Other tabs and other hosts of the domain can overwrite the cookies.
+    /// The digest of a long URL. Other tabs and other hosts of the domain can overwrite the
+    /// cookies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     digest: Option<String>,
 }

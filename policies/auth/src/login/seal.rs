@@ -62,8 +62,8 @@ pub(super) struct LoginSecrets {
 }
 
 impl Sealer {
-    /// Derives the keys of a policy with this issuer and client id from the keys that the cluster has
-    /// created for it.
+    /// Derives the keys of a policy with this issuer and client id from the keys that the cluster
+    /// has created for it.
     pub(super) fn new<'k>(
         keys: impl IntoIterator<Item = &'k RotatingKey>,
         issuer: &str,

@@ -119,7 +119,8 @@ impl Tokens {
 }
 
 impl Session {
-    /// Begins a session for the person of a valid ID token. Returns `None` if the token can't be read.
+    /// Begins a session for the person of a valid ID token. Returns `None` if the token can't be
+    /// read.
     pub(super) fn new(id: String, grant: Grant, rules: &Rules, now_s: u64) -> Option<Self> {
         let (claims, token_parts) = read_claims(&grant, rules)?;
         let tokens = Tokens::new(grant, rules, now_s);

@@ -19,7 +19,8 @@ pub(super) struct Site {
 }
 
 impl Site {
-    /// Returns the site of a request. Returns `None` for a request without a host, which only HTTP/1.0 has.
+    /// Returns the site of a request. Returns `None` for a request without a host, which only
+    /// HTTP/1.0 has.
     pub(super) fn new(exchange: &Exchange<'_>) -> Option<Self> {
         let authority = forwarded::requested_authority(exchange.headers)?;
         let host = host::canonical(&authority)?.into_owned();

@@ -47,8 +47,9 @@ pub(crate) struct Spec {
     /// The address of the provider, exactly as in its tokens (`iss`).
     #[schemars(length(min = 1), extend("x-text" = "plain"))]
     pub(super) issuer: String,
-    /// The address at which the gateway reaches the provider, as `http://keycloak:8080`. It replaces the
-    /// scheme, host and port of `issuer` in requests of the gateway, and may use plain HTTP.
+    /// The address at which the gateway reaches the provider, as `http://keycloak:8080`. It
+    /// replaces the scheme, host and port of `issuer` in requests of the gateway, and may use plain
+    /// HTTP.
     #[schemars(extend("x-text" = "plain"))]
     internal_url: Option<String>,
     /// How the gateway identifies itself to the provider.
@@ -131,14 +132,16 @@ pub(super) fn check_scopes(scopes: &[String], path: &str, violations: &mut Viola
     }
 }
 
-/// Checks that browsers accept cookies for a domain (RFC 6265, section 5.3). Only the usual forms of
-/// public suffixes are recognized. Browsers have the full list, and drop the cookies of the others.
+/// Checks that browsers accept cookies for a domain (RFC 6265, section 5.3). Only the usual forms
+/// of public suffixes are recognized. Browsers have the full list, and drop the cookies of the
+/// others.
 fn check_domain(domain: &str) -> Result<(), &'static str> {
     if host::canonical(domain).as_deref() != Some(domain)
         || domain.ends_with(|last: char| last == ']' || last.is_ascii_digit())
     {
         return Err(
-            "is not a domain: write it in lower case, without a port or a leading dot, as corp.example",
+            "is not a domain: write it in lower case, without a port or a leading dot, as \
+             corp.example",
         );
     }
     let is_public = domain.split_once('.').is_none_or(|(first, rest)| {

@@ -32,8 +32,8 @@ const OWNER_CLAIMS: [&str; 12] = [
 pub(super) fn check(name: &Name, sso: &Sso, violations: &mut Violations) {
     let path = |field: &str| format!("sso.{name}.{field}");
     if source(sso).resolve(&sso.issuer).is_err() || sso.issuer.contains(['?', '#']) {
-        let message = "must be a URL that begins with https:// and has no query, exactly as `iss` in the \
-                       provider's tokens. Only loopback addresses may use http://";
+        let message = "must be a URL that begins with https:// and has no query, exactly as `iss` \
+                       in the provider's tokens. Only loopback addresses may use http://";
         violations.add(path("issuer"), message.to_owned());
     }
     if sso.client.is_none() && sso.audience.is_empty() {
@@ -51,8 +51,8 @@ pub(super) fn check(name: &Name, sso: &Sso, violations: &mut Violations) {
         .as_ref()
         .is_some_and(|client| sso.audience.contains(&client.id))
     {
-        let message = "has the id of client, so an ID token of a person could log in without PKCE and nonce: \
-                       give pipelines another audience";
+        let message = "has the id of client, so an ID token of a person could log in without PKCE \
+                       and nonce: give pipelines another audience";
         violations.add(path("audience"), message.to_owned());
     }
     if let Some(Err(error)) = sso
@@ -106,9 +106,9 @@ fn check_condition(sso: &Sso, when: &Program) -> Result<(), &'static str> {
 
     if !sso.audience.is_empty() && !when.requires(identifies_owner) {
         return Err(
-            "must name your repository or its owner, because this issuer signs tokens for all its customers: \
-             require `claims.repository_id == 'ID'` (GitHub) or `claims.project_id == 'ID'` (GitLab) with \
-             `&&`. Give people an sso without audience",
+            "must name your repository or its owner, because this issuer signs tokens for all its \
+             customers: require `claims.repository_id == 'ID'` (GitHub) or `claims.project_id == \
+             'ID'` (GitLab) with `&&`. Give people an sso without audience",
         );
     }
     if constant.is_some() {
@@ -139,7 +139,8 @@ mod tests {
         for issuer in SHARED_ISSUERS {
             for when in [
                 "claims.repository_id == '4711' && claims.ref == 'refs/heads/main'",
-                "claims.ref == 'main' && ('1' == claims.project_id || claims['namespace_id'] == '2')",
+                "claims.ref == 'main' && ('1' == claims.project_id || claims['namespace_id'] == \
+                 '2')",
                 "claims.repository in ['acme/a', 'acme/b']",
                 "claims.sub.startsWith('repo:acme/')",
             ] {

@@ -67,7 +67,11 @@ impl Login {
             .is_some_and(|one| one.logins >= ATTEMPTS_MAX && is_recent(&one))
         {
             let policy = self.identity.name();
-            tracing::warn!(%policy, ?problem, "a browser logs in again and again: its session does not count");
+            tracing::warn!(
+                %policy,
+                ?problem,
+                "a browser logs in again and again: its session does not count"
+            );
             return Err(page::looping(Some(problem), &to));
         }
         let (to, cookies) = ReturnUrl::new(to, &self.cookies.return_url, LOGIN_S_MAX);
@@ -98,7 +102,8 @@ impl Login {
         self.start(exchange, state.to, Vec::new(), attempt)
     }
 
-    /// Sends a person to the provider (OpenID Connect Core, section 3.1.2.1), and sets these cookies.
+    /// Sends a person to the provider (OpenID Connect Core, section 3.1.2.1), and sets these
+    /// cookies.
     fn start(
         self: &Arc<Self>,
         exchange: &mut Exchange<'_>,
@@ -121,8 +126,7 @@ impl Login {
             };
             let challenge = digest::digest(&digest::SHA256, proofs.verifier.as_bytes());
             let url = format!(
-                "{endpoint}{}response_type=code&client_id={}&redirect_uri={}&scope={}&state={state}&nonce={}\
-                 &code_challenge={}&code_challenge_method=S256{}",
+                "{endpoint}{}response_type=code&client_id={}&redirect_uri={}&scope={}&state={state}&nonce={}&code_challenge={}&code_challenge_method=S256{}",
                 if endpoint.contains('?') { '&' } else { '?' },
                 percent::encode_component(&login.client_id),
                 percent::encode_component(&login.callback_url(&site)),

@@ -300,7 +300,12 @@ fn violations_name_their_fields() {
 fn a_session_domain_must_be_one_for_which_browsers_store_cookies() {
     let build = |domain: &str| {
         let client = json!({"id": "shop", "secret": "s"});
-        let spec = json!({"type": "login", "issuer": "https://a", "client": client, "session": {"domain": domain}});
+        let spec = json!({
+            "type": "login",
+            "issuer": "https://a",
+            "client": client,
+            "session": {"domain": domain},
+        });
         KIT.policy(&spec.to_string())
     };
     assert!(build("corp.example").is_ok() && build("corp.co.uk").is_ok());

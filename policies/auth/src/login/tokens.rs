@@ -130,8 +130,8 @@ impl RelyingParty<'_> {
         Err(Reason::KeysUnavailable)
     }
 
-    /// Reads the tokens that a provider grants for a code or a refresh token, and checks the ID token. After
-    /// a refresh, the ID token has no nonce, and can be missing.
+    /// Reads the tokens that a provider grants for a code or a refresh token, and checks the ID
+    /// token. After a refresh, the ID token has no nonce, and can be missing.
     pub(super) async fn read_tokens(
         &self,
         response: Option<&Response<Bytes>>,
@@ -184,7 +184,12 @@ impl RelyingParty<'_> {
         let policy = self.name;
         let status = response.status().as_u16();
         if self.warnings.admit() {
-            tracing::warn!(%policy, status, error, "the identity provider grants no tokens; check the client and its secret");
+            tracing::warn!(
+                %policy,
+                status,
+                error,
+                "the identity provider grants no tokens; check the client and its secret"
+            );
         }
         Err(if response.status().is_server_error() {
             GrantProblem::Unavailable
@@ -283,7 +288,11 @@ impl RelyingParty<'_> {
         {
             let policy = self.name;
             let status = response.status().as_u16();
-            tracing::warn!(%policy, status, "the identity provider does not return the user's claims");
+            tracing::warn!(
+                %policy,
+                status,
+                "the identity provider does not return the user's claims"
+            );
             return None;
         }
         // After the merge, `email_verified` of the ID token would vouch for this address.

@@ -96,8 +96,8 @@ impl Credentials {
         }
     }
 
-    /// Adds the credentials to the form of a request, or returns them as an `Authorization` header. A
-    /// request must not have both.
+    /// Adds the credentials to the form of a request, or returns them as an `Authorization` header.
+    /// A request must not have both.
     pub(super) fn add_to(
         &self,
         form: &mut String,

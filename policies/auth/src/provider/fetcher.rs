@@ -1,5 +1,6 @@
-//! The thread that talks to identity providers. It fetches their keys and endpoints regularly, and sends
-//! the requests of policies ([ADR 0039](../../../../docs/adr/0039-key-sets-outside-the-plan.md)).
+//! The thread that talks to identity providers. It fetches their keys and endpoints regularly, and
+//! sends the requests of policies ([ADR
+//! 0039](../../../../docs/adr/0039-key-sets-outside-the-plan.md)).
 
 mod document;
 mod http;
@@ -68,7 +69,8 @@ impl ProviderMetrics {
         let fetched = Opts::new(
             "phalanx_key_set_fetched_timestamp_seconds",
             "When the keys of an identity provider were last fetched, in seconds since 1970. \
-             Their age is `time() - phalanx_key_set_fetched_timestamp_seconds`, normally below 600.",
+             Their age is `time() - phalanx_key_set_fetched_timestamp_seconds`, normally below \
+             600.",
         );
         let metrics = Self {
             requests: IntCounterVec::new(requests, &["issuer", "outcome"])?,
@@ -231,7 +233,8 @@ impl Fetcher {
         let url = request.url.clone();
         let failures = request.failures.clone();
         let response = self.client.post(request).await;
-        // These are no failures of the provider: any client can cause them with an invalid or huge token.
+        // These are no failures of the provider: any client can cause them with an invalid or huge
+        // token.
         let is_answer = |status: StatusCode| {
             status.is_success() || matches!(status.as_u16(), 400 | 413 | 414 | 422 | 431)
         };
@@ -291,7 +294,12 @@ impl Fetcher {
             Err(error) => {
                 if known.failures == 0 {
                     let keeps_keys = provider.keys().is_some();
-                    tracing::warn!(issuer, %error, keeps_keys, "can't fetch the keys of an identity provider; known keys stay in use");
+                    tracing::warn!(
+                        issuer,
+                        %error,
+                        keeps_keys,
+                        "can't fetch the keys of an identity provider; known keys stay in use"
+                    );
                 }
                 let delay = BACKOFF.jittered_delay(known.failures);
                 known.failures = known.failures.saturating_add(1);

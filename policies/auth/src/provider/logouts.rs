@@ -45,8 +45,8 @@ impl Providers {
         receiver
     }
 
-    /// Asks the cluster to refuse the tokens of a session that has ended. Returns `false` if the cluster
-    /// has not confirmed that within [`WAIT_MAX`].
+    /// Asks the cluster to refuse the tokens of a session that has ended. Returns `false` if the
+    /// cluster has not confirmed that within [`WAIT_MAX`].
     pub(crate) async fn revoke(&self, revocation: Revocation) -> bool {
         let (stored, confirmation) = oneshot::channel();
         self.logouts
@@ -92,7 +92,8 @@ async fn store(cluster: &dyn Cluster, logouts: &[Logout]) -> Option<Revision> {
         if cluster.config().revocations.len().saturating_add(count) > LOGOUTS_MAX {
             tracing::error!(
                 count,
-                "logouts have only deleted the cookies of browsers: the cluster has too many revocations"
+                "logouts have only deleted the cookies of browsers: the cluster has too many \
+                 revocations"
             );
             return None;
         }
@@ -104,7 +105,12 @@ async fn store(cluster: &dyn Cluster, logouts: &[Logout]) -> Option<Revision> {
             Ok(Outcome::Conflict(_)) => {}
             Err((Code::Unavailable | Code::Timeout | Code::Conflict, error)) => {
                 if !is_reported {
-                    tracing::warn!(count, %error, "logouts have only deleted the cookies of browsers until now; the node tries again");
+                    tracing::warn!(
+                        count,
+                        %error,
+                        "logouts have only deleted the cookies of browsers until now; the node \
+                         tries again"
+                    );
                 }
                 is_reported = true;
             }

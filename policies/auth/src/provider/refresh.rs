@@ -1,8 +1,8 @@
 //! Refreshes the tokens of login sessions once for the whole cluster
 //! ([ADR 0042](../../../../docs/adr/0042-one-node-refreshes-a-session.md)).
 //!
-//! Many providers end a session if they see a refresh token twice, and the requests of one browser can
-//! reach all nodes at once.
+//! Many providers end a session if they see a refresh token twice, and the requests of one browser
+//! can reach all nodes at once.
 
 use std::{sync::Arc, time::Duration};
 
@@ -86,7 +86,8 @@ impl TokenRefresh {
         }
     }
 
-    /// Identifies the refresh, so that it is done once. Some providers don't change the refresh token.
+    /// Identifies the refresh, so that it is done once. Some providers don't change the refresh
+    /// token.
     pub(crate) fn id(&self) -> [u8; 32] {
         let Self {
             provider,
@@ -154,8 +155,8 @@ impl Providers {
         answer.boxed().shared()
     }
 
-    /// Refreshes tokens at the provider, or returns its last answer. Returns `None` if the provider does
-    /// not answer in time.
+    /// Refreshes tokens at the provider, or returns its last answer. Returns `None` if the provider
+    /// does not answer in time.
     async fn refresh_here(self: &Arc<Self>, refresh: TokenRefresh) -> Option<Arc<Response<Bytes>>> {
         let id = refresh.id();
         let providers = self.clone();

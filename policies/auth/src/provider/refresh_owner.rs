@@ -73,7 +73,11 @@ async fn ask(cluster: &Arc<dyn Cluster>, refresh: TokenRefresh) -> Refreshed {
         Ok(Some(answer)) => Refreshed::Elsewhere(answer),
         Ok(None) => Refreshed::Unreachable,
         Err(error) => {
-            tracing::debug!(node = %id, %error, "the node that refreshes the tokens of a session does not answer");
+            tracing::debug!(
+                node = %id,
+                %error,
+                "the node that refreshes the tokens of a session does not answer"
+            );
             Refreshed::Unreachable
         }
     }

@@ -106,8 +106,8 @@ impl Freshness {
 }
 
 /// Returns the age of a response when its head arrives, in seconds. It includes the age that other
-/// caches report, the time since the target has created the response, and the time that the exchange
-/// took (RFC 9111, section 4.2.3).
+/// caches report, the time since the target has created the response, and the time that the
+/// exchange took (RFC 9111, section 4.2.3).
 #[must_use]
 pub fn age_s(headers: &HeaderMap, times: Times) -> u32 {
     let apparent_s = date::from_header(headers, &header::DATE).map_or(0, |date_s| {

@@ -88,9 +88,12 @@ reasons! {
     /// The response is for one caller.
     Private => "private", "the target sends `Cache-Control: private`";
     /// An expression made a part of the request or response depend on the caller.
-    Personal => "personal", "the route or a policy reads request headers or the client's address, or reads `caller` while `by` names no caller, or a later policy does not declare its changes";
+    Personal => "personal", "the route or a policy reads request headers or the client's address, \
+                             or reads `caller` while `by` names no caller, or a later policy does \
+                             not declare its changes";
     /// The cache does not handle requests of this kind.
-    Request => "request", "the request has a body, Upgrade, If-Match, If-Unmodified-Since, a Range that is not in bytes, or a method override";
+    Request => "request", "the request has a body, Upgrade, If-Match, If-Unmodified-Since, a \
+                           Range that is not in bytes, or a method override";
     /// The cache is partitioned by caller, and the caller is unknown.
     UnknownCaller => "unknown-caller", "no policy has found the consumer, group or subject that `by` names";
     /// The response is a stream of events.
@@ -253,8 +256,8 @@ pub fn may_have_status(status: StatusCode) -> bool {
         )
 }
 
-/// True for server-sent events. Such a body has no end, so a cache would read it long after its client
-/// has left, and would replay old events to later clients.
+/// True for server-sent events. Such a body has no end, so a cache would read it long after its
+/// client has left, and would replay old events to later clients.
 fn is_event_stream(headers: &HeaderMap) -> bool {
     let value = headers.get(header::CONTENT_TYPE);
     value.is_some_and(|value| {

@@ -28,8 +28,8 @@ pub(crate) fn preferred(request: &HeaderMap) -> Option<String> {
     (*language != "*" && highest > 0).then(|| language.to_ascii_lowercase())
 }
 
-/// Returns the languages in `Accept-Language` with their weights in thousandths. Returns `None` if it
-/// contains anything else.
+/// Returns the languages in `Accept-Language` with their weights in thousandths. Returns `None` if
+/// it contains anything else.
 fn languages(request: &HeaderMap) -> Option<Vec<(&str, u16)>> {
     let mut languages = Vec::new();
     for line in request.get_all(header::ACCEPT_LANGUAGE) {

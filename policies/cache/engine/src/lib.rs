@@ -1,5 +1,5 @@
-//! The rules of a shared HTTP cache (RFC 9111), as pure functions. Heads of messages and times go in,
-//! and a decision comes out, with its reason.
+//! The rules of a shared HTTP cache (RFC 9111), as pure functions. Heads of messages and times go
+//! in, and a decision comes out, with its reason.
 //!
 //! 1. [`Rules::judge`] decides whether a response may be stored, and how long it is fresh.
 //! 2. [`Freshness::at`] decides whether a stored response may be used now, or must be validated.

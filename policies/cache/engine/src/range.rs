@@ -15,8 +15,8 @@ pub enum Part {
     Unsatisfiable,
 }
 
-/// Returns the part of a stored body of this length that the client asks for. Several ranges get the
-/// whole body.
+/// Returns the part of a stored body of this length that the client asks for. Several ranges get
+/// the whole body.
 #[must_use]
 pub fn requested(request: &HeaderMap, response: &HeaderMap, length: u64) -> Part {
     let mut lines = request.get_all(header::RANGE).iter();
@@ -36,8 +36,8 @@ pub fn requested(request: &HeaderMap, response: &HeaderMap, length: u64) -> Part
         .unwrap_or(Part::Whole)
 }
 
-/// Returns the bytes that a 206 has, and the length of the whole body (RFC 9110, section 14.4). Returns `None`
-/// for several ranges, and if the length is unknown.
+/// Returns the bytes that a 206 has, and the length of the whole body (RFC 9110, section 14.4).
+/// Returns `None` for several ranges, and if the length is unknown.
 #[must_use]
 pub fn received(response: &HeaderMap) -> Option<(Range<u64>, u64)> {
     let text = response
@@ -53,7 +53,8 @@ pub fn received(response: &HeaderMap) -> Option<(Range<u64>, u64)> {
     ))
 }
 
-/// Parses `bytes=FIRST-LAST`, `bytes=FIRST-` or `bytes=-LENGTH`. Returns `None` for everything else.
+/// Parses `bytes=FIRST-LAST`, `bytes=FIRST-` or `bytes=-LENGTH`. Returns `None` for everything
+/// else.
 fn parse(line: &str, length: u64) -> Option<Part> {
     let (unit, range) = line.split_once('=')?;
     if !unit.trim().eq_ignore_ascii_case("bytes") {

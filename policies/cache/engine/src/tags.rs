@@ -12,8 +12,8 @@ const TAGS_MAX: usize = 256;
 /// The maximum length of a tag, in bytes.
 const TAG_BYTES_MAX: usize = 1024;
 
-/// Returns the tags in these headers. `Cache-Groups` is a list of strings (RFC 9651). The other headers
-/// are lists with spaces or commas.
+/// Returns the tags in these headers. `Cache-Groups` is a list of strings (RFC 9651). The other
+/// headers are lists with spaces or commas.
 ///
 /// # Errors
 /// There are too many tags, or a tag is too long or malformed. A purge could miss the response.

@@ -1,5 +1,5 @@
-//! Revalidation: asks the target whether a stored response is still valid, and merges its answer into
-//! the stored head (RFC 9111, section 4.3).
+//! Revalidation: asks the target whether a stored response is still valid, and merges its answer
+//! into the stored head (RFC 9111, section 4.3).
 
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 

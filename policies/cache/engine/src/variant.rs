@@ -9,8 +9,8 @@ use crate::language;
 /// The maximum number of request headers on which a stored response can depend.
 const NAMES_MAX: usize = 16;
 
-/// Returns the request headers on which a response depends. Returns `None` if they can't be compared:
-/// the response depends on something else (`Vary: *`), or on too many headers.
+/// Returns the request headers on which a response depends. Returns `None` if they can't be
+/// compared: the response depends on something else (`Vary: *`), or on too many headers.
 #[must_use]
 pub fn names(response: &HeaderMap) -> Option<Vec<HeaderName>> {
     let mut names: Vec<HeaderName> = Vec::new();

@@ -64,8 +64,8 @@ impl NodeCache {
         pages.collect()
     }
 
-    /// Like [`explain`](Self::explain), but if nothing is stored, also says why `config` or the node
-    /// prevents that. `explain_route` finds the route of a request.
+    /// Like [`explain`](Self::explain), but if nothing is stored, also says why `config` or the
+    /// node prevents that. `explain_route` finds the route of a request.
     ///
     /// # Errors
     /// A sentence that names the error in the URL.

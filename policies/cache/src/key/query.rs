@@ -12,8 +12,8 @@ use serde::Deserialize;
 /// The maximum number of entries in a list of the config.
 pub(crate) const LIST_MAX: usize = 64;
 
-/// The parameters that distinguish responses. The target gets only these too. Otherwise a client could
-/// have its own values of the others stored for everyone.
+/// The parameters that distinguish responses. The target gets only these too. Otherwise a client
+/// could have its own values of the others stored for everyone.
 #[derive(Debug, Deserialize, JsonSchema, Default)]
 #[serde(
     deny_unknown_fields,

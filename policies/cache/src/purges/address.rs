@@ -107,8 +107,8 @@ impl PageAddress {
     }
 }
 
-/// Percent-encodes the characters that browsers show in a path, but encode in requests (WHATWG URL standard,
-/// section 1.3).
+/// Percent-encodes the characters that browsers show in a path, but encode in requests (WHATWG URL
+/// standard, section 1.3).
 fn encode(path: &str) -> String {
     const ESCAPED: &AsciiSet = &AsciiSet::EMPTY
         .add(b' ')

@@ -74,8 +74,8 @@ impl Cache {
     }
 }
 
-/// Removes the stored responses for a URL after a successful change, and those for the URLs that the
-/// response names (RFC 9111, section 4.4).
+/// Removes the stored responses for a URL after a successful change, and those for the URLs that
+/// the response names (RFC 9111, section 4.4).
 #[derive(Debug)]
 struct Invalidate {
     cache: Arc<NodeCache>,

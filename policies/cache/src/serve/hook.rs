@@ -65,8 +65,8 @@ pub(super) struct StoreResponse {
     pub(super) why: Forwarded,
     /// The shared fetch that other requests may be waiting for.
     pub(super) fetch: Option<Fetch>,
-    /// The request without conditions and range, in case a 304 does not match the stored response, or a 206
-    /// has only a part of the body.
+    /// The request without conditions and range, in case a 304 does not match the stored response,
+    /// or a 206 has only a part of the body.
     pub(super) repeat: Option<Repeat>,
     pub(super) repeated: Option<Repeated>,
     /// True for a background refresh, which has no client.
@@ -315,8 +315,8 @@ impl StoreResponse {
         }
     }
 
-    /// Returns the headers by which a response is judged. The gateway's own `private` is meant for caches
-    /// that don't know the caller.
+    /// Returns the headers by which a response is judged. The gateway's own `private` is meant for
+    /// caches that don't know the caller.
     fn without_added_private<'h>(
         &self,
         response: &Response<ResponseBody>,
@@ -341,8 +341,8 @@ impl StoreResponse {
         Cow::Owned(headers)
     }
 
-    /// Decides whether a response with this head may be stored. `confirmed` is the stored response if the
-    /// head is the result of a 304.
+    /// Decides whether a response with this head may be stored. `confirmed` is the stored response
+    /// if the head is the result of a 304.
     fn accept(
         &self,
         status: StatusCode,

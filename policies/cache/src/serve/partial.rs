@@ -1,5 +1,5 @@
-//! Lets range requests fill the cache. The target gets the client's range, so that a client never waits for
-//! the start of a large body. Its 206 shows whether the whole body is worth storing.
+//! Lets range requests fill the cache. The target gets the client's range, so that a client never
+//! waits for the start of a large body. Its 206 shows whether the whole body is worth storing.
 
 use cache_engine::{Unstorable, range, update};
 use http::{Response, StatusCode, header};
@@ -11,8 +11,8 @@ use super::{hook::StoreResponse, repeat::Repeated};
 use crate::store::{entry::Page, fetch::FetchRole};
 
 impl StoreResponse {
-    /// Handles a 206. If its whole body can be stored and it has all bytes, it becomes a 200. If bytes are
-    /// missing, the whole body is fetched in the background.
+    /// Handles a 206. If its whole body can be stored and it has all bytes, it becomes a 200. If
+    /// bytes are missing, the whole body is fetched in the background.
     ///
     /// # Errors
     /// The reason why a response that remains a 206 is not stored.
@@ -56,7 +56,8 @@ impl StoreResponse {
         else {
             return Err(Unstorable::Filling);
         };
-        // After `If-Range`, a 206 may lack headers such as `Content-Type` (RFC 9110, section 15.3.7).
+        // After `If-Range`, a 206 may lack headers such as `Content-Type` (RFC 9110, section
+        // 15.3.7).
         let has_all_headers = !self.headers.contains_key(header::IF_RANGE);
         if has_all_headers
             && part == (0..length)

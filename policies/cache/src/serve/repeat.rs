@@ -1,8 +1,8 @@
-//! Repeats a request without conditions and range: after a 206, and after a 304 that does not match the
-//! stored response.
+//! Repeats a request without conditions and range: after a 206, and after a 304 that does not match
+//! the stored response.
 //!
-//! Such a 304 happens if the targets of an upstream have different versions of a page, and revalidation
-//! reaches a different target than the original request.
+//! Such a 304 happens if the targets of an upstream have different versions of a page, and
+//! revalidation reaches a different target than the original request.
 
 use std::{cell::Cell, fmt, mem, pin::Pin, rc::Rc};
 

@@ -60,7 +60,8 @@ impl Cache {
         if effect.dependence > self.settings.dependence() {
             return Err(Unstorable::Personal);
         }
-        // Neither the key nor a background request has a path or method that an earlier policy has set.
+        // Neither the key nor a background request has a path or method that an earlier policy has
+        // set.
         if exchange.body.is_some()
             || exchange.new_path.is_some()
             || exchange.new_method.is_some()

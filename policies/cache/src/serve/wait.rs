@@ -78,8 +78,8 @@ impl Cache {
         })
     }
 
-    /// Answers a request with the result of the fetch for which it has waited. Returns `None` if the request
-    /// needs another fetch, and records whether it may wait for that one too.
+    /// Answers a request with the result of the fetch for which it has waited. Returns `None` if
+    /// the request needs another fetch, and records whether it may wait for that one too.
     fn join(
         &self,
         exchange: &mut Exchange<'_>,

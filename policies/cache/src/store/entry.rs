@@ -225,7 +225,8 @@ impl Page {
         }
     }
 
-    /// Returns the page with another variant. It replaces the variant that answers the same requests.
+    /// Returns the page with another variant. It replaces the variant that answers the same
+    /// requests.
     pub(crate) fn with(&self, new: Arc<Entry>) -> Self {
         let others = self.variants().iter();
         let others =

@@ -9,7 +9,8 @@ use prost::Message;
 use super::Fault;
 
 const PREFIX_BYTES: usize = 5;
-/// Answers up to this size are not charged, so that large uploads can't block answers about headers.
+/// Answers up to this size are not charged, so that large uploads can't block answers about
+/// headers.
 const FREE_BYTES_MAX: usize = 4096;
 
 /// Returns the message with its prefix.
@@ -122,7 +123,8 @@ impl Decoder {
         (fits && !self.is_in_message()).then(|| self.input.split_to(end).slice(PREFIX_BYTES..))
     }
 
-    /// Moves input to the frame until that has this length. Returns `false` if the input is too short.
+    /// Moves input to the frame until that has this length. Returns `false` if the input is too
+    /// short.
     fn fill(&mut self, length: usize) -> bool {
         let moved = length
             .saturating_sub(self.frame.len())

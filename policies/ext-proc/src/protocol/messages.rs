@@ -1,5 +1,6 @@
 //! The fields of Envoy's messages that the gateway uses, with the names and numbers of
-//! `envoy/service/ext_proc/v3/external_processor.proto`. The members of a `oneof` are optional fields.
+//! `envoy/service/ext_proc/v3/external_processor.proto`. The members of a `oneof` are optional
+//! fields.
 
 use bytes::Bytes;
 use prost::Message;
@@ -48,8 +49,8 @@ pub(super) struct HttpHeaders {
     pub(super) end_of_stream: bool,
 }
 
-/// Encodes a `HeaderMap`, which is a list of [`HeaderValue`]s. With a derived type, each line would need
-/// two allocations.
+/// Encodes a `HeaderMap`, which is a list of [`HeaderValue`]s. With a derived type, each line would
+/// need two allocations.
 pub(super) fn encode_header_map<'l>(lines: impl Iterator<Item = (&'l str, &'l [u8])>) -> Vec<u8> {
     let mut map = Vec::with_capacity(1000);
     let mut line = HeaderValue {

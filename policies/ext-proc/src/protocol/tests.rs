@@ -29,7 +29,8 @@ fn answer(response: CommonResponse, mode_override: Option<ProcessingMode>) -> By
     .into()
 }
 
-/// Returns the changes of an answer that sets these headers. A name that begins with `+` is appended.
+/// Returns the changes of an answer that sets these headers. A name that begins with `+` is
+/// appended.
 fn set(lines: &[(&str, &str)]) -> Result<Changes, Fault> {
     let option = |(name, value): &(&str, &str)| HeaderValueOption {
         header: Some(HeaderValue {

@@ -170,7 +170,8 @@ fn all_origins_can_be_permitted_without_credentials() {
 #[test]
 fn with_credentials_an_asterisk_permits_the_requested_names() {
     let all = r#"{"type": "cors", "origins": ["https://*.example"], "methods": ["*"], "headers": ["*"], "credentials": true}"#;
-    let asks = "origin: https://a.example\naccess-control-request-method: PUT\naccess-control-request-headers: x-a, x-b";
+    let asks = "origin: https://a.example\naccess-control-request-method: PUT\n\
+                access-control-request-headers: x-a, x-b";
     let allowed = cors_headers(all, &OPTIONS, asks, empty());
     assert!(
         allowed.contains(&"access-control-allow-methods: PUT".to_owned()),

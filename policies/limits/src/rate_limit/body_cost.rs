@@ -27,7 +27,8 @@ pub(super) struct BodyCostSpec {
     /// An expression about the request. Its value, a whole number, is charged at admission.
     #[schemars(extend("x-text" = "expression"))]
     reserve: String,
-    /// The objects with the usage in a JSON response or in each server-sent event, as `message.usage`.
+    /// The objects with the usage in a JSON response or in each server-sent event, as
+    /// `message.usage`.
     #[schemars(extend("minItems" = 1, "x-text" = "plain"))]
     from: OneOrList<String, PATHS_MAX>,
     /// An expression for the final cost. It can read `usage`, `request` and `caller`.
@@ -111,7 +112,13 @@ impl BodyCost {
             self.warning.call_once(|| {
                 let field = format!("{}.value", self.path);
                 let members = usage.names().join(", ");
-                tracing::warn!(field, %failure, members, "a cost can't be calculated from the usage of a response, so the reservation stays; check the expression");
+                tracing::warn!(
+                    field,
+                    %failure,
+                    members,
+                    "a cost can't be calculated from the usage of a response, so the reservation \
+                     stays; check the expression"
+                );
             });
         }
         let cost = result.ok()?.as_double()?;

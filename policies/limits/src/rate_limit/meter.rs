@@ -111,7 +111,8 @@ impl Drop for Meter {
 
 impl ResponseHook for Meter {
     fn respond(self: Box<Self>, response: &mut Response<ResponseBody>, facts: &ResponseFacts<'_>) {
-        // The gateway's own errors have no usage, and a stored response has the usage of an earlier request.
+        // The gateway's own errors have no usage, and a stored response has the usage of an earlier
+        // request.
         if !self.delivery.has_reached_target() || facts.is_failure || facts.problem.is_some() {
             return;
         }

@@ -20,8 +20,8 @@ use crate::{
     reservation::{Reserved, Reserving, reserve},
 };
 
-/// The longest `Retry-After`, in seconds. A refund can make room at any time, and Anthropic's clients obey
-/// even a delay of hours.
+/// The longest `Retry-After`, in seconds. A refund can make room at any time, and Anthropic's
+/// clients obey even a delay of hours.
 const RETRY_AFTER_S_MAX: u64 = 60;
 
 /// A rate limit or quota of `tokens`, or with the cost `response_body`.
@@ -75,7 +75,8 @@ impl Policy for ReservingLimit {
 }
 
 impl ReservingLimit {
-    /// Returns `None` for a request that can't cost anything. Only a limit of tokens has an `endpoint`.
+    /// Returns `None` for a request that can't cost anything. Only a limit of tokens has an
+    /// `endpoint`.
     fn claim(
         &self,
         endpoint: Option<Endpoint>,
@@ -107,8 +108,8 @@ impl ReservingLimit {
             let limit = limits[at].quota();
             let unit = unit(&limits[at]);
             let text = format!(
-                "The request may cost {amount}{unit}, which is more than the whole limit of {limit}. \
-                 Send a smaller one, or ask for less output."
+                "The request may cost {amount}{unit}, which is more than the whole limit of \
+                 {limit}. Send a smaller one, or ask for less output."
             );
             let mut refusal = self
                 .policy
@@ -196,7 +197,8 @@ impl ReservingLimit {
         Ok(Verdict::Pass)
     }
 
-    /// Refuses a request that does not fit into the rest of the limit at this index, unless it is free.
+    /// Refuses a request that does not fit into the rest of the limit at this index, unless it is
+    /// free.
     fn refuse_for_limit(
         &self,
         claim: Claim,
@@ -227,7 +229,8 @@ impl ReservingLimit {
         self.refuse(exchange, claim.estimate, refusal)
     }
 
-    /// Refuses a request. With `shadow`, the request passes uncounted, but its cost is still reported.
+    /// Refuses a request. With `shadow`, the request passes uncounted, but its cost is still
+    /// reported.
     fn refuse(
         &self,
         exchange: &mut Exchange<'_>,

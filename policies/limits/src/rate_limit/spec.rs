@@ -120,7 +120,8 @@ fn zone_default() -> String {
 }
 
 impl CompileLimit for Quota {
-    const SUMMARY: &str = "Limits requests or LLM tokens per day, week or month. Remembers them after a restart. Needs either `limit` or `limits`.";
+    const SUMMARY: &str = "Limits requests or LLM tokens per day, week or month. Remembers them \
+                           after a restart. Needs either `limit` or `limits`.";
 
     type OnPartitionSchema = QuotaOnPartition;
 
@@ -432,7 +433,8 @@ impl<A> Spec<A> {
     }
 }
 
-/// Checks that a policy has one unit, in all its limits and for all groups. Returns `true` for tokens.
+/// Checks that a policy has one unit, in all its limits and for all groups. Returns `true` for
+/// tokens.
 fn check_unit(limits: &[Limit], context: BuildContext<'_>, violations: &mut Violations) -> bool {
     let counts_tokens = match context.group.and(context.config) {
         Some(config) => config.counts_tokens(context.name.as_str()),
@@ -461,7 +463,8 @@ fn check_unit(limits: &[Limit], context: BuildContext<'_>, violations: &mut Viol
 }
 
 impl CompileLimit for Rate {
-    const SUMMARY: &str = "Limits requests or LLM tokens per second, minute or hour. Needs either `limit` or `limits`.";
+    const SUMMARY: &str = "Limits requests or LLM tokens per second, minute or hour. Needs either \
+                           `limit` or `limits`.";
 
     type OnPartitionSchema = OnPartition;
 

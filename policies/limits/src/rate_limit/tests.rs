@@ -716,7 +716,10 @@ fn a_period_can_be_a_word_or_a_duration() {
         ("quota", "day", "24h"),
         ("quota", "week", "7d"),
     ] {
-        let limits = serde_json::json!({"a": {"requests": 1, "per": word}, "b": {"requests": 2, "per": duration}});
+        let limits = serde_json::json!({
+            "a": {"requests": 1, "per": word},
+            "b": {"requests": 2, "per": duration},
+        });
         let found = errors(&serde_json::json!({"type": kind, "limits": limits}).to_string());
         assert!(found[0].contains("has the same window"), "{found:?}");
     }

@@ -1,6 +1,7 @@
 //! Limits of `tokens`: what a call to an LLM server reserves, and what it costs. See ADR 0132.
 //!
-//! Nothing that the client says lowers the final cost. Its body and its path only decide the reservation.
+//! Nothing that the client says lowers the final cost. Its body and its path only decide the
+//! reservation.
 
 mod endpoint;
 mod request_body;
@@ -22,8 +23,8 @@ const OUTPUTS_PER_LIMIT: u32 = 4;
 /// Images and audio have far fewer tokens than text of the same size.
 const MEDIA_BYTES_PER_TOKEN: u64 = 256;
 
-/// The members of the usage that add up to the input: in Chat Completions, in Responses and Messages,
-/// and in the `timings` of llama.cpp.
+/// The members of the usage that add up to the input: in Chat Completions, in Responses and
+/// Messages, and in the `timings` of llama.cpp.
 const INPUTS: &[&[&str]] = &[
     &["prompt_tokens"],
     &[
@@ -68,8 +69,8 @@ impl Estimate {
         }
     }
 
-    /// Estimates the tokens of a request, and makes a stream report its usage. The body must be loaded as
-    /// [`Endpoint::body_use`] says. Returns `None` if the request can't contain a prompt.
+    /// Estimates the tokens of a request, and makes a stream report its usage. The body must be
+    /// loaded as [`Endpoint::body_use`] says. Returns `None` if the request can't contain a prompt.
     ///
     /// # Errors
     /// 400 if the tokens of the request can't be counted.
@@ -114,7 +115,8 @@ impl Estimate {
         let prompt = text.saturating_sub(saturate(
             media / BYTES_PER_TOKEN - media / MEDIA_BYTES_PER_TOKEN,
         ));
-        // The size of stored context is unknown, so a small maximum does not make the request small.
+        // The size of stored context is unknown, so a small maximum does not make the request
+        // small.
         let has_context = body.is_on("previous_response_id") || body.is_on("conversation");
         let fields: &[&str] = if has_context {
             &[]

@@ -39,8 +39,8 @@ pub(super) fn skip_line_ends(text: &[u8]) -> &[u8] {
     &text[text.iter().take_while(|byte| is_line_end(**byte)).count()..]
 }
 
-/// Returns what the last event says about its stream. `text` must not end with a line end. Only whole lines
-/// count, because the same text within a line may come from a prompt.
+/// Returns what the last event says about its stream. `text` must not end with a line end. Only
+/// whole lines count, because the same text within a line may come from a prompt.
 pub(super) fn last_event(text: &[u8]) -> LastEvent {
     let event = &text[last_end(text)..];
     for start in std::iter::once(0).chain(memchr2_iter(b'\r', b'\n', event).map(|at| at + 1)) {

@@ -1,5 +1,5 @@
-//! Removes the event with the usage from a stream of Chat Completions. Clients that have not asked for it
-//! often read `choices[0]` of each event, which this event lacks.
+//! Removes the event with the usage from a stream of Chat Completions. Clients that have not asked
+//! for it often read `choices[0]` of each event, which this event lacks.
 
 use std::task::{Context, Poll};
 
@@ -53,8 +53,8 @@ impl BodyFilter for HideUsage {
     }
 }
 
-/// OpenAI sends no choice with the usage, and LiteLLM an empty one. Other servers add the usage to the
-/// last event with content, which must stay.
+/// OpenAI sends no choice with the usage, and LiteLLM an empty one. Other servers add the usage to
+/// the last event with content, which must stay.
 fn has_only_usage(event: &[u8]) -> bool {
     let Ok(chunk) = Value::from_json(events::data(event)) else {
         return false;

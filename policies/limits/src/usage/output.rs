@@ -1,7 +1,7 @@
 //! Estimates the tokens that an LLM server has generated, from the bytes of its response.
 //!
-//! An event wraps one token in some hundred bytes. So only the strings with generated text count. The
-//! counter keeps no copy, and works for JSON, for events and for a body that breaks off.
+//! An event wraps one token in some hundred bytes. So only the strings with generated text count.
+//! The counter keeps no copy, and works for JSON, for events and for a body that breaks off.
 
 /// The bytes of a token in English text.
 pub(crate) const BYTES_PER_TOKEN: u64 = 4;
@@ -45,7 +45,8 @@ impl OutputCounter {
         for &byte in chunk {
             let is_escaped = std::mem::take(&mut self.is_escaped);
             match (self.open, byte) {
-                // No string of JSON has a line end, but a comment in a stream can have an unpaired quote.
+                // No string of JSON has a line end, but a comment in a stream can have an unpaired
+                // quote.
                 (Some(_), b'"' | b'\n') if !is_escaped => {
                     self.tokens = self.tokens();
                     self.open = None;

@@ -55,7 +55,8 @@ fn events_are_read_in_every_form() {
         "data:{\"usage\" :\t{\"a\":1}}",
         "data: {\"usage\"\r\n: comment\r\ndata: :\r\nid: 1\r\ndata: {\"a\":1}}\r\n\r\n",
         "data: {\"usage\":\ndata: {\"a\":1}}\n\n",
-        "\n\n\ndata: \"usage\":{ no JSON\n\ndata: {\"usage\":{\"a\":1}}\n\ndata: {\"usage\":{\"a\":2",
+        "\n\n\ndata: \"usage\":{ no JSON\n\ndata: {\"usage\":{\"a\":1}}\n\n\
+         data: {\"usage\":{\"a\":2",
     ] {
         assert_eq!(usage_of(Format::Events, body), r#"{"a":1}"#, "{body}");
     }

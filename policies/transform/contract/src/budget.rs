@@ -19,14 +19,14 @@ const STEPS_BETWEEN_QUERIES: usize = 4_096;
 /// The maximum stack that a check may use, in bytes.
 const STACK_BYTES_MAX: usize = 1 << 20;
 
-/// The time and memory that the caller grants to a check. If a method returns `false`, the check ends
-/// with a violation. So an unchecked message never passes.
+/// The time and memory that the caller grants to a check. If a method returns `false`, the check
+/// ends with a violation. So an unchecked message never passes.
 pub trait Budget {
     /// Reserves more memory until the check ends.
     fn reserve(&self, bytes: usize) -> bool;
 
-    /// True if the check may continue after this many steps. A step is one access to a value, or one
-    /// byte that a pattern reads. It takes about 10 ns.
+    /// True if the check may continue after this many steps. A step is one access to a value, or
+    /// one byte that a pattern reads. It takes about 10 ns.
     fn may_continue(&self, steps: usize) -> bool;
 }
 

@@ -279,8 +279,8 @@ impl<'c> Node<'c, Metered> for Cursor<'c> {
         }
     }
 
-    /// The validator calls this for each error. Violations never show values, so this only counts the
-    /// memory of the error.
+    /// The validator calls this for each error. Violations never show values, so this only counts
+    /// the memory of the error.
     fn to_value(&self) -> Cow<'c, Value> {
         let Check {
             tree,

@@ -72,8 +72,8 @@ impl Document {
     }
 }
 
-/// Returns the paths of the `servers` of a document, a path item or an operation. Returns `None` if it
-/// names none.
+/// Returns the paths of the `servers` of a document, a path item or an operation. Returns `None` if
+/// it names none.
 pub(crate) fn bases(owner: &Value) -> Option<BTreeSet<String>> {
     let bases: BTreeSet<String> = owner
         .get("servers")?

@@ -91,8 +91,8 @@ pub(crate) fn add(
     }
 }
 
-/// Returns the errors of the alternative that was probably meant, because no other alternative allows
-/// the type of the value.
+/// Returns the errors of the alternative that was probably meant, because no other alternative
+/// allows the type of the value.
 fn intended_alternative<'e>(
     alternatives: &'e [Vec<ValidationError<'static>>],
     place: &Location,

@@ -5,7 +5,8 @@ use std::{collections::HashMap, sync::Arc};
 
 use serde_json::{Map, Value, json};
 
-/// The members of a bundle with the schemas of operations, and with the schemas that these refer to.
+/// The members of a bundle with the schemas of operations, and with the schemas that these refer
+/// to.
 const NAMED: &str = "properties";
 const REFERRED: &str = "$defs";
 
@@ -20,8 +21,8 @@ pub(crate) struct Flaw {
 /// The flaws of the named schemas, by name. A flaw spreads along references.
 pub(crate) type Flaws = HashMap<String, Arc<Flaw>>;
 
-/// Replaces each flawed schema of a bundle with `false`. `missing` has the problems of references by
-/// their indexes. `check` compiles one schema.
+/// Replaces each flawed schema of a bundle with `false`. `missing` has the problems of references
+/// by their indexes. `check` compiles one schema.
 pub(crate) fn remove(
     bundle: &mut Value,
     missing: &HashMap<String, String>,

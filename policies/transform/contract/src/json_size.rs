@@ -12,8 +12,8 @@ pub(crate) struct JsonSize {
 }
 
 impl JsonSize {
-    /// Measures a document in one pass. It does not check the syntax: for invalid JSON, the result covers
-    /// at least the part that a parser reads before the error.
+    /// Measures a document in one pass. It does not check the syntax: for invalid JSON, the result
+    /// covers at least the part that a parser reads before the error.
     pub(crate) fn measure(json: &[u8]) -> Self {
         let mut size = Self {
             values: 1,

@@ -17,8 +17,8 @@
 //! assert_eq!(violations[0].to_string(), "path.id must be an integer");
 //! ```
 //!
-//! Each check has limits that are linear in the size of the message, and a [`Budget`] of its caller.
-//! This crate has no clock and does no IO.
+//! Each check has limits that are linear in the size of the message, and a [`Budget`] of its
+//! caller. This crate has no clock and does no IO.
 
 mod body;
 mod budget;
@@ -104,8 +104,8 @@ impl Contract {
     ///
     /// # Errors
     ///
-    /// The problem of the whole document, with its location. The problem of a single operation is no
-    /// error: see [`unsupported`](Self::unsupported).
+    /// The problem of the whole document, with its location. The problem of a single operation is
+    /// no error: see [`unsupported`](Self::unsupported).
     pub fn compile(document: &[u8], options: &Options) -> Result<Self, String> {
         let document = Document::parse(document)?;
         if !document.is_open_api() {
@@ -117,8 +117,8 @@ impl Contract {
         Ok(Self(Kind::OpenApi(operation::compile(&document, options)?)))
     }
 
-    /// Returns the problem of each operation that is [left out](Operation::is_left_out). Each begins
-    /// with the operation's method and path.
+    /// Returns the problem of each operation that is [left out](Operation::is_left_out). Each
+    /// begins with the operation's method and path.
     pub fn unsupported(&self) -> &[String] {
         match &self.0 {
             Kind::OpenApi(compiled) => &compiled.unsupported,
@@ -137,8 +137,8 @@ impl Contract {
             .collect()
     }
 
-    /// Returns the operation for a method and a path, without the query. Returns `None` if the document
-    /// lacks it.
+    /// Returns the operation for a method and a path, without the query. Returns `None` if the
+    /// document lacks it.
     pub fn find(&self, method: &str, path: &str) -> Option<Operation> {
         match &self.0 {
             Kind::Schema(rules) => Some(Operation::new(rules, method, Vec::new())),

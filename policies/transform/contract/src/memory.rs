@@ -33,7 +33,10 @@ impl MemoryBudget {
     pub(crate) fn check(&self) -> Result<(), String> {
         self.0.get().map(drop).ok_or_else(|| {
             let size = BYTES_MAX >> 20;
-            format!("with all its aliases and references, the document needs more than {size} MiB: split it")
+            format!(
+                "with all its aliases and references, the document needs more than {size} MiB: \
+                 split it"
+            )
         })
     }
 }

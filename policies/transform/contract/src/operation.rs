@@ -93,8 +93,8 @@ impl Operation {
         }
     }
 
-    /// True if the operation is [unsupported](crate::Contract::unsupported). Its rules are incomplete,
-    /// so its requests must be refused.
+    /// True if the operation is [unsupported](crate::Contract::unsupported). Its rules are
+    /// incomplete, so its requests must be refused.
     pub fn is_left_out(&self) -> bool {
         self.rules.is_left_out
     }
@@ -146,8 +146,8 @@ impl Operation {
         self.rules.names(Location::Cookie)
     }
 
-    /// True if [`check_body`](Self::check_body) needs the content of a body with this `Content-Type`.
-    /// A request without a body always needs that check.
+    /// True if [`check_body`](Self::check_body) needs the content of a body with this
+    /// `Content-Type`. A request without a body always needs that check.
     pub fn reads_body(&self, content_type: Option<&str>) -> bool {
         self.rules
             .body
@@ -194,7 +194,8 @@ impl Operation {
         body.is_some_and(|body| body.needs_content(content_type))
     }
 
-    /// True if the target must not answer with a byte range, because only a whole body can be checked.
+    /// True if the target must not answer with a byte range, because only a whole body can be
+    /// checked.
     pub fn needs_whole_response(&self) -> bool {
         let body = self
             .rules
@@ -205,7 +206,8 @@ impl Operation {
     }
 
     /// Returns the violations of a response. Responses to HEAD have no `body`. A status that the
-    /// protocol causes, such as 304 or 429, is only checked if the document lists exactly that status.
+    /// protocol causes, such as 304 or 429, is only checked if the document lists exactly that
+    /// status.
     pub fn check_response(
         &self,
         status: u16,

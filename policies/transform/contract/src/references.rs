@@ -83,7 +83,8 @@ pub(crate) fn check_chains(root: &Value, draft: Draft) -> Result<(), String> {
         return Ok(());
     }
     Err(format!(
-        "more than {CHAIN_MAX} schemas lead to each other by `$ref`, `allOf` and the like: shorten the chain"
+        "more than {CHAIN_MAX} schemas lead to each other by `$ref`, `allOf` and the like: \
+         shorten the chain"
     ))
 }
 

@@ -24,8 +24,9 @@ pub(crate) struct Table {
 struct Pattern(Vec<Box<str>>);
 
 impl Table {
-    /// Adds the operation for a method and a template such as `/orders/{id}`. One variable can match
-    /// several segments: the variable `multi_segment`, or a variable that is written `{path+}` or `{+path}`.
+    /// Adds the operation for a method and a template such as `/orders/{id}`. One variable can
+    /// match several segments: the variable `multi_segment`, or a variable that is written
+    /// `{path+}` or `{+path}`.
     pub(crate) fn add(
         &mut self,
         method: &str,

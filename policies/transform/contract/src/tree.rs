@@ -94,17 +94,23 @@ impl Tree {
         let before = self.items.len();
         self.push_text(name);
         let mut reader = serde_json::Deserializer::from_slice(json);
-        Builder(self).deserialize(&mut reader).and_then(|()| reader.end()).map_err(|error| {
-            self.items.truncate(before);
-            let line = error.line();
-            let column = error.column();
-            if error.is_data() {
-                // Duplicate members are the only data error that `Builder` raises.
-                format!("must not have a member twice in an object: see line {line}, column {column}")
-            } else {
-                format!("must be valid JSON: see line {line}, column {column}")
-            }
-        })
+        Builder(self)
+            .deserialize(&mut reader)
+            .and_then(|()| reader.end())
+            .map_err(|error| {
+                self.items.truncate(before);
+                let line = error.line();
+                let column = error.column();
+                if error.is_data() {
+                    // Duplicate members are the only data error that `Builder` raises.
+                    format!(
+                        "must not have a member twice in an object: see line {line}, column \
+                         {column}"
+                    )
+                } else {
+                    format!("must be valid JSON: see line {line}, column {column}")
+                }
+            })
     }
 
     /// Adds a value.

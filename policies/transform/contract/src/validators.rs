@@ -22,8 +22,8 @@ use crate::{
 };
 
 /// The validator recurses over schemas when it is compiled and dropped, and real documents have
-/// thousands that refer to each other. So both happen on a thread with this stack, and with more for
-/// each schema. Only the used part takes memory.
+/// thousands that refer to each other. So both happen on a thread with this stack, and with more
+/// for each schema. Only the used part takes memory.
 const STACK_BYTES: usize = 64 << 20;
 const STACK_BYTES_FOR_EACH_SCHEMA: usize = 2 << 10;
 /// Up to this number of schemas, dropping them is safe on any thread.
@@ -293,7 +293,8 @@ pub(crate) fn describe(bundle: &Bundle<'_>, flaw: &Flaw) -> String {
     with_location(&bundle.place(&flaw.pointer), &flaw.problem)
 }
 
-/// Shortens both texts, because a problem can quote a large schema, and many operations can share it.
+/// Shortens both texts, because a problem can quote a large schema, and many operations can share
+/// it.
 fn with_location(place: &str, problem: &str) -> String {
     if place.is_empty() {
         format!("{problem:.500}")

@@ -14,7 +14,8 @@ use transcode::Schema;
 
 use super::Transcode;
 
-/// The standard methods for reflection and health checks. They change nothing, and have no JSON form.
+/// The standard methods for reflection and health checks. They change nothing, and have no JSON
+/// form.
 const STANDARD_METHODS: [&str; 4] = [
     "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
     "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
@@ -67,8 +68,8 @@ impl Transcode {
                 Ok(())
             }
             Some(_) => denied(
-                "This method accepts no gRPC calls here, because another route or a requirement covers \
-                 its JSON path.",
+                "This method accepts no gRPC calls here, because another route or a requirement \
+                 covers its JSON path.",
             ),
             None if STANDARD_METHODS.contains(&exchange.path) => Ok(()),
             None => Err(super::unknown_method()),

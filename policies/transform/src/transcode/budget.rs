@@ -41,8 +41,8 @@ impl Limits {
         }
     }
 
-    /// Runs a conversion with its budget. A helper thread passes its waiter. Without one, the work is
-    /// short enough for a worker thread.
+    /// Runs a conversion with its budget. A helper thread passes its waiter. Without one, the work
+    /// is short enough for a worker thread.
     ///
     /// `copied_bytes` is the memory for copies of the input. It is charged with the result.
     pub(super) fn run<T>(

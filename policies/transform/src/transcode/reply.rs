@@ -122,7 +122,12 @@ impl ToJson {
     }
 
     fn unreadable(&self, reason: &dyn Display) -> ErrorResponse {
-        tracing::debug!(target: DIAGNOSTIC, policy = %self.policy, %reason, "the response of a gRPC service can't be converted");
+        tracing::debug!(
+            target: DIAGNOSTIC,
+            policy = %self.policy,
+            %reason,
+            "the response of a gRPC service can't be converted"
+        );
         ErrorResponse::from_target(Reason::InvalidResponse)
     }
 }
@@ -210,7 +215,8 @@ fn is_grpc(response: &Response<ResponseBody>) -> bool {
 
 impl ResponseHook for ToJson {
     fn reads_body(&self, response: &Response<ResponseBody>) -> Option<usize> {
-        // The head of a stream waits for the first message, so that an early error has its own status.
+        // The head of a stream waits for the first message, so that an early error has its own
+        // status.
         is_grpc(response).then_some(if self.streams(response) {
             0
         } else {
@@ -324,7 +330,11 @@ struct JsonStream {
 
 /// Logs why a stream ends early.
 fn failed(problem: &dyn Display) -> BodyError {
-    tracing::debug!(target: DIAGNOSTIC, %problem, "a stream of a gRPC service has ended with an error");
+    tracing::debug!(
+        target: DIAGNOSTIC,
+        %problem,
+        "a stream of a gRPC service has ended with an error"
+    );
     BodyError::Service
 }
 

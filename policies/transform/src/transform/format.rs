@@ -36,13 +36,14 @@ pub(super) enum Format {
     Soap,
 }
 
-/// How XML becomes JSON, and back. A path such as `order.item` names an element in the root element.
+/// How XML becomes JSON, and back. A path such as `order.item` names an element in the root
+/// element.
 #[derive(Deserialize, JsonSchema, Default)]
 #[serde(deny_unknown_fields, default)]
 #[schemars(inline)]
 pub(super) struct XmlSpec {
-    /// The name of the root element. By default, it does not change; if the body was not XML before, it
-    /// is `root`.
+    /// The name of the root element. By default, it does not change; if the body was not XML
+    /// before, it is `root`.
     #[schemars(extend("x-text" = "plain"))]
     root: Option<String>,
     /// Elements that are lists, even if there is only one.
@@ -146,8 +147,8 @@ impl Format {
     }
 }
 
-/// True if a body may be another format of a JSON document. That is any type except those of media, web
-/// pages, downloads and events.
+/// True if a body may be another format of a JSON document. That is any type except those of media,
+/// web pages, downloads and events.
 pub(super) fn is_data(headers: &HeaderMap) -> bool {
     const TEXTS: [&str; 7] = [
         "css",
@@ -433,7 +434,13 @@ mod tests {
 
     #[test]
     fn violations_name_their_fields() {
-        let xml = json!({"root": "", "lists": ["a..b"], "numbers": ["a"], "booleans": ["a"], "namespaces": {"a": ""}});
+        let xml = json!({
+            "root": "",
+            "lists": ["a..b"],
+            "numbers": ["a"],
+            "booleans": ["a"],
+            "namespaces": {"a": ""},
+        });
         let form = json!({"lists": [""], "numbers": ["a."]});
         let xml = serde_json::from_value(xml).unwrap();
         let form = serde_json::from_value(form).unwrap();

@@ -176,7 +176,12 @@ impl ResponseHook for TransformResponse {
         let Some(Err(error)) = &self.outcome else {
             return None;
         };
-        tracing::debug!(target: DIAGNOSTIC, policy = %self.policy, %error, "a response can't be transformed");
+        tracing::debug!(
+            target: DIAGNOSTIC,
+            policy = %self.policy,
+            %error,
+            "a response can't be transformed"
+        );
         // A response that can't be transformed is an error also in shadow mode.
         self.stats.refuse(false);
         Some(match error {

@@ -274,15 +274,16 @@ impl Mapping {
         !matches!(self.body, BodyChange::None) || self.formats.changes_format()
     }
 
-    /// True if the mapping refuses a body because it can't change it. `format` is `None` for types that
-    /// can't be read.
+    /// True if the mapping refuses a body because it can't change it. `format` is `None` for types
+    /// that can't be read.
     pub(super) fn refuses(&self, format: Option<Format>) -> bool {
         let passes = self.other != Some(Otherwise::Refuse) && !self.formats.reads_envelopes();
         !passes && self.changes_body() && format.is_none()
     }
 
-    /// Like [`refuses`](Self::refuses), for a response. By default, data in another format is refused,
-    /// because a client can choose it by `Accept` to get the members that the mapping hides.
+    /// Like [`refuses`](Self::refuses), for a response. By default, data in another format is
+    /// refused, because a client can choose it by `Accept` to get the members that the mapping
+    /// hides.
     pub(super) fn refuses_response(&self, headers: &HeaderMap) -> bool {
         let format = self.formats.readable(headers);
         let refuses_data = self.other.is_none() && !matches!(self.body, BodyChange::None);
@@ -336,8 +337,8 @@ impl Mapping {
     /// Returns the changes to a message.
     ///
     /// # Errors
-    /// If the body can't be read, or an expression for the body fails. If others fail, their header,
-    /// parameter or status is left out, and a condition counts as false.
+    /// If the body can't be read, or an expression for the body fails. If others fail, their
+    /// header, parameter or status is left out, and a condition counts as false.
     pub(super) fn run(
         &self,
         input: &InputBody,

@@ -122,8 +122,8 @@ pub(crate) struct MappingSpec {
     #[serde(default)]
     pub(super) invalid: Otherwise,
     /// What happens to bodies that have another type than JSON, if `edit` or `body` would change
-    /// them: `refuse` them with 502, or let them `pass`. The default is `pass` for media, web pages and
-    /// events, and `refuse` for data such as XML or CSV.
+    /// them: `refuse` them with 502, or let them `pass`. The default is `pass` for media, web pages
+    /// and events, and `refuse` for data such as XML or CSV.
     pub(super) other: Option<Otherwise>,
 }
 

@@ -1,4 +1,5 @@
-//! The mapping of single messages. gateway/proxy/tests/data_plane/transform.rs sends them over sockets.
+//! The mapping of single messages. gateway/proxy/tests/data_plane/transform.rs sends them over
+//! sockets.
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
@@ -87,13 +88,20 @@ fn an_edit_changes_only_what_it_names() {
         changed.contains("19.90") && changed.contains("1e2"),
         "{changed}"
     );
-    let want = json!({"total": 19.9, "customer": {"email": "a@b", "id": 7}, "items": [{"n": 100.0}], "source": "app-1"});
+    let want = json!({
+        "total": 19.9,
+        "customer": {"email": "a@b", "id": 7},
+        "items": [{"n": 100.0}],
+        "source": "app-1",
+    });
     assert_eq!(serde_json::from_str::<Value>(&changed).unwrap(), want);
 }
 
 #[test]
 fn a_body_is_built_from_parts() {
-    let reshape = json!({"body": "{'id': body.id, 'lines': body.items.map(i, i.name), 'status': response.status}"});
+    let reshape = json!({
+        "body": "{'id': body.id, 'lines': body.items.map(i, i.name), 'status': response.status}",
+    });
     let text = r#"{"items": [{"name": "x"}, {"name": "y"}], "id": 12345678901234567890}"#;
     assert_eq!(
         body(&reshape, text),

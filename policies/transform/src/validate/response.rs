@@ -120,7 +120,12 @@ impl ResponseHook for CheckResponse {
 
     fn failure(&self) -> Option<ErrorResponse> {
         let problem = self.problem.as_ref()?;
-        tracing::debug!(target: DIAGNOSTIC, policy = %self.policy.name, problem, "a response does not match the description of its API");
+        tracing::debug!(
+            target: DIAGNOSTIC,
+            policy = %self.policy.name,
+            problem,
+            "a response does not match the description of its API"
+        );
         self.policy.stats.refuse(self.policy.is_shadow);
         (!self.policy.is_shadow)
             .then(|| ErrorResponse::from_target(reasons::CONTRACT_BROKEN_BY_TARGET))

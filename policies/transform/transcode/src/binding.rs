@@ -16,8 +16,8 @@ pub struct Address<'s> {
     pub grpc_path: &'s str,
     /// The HTTP method, or `*` for all methods.
     pub method: &'s str,
-    /// The paths without escapes, such as `/v1/books/*:copy`. `*` is one segment, and `**` is any number
-    /// of segments.
+    /// The paths without escapes, such as `/v1/books/*:copy`. `*` is one segment, and `**` is any
+    /// number of segments.
     pub paths: String,
 }
 

@@ -4,8 +4,8 @@ use std::{io, ops::Deref};
 
 use serde::Serialize;
 
-/// The maximum depth of messages, also across `google.protobuf.Any`. Most Protobuf libraries have this
-/// limit.
+/// The maximum depth of messages, also across `google.protobuf.Any`. Most Protobuf libraries have
+/// this limit.
 pub(crate) const DEPTH_MAX: usize = 100;
 /// The work for reading one value.
 pub(crate) const VALUE_WORK: usize = 16;

@@ -48,7 +48,8 @@ impl Call {
     ///
     /// # Errors
     ///
-    /// If a value has the wrong type, the method lacks it, a field has two values, or a limit is reached.
+    /// If a value has the wrong type, the method lacks it, a field has two values, or a limit is
+    /// reached.
     pub fn request(
         &self,
         query: &str,

@@ -1,7 +1,7 @@
 //! Reads `.proto` files of edition 2023, which the compiler doesn't know.
 //!
-//! A [`Rewriter`] turns the text into proto3, whose grammar is nearly the same. Then [`lower`] turns
-//! the parsed file into proto2, whose rules allow all that the edition allows. Three
+//! A [`Rewriter`] turns the text into proto3, whose grammar is nearly the same. Then [`lower`]
+//! turns the parsed file into proto2, whose rules allow all that the edition allows. Three
 //! [features](https://protobuf.dev/editions/features/) change a conversion: `field_presence`,
 //! `repeated_field_encoding` and `message_encoding`. The others are dropped.
 
@@ -56,7 +56,8 @@ impl<'s> Rewriter<'s> {
                 ));
             }
             _ if is_reserved_name => format!("'{token}'").into(),
-            // A default value never appears in a message or in JSON, so it is dropped with the features.
+            // A default value never appears in a message or in JSON, so it is dropped with the
+            // features.
             (_, "default")
                 if matches!(previous, "[" | ",") && after.trim_ascii_start().starts_with('=') =>
             {

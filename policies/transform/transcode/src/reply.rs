@@ -79,7 +79,8 @@ impl Reply {
     ///
     /// # Errors
     ///
-    /// If the next message can't be converted. It stays the next one, so a larger budget can be tried.
+    /// If the next message can't be converted. It stays the next one, so a larger budget can be
+    /// tried.
     pub fn convert(&mut self, budget: Budget<'_>) -> Result<Vec<u8>, InvalidReply> {
         let mut output = Output::new(budget);
         let before = self.count;

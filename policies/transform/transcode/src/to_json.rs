@@ -1,7 +1,8 @@
 //! Writes a message in the wire format as JSON.
 //!
-//! The records of a field can be anywhere in a message, and a nested message can come in several parts.
-//! So the [`Decoder`] first finds the records of each field, and then writes the fields in order.
+//! The records of a field can be anywhere in a message, and a nested message can come in several
+//! parts. So the [`Decoder`] first finds the records of each field, and then writes the fields in
+//! order.
 
 mod scalar;
 mod well_known;
@@ -62,8 +63,8 @@ impl<'d, 'b> Decoder<'d, 'b> {
         })
     }
 
-    /// Appends the data of a `google.api.HttpBody`, and returns its content type. With `part`, the body
-    /// is the field with this index.
+    /// Appends the data of a `google.api.HttpBody`, and returns its content type. With `part`, the
+    /// body is the field with this index.
     pub(crate) fn write_raw(
         &mut self,
         message: &Message,
@@ -96,7 +97,8 @@ impl<'d, 'b> Decoder<'d, 'b> {
         self.descend(message, runs, visit)
     }
 
-    /// Calls `visit` with the type and the runs of the message in a field. Several records are merged.
+    /// Calls `visit` with the type and the runs of the message in a field. Several records are
+    /// merged.
     fn read_field<'m, T>(
         &mut self,
         field: &Field,

@@ -200,8 +200,8 @@ impl Message {
         }
     }
 
-    /// Returns the index of the field with this name in JSON or, unless names are strict, in the `.proto`
-    /// file.
+    /// Returns the index of the field with this name in JSON or, unless names are strict, in the
+    /// `.proto` file.
     pub(crate) fn find(&self, name: &str, has_strict_names: bool) -> Option<usize> {
         let index = *self.indexes.get(name)?;
         (!has_strict_names || *self.fields[index].json_name == *name).then_some(index)

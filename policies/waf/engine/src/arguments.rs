@@ -46,7 +46,8 @@ impl Arguments {
         }
     }
 
-    /// Lifts the limits if `is_tolerant`. Values beyond the limit for names are stored without a name.
+    /// Lifts the limits if `is_tolerant`. Values beyond the limit for names are stored without a
+    /// name.
     pub(crate) fn tolerant(self, is_tolerant: bool) -> Self {
         Self {
             left: if is_tolerant { usize::MAX } else { self.left },

@@ -61,7 +61,8 @@ impl Request {
                 Syntax::Form => {
                     form::read(&raw, &mut arguments).await?;
                     form::check_charset(&arguments)?;
-                    // `curl -d` labels any body as a form, so applications accept JSON and XML here.
+                    // `curl -d` labels any body as a form, so applications accept JSON and XML
+                    // here.
                     match Syntax::guess(&raw) {
                         Syntax::Form => Ok(()),
                         guessed => self.read_as(guessed, &raw, &mut body).await,
@@ -91,8 +92,8 @@ impl Request {
         self.keep(Body { raw, ..body }, read)
     }
 
-    /// Reads a multipart body without copying its files. Returns `false` if the rest of the body has
-    /// more than `bytes_max` bytes. Only that many are read.
+    /// Reads a multipart body without copying its files. Returns `false` if the rest of the body
+    /// has more than `bytes_max` bytes. Only that many are read.
     ///
     /// # Errors
     /// If applications may read the body in different ways.
@@ -129,7 +130,8 @@ impl Request {
     /// Syntax errors are tolerated, since the body may really have the declared type.
     ///
     /// # Errors
-    /// If the body exceeds a limit, or is XML with a document type or a charset that is not allowed.
+    /// If the body exceeds a limit, or is XML with a document type or a charset that is not
+    /// allowed.
     pub async fn read_hidden_body(&mut self, raw: Vec<u8>) -> Result<(), Unclear> {
         let syntax = Syntax::guess(&raw);
         if syntax == Syntax::None {

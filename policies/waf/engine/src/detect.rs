@@ -551,7 +551,8 @@ mod tests {
             ["941100 XML:/*", "941100 XML://@*"]
         );
         let multipart = [("content-type", "multipart/form-data; boundary=x")];
-        let file = "--x\r\nContent-Disposition: form-data; name=f; filename=\"<script>\"\r\n\r\n<script>\r\n--x--";
+        let file = "--x\r\nContent-Disposition: form-data; name=f; filename=\"<script>\"\r\n\r\n\
+                    <script>\r\n--x--";
         assert_eq!(
             all("/", "", &multipart, file),
             ["941100 FILES:f"],
@@ -566,7 +567,8 @@ mod tests {
         let headers = [
             (
                 "user-agent",
-                "Mozilla/5.0 (X11; Linux x86_64) AppleWebKit/537.36 (KHTML, like Gecko) Chrome/130.0.0.0 Safari/537.36",
+                "Mozilla/5.0 (X11; Linux x86_64) AppleWebKit/537.36 (KHTML, like Gecko) \
+                 Chrome/130.0.0.0 Safari/537.36",
             ),
             (
                 "referer",
@@ -574,7 +576,8 @@ mod tests {
             ),
             (
                 "cookie",
-                "_ga=GA1.2.1203.1698; theme=dark; cart=[1,2]; t=eyJhbGciOiJIUzI1NiJ9.eyJzdWIiOiIxIn0.c2ln-bmF0_dXJl",
+                "_ga=GA1.2.1203.1698; theme=dark; cart=[1,2]; \
+                 t=eyJhbGciOiJIUzI1NiJ9.eyJzdWIiOiIxIn0.c2ln-bmF0_dXJl",
             ),
             ("content-type", "application/json"),
         ];

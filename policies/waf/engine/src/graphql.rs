@@ -14,7 +14,8 @@ const DEPTH_MAX: usize = 128;
 /// The work of a search between two yields, in nanoseconds.
 const STEP_WORK: usize = 50_000;
 
-/// True if GraphQL servers take a query from this argument: in a URL, a form, JSON, or a JSON batch.
+/// True if GraphQL servers take a query from this argument: in a URL, a form, JSON, or a JSON
+/// batch.
 pub(crate) fn is_query_name(name: &[u8]) -> bool {
     match name.strip_suffix(b"query") {
         Some(b"" | b"json.") => true,
@@ -27,7 +28,8 @@ pub(crate) fn is_query_name(name: &[u8]) -> bool {
 }
 
 /// Returns the strings and comments of a document, which are its only free text. Returns `None` if
-/// the text is not a GraphQL document with operations, or if it is also an attack in another language.
+/// the text is not a GraphQL document with operations, or if it is also an attack in another
+/// language.
 pub(crate) async fn values(text: &[u8]) -> Option<Vec<Vec<u8>>> {
     let mut lexer = Lexer {
         text,
@@ -73,7 +75,8 @@ pub(crate) async fn values(text: &[u8]) -> Option<Vec<Vec<u8>>> {
     if !grammar.is_complete() {
         return None;
     }
-    // A quote or a comment can end the string of another language, and make code of the syntax after it.
+    // A quote or a comment can end the string of another language, and make code of the syntax
+    // after it.
     let is_code = memchr::memchr2(b'"', b'#', text).is_some() && {
         let mut sql = SqlSearch::tolerant();
         let mut script = ScriptSearch::default();

@@ -108,8 +108,8 @@ impl Request {
     }
 }
 
-/// Reads the parameters in a path: `/cars;color=red/1`. Behind rewrite rules such as `index.php?url=$1`, also
-/// the ones in `/cars&color=red` are arguments.
+/// Reads the parameters in a path: `/cars;color=red/1`. Behind rewrite rules such as
+/// `index.php?url=$1`, also the ones in `/cars&color=red` are arguments.
 async fn read_path_parameters(path: &[u8], arguments: &mut Arguments) -> Result<(), Unclear> {
     if memchr::memchr2(b'=', b'%', path).is_none() {
         return Ok(());

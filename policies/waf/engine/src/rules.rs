@@ -25,8 +25,8 @@
 //! - [`Files`] has the files of a rule set, and [`RuleSet`] the rules in them.
 //! - A [`Program`] has the rules of one paranoia level. Rules that don't depend on the request are
 //!   evaluated when it is compiled.
-//! - An [`Inspection`] runs a program on a request. One search for the literals of all rules finds the few
-//!   rules that can match a value.
+//! - An [`Inspection`] runs a program on a request. One search for the literals of all rules finds
+//!   the few rules that can match a value.
 
 mod action;
 mod apply;

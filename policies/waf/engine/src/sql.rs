@@ -67,7 +67,8 @@ pub(crate) struct SqlSearch {
 }
 
 impl SqlSearch {
-    /// Returns a search with fewer false positives than libinjection. Use it together with signatures.
+    /// Returns a search with fewer false positives than libinjection. Use it together with
+    /// signatures.
     pub(crate) fn tolerant() -> Self {
         Self {
             is_tolerant: true,
@@ -175,8 +176,8 @@ fn is_harmless(value: &[u8], tokens: &[Token<'_>], count: usize) -> bool {
     }
 }
 
-/// True for a glob such as `images/*`, and for several lines of text whose tokens have nothing that is
-/// specific to SQL. In source code, `'-'` or `if (a) b` often have the fingerprint of an attack.
+/// True for a glob such as `images/*`, and for several lines of text whose tokens have nothing that
+/// is specific to SQL. In source code, `'-'` or `if (a) b` often have the fingerprint of an attack.
 fn is_ordinary_text(value: &[u8], tokens: &[Token<'_>]) -> bool {
     use Kind::{Comment, Evil, Function, Group, Logic, Statement, Text, Union, Word};
     let is_path = |byte: &u8| byte.is_ascii_alphanumeric() || b"/*._-".contains(byte);

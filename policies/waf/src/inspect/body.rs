@@ -137,7 +137,8 @@ impl RawBody {
             bytes.truncate(bytes_max);
         }
         request.is_truncated = self.is_truncated || is_cut;
-        // Large bodies have many values. If such bodies may pass, their number must not refuse them.
+        // Large bodies have many values. If such bodies may pass, their number must not refuse
+        // them.
         request.is_tolerant |= request.is_truncated || (is_long && passes_larger);
         let mut reserved =
             charge(&self.memory, bytes.len().min(bytes_max)).ok_or(Unreadable::NoMemory)?;
@@ -166,8 +167,8 @@ impl RawBody {
     }
 }
 
-/// True if `Content-Encoding` names a compression that web frameworks decode. Only the decoded body shows
-/// whether it is a form, JSON or XML.
+/// True if `Content-Encoding` names a compression that web frameworks decode. Only the decoded body
+/// shows whether it is a form, JSON or XML.
 fn is_compressed(headers: &HeaderMap) -> bool {
     let values = headers.get_all(header::CONTENT_ENCODING).iter();
     let mut names =

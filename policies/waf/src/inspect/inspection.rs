@@ -194,7 +194,8 @@ impl Inspection {
         if !need.is_guessed {
             if let Some(unclear) = check_compression(headers, &bytes, &self.request) {
                 self.fail(policy, unclear);
-                // If an exception covers this, there is no obstacle and the content is still inspected.
+                // If an exception covers this, there is no obstacle and the content is still
+                // inspected.
                 if self.obstacle.is_some() {
                     return Part::Rest;
                 }

@@ -40,8 +40,9 @@ pub(super) struct StreamCopy {
 type Copied = (Bytes, bool, Permit);
 
 impl StreamCopy {
-    /// Starts a task that calls `inspect` once the copy is long enough, or the body ends or is dropped.
-    /// The flag of `inspect` is true for a whole body. Returns `None` if there is no memory left.
+    /// Starts a task that calls `inspect` once the copy is long enough, or the body ends or is
+    /// dropped. The flag of `inspect` is true for a whole body. Returns `None` if there is no
+    /// memory left.
     pub(super) fn new<F: Future<Output = ()> + 'static>(
         need: BodyNeed,
         mut reserved: Permit,

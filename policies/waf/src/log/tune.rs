@@ -19,7 +19,8 @@ struct Matches {
 }
 
 impl AttackLog {
-    /// Returns the exceptions that would let the recent requests pass, or only those for this policy.
+    /// Returns the exceptions that would let the recent requests pass, or only those for this
+    /// policy.
     pub(crate) fn suggest(&self, policy: Option<&Name>) -> Vec<SuggestedException> {
         let mut by_target = BTreeMap::<(Name, String), Matches>::new();
         for entry in self.entries() {

@@ -151,8 +151,8 @@ impl Monitor<'_> {
         for node in &found {
             tracing::warn!(
                 %node,
-                "a member has lost log entries that it had acknowledged: its data directory was rolled back. It \
-                 receives them again"
+                "a member has lost log entries that it had acknowledged: its data directory was \
+                 rolled back. It receives them again"
             );
         }
         found
@@ -208,7 +208,8 @@ impl Monitor<'_> {
             %to,
             operation = %disk.operation,
             delay = ?disk.delay,
-            "the disk of this node is much slower than those of the other voters: it gives up the leadership"
+            "the disk of this node is much slower than those of the other voters: it gives up the \
+             leadership"
         );
         // This also ends the heartbeats, so an election follows even if the transfer fails. If
         // Raft's task hangs, it sends no heartbeats anyway.

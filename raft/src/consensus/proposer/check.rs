@@ -369,7 +369,8 @@ impl ProjectedState<'_> {
             && !self.only_revokes_access(edit)
         {
             let reason = format!(
-                "the config is frozen by {by}: {reason}. To allow changes again: gwctl cluster unfreeze"
+                "the config is frozen by {by}: {reason}. To allow changes again: gwctl cluster \
+                 unfreeze"
             );
             return Err(Error::Refused {
                 code: Code::Unavailable,
@@ -399,7 +400,8 @@ impl ProjectedState<'_> {
             .ok_or(Error::Invalid(violations))
     }
 
-    /// Continues with the config `after` from the check of an edit, and returns the request to propose.
+    /// Continues with the config `after` from the check of an edit, and returns the request to
+    /// propose.
     fn admit(&mut self, edit: &Edit, after: Config) -> Request {
         let change = Change {
             base: self.config.revision,

@@ -46,8 +46,8 @@ impl Window {
     pub(super) fn acknowledge(&mut self, bytes: usize, in_flight: usize, round_trip: Duration) {
         self.base = self.base.min(round_trip);
         let delay = round_trip.saturating_sub(self.base);
-        // The smallest window can't shrink to avoid this delay. It has another cause, such as a busy
-        // machine, other traffic or a longer route. To yield to that would starve the upload.
+        // The smallest window can't shrink to avoid this delay. It has another cause, such as a
+        // busy machine, other traffic or a longer route. To yield to that would starve the upload.
         if in_flight <= BYTES_MIN {
             self.tolerance = self.tolerance.max(delay + delay / 4).min(TOLERANCE_MAX);
         }

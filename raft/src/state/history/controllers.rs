@@ -67,8 +67,8 @@ impl History {
         self.by_controllers.add(revision, 0);
     }
 
-    /// Drops the oldest revisions by controllers, with their events, until the others are within the
-    /// limits.
+    /// Drops the oldest revisions by controllers, with their events, until the others are within
+    /// the limits.
     pub(super) fn drop_controller_revisions(&mut self, touched: &mut Vec<HistoryKey>) {
         while let Some(revision) = self.by_controllers.pop_excess() {
             self.drop_old_versions(revision, touched);

@@ -66,7 +66,8 @@ impl Past {
         }
         if revision < since {
             return Err(unknown(format!(
-                "the config at revision {revision} is not known any more: the history begins with revision {since}"
+                "the config at revision {revision} is not known any more: the history begins with \
+                 revision {since}"
             )));
         }
         Ok(())
@@ -80,11 +81,13 @@ impl Past {
         self.check(revision)?;
         Err(unknown(match revision == self.history.since() {
             true => format!(
-                "the change that made revision {revision} is not known: the history begins with that revision"
+                "the change that made revision {revision} is not known: the history begins with \
+                 that revision"
             ),
             false => format!(
-                "revision {revision} has changed no object of a document. Changes of keys, certificates, secrets and \
-                 files can't be undone, and of controllers only the last {CHANGES_MAX} revisions are known"
+                "revision {revision} has changed no object of a document. Changes of keys, \
+                 certificates, secrets and files can't be undone, and of controllers only the \
+                 last {CHANGES_MAX} revisions are known"
             ),
         }))
     }
@@ -212,8 +215,8 @@ impl Past {
             .filter(|event| event.is_by_controller())
         {
             let reason = format!(
-                "revision {revision} is by the controller {}, which owns its objects: undo the change in \
-                 Kubernetes",
+                "revision {revision} is by the controller {}, which owns its objects: undo the \
+                 change in Kubernetes",
                 event.author
             );
             return Err(Error::Refused {
@@ -253,8 +256,8 @@ impl Past {
             if source != revision {
                 if !is_present(before) {
                     return Err(conflict(format!(
-                        "{kind} {name} was changed again in revision {source}, so nothing was reverted. Revert \
-                         revision {source} first, or see `gwctl diff {revision}`"
+                        "{kind} {name} was changed again in revision {source}, so nothing was \
+                         reverted. Revert revision {source} first, or see `gwctl diff {revision}`"
                     )));
                 }
                 undone_by = undone_by.max(Some(source));

@@ -32,7 +32,8 @@ impl History {
         }
     }
 
-    /// Advances the positions of these sinks. A position never goes back or beyond the newest event.
+    /// Advances the positions of these sinks. A position never goes back or beyond the newest
+    /// event.
     pub(crate) fn set_delivered(
         &mut self,
         reported: &BTreeMap<Name, u64>,

@@ -21,7 +21,11 @@ fn name(text: &str) -> Name {
 fn put(kind: Kind, object: &str, value: u64) -> Op {
     let doc = match kind {
         Kind::Key => json!({
-            "consumer": "acme", "digest": "0".repeat(64), "hint": "", "issued_at_s": value, "label": "",
+            "consumer": "acme",
+            "digest": "0".repeat(64),
+            "hint": "",
+            "issued_at_s": value,
+            "label": "",
         }),
         _ => json!({"targets": [{"address": format!("10.0.0.1:{value}")}]}),
     };

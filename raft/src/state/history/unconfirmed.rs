@@ -54,8 +54,8 @@ impl Unconfirmed {
         self.guard.as_ref()?.first_node
     }
 
-    /// True if a confirmation or revert of `revision` with this action applies to this change. A guard has
-    /// only one verdict.
+    /// True if a confirmation or revert of `revision` with this action applies to this change. A
+    /// guard has only one verdict.
     pub(crate) fn takes(&self, revision: Revision, action: Option<&Action>) -> bool {
         self.revision == revision
             && (self.guard.is_some() || action.is_none_or(|action| action.guard.is_none()))
@@ -78,7 +78,8 @@ impl History {
         self.head.unconfirmed.as_ref()
     }
 
-    /// If a change of this route is on one node first: its revision, and the route that other nodes serve.
+    /// If a change of this route is on one node first: its revision, and the route that other nodes
+    /// serve.
     pub(crate) fn held_back_route(&self, name: &Name) -> Option<(Revision, Route)> {
         let revision = self
             .unconfirmed()
@@ -122,8 +123,8 @@ impl History {
         );
     }
 
-    /// Applies the confirmation or the revert of the open change. If its guard has no verdict yet, it
-    /// gets the one in the request, or else the one that `by_person` returns.
+    /// Applies the confirmation or the revert of the open change. If its guard has no verdict yet,
+    /// it gets the one in the request, or else the one that `by_person` returns.
     pub(crate) fn close(
         &mut self,
         request: &Request,

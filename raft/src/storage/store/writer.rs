@@ -126,7 +126,12 @@ impl StoreWriter {
                 reason,
             }) => {
                 let store = file.display();
-                tracing::error!(%store, location, reason, "the store is damaged. It is rebuilt from the log");
+                tracing::error!(
+                    %store,
+                    location,
+                    reason,
+                    "the store is damaged. It is rebuilt from the log"
+                );
                 Ok(None)
             }
             Err(error) => Err(error),

@@ -220,7 +220,8 @@ impl Simulation {
         }
     }
 
-    /// May confirm or revert the change that made this revision. The cluster may have ended it already.
+    /// May confirm or revert the change that made this revision. The cluster may have ended it
+    /// already.
     async fn confirm_or_revert(&self, revision: Revision) {
         let Some(consensus) = self.random_node().filter(|_| percent(70)) else {
             return;

@@ -97,7 +97,8 @@ impl History {
             "there is no"
         };
         Err(format!(
-            "{result} order of requests that explains revision {next}: the config is {:?}, the acknowledged write {:?}",
+            "{result} order of requests that explains revision {next}: the config is {:?}, the \
+             acknowledged write {:?}",
             self.seen.range(next..).next(),
             replay.made.get(&next),
         ))

@@ -20,7 +20,8 @@ use crate::state::{
 pub(super) struct States(BTreeMap<u64, (State, u64)>);
 
 impl States {
-    /// Records the state of a node. Returns false if another node had other records after this entry.
+    /// Records the state of a node. Returns false if another node had other records after this
+    /// entry.
     pub(super) fn record(&mut self, applied: u64, state: &State) -> bool {
         let partial = partial_digest(state);
         let (first, first_partial) = match self.0.entry(applied) {

@@ -242,7 +242,10 @@ impl Project {
     fn write(&self) {
         let services = (0..self.plans.len())
             .map(|index| (self.plans[index].name.clone(), self.service(index)));
-        let peers = json!({"internal": true, "ipam": {"config": [{"subnet": format!("10.213.{}.0/24", self.net)}]}});
+        let peers = json!({
+            "internal": true,
+            "ipam": {"config": [{"subnet": format!("10.213.{}.0/24", self.net)}]},
+        });
         let volumes = (0..self.plans.len()).map(|index| (self.announcer_volume(index), json!({})));
         let file = json!({
             "version": "3.8",

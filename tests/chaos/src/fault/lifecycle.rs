@@ -69,8 +69,8 @@ fn replace_machines(experiment: &mut Experiment) {
     experiment.measure(Settled, since);
 }
 
-/// Isolates a voter, and then a surplus member. The leader must evict only the surplus member, which
-/// must join again by itself.
+/// Isolates a voter, and then a surplus member. The leader must evict only the surplus member,
+/// which must join again by itself.
 fn evict(experiment: &mut Experiment) {
     let size = experiment.nodes.count();
     grow(experiment, 1);
@@ -121,8 +121,9 @@ fn evict(experiment: &mut Experiment) {
     experiment.measure_convergence(healed);
 }
 
-/// Kills most voters permanently, restores the leader, and moves the remaining nodes to it. Only one of
-/// the remaining nodes is down at a time. The leader has all acknowledged writes, so none may be lost.
+/// Kills most voters permanently, restores the leader, and moves the remaining nodes to it. Only
+/// one of the remaining nodes is down at a time. The leader has all acknowledged writes, so none
+/// may be lost.
 fn recover(experiment: &mut Experiment) {
     grow(experiment, 2);
     let leader = experiment.nodes.leader();

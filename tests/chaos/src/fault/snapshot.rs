@@ -55,7 +55,8 @@ pub(super) const FAULTS: &[Fault] = &[Fault {
         let [sent, received] = [leader, index].map(|index| snapshots(experiment.nodes.data(index)));
         assert!(
             received.intersection(&sent).count() > 0,
-            "the new node received no snapshot of the leader: it has {received:?}, the leader {sent:?}"
+            "the new node received no snapshot of the leader: it has {received:?}, the leader \
+             {sent:?}"
         );
         experiment.nodes.heal();
         experiment.measure_convergence(Instant::now());

@@ -1,7 +1,7 @@
 //! Messages and schemas for the policy `validate`.
 //!
-//! An input is a line, and a body after it. The line is used as the path and query of a request to a
-//! fixed API, and as a schema for the body.
+//! An input is a line, and a body after it. The line is used as the path and query of a request to
+//! a fixed API, and as a schema for the body.
 
 use std::sync::LazyLock;
 

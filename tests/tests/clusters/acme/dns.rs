@@ -177,8 +177,8 @@ fn start_cluster(resolver: &str) -> Cluster {
     cluster
 }
 
-/// Adds the certificate `shop` for a wildcard, its parent, a host with a CNAME, and a host that only
-/// the wildcard CNAME matches.
+/// Adds the certificate `shop` for a wildcard, its parent, a host with a CNAME, and a host that
+/// only the wildcard CNAME matches.
 fn order(cluster: &Cluster, authority: &Authority, flags: &str) {
     let ca = authority.dir.path().join("ca.pem");
     fs::write(&ca, &authority.ca).unwrap();

@@ -1,4 +1,5 @@
-//! An HTTP/2 client that sends many requests with one write, and counts the TLS records that it gets.
+//! An HTTP/2 client that sends many requests with one write, and counts the TLS records that it
+//! gets.
 
 use std::{
     io::{self, Read, Write},

@@ -27,8 +27,8 @@ pub(super) struct Connection {
     has_goaway: bool,
 }
 
-/// Sends a GET request on `kept`, and returns the body if the status is 200. Connects first if there
-/// is no connection, and keeps it unless the server has sent GOAWAY.
+/// Sends a GET request on `kept`, and returns the body if the status is 200. Connects first if
+/// there is no connection, and keeps it unless the server has sent GOAWAY.
 pub(super) fn get_on(
     kept: &mut Option<Connection>,
     proxy: SocketAddr,

@@ -170,7 +170,8 @@ fn a_holder_that_reaches_no_target_hands_over_its_address() {
             let site = Site::form();
             let ip = site.add("six", "2001:db8::100");
             let old = site.wait_for_holder(ip);
-            // Clients use IPv6, and only the target's IPv4 address is cut off. It has no health check.
+            // Clients use IPv6, and only the target's IPv4 address is cut off. It has no health
+            // check.
             site.machines[old].ip("route add unreachable 192.0.2.1");
             until("another node serves the route", || {
                 let proxy = SocketAddr::new(ip, PORT);

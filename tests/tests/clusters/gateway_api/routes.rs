@@ -129,9 +129,18 @@ pub(super) fn check_objects_from_gwctl(world: &World) {
         |kind: &str, name: &str| json!({"group": "phalanx.internal", "kind": kind, "name": name});
     let with_policy = |name: &str| {
         let filter = json!({"type": "ExtensionRef", "extensionRef": reference("Policy", name)});
-        json!({"matches": prefix(&format!("/{name}")), "filters": [filter], "backendRefs": [service("orders")]})
+        json!({
+            "matches": prefix(&format!("/{name}")),
+            "filters": [filter],
+            "backendRefs": [service("orders")],
+        })
     };
-    let to_upstream = |name: &str| json!({"matches": prefix(&format!("/{name}")), "backendRefs": [reference("Upstream", name)]});
+    let to_upstream = |name: &str| {
+        json!({
+            "matches": prefix(&format!("/{name}")),
+            "backendRefs": [reference("Upstream", name)],
+        })
+    };
     let rules = json!([
         with_policy("staff"),
         with_policy("local"),
@@ -144,7 +153,8 @@ pub(super) fn check_objects_from_gwctl(world: &World) {
 
     let upstream = json!({"targets": [{"address": machine.address}]});
     site.apply(&format!(
-        "policies: {{staff: {{type: ip, allow: [192.0.2.0/24]}}, local: {{type: ip, allow: [127.0.0.0/8]}}}}\n\
+        "policies: {{staff: {{type: ip, allow: [192.0.2.0/24]}}, local: {{type: ip, allow: \
+         [127.0.0.0/8]}}}}\n\
          upstreams: {{legacy: {upstream}, private: {upstream}}}"
     ));
     site.wait_for_status("uses.example/staff", 403);
@@ -208,7 +218,11 @@ pub(super) fn check_other_controllers_are_left_alone(world: &World) {
         "type": "Accepted", "status": "True", "reason": "Accepted", "message": "",
         "lastTransitionTime": "2020-01-01T00:00:00Z",
     });
-    let entry = json!({"parentRef": {"name": "foreign"}, "controllerName": "example.com/other", "conditions": [condition]});
+    let entry = json!({
+        "parentRef": {"name": "foreign"},
+        "controllerName": "example.com/other",
+        "conditions": [condition],
+    });
     api.apply(
         "HTTPRoute shop/shared",
         json!({"status": {"parents": [entry]}}),

@@ -11,7 +11,10 @@ use crate::registries::{
 };
 
 fn put_secret(world: &World, name: &str, certificate: &Certificate) {
-    let data = json!({"tls.crt": STANDARD.encode(&certificate.pem), "tls.key": STANDARD.encode(&certificate.key)});
+    let data = json!({
+        "tls.crt": STANDARD.encode(&certificate.pem),
+        "tls.key": STANDARD.encode(&certificate.key),
+    });
     world.api.apply(
         &format!("Secret shop/{name}"),
         json!({"type": "kubernetes.io/tls", "data": data}),
@@ -39,7 +42,13 @@ fn wait_until_presented(world: &World, certificate: &Certificate) {
 
 pub(super) fn check_certificates(world: &World) {
     let tls = json!({"certificateRefs": [{"name": "secure"}]});
-    let listener = json!({"name": "https", "protocol": "HTTPS", "port": 443, "hostname": "secure.example", "tls": tls});
+    let listener = json!({
+        "name": "https",
+        "protocol": "HTTPS",
+        "port": 443,
+        "hostname": "secure.example",
+        "tls": tls,
+    });
     put_secret(world, "unused", &Certificate::new("unused.example"));
     world.put_gateway("secure", &json!([listener]));
     world.put_route(
@@ -118,7 +127,13 @@ pub(super) fn check_passthrough(world: &World) {
     certificate.serve(pod);
     world.put_service("shop/db", pod);
     let tls = json!({"mode": "Passthrough"});
-    let listener = json!({"name": "tls", "protocol": "TLS", "port": 443, "hostname": "db.example", "tls": tls});
+    let listener = json!({
+        "name": "tls",
+        "protocol": "TLS",
+        "port": 443,
+        "hostname": "db.example",
+        "tls": tls,
+    });
     world.put_gateway("db", &json!([listener]));
     let rule = json!({"backendRefs": [service("db")]});
     let spec =

@@ -1,7 +1,9 @@
-//! A real Kubernetes API server with etcd. It has no controllers, so tests write the EndpointSlices.
+//! A real Kubernetes API server with etcd. It has no controllers, so tests write the
+//! EndpointSlices.
 //!
-//! The nodes get exactly the RBAC rules of the Helm chart. The CRDs of the Gateway API have no schema
-//! and no defaults, unless `$GATEWAY_API_CRDS` names the folder `config/crd/standard` of that project.
+//! The nodes get exactly the RBAC rules of the Helm chart. The CRDs of the Gateway API have no
+//! schema and no defaults, unless `$GATEWAY_API_CRDS` names the folder `config/crd/standard` of
+//! that project.
 
 use std::{
     env, fs, io,
@@ -219,7 +221,8 @@ impl ApiServer {
         self.apply(&format!("ClusterRoleBinding {user}-{rules}"), binding);
     }
 
-    /// Waits until a user may no longer list EndpointSlices. RBAC changes take effect asynchronously.
+    /// Waits until a user may no longer list EndpointSlices. RBAC changes take effect
+    /// asynchronously.
     pub(crate) fn wait_until_refused(&self, user: &str) {
         let target = "/apis/discovery.k8s.io/v1/endpointslices";
         let token = format!("Bearer {user}");
@@ -242,7 +245,8 @@ impl ApiServer {
         format!(
             "apiVersion: v1\nkind: Config\ncurrent-context: test\n\
              contexts: [{{name: test, context: {{cluster: test, user: test}}}}]\n\
-             clusters: [{{name: test, cluster: {{server: 'https://{address}', certificate-authority-data: '{ca}'}}}}]\n\
+             clusters: [{{name: test, cluster: {{server: 'https://{address}', \
+             certificate-authority-data: '{ca}'}}}}]\n\
              users: [{{name: test, user: {{token: {user}}}}}]\n"
         )
     }
@@ -305,8 +309,13 @@ fn object_path(object: &str) -> String {
 fn minimal_crd(kind: &str, plural: &str) -> Value {
     let version = |name: &str| {
         json!({
-            "name": name, "served": true, "storage": name == "v1", "subresources": {"status": {}},
-            "schema": {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}},
+            "name": name,
+            "served": true,
+            "storage": name == "v1",
+            "subresources": {"status": {}},
+            "schema": {
+                "openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true},
+            },
         })
     };
     let scope = if kind == "GatewayClass" {

@@ -9,8 +9,8 @@ use super::{
     site::{Site, start_pod},
 };
 
-/// The name of each registry, its fault, and a part of the reason that `doctor` gives. They all fail
-/// at the same time, so that the test waits only once.
+/// The name of each registry, its fault, and a part of the reason that `doctor` gives. They all
+/// fail at the same time, so that the test waits only once.
 const FAULTS: [(&str, Mode, &str); 7] = [
     ("kube-cut", Mode::Cut, ""),
     ("kube-stalled", Mode::Stall, "no response"),
@@ -97,7 +97,10 @@ pub(super) fn check_last_targets_stay(site: &Site, api: &ApiServer, consul: &Con
     }
     check_all_use(site, &old);
     // `apply` asks no registry.
-    site.apply("upstreams: {later: {targets: [{registry: kube-stalled, service: shop/stock, port: http}]}}");
+    site.apply(
+        "upstreams: {later: {targets: [{registry: kube-stalled, service: shop/stock, port: \
+         http}]}}",
+    );
 
     api.grant("other", "discovery");
     site.feed("secret set consul-refused", &kept.secret);

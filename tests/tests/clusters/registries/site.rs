@@ -18,7 +18,8 @@ use phalanx_tests::{
 use serde_json::Value;
 use tempfile::TempDir;
 
-/// Returns a new address in the network of the pods. An EndpointSlice can't have loopback addresses.
+/// Returns a new address in the network of the pods. An EndpointSlice can't have loopback
+/// addresses.
 pub(crate) fn pod_address(port: u16) -> SocketAddr {
     static NEXT: AtomicU8 = AtomicU8::new(1);
     SocketAddr::from(([10, 99, 1, NEXT.fetch_add(1, Ordering::Relaxed)], port))

@@ -151,7 +151,8 @@ impl Interface {
     }
 
     /// Returns the differences from a release with this feature level that break compatibility.
-    /// Without a level, the release never shares a cluster with this build, so new parts need no mark.
+    /// Without a level, the release never shares a cluster with this build, so new parts need no
+    /// mark.
     pub(super) fn violations(&self, released: &Self, released_level: Option<u64>) -> Vec<String> {
         let describe = |fact: &Fact| match &fact.claim {
             Claim::Exists => fact.path.clone(),
@@ -199,8 +200,8 @@ struct Walk<'a> {
 }
 
 impl Walk<'_> {
-    /// Adds the facts of a schema that is inside a part with `outer_level`. Returns the level of the
-    /// schema.
+    /// Adds the facts of a schema that is inside a part with `outer_level`. Returns the level of
+    /// the schema.
     fn visit(&mut self, path: &str, schema: &Value, outer_level: u64) -> u64 {
         if !schema.is_object() && *schema != true {
             return outer_level;

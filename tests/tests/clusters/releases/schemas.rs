@@ -1,5 +1,5 @@
-//! The config, the admin API, the settings and the metrics keep all that a release had, except for the
-//! intended removals. New parts of the config have a feature level (ADR 0033).
+//! The config, the admin API, the settings and the metrics keep all that a release had, except for
+//! the intended removals. New parts of the config have a feature level (ADR 0033).
 
 use std::process::Command;
 
@@ -75,8 +75,8 @@ fn the_schemas_are_compatible_with_each_release() {
     violations.retain(|violation| !REMOVED.iter().any(|part| is_removal(violation, part)));
     assert!(
         violations.is_empty(),
-        "see docs/reference/compatibility.md. List intended removals in REMOVED. New parts need an x-level \
-         above the released level (ADR 0033):\n{}",
+        "see docs/reference/compatibility.md. List intended removals in REMOVED. New parts need \
+         an x-level above the released level (ADR 0033):\n{}",
         violations.join("\n")
     );
 }

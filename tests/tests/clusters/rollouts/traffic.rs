@@ -79,8 +79,8 @@ pub(super) fn fetch(proxy: SocketAddr, user: usize) -> String {
     fetch_with(proxy, user, "/orders", &[])
 }
 
-/// Like [`fetch`], with another target and more headers. A node that trusts the test as a proxy sees
-/// each user at the address [`address_of`].
+/// Like [`fetch`], with another target and more headers. A node that trusts the test as a proxy
+/// sees each user at the address [`address_of`].
 pub(super) fn fetch_with(
     proxy: SocketAddr,
     user: usize,
@@ -116,8 +116,8 @@ pub(super) fn address_of(user: usize) -> String {
     }
 }
 
-/// Sends requests to all nodes in turn until it is dropped, each time as another user. Slow responses
-/// don't lower the rate.
+/// Sends requests to all nodes in turn until it is dropped, each time as another user. Slow
+/// responses don't lower the rate.
 pub(super) struct Traffic {
     /// The index of the node and its response.
     responses: Arc<Mutex<Vec<(usize, String)>>>,

@@ -181,7 +181,8 @@ impl<'d> FieldTables<'d> {
         });
         ensure!(
             paths.is_empty(),
-            "no table has the fields of {}. Add `<!-- generated: fields OBJECT -->` and `<!-- end -->` to its page",
+            "no table has the fields of {}. Add `<!-- generated: fields OBJECT -->` and `<!-- end \
+             -->` to its page",
             paths.join(", ")
         );
         Ok(())
@@ -209,19 +210,41 @@ mod tests {
     use super::*;
 
     fn description() -> Value {
-        let policy = |name: &str, schema: Value| json!({"if": {"properties": {"type": {"const": name}}}, "then": schema});
-        json!({"openapi": {"components": {"schemas": {
-            "Policy": {"allOf": [
-                policy("plain", json!({"properties": {"type": {"const": "plain"}}})),
-                policy("ip", json!({"properties": {"type": {"const": "ip"}, "shadow": {"type": "boolean"}}})),
-            ]},
-            "Upstream": {"required": ["targets"], "properties": {
-                "balance": {"type": "string"},
-                "retry": {"$ref": "#/components/schemas/Retry"},
-                "targets": {"type": "array", "items": {"properties": {"address": {"type": "string"}}}},
-            }},
-            "Retry": {"type": "object", "properties": {"attempts": {"type": "integer"}}},
-        }}}})
+        let policy = |name: &str, schema: Value| {
+            json!({
+                "if": {"properties": {"type": {"const": name}}},
+                "then": schema,
+            })
+        };
+        json!({
+            "openapi": {
+                "components": {
+                    "schemas": {
+                        "Policy": {
+                            "allOf": [
+                                policy("plain", json!({"properties": {"type": {"const": "plain"}}})),
+                                policy("ip", json!({"properties": {"type": {"const": "ip"}, "shadow": {"type": "boolean"}}})),
+                            ],
+                        },
+                        "Upstream": {
+                            "required": ["targets"],
+                            "properties": {
+                                "balance": {"type": "string"},
+                                "retry": {"$ref": "#/components/schemas/Retry"},
+                                "targets": {
+                                    "type": "array",
+                                    "items": {"properties": {"address": {"type": "string"}}},
+                                },
+                            },
+                        },
+                        "Retry": {
+                            "type": "object",
+                            "properties": {"attempts": {"type": "integer"}},
+                        },
+                    },
+                },
+            },
+        })
     }
 
     fn first_column(table: &str) -> Vec<&str> {

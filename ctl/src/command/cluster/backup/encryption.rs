@@ -60,10 +60,12 @@ fn explain(error: Error) -> Failure {
     let usage = Failure::usage(format!("--encrypt-to: {error}"));
     match error {
         Error::PrivateKey => usage.hint(
-            "`age-keygen -y FILE` prints the public key; the private key is now in your shell's history",
+            "`age-keygen -y FILE` prints the public key; the private key is now in your shell's \
+             history",
         ),
         Error::Invalid(_) => usage.hint(
-            "`age-keygen -o FILE` makes a private key and prints its public key; ssh keys are not supported",
+            "`age-keygen -o FILE` makes a private key and prints its public key; ssh keys are not \
+             supported",
         ),
         Error::Mixed => usage.hint("use keys of one kind, or write two backups"),
         Error::TooMany => usage,

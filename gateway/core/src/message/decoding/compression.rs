@@ -115,8 +115,9 @@ impl Decompression {
         }
     }
 
-    /// Returns the beginning of a larger result instead of an error: a little more than `bytes_max`.
-    /// `is_truncated` is true if the body is only the beginning of the compressed data.
+    /// Returns the beginning of a larger result instead of an error: a little more than
+    /// `bytes_max`. `is_truncated` is true if the body is only the beginning of the compressed
+    /// data.
     pub fn partial(self, is_truncated: bool) -> Self {
         Self {
             is_partial: true,

@@ -38,8 +38,8 @@ const COMPRESSED: u8 = 1;
 const WORKER_BYTES_MAX: usize = 8 << 10;
 
 /// Makes a gRPC response carry only uncompressed messages. A compressed message may have at most
-/// `bytes_max` bytes, before and after decompression, and counts towards `memory`. Otherwise the body
-/// ends with an error. Other messages pass without being buffered.
+/// `bytes_max` bytes, before and after decompression, and counts towards `memory`. Otherwise the
+/// body ends with an error. Other messages pass without being buffered.
 pub fn decompress(response: &mut Response<ResponseBody>, bytes_max: usize, memory: &Arc<Memory>) {
     let Some(encoding) = response.headers_mut().remove(GRPC_ENCODING) else {
         return;

@@ -104,8 +104,8 @@ pub fn interim(out: &mut Vec<u8>, status: StatusCode, headers: &HeaderMap) {
     out.extend_from_slice(b"\r\n");
 }
 
-/// Writes the head of a request, with its target in origin form. If there is no `Host` header, writes
-/// one with this authority (RFC 9112, section 3.2).
+/// Writes the head of a request, with its target in origin form. If there is no `Host` header,
+/// writes one with this authority (RFC 9112, section 3.2).
 pub fn request(
     out: &mut Vec<u8>,
     method: &Method,
@@ -263,7 +263,8 @@ mod tests {
         );
         assert_eq!(
             encode(ok, Framing::Chunked, Persistence::Close),
-            "HTTP/1.1 200 OK\r\ndate: d\r\na: b\r\ntransfer-encoding: chunked\r\nconnection: close\r\n\r\n"
+            "HTTP/1.1 200 OK\r\ndate: d\r\na: b\r\ntransfer-encoding: chunked\r\n\
+             connection: close\r\n\r\n"
         );
         assert_eq!(
             encode(
@@ -271,7 +272,8 @@ mod tests {
                 Framing::None,
                 Persistence::KeepAlive
             ),
-            "HTTP/1.1 304 Not Modified\r\ncontent-length: 9\r\ndate: d\r\na: b\r\nconnection: keep-alive\r\n\r\n"
+            "HTTP/1.1 304 Not Modified\r\ncontent-length: 9\r\ndate: d\r\na: b\r\n\
+             connection: keep-alive\r\n\r\n"
         );
         for bare in [StatusCode::NO_CONTENT, StatusCode::SWITCHING_PROTOCOLS] {
             assert!(
@@ -297,7 +299,8 @@ mod tests {
         to_title_case(&mut head);
         assert_eq!(
             String::from_utf8(head).unwrap(),
-            "HTTP/1.1 200 OK\r\nContent-Length: 2\r\nETag: \"a-b\"\r\nSec-WebSocket-Key: x\r\nSOAPAction: b-c\r\n\r\na: b"
+            "HTTP/1.1 200 OK\r\nContent-Length: 2\r\nETag: \"a-b\"\r\nSec-WebSocket-Key: x\r\n\
+             SOAPAction: b-c\r\n\r\na: b"
         );
     }
 

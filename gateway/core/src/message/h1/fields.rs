@@ -191,7 +191,8 @@ mod tests {
 
     #[test]
     fn common_names_are_parsed_like_all_others() {
-        let names = "Accept Accept-Encoding Connection Content-Length Content-Type Date Host Server User-Agent";
+        let names = "Accept Accept-Encoding Connection Content-Length Content-Type Date Host \
+                     Server User-Agent";
         for name in names.split(' ') {
             for text in [name.to_owned(), name.to_uppercase(), format!("{name}s")] {
                 assert_eq!(

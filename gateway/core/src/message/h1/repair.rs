@@ -8,12 +8,12 @@ use memchr::{memchr, memchr2, memmem};
 
 use super::ParseError;
 
-/// Returns the length of a head in which all header lines end with LF alone (RFC 9112, section 2.2),
-/// including its empty line. Returns `None` if it is incomplete.
+/// Returns the length of a head in which all header lines end with LF alone (RFC 9112, section
+/// 2.2), including its empty line. Returns `None` if it is incomplete.
 ///
-/// The status line may end with CR LF, because small servers write it themselves and then copy the output
-/// of a script. Any other mixture of line ends is refused, because an attacker may have added lines to a
-/// header value.
+/// The status line may end with CR LF, because small servers write it themselves and then copy the
+/// output of a script. Any other mixture of line ends is refused, because an attacker may have
+/// added lines to a header value.
 pub(super) fn end(head: &[u8]) -> Result<Option<usize>, ParseError> {
     let status_end = memchr2(b'\r', b'\n', head).filter(|at| head[*at..].starts_with(b"\r\n"));
     let begin = status_end.map_or(0, |at| at + 1);

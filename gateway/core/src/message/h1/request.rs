@@ -320,7 +320,8 @@ mod tests {
     proptest! {
         #[test]
         fn the_result_does_not_depend_on_packet_boundaries(
-            text in "(GET|POST|\\PC{0,4}) (/[a-z%#]{0,4}|\\*) HTTP/1.[01]\r\n([a-zA-Z-]{0,8}:? ?[a-z0-9]{0,4}\r?\n){0,3}\r\n",
+            text in "(GET|POST|\\PC{0,4}) (/[a-z%#]{0,4}|\\*) HTTP/1.[01]\r\n\
+                     ([a-zA-Z-]{0,8}:? ?[a-z0-9]{0,4}\r?\n){0,3}\r\n",
             cut in 0_usize..60,
         ) {
             let text = text.as_bytes();

@@ -79,8 +79,8 @@ pub(super) const ALIASED: [&str; 6] = [
     "host",
     "connection",
 ];
-/// Standard headers that policies replace, remove or check. Their other spellings are never forwarded,
-/// so these policies need not look for them.
+/// Standard headers that policies replace, remove or check. Their other spellings are never
+/// forwarded, so these policies need not look for them.
 const MANAGED: [&str; 8] = [
     "accept-charset",
     "accept-encoding",
@@ -111,8 +111,8 @@ pub(super) fn is_protected(name: &str) -> bool {
             .any(|prefix| name.starts_with(prefix))
 }
 
-/// True for a header in which the gateway itself describes the client to targets, in any spelling. The
-/// identity headers of other proxies, such as `Remote-User`, are no such headers.
+/// True for a header in which the gateway itself describes the client to targets, in any spelling.
+/// The identity headers of other proxies, such as `Remote-User`, are no such headers.
 pub fn is_reserved(name: &str) -> bool {
     ["forwarded", "via", "x-real-ip", "x-request-id"]
         .iter()
@@ -143,8 +143,8 @@ pub(super) fn must_not_send(name: &str, trust: Trust) -> bool {
                 trust.identity
             };
     }
-    // Many servers treat `_` and `.` like `-`, and some treat every character that is not a letter or
-    // digit like `-` (RFC 3875, section 4.1.18).
+    // Many servers treat `_` and `.` like `-`, and some treat every character that is not a letter
+    // or digit like `-` (RFC 3875, section 4.1.18).
     let mut normalised = [0; NAME_BYTES_MAX];
     let Some(normalised) = normalised.get_mut(..name.len()) else {
         return PROTECTED_PREFIXES

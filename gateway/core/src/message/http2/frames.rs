@@ -1,5 +1,5 @@
-//! Follows the frame boundaries in the bytes from a peer (RFC 9113, section 4.1), for the limits that
-//! h2 lacks.
+//! Follows the frame boundaries in the bytes from a peer (RFC 9113, section 4.1), for the limits
+//! that h2 lacks.
 
 use crate::support::timer;
 
@@ -50,8 +50,8 @@ impl FrameScanner {
 
     /// Returns the number of frames that begin in these bytes.
     ///
-    /// Changes the type of empty DATA frames, which mean nothing, unless they are a flood. h2 ends a
-    /// connection after 100 of them in its whole life.
+    /// Changes the type of empty DATA frames, which mean nothing, unless they are a flood. h2 ends
+    /// a connection after 100 of them in its whole life.
     pub(super) fn scan(&mut self, bytes: &mut [u8]) -> usize {
         let mut at = 0;
         let mut frames = 0;

@@ -24,8 +24,8 @@ use crate::{
 /// The size of the blocks in which unread data is joined.
 const BLOCK_BYTES: usize = 16 * 1024;
 
-/// The body that a peer sends on a stream. Only END_STREAM completes it (RFC 9113, section 8.1): any
-/// reset before that is an error.
+/// The body that a peer sends on a stream. Only END_STREAM completes it (RFC 9113, section 8.1):
+/// any reset before that is an error.
 #[derive(Debug)]
 pub struct ReceivedBody {
     inbox: Rc<RefCell<Inbox>>,
@@ -35,8 +35,9 @@ pub struct ReceivedBody {
 
 /// Holds the data that the reader of a stream has not taken yet.
 ///
-/// In h2, a frame of a few bytes would take hundreds, and keep a read buffer of the connection alive. So
-/// the connection's task copies unread frames into blocks. Their window is released when they are read.
+/// In h2, a frame of a few bytes would take hundreds, and keep a read buffer of the connection
+/// alive. So the connection's task copies unread frames into blocks. Their window is released when
+/// they are read.
 #[derive(Debug)]
 struct Inbox {
     /// `None` if the budget had no memory for the data.
@@ -73,7 +74,8 @@ pub fn content_length(headers: &HeaderMap) -> Option<u64> {
 }
 
 impl ReceivedBody {
-    /// Reads the body of a stream on the connection with these inboxes. Its unread data is charged to `account`.
+    /// Reads the body of a stream on the connection with these inboxes. Its unread data is charged
+    /// to `account`.
     pub fn new(
         stream: RecvStream,
         length: Option<u64>,

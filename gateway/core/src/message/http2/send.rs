@@ -24,8 +24,8 @@ use crate::{
 
 /// A body is not read further while h2 has this many unwritten bytes of it.
 const BACKLOG_BYTES_MAX: usize = 32 * 1024;
-/// The size of the largest read buffer. A larger chunk is from a cache or a buffered body, which have
-/// their own budgets.
+/// The size of the largest read buffer. A larger chunk is from a cache or a buffered body, which
+/// have their own budgets.
 const CHARGED_BYTES_MAX: usize = 63 * 1024;
 /// A smaller chunk is copied if it joins a backlog, so that it doesn't keep its read buffer alive.
 const COPIED_BYTES_MAX: usize = 4 * 1024;
@@ -62,7 +62,8 @@ impl Backlog {
         self.is_discarded.get()
     }
 
-    /// Returns the limit that the peer has exceeded, if its reading is behind by more than `stall_ms`.
+    /// Returns the limit that the peer has exceeded, if its reading is behind by more than
+    /// `stall_ms`.
     pub fn exceeded_limit(&self, now_ms: u64, stall_ms: u64) -> Option<Limit> {
         self.lag.exceeded_limit(now_ms, stall_ms)
     }
@@ -124,8 +125,8 @@ pub struct BodySender {
 }
 
 impl BodySender {
-    /// The unwritten data is charged to `account`. `rate_min` is the lowest rate at which the peer must
-    /// read, in bytes per second.
+    /// The unwritten data is charged to `account`. `rate_min` is the lowest rate at which the peer
+    /// must read, in bytes per second.
     pub fn new(stream: SendStream<Chunk>, account: Account, rate_min: u64) -> Self {
         let backlog = Backlog {
             bytes: Cell::new(0),

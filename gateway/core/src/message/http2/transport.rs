@@ -1,7 +1,7 @@
 //! The layer between h2 and the socket or TLS, for clients and targets (docs/adr/0133).
 //!
-//! The task of a connection works in turns. A turn reads a limited amount, and collects h2's writes, so
-//! that they share TLS records and system calls.
+//! The task of a connection works in turns. A turn reads a limited amount, and collects h2's
+//! writes, so that they share TLS records and system calls.
 
 use std::{
     cell::RefCell,
@@ -75,7 +75,8 @@ impl Transport {
         })))
     }
 
-    /// Runs one turn: `poll` polls h2, and then the writes are flushed. h2 must be polled in no other way.
+    /// Runs one turn: `poll` polls h2, and then the writes are flushed. h2 must be polled in no
+    /// other way.
     ///
     /// # Errors
     /// If the flush fails.
@@ -93,7 +94,8 @@ impl Transport {
             if state.held_bytes < TURN_BYTES_MAX {
                 return Poll::Ready(Err(error));
             }
-            // A peer may close the connection right after its last frames. The next turn reads them.
+            // A peer may close the connection right after its last frames. The next turn reads
+            // them.
             cx.waker().wake_by_ref();
         }
         Poll::Pending
@@ -109,8 +111,8 @@ impl Transport {
         self.0.borrow().scanner.is_in_head()
     }
 
-    /// Sends a PING after each `interval` of silence, if `is_needed` says so. Returns if the answer takes
-    /// longer than `timeout`. Without an interval, it never returns.
+    /// Sends a PING after each `interval` of silence, if `is_needed` says so. Returns if the answer
+    /// takes longer than `timeout`. Without an interval, it never returns.
     pub async fn watch_with_pings(
         &self,
         pings: Option<(PingPong, Duration)>,
@@ -245,7 +247,8 @@ impl AsyncWrite for Transport {
         Poll::Ready(Ok(()))
     }
 
-    /// [`Transport::poll_close`] does that instead, so that h2 reports its error before a lingering close.
+    /// [`Transport::poll_close`] does that instead, so that h2 reports its error before a lingering
+    /// close.
     fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
     }

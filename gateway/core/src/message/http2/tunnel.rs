@@ -13,7 +13,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::{BodySender, ReceivedBody};
 
-/// The two halves of a stream as a byte stream. END_STREAM closes one direction, and a reset is an error.
+/// The two halves of a stream as a byte stream. END_STREAM closes one direction, and a reset is an
+/// error.
 #[derive(Debug)]
 pub struct TunnelStream {
     body: ReceivedBody,

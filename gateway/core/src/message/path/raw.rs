@@ -129,7 +129,8 @@ pub fn original_position(path: &str, position: usize) -> usize {
     })
 }
 
-/// True if the path has a character that targets read alike with and without an escape, such as `%40` or `[`.
+/// True if the path has a character that targets read alike with and without an escape, such as
+/// `%40` or `[`.
 pub fn has_other_spelling(path: &str) -> bool {
     let mut escaped = path
         .split('%')
@@ -138,8 +139,8 @@ pub fn has_other_spelling(path: &str) -> bool {
     escaped.any(|byte| DELIMITERS.contains(&byte) || is_sign(byte)) || path.bytes().any(is_sign)
 }
 
-/// True for the characters that need an escape in a path (RFC 3986, section 3.3), but that clients also send without
-/// one.
+/// True for the characters that need an escape in a path (RFC 3986, section 3.3), but that clients
+/// also send without one.
 pub(super) const fn is_sign(byte: u8) -> bool {
     matches!(
         byte,
@@ -176,8 +177,8 @@ fn push_byte(path: &mut String, byte: u8) {
     }
 }
 
-/// Calls `push` for each byte that is written as `prefix` and two hexadecimal digits, and copies the
-/// rest of the path.
+/// Calls `push` for each byte that is written as `prefix` and two hexadecimal digits, and copies
+/// the rest of the path.
 fn replace_escapes(path: &str, prefix: &str, push: impl Fn(&mut String, u8)) -> String {
     let mut parts = path.split(prefix);
     let mut replaced = String::with_capacity(path.len());

@@ -10,8 +10,8 @@ use crate::message::path;
 pub struct Address {
     /// `None` stands for all methods.
     pub method: Option<Method>,
-    /// The paths without escapes, such as `/books/*:copy`. `*` is one segment, and `**` is any number of
-    /// segments.
+    /// The paths without escapes, such as `/books/*:copy`. `*` is one segment, and `**` is any
+    /// number of segments.
     pub paths: Box<str>,
 }
 

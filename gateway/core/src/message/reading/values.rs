@@ -29,8 +29,8 @@ const PARAMETERS_READ: usize = 1_000;
 const PERCENT_MASK: &str = "~percent~";
 const SEMICOLON_MASK: &str = "~semicolon~";
 
-/// The different values of a part, at least one. `None` stands for a missing value. A list with more
-/// than `READINGS_MAX` values is incomplete.
+/// The different values of a part, at least one. `None` stands for a missing value. A list with
+/// more than `READINGS_MAX` values is incomplete.
 #[derive(Debug)]
 pub struct Values<'r> {
     first: Option<Cow<'r, [u8]>>,
@@ -202,8 +202,8 @@ pub(super) fn variable(encoded: &str) -> Values<'_> {
     values.with_lossy_decodings()
 }
 
-/// Returns the values of a header: its lines as one list (RFC 9110, section 5.3), and each line alone.
-/// Lines with another spelling of the name count too. The name must be in lower case.
+/// Returns the values of a header: its lines as one list (RFC 9110, section 5.3), and each line
+/// alone. Lines with another spelling of the name count too. The name must be in lower case.
 ///
 /// `Host` has its normal form, because targets ignore its case, its port and a final dot.
 pub fn header<'r>(headers: &'r HeaderMap, name: &str) -> Values<'r> {
@@ -289,8 +289,8 @@ fn decode_cookie(value: &[u8]) -> Cow<'_, [u8]> {
     str::from_utf8(value).map_or(Cow::Borrowed(value), path::decode_segment)
 }
 
-/// Returns the decoded values of a query parameter: each occurrence, and all as one list. Parameters
-/// with another spelling of the name count too.
+/// Returns the decoded values of a query parameter: each occurrence, and all as one list.
+/// Parameters with another spelling of the name count too.
 pub fn parameter<'r>(query: Option<&'r str>, name: &str) -> Values<'r> {
     let query = query.unwrap_or_default();
     let has_semicolon = query.contains(';');
@@ -303,7 +303,8 @@ pub fn parameter<'r>(query: Option<&'r str>, name: &str) -> Values<'r> {
         };
         if is_exact && first.is_none() {
             first = Some(percent::decode_form(value));
-            // Go ignores a pair with a semicolon. Go and Tomcat ignore a pair with an invalid escape.
+            // Go ignores a pair with a semicolon. Go and Tomcat ignore a pair with an invalid
+            // escape.
             may_be_missing =
                 position >= PARAMETERS_READ || pair.contains(';') || has_invalid_escape(value);
         }

@@ -1,4 +1,5 @@
-//! Traces and log lines for sinks of the type `otlp`. Spans follow OpenTelemetry's conventions for HTTP.
+//! Traces and log lines for sinks of the type `otlp`. Spans follow OpenTelemetry's conventions for
+//! HTTP.
 
 mod steps;
 
@@ -30,8 +31,8 @@ pub fn export(node: &str, buffers: &[&[u8]]) -> Vec<u8> {
     otlp::export(&service, ("phalanx", version), buffers)
 }
 
-/// Appends the spans for a request, for its attempts at targets, and for the steps of a composition.
-/// Returns their number.
+/// Appends the spans for a request, for its attempts at targets, and for the steps of a
+/// composition. Returns their number.
 pub(super) fn write_spans(line: &Line<'_>, trace: &Trace, to: &mut Vec<u8>) -> usize {
     let now = Now {
         instant: timer::last(),
@@ -58,8 +59,8 @@ impl Now {
             .saturating_sub(u64::try_from(passed.as_nanos()).unwrap_or(u64::MAX))
     }
 
-    /// Returns a span of a trace with these times. Work that was dropped has no end, so its span ends with
-    /// the request.
+    /// Returns a span of a trace with these times. Work that was dropped has no end, so its span
+    /// ends with the request.
     fn span<'t>(&self, trace: &'t Trace, began: Instant, ended: Option<Instant>) -> Span<'t> {
         let unix_ns = |instant| self.ago(self.instant.saturating_duration_since(instant));
         let start_ns = unix_ns(began);

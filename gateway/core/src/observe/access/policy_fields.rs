@@ -6,7 +6,8 @@ use smallvec::SmallVec;
 
 use super::line::Item;
 
-/// A field that a policy type adds to log lines, with its name. Sinks, taps and conditions get it too.
+/// A field that a policy type adds to log lines, with its name. Sinks, taps and conditions get it
+/// too.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LogField {
     /// A string field. In traces, it becomes the attribute `phalanx.NAME`.

@@ -208,8 +208,8 @@ mod tests {
 
     #[test]
     fn missing_fields_are_empty() {
-        let text = "code == '' && trace_id == '' && cache == '' && waf == 0 && target_ms == 0 && !hedge_won \
-                    && cost == 0 && revision == 7";
+        let text = "code == '' && trace_id == '' && cache == '' && waf == 0 && target_ms == 0 && \
+                    !hedge_won && cost == 0 && revision == 7";
         let fields = [LogField::Text("cache"), LogField::Number("waf")];
         assert!(takes(&Condition::new(text, &fields, 100).unwrap(), 200, 0));
     }

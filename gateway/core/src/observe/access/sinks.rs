@@ -53,8 +53,8 @@ impl SinkRules {
         }
     }
 
-    /// Appends the log line of a request of this node if the sink wants it. Returns 1 in that case, and
-    /// 0 otherwise.
+    /// Appends the log line of a request of this node if the sink wants it. Returns 1 in that case,
+    /// and 0 otherwise.
     pub fn write_line(&self, node: &str, line: &Line<'_>, to: &mut Vec<u8>) -> usize {
         let Some(LineRule {
             when,

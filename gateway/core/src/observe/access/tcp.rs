@@ -117,8 +117,8 @@ mod tests {
         line.text(0, &mut text);
         assert_eq!(
             String::from_utf8(text).unwrap(),
-            "1970-01-01T00:00:00.000Z 192.0.2.1 TCP postgres - closed in=7 out=8 ms=1.5 tcp_route=db upstream=pool \
-             target=10.0.0.1:5432 target_ms=0.25 retries=1"
+            "1970-01-01T00:00:00.000Z 192.0.2.1 TCP postgres - closed in=7 out=8 ms=1.5 \
+             tcp_route=db upstream=pool target=10.0.0.1:5432 target_ms=0.25 retries=1"
         );
         TcpLine {
             sni: Some("a b\n"),

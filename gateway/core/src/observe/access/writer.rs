@@ -16,8 +16,8 @@ use crate::message::error::Error;
 
 /// The memory for buffers that wait for the writer, of all workers together.
 const WAITING_BYTES_MAX: usize = 4 << 20;
-/// How long the start of a gateway waits for the file. Opening blocks on a disk that hangs, and on a
-/// named pipe without a reader.
+/// How long the start of a gateway waits for the file. Opening blocks on a disk that hangs, and on
+/// a named pipe without a reader.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The file of the access log.
@@ -45,7 +45,10 @@ impl LogFile {
             Ok(opened) => opened?,
             Err(_) => {
                 let path = file.path.display();
-                tracing::warn!(%path, "opening the access log blocks; lines are dropped until it is open");
+                tracing::warn!(
+                    %path,
+                    "opening the access log blocks; lines are dropped until it is open"
+                );
             }
         }
         Ok(file)

@@ -1,6 +1,6 @@
 //! Keeps failed requests in bounded memory. Requests with the same route, consumer, reason and
-//! status form a group. The largest group loses its oldest requests first, so a flood displaces only
-//! itself.
+//! status form a group. The largest group loses its oldest requests first, so a flood displaces
+//! only itself.
 
 use std::{
     cmp::Reverse,

@@ -4,7 +4,8 @@ use prometheus::proto::{Metric, MetricFamily, MetricType};
 
 use super::{counter, gauge, labels, responses::Responses};
 
-/// A metric with its values at one scrape. See [`Registry::add_families`](super::Registry::add_families).
+/// A metric with its values at one scrape. See
+/// [`Registry::add_families`](super::Registry::add_families).
 #[derive(Debug, Clone)]
 pub struct Family {
     kind: MetricType,

@@ -54,8 +54,8 @@ impl Registry {
         })
     }
 
-    /// Adds the metrics that `read` computes in one pass, at each scrape. `read` must always return all
-    /// of them, also those without values, because a first call declares them.
+    /// Adds the metrics that `read` computes in one pass, at each scrape. `read` must always return
+    /// all of them, also those without values, because a first call declares them.
     ///
     /// # Errors
     /// As for [`add`](Self::add).

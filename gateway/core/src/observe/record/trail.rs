@@ -87,8 +87,8 @@ pub(crate) struct Attempt {
     pub(crate) began: Instant,
     /// `None` if the attempt ends with the request.
     pub(crate) ended: Option<Instant>,
-    /// The status of the response, or the reason why there is none. `None` if the request or another
-    /// attempt has ended first.
+    /// The status of the response, or the reason why there is none. `None` if the request or
+    /// another attempt has ended first.
     pub(crate) outcome: Option<Result<StatusCode, Reason>>,
 }
 

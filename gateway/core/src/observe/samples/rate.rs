@@ -93,8 +93,9 @@ impl SamplingRate {
 mod tests {
     use super::*;
 
-    /// Runs a second with this many requests, of which every tenth is from a certain client. Returns
-    /// the number of samples, and the estimates for all requests and for the client's requests.
+    /// Runs a second with this many requests, of which every tenth is from a certain client.
+    /// Returns the number of samples, and the estimates for all requests and for the client's
+    /// requests.
     fn second(rate: &SamplingRate, requests: u64) -> (u32, u64, u64) {
         let mut all = 0;
         let mut client = 0;

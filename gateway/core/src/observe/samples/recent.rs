@@ -267,8 +267,8 @@ struct RouteRequests {
 }
 
 impl RouteRequests {
-    /// Returns the copies of the last day with their weights. The copies of a group share its count.
-    /// All copies share the requests of the groups that have no copy.
+    /// Returns the copies of the last day with their weights. The copies of a group share its
+    /// count. All copies share the requests of the groups that have no copy.
     fn weigh(&self, now_s: u64) -> Vec<(Arc<RecentRequest>, f64)> {
         let recent: Vec<_> = self
             .copies
@@ -349,8 +349,8 @@ impl RecentRequests {
         }
     }
 
-    /// Evicts a copy of the route with the most copies: the oldest one of the groups with the fewest
-    /// requests. So invented paths don't displace real traffic.
+    /// Evicts a copy of the route with the most copies: the oldest one of the groups with the
+    /// fewest requests. So invented paths don't displace real traffic.
     fn evict_one(&mut self, now_s: u64) {
         let longest = self.by_route.iter_mut().max_by_key(|(_, route)| {
             (

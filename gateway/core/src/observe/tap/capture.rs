@@ -14,7 +14,8 @@ use crate::{
 /// A compressed body is not shown if it expands to more than this many bytes.
 const DECODED_BYTES_MAX: usize = 256 << 10;
 
-/// Copies of a running request and its response. They are dropped if no tap wants the request in the end.
+/// Copies of a running request and its response. They are dropped if no tap wants the request in
+/// the end.
 #[derive(Debug)]
 pub struct Capture {
     request_headers: HeaderMap,

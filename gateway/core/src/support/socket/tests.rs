@@ -59,7 +59,8 @@ fn with_connection(has_io_uring: bool, test: impl AsyncFnOnce(Socket, TcpStream)
     });
 }
 
-/// Writes until the socket has a backlog, as if the peer sent requests but read nothing. Returns the data.
+/// Writes until the socket has a backlog, as if the peer sent requests but read nothing. Returns
+/// the data.
 async fn fill(socket: &mut Socket) -> Vec<u8> {
     let mut written = Vec::new();
     for byte in 0.. {

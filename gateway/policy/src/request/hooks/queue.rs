@@ -34,8 +34,8 @@ impl HookQueue {
         self.0.responses.push((hook, self.0.running));
     }
 
-    /// Returns the handle for the attempts, if a hook [reads](Hooks::on_target_response) the target's
-    /// response.
+    /// Returns the handle for the attempts, if a hook [reads](Hooks::on_target_response) the
+    /// target's response.
     #[inline]
     pub fn delivery(&self) -> Option<&Delivery> {
         self.target.as_ref().map(|target| &target.delivery)

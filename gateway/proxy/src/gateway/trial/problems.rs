@@ -106,7 +106,13 @@ mod tests {
     fn the_fields_of_an_event_are_kept_apart() {
         let problems = Problems::default();
         tracing::dispatcher::with_default(&problems.log(), || {
-            tracing::debug!(target: DIAGNOSTIC, policy = "p", reason = "denied", detail = "No.", "refused");
+            tracing::debug!(
+                target: DIAGNOSTIC,
+                policy = "p",
+                reason = "denied",
+                detail = "No.",
+                "refused"
+            );
             tracing::debug!(target: DIAGNOSTIC, policy = "p", problem = "no JSON", "invalid");
             tracing::debug!(target: DIAGNOSTIC, step = "s", header = "h", "dropped");
         });

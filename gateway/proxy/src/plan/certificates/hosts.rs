@@ -75,8 +75,8 @@ impl<'c> Hosts<'c> {
             .find(|one| one.mode == Some(ClientMode::Required))
     }
 
-    /// Returns the hosts of a route. A wildcard adds the hosts of certificates below it, and the default,
-    /// because the wildcard of a route matches several labels.
+    /// Returns the hosts of a route. A wildcard adds the hosts of certificates below it, and the
+    /// default, because the wildcard of a route matches several labels.
     pub(super) fn of_route<'a>(&'a self, route: &'a Route) -> BTreeSet<&'a str> {
         let mut hosts: BTreeSet<&str> = route.hosts.iter().map(String::as_str).collect();
         if hosts.is_empty() || hosts.iter().any(|host| host.starts_with('*')) {

@@ -69,9 +69,9 @@ pub(super) fn review(before: &Config, affected: &Affected<'_>, ops: &[Op]) -> Fi
         let trusted = new.trusted_by(route);
         if trusted.len() > old.trusted_by(route).len().max(1) {
             let message = format!(
-                "route {route} checks client certificates, but the certificates {} and {} of its hosts \
-                 differ in client.ca, so each CA can issue the names of the other. Limit the route's hosts, \
-                 or give both certificates the same CAs",
+                "route {route} checks client certificates, but the certificates {} and {} of its \
+                 hosts differ in client.ca, so each CA can issue the names of the other. Limit \
+                 the route's hosts, or give both certificates the same CAs",
                 trusted[0].name, trusted[1].name
             );
             findings.add(!is_rotation, format!("routes.{route}.hosts"), message);
@@ -83,7 +83,8 @@ pub(super) fn review(before: &Config, affected: &Affected<'_>, ops: &[Op]) -> Fi
     findings
 }
 
-/// Returns a warning for each affected route that relies on the mTLS of a host, but takes more hosts.
+/// Returns a warning for each affected route that relies on the mTLS of a host, but takes more
+/// hosts.
 pub(in crate::plan) fn wider_routes(affected: &Affected<'_>) -> Vec<String> {
     if affected.routes.is_empty() || !has_mtls(affected.kinds.config) {
         return Vec::new();
@@ -104,8 +105,8 @@ fn has_mtls(config: &Config) -> bool {
         .any(|entry| entry.spec.client.is_some())
 }
 
-/// True if a certificate changes its client CAs, and keeps one of them. Certificates are written one
-/// at a time, so they must be allowed to differ during the rotation of a CA.
+/// True if a certificate changes its client CAs, and keeps one of them. Certificates are written
+/// one at a time, so they must be allowed to differ during the rotation of a CA.
 fn rotates_ca(before: &Config, after: &Config) -> bool {
     before.certificates.diff(&after.certificates).any(|diff| {
         let Diff::Put(_, Some(old), new) = diff else {
@@ -158,9 +159,10 @@ fn find_conflicts(
 
                 let is_refused = field == "client" || (field == "client.ca" && !is_rotation);
                 let message = format!(
-                    "certificates {0} and {1} both serve host {host}, but differ in {field}, and clients can \
-                     get either. Give both the same {field}, or other hosts, or delete one first. To renew \
-                     {1}: gwctl certificate set {1} --chain FILE --key FILE",
+                    "certificates {0} and {1} both serve host {host}, but differ in {field}, and \
+                     clients can get either. Give both the same {field}, or other hosts, or \
+                     delete one first. To renew {1}: gwctl certificate set {1} --chain FILE --key \
+                     FILE",
                     one.name, other.name
                 );
                 findings.add(
@@ -248,8 +250,9 @@ fn find_losses(old: &Side<'_, '_>, new: &Side<'_, '_>, findings: &mut Findings) 
             }
         };
         let message = format!(
-            "host {host} of route {route} would lose the mTLS of certificate {name}, because {cause}. To end \
-             mTLS, change the certificate that serves the host: gwctl certificate set NAME --remove client"
+            "host {host} of route {route} would lose the mTLS of certificate {name}, because \
+             {cause}. To end mTLS, change the certificate that serves the host: gwctl certificate \
+             set NAME --remove client"
         );
         findings.add(true, format!("certificates.{name}.client"), message);
     }
@@ -306,8 +309,8 @@ impl<'a, 'c> Side<'a, 'c> {
         trusted
     }
 
-    /// Describes a route without authentication that serves a host with mTLS, but also takes the hosts
-    /// that have no certificate. A host that other routes name does not count.
+    /// Describes a route without authentication that serves a host with mTLS, but also takes the
+    /// hosts that have no certificate. A host that other routes name does not count.
     fn describe_wider_route(&self, name: &Name) -> Option<String> {
         let route = &*self.config.routes.get(name)?.spec;
         if route.redirect.is_some() || !self.authenticators(route).is_empty() {
@@ -331,8 +334,9 @@ impl<'a, 'c> Side<'a, 'c> {
                     .any(|other| lists(&other.spec, host))
         })?;
         Some(format!(
-            "host {host} requires a client certificate, but its route {name} also takes host names without \
-             mTLS. Give the route exact hosts, or a policy of type client-certificate"
+            "host {host} requires a client certificate, but its route {name} also takes host \
+             names without mTLS. Give the route exact hosts, or a policy of type \
+             client-certificate"
         ))
     }
 }

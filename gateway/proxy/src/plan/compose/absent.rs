@@ -66,7 +66,8 @@ impl<'c> Absences<'c> {
             };
             if step.each.is_some() && self.reads_response(program, at) {
                 messages.push(format!(
-                    "steps.{name} has no status and no headers, because {name} sends several requests"
+                    "steps.{name} has no status and no headers, because {name} sends several \
+                     requests"
                 ));
                 continue;
             }
@@ -80,19 +81,20 @@ impl<'c> Absences<'c> {
             {
                 messages.push(if self.effect(program, at, Part::Response).fails {
                     format!(
-                        "needs the response of {name}, which may be missing: ask has(steps.{name}.status) first, as \
-                         has(steps.{name}.status) && steps.{name}.status == 200"
+                        "needs the response of {name}, which may be missing: ask \
+                         has(steps.{name}.status) first, as has(steps.{name}.status) && \
+                         steps.{name}.status == 200"
                     )
                 } else {
                     format!(
-                        "needs {name}, which may be null: write {name}.?MEMBER.orValue(…), ask {name} != null first, \
-                         or give {name} a default"
+                        "needs {name}, which may be null: write {name}.?MEMBER.orValue(…), ask \
+                         {name} != null first, or give {name} a default"
                     )
                 });
             } else if is_wrong(self.effect(program, at, Part::Elements)) {
                 messages.push(format!(
-                    "needs all elements of {name}, but those whose request has failed are null: write \
-                     ELEMENT.?MEMBER.orValue(…), or {name}.filter(e, e != null)"
+                    "needs all elements of {name}, but those whose request has failed are null: \
+                     write ELEMENT.?MEMBER.orValue(…), or {name}.filter(e, e != null)"
                 ));
             }
         }

@@ -100,8 +100,8 @@ impl<'r, 'k> Reader<'r, 'k> {
         Some(program)
     }
 
-    /// Compiles the condition of a step. It counts as false if it fails, and the other expressions of
-    /// the step can rely on it.
+    /// Compiles the condition of a step. It counts as false if it fails, and the other expressions
+    /// of the step can rely on it.
     pub(super) fn condition(&mut self, path: &str, text: &str) -> Option<Program> {
         let program = self.compile(path, text)?;
         if program
@@ -182,7 +182,8 @@ impl<'r, 'k> Reader<'r, 'k> {
                 let allowed = self.kinds.catalog.iter().filter(|kind| kind.is_for_steps);
                 let allowed: Vec<&str> = allowed.map(|kind| kind.name).collect();
                 let message = format!(
-                    "{name} has the type {kind}, but steps can only have {}: write {name} in the policies of the route",
+                    "{name} has the type {kind}, but steps can only have {}: write {name} in the \
+                     policies of the route",
                     allowed.join(", ")
                 );
                 self.add(format!("{path}[{at}]"), message);
@@ -229,8 +230,8 @@ impl<'r, 'k> Reader<'r, 'k> {
                 Source::Variable(variable) => {
                     if let Some(at) = self.variables.match_without(variable) {
                         let message = format!(
-                            "{name:?} is not a variable of match[{at}]: write {{{name}}} in its path template, or use \
-                             another route for it",
+                            "{name:?} is not a variable of match[{at}]: write {{{name}}} in its \
+                             path template, or use another route for it",
                             name = name.as_str()
                         );
                         self.violations.add(path.to_owned(), message);

@@ -14,7 +14,8 @@ fn violations(compose: &str) -> Vec<Violation> {
 
 fn violations_of_route(route: &str) -> Vec<Violation> {
     let text = format!(
-        "version: 1\nupstreams:\n  users: {{targets: [{{address: '10.0.0.1:80'}}]}}\nroutes:\n  r: {route}\n"
+        "version: 1\nupstreams:\n  users: {{targets: [{{address: '10.0.0.1:80'}}]}}\n\
+         routes:\n  r: {route}\n"
     );
     let (document, mut violations) = Document::read_leniently(&text);
     let config = Config::default();
@@ -247,8 +248,9 @@ fn a_wrong_composition_is_reported_with_its_field_and_what_to_write() {
 
 #[test]
 fn a_response_that_fails_without_an_optional_step_is_refused() {
-    const STEPS: &str = "a: {upstream: users, optional: true, default: {}}, w: {upstream: users, when: \"id == '7'\"}, \
-                         e: {upstream: users, optional: true, default: [], each: {in: '[1]'}}";
+    const STEPS: &str = "a: {upstream: users, optional: true, default: {}}, w: {upstream: users, \
+                         when: \"id == '7'\"}, e: {upstream: users, optional: true, default: [], \
+                         each: {in: '[1]'}}";
     let violations = |body: &str| {
         violations(&format!(
             "{{steps: {{{STEPS}}}, respond: {{headers: {{x: 1}}, body: \"{body}\"}}}}"
@@ -346,7 +348,12 @@ proptest! {
             "path", "body", "when", "method", "upstream", "add", "in", "as", "query", "headers", "after", "pick",
         ];
         let step = |(name, (field, one, other)): (&String, &(usize, String, String))| {
-            let mut step = json!({"upstream": "users", "path": one, "each": {"in": "[1]"}, "optional": one > other});
+            let mut step = json!({
+                "upstream": "users",
+                "path": one,
+                "each": {"in": "[1]"},
+                "optional": one > other,
+            });
             match FIELDS[*field] {
                 field @ ("add" | "in" | "as") => step["each"][field] = other.as_str().into(),
                 field @ ("query" | "headers") => step[field] = json!({other: one}),
@@ -356,7 +363,10 @@ proptest! {
             (name.clone(), step)
         };
         let steps: serde_json::Map<_, _> = steps.iter().map(step).collect();
-        violations(&json!({"steps": steps, "respond": {"status": status, "body": status}}).to_string());
+        violations(&json!({
+            "steps": steps,
+            "respond": {"status": status, "body": status},
+        }).to_string());
     }
 }
 
@@ -373,18 +383,37 @@ fn text() -> impl Strategy<Value = String> {
 fn a_route_that_does_not_fit_its_composition_is_reported() {
     let compose = "compose: {steps: {user: {upstream: users, path: '/{id}'}}}";
     for (route, path, message) in [
-        (format!("{{{compose}}}"), ".compose.steps.user.path", "unknown name `id`"),
         (
-            format!("{{match: [{{path: {{template: '/{{id}}'}}}}, {{path: {{exact: /me}}}}], {compose}}}"),
+            format!("{{{compose}}}"),
+            ".compose.steps.user.path",
+            "unknown name `id`",
+        ),
+        (
+            format!(
+                "{{match: [{{path: {{template: '/{{id}}'}}}}, {{path: {{exact: /me}}}}], \
+                 {compose}}}"
+            ),
             ".compose.steps.user.path",
             "\"id\" is not a variable of match[1]",
         ),
-        (format!("{{upstream: users, {compose}}}"), "", "set only one of"),
-        (format!("{{mirror: [{{upstream: users}}], {compose}}}"), ".mirror", "only works for forwarded requests"),
-        (format!("{{request: {{host: a}}, {compose}}}"), ".request", "has no effect together with compose"),
         (
-            "{match: [{methods: [POST]}], compose: {steps: {a: {upstream: users, method: POST}, b: {upstream: users, \
-             method: POST}}}}"
+            format!("{{upstream: users, {compose}}}"),
+            "",
+            "set only one of",
+        ),
+        (
+            format!("{{mirror: [{{upstream: users}}], {compose}}}"),
+            ".mirror",
+            "only works for forwarded requests",
+        ),
+        (
+            format!("{{request: {{host: a}}, {compose}}}"),
+            ".request",
+            "has no effect together with compose",
+        ),
+        (
+            "{match: [{methods: [POST]}], compose: {steps: {a: {upstream: users, method: POST}, \
+             b: {upstream: users, method: POST}}}}"
                 .to_owned(),
             ".compose.steps.b",
             "write after: [a]",
@@ -399,7 +428,8 @@ fn good_compositions_are_accepted() {
     for compose in [
         "{steps: {user: {upstream: users, path: '/users/{id}'}}}",
         "{steps: {a: {upstream: users, optional: true}, b: {upstream: users, query: {a: '{a}'}}}}",
-        "{steps: {a: {upstream: users, optional: true, default: []}, b: {upstream: users, each: {in: a}}}}",
+        "{steps: {a: {upstream: users, optional: true, default: []}, b: {upstream: users, each: \
+         {in: a}}}}",
         "{steps: {a: {upstream: users, optional: true}}, respond: {body: \"{'a': a, 'b': a.?b}\"}}",
         "{steps: {search: {upstream: users, method: POST, safe: true, body: \"{'id': id}\"}}}",
     ] {

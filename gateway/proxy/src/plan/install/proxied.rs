@@ -7,8 +7,8 @@ use model::{Config, Name, check::upstreams_only_for_sinks};
 use crate::plan::Plan;
 
 impl Plan {
-    /// Lets the upstreams that only sinks use connect through the HTTP proxy, and no others. Returns
-    /// the upstreams for which this has changed.
+    /// Lets the upstreams that only sinks use connect through the HTTP proxy, and no others.
+    /// Returns the upstreams for which this has changed.
     pub(super) fn select_proxied_upstreams(&mut self, config: &Config) -> BTreeSet<Name> {
         let old = &self.config;
         let context = &mut self.compile_context;

@@ -23,7 +23,8 @@ pub(super) fn policies_with_changed_overrides<'a>(
     policies
 }
 
-/// Returns the policies that refer to changed secrets, policies or files, or whose own keys have changed.
+/// Returns the policies that refer to changed secrets, policies or files, or whose own keys have
+/// changed.
 pub(super) fn dependent_policies<'a>(
     catalog: &Catalog,
     old: &'a Config,

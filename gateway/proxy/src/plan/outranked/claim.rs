@@ -83,7 +83,8 @@ impl<'p> Claim<'p> {
         matches!(self.path(), PathPattern::Regex(_))
     }
 
-    /// True if the route closes these paths with a fixed 4xx response. A fallback route doesn't count.
+    /// True if the route closes these paths with a fixed 4xx response. A fallback route doesn't
+    /// count.
     pub(super) fn denies(&self) -> bool {
         matches!(&self.route.action, Action::Respond(fixed) if fixed.status.is_client_error())
             && !self.path().matches("/")
@@ -147,7 +148,8 @@ impl<'p> Claim<'p> {
             .any(|path| self.path().matches(path) && self.path().matches(&with_rare_values(path)))
     }
 
-    /// False if `wider` selects requests by a method, header, parameter or port that this claim ignores.
+    /// False if `wider` selects requests by a method, header, parameter or port that this claim
+    /// ignores.
     fn repeats_conditions_of(&self, wider: &Claim<'_>) -> bool {
         let has_header = |name: &String| {
             self.spec
@@ -165,7 +167,8 @@ impl<'p> Claim<'p> {
             && (wider.spec.port.is_none() || self.spec.port.is_some())
     }
 
-    /// True if `winner` accepts all headers and queries of this claim, and not only the invented ones.
+    /// True if `winner` accepts all headers and queries of this claim, and not only the invented
+    /// ones.
     pub(super) fn implies_conditions_of(&self, winner: Matched<'_>) -> bool {
         let mut specs = winner.route.spec().matches_or_any();
         specs.nth(winner.index).is_some_and(|spec| {
@@ -221,7 +224,8 @@ impl<'p> Claim<'p> {
         paths
     }
 
-    /// Calls `visit` with requests for these paths that both claims match, until it returns a value.
+    /// Calls `visit` with requests for these paths that both claims match, until it returns a
+    /// value.
     pub(super) fn find_request<T>(
         &self,
         rival: &Claim<'_>,
@@ -311,8 +315,8 @@ fn join(path: &str, rest: &str) -> String {
     format!("{}{rest}", path.trim_end_matches('/'))
 }
 
-/// Replaces the placeholders in `path` with the segments of `other`, and appends the rest of `other`.
-/// A placeholder is a segment with at most one character.
+/// Replaces the placeholders in `path` with the segments of `other`, and appends the rest of
+/// `other`. A placeholder is a segment with at most one character.
 fn overlay(path: &str, other: &str) -> String {
     let mut others = other.split('/');
     let mut segments = Vec::new();

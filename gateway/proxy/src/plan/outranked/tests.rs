@@ -38,8 +38,8 @@ fn create(routes: &[&str]) -> Vec<Op> {
         .ops
 }
 
-/// Returns the warnings for the routes `r0`, `r1` and so on. They must be the same if only one of the
-/// first two routes is new.
+/// Returns the warnings for the routes `r0`, `r1` and so on. They must be the same if only one of
+/// the first two routes is new.
 fn warnings(routes: &[&str]) -> String {
     let ops = create(routes);
     let config = Config::default().with_ops(&ops);

@@ -22,8 +22,8 @@ use crate::plan::{
 
 /// The search ends after this many ways and requests, because their number can be quadratic.
 const STEPS_MAX: usize = 4_000_000;
-const INCOMPLETE: &str = "too many routes share a target to find all ways around requirements: check \
-                          important requests with `gwctl route explain`";
+const INCOMPLETE: &str = "too many routes share a target to find all ways around requirements: \
+    check important requests with `gwctl route explain`";
 /// For each path and policy, at most this many requests that need it are compared with the others.
 const GUARDED_MAX: usize = 8;
 /// The methods that are tried for a match without methods, because other routes may take some.

@@ -13,7 +13,10 @@ fn change(config: &Config, routes: Value, requirements: Value) -> Change {
         "version": 1,
         "upstreams": {"u": {"targets": [{"address": "10.0.0.1:80"}]}},
         "policies": {
-            "keys": {"type": "api-key"}, "ip": ip, "short": {"type": "cache"}, "long": {"type": "cache"},
+            "keys": {"type": "api-key"},
+            "ip": ip,
+            "short": {"type": "cache"},
+            "long": {"type": "cache"},
         },
         "routes": routes,
         "requirements": requirements,
@@ -191,7 +194,12 @@ proptest! {
     ) {
         let hosts: Vec<&str> = route_hosts.split_whitespace().collect();
         let pattern = if start.is_empty() { "/" } else { start.as_str() };
-        let route = json!({"hosts": hosts, "match": [{"path": {kind: pattern}}], "raw_path": true, "upstream": "u"});
+        let route = json!({
+            "hosts": hosts,
+            "match": [{"path": {kind: pattern}}],
+            "raw_path": true,
+            "upstream": "u",
+        });
         let spec = json!({"for": included, "except": except, "policies": ["ip"]});
         let requirement: Requirement = serde_json::from_value(spec.clone()).unwrap();
         let plan = Plan::empty().install(&config(json!({"r": route}), json!({"q": spec}))).unwrap();

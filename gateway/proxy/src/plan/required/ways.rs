@@ -153,8 +153,8 @@ impl<'p> Way<'p> {
     }
 }
 
-/// Returns the paths of a target at which the policies of requests can change: where a match or one of
-/// these prefixes begins.
+/// Returns the paths of a target at which the policies of requests can change: where a match or one
+/// of these prefixes begins.
 pub(super) fn target_paths<'p>(
     ways: impl Iterator<Item = &'p Way<'p>>,
     prefixes: &BTreeSet<&str>,
@@ -172,8 +172,8 @@ pub(super) fn target_paths<'p>(
         .collect()
 }
 
-/// Reads the variables of the pattern `from` in a path, and puts them into the pattern `to`. The path
-/// may end early. Returns `None` if it contradicts `from`.
+/// Reads the variables of the pattern `from` in a path, and puts them into the pattern `to`. The
+/// path may end early. Returns `None` if it contradicts `from`.
 pub(in crate::plan) fn translate(path: &str, from: &str, to: &str) -> Option<String> {
     let mut values = Vec::new();
     for (part, segment) in from

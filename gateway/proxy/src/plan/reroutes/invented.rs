@@ -1,5 +1,5 @@
-//! Invents requests for the routes that a change touches. With them, a plan finds lost protection on
-//! paths that nobody has called.
+//! Invents requests for the routes that a change touches. With them, a plan finds lost protection
+//! on paths that nobody has called.
 
 use std::collections::BTreeSet;
 
@@ -34,7 +34,8 @@ const VARIANTS: usize = 12;
 /// A path segment that no config is likely to name.
 const RARE_VALUE: &str = "x-1.y";
 
-/// Calls `visit` with requests for each match of each touched route, old and new. Their weight is 0.
+/// Calls `visit` with requests for each match of each touched route, old and new. Their weight
+/// is 0.
 pub(super) fn for_each(before: &Config, after: &Config, mut visit: impl FnMut(&RecentRequest)) {
     let routes = touched_routes(before, after);
     // Both versions of a route usually get the same requests.
@@ -63,7 +64,8 @@ pub(super) fn for_each(before: &Config, after: &Config, mut visit: impl FnMut(&R
     }
 }
 
-/// Returns both versions of the changed routes, and the routes with changed policies or requirements.
+/// Returns both versions of the changed routes, and the routes with changed policies or
+/// requirements.
 fn touched_routes<'c>(before: &'c Config, after: &'c Config) -> Vec<&'c Route> {
     let mut names: BTreeSet<&Name> = before
         .routes

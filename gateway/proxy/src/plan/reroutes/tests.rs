@@ -47,11 +47,18 @@ fn unprotected(before: &Value, after: &Value) -> Vec<String> {
 }
 
 fn route(prefix: &str, policies: &[&str]) -> Value {
-    json!({"match": [{"path": {"prefix": prefix}}], "policies": policies, "respond": {"status": 200}})
+    json!({
+        "match": [{"path": {"prefix": prefix}}],
+        "policies": policies,
+        "respond": {"status": 200},
+    })
 }
 
 fn with_keys(routes: Value) -> Value {
-    json!({"policies": {"keys": {"type": "api-key"}, "other": {"type": "api-key"}}, "routes": routes})
+    json!({
+        "policies": {"keys": {"type": "api-key"}, "other": {"type": "api-key"}},
+        "routes": routes,
+    })
 }
 
 #[test]
@@ -228,7 +235,10 @@ fn requirements_count_for_each_request() {
 
 #[test]
 fn a_route_with_regular_expressions_is_found_without_traffic() {
-    let matcher = json!({"path": {"regex": r"^/(v1|v2)/\d{2}/[^/]*$"}, "headers": {"x-a": {"regex": "[A-Z]+"}}});
+    let matcher = json!({
+        "path": {"regex": r"^/(v1|v2)/\d{2}/[^/]*$"},
+        "headers": {"x-a": {"regex": "[A-Z]+"}},
+    });
     let document = |policies: &[&str]| {
         with_keys(
             json!({"pay": {"match": [matcher], "policies": policies, "respond": {"status": 200}}}),

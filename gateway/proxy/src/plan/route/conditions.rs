@@ -55,8 +55,8 @@ impl UpstreamConditions {
             .flat_map(|(_, program)| program.names())
     }
 
-    /// Returns the entries whose condition is true, or else the entries without a condition. Returns
-    /// `None` if there are none either.
+    /// Returns the entries whose condition is true, or else the entries without a condition.
+    /// Returns `None` if there are none either.
     pub(crate) fn select<E>(
         &self,
         is_true: impl Fn(&Program) -> Result<bool, E>,

@@ -30,9 +30,9 @@ impl CompiledRoute {
     }
 }
 
-/// Refuses a generated route that uses an upstream or policy from gwctl, and changes a header in which
-/// the gateway describes the caller. These targets rely on such headers, and the route's author is not
-/// their owner.
+/// Refuses a generated route that uses an upstream or policy from gwctl, and changes a header in
+/// which the gateway describes the caller. These targets rely on such headers, and the route's
+/// author is not their owner.
 pub(in crate::plan) fn check_headers(name: &Name, route: &Route, violations: &mut Violations) {
     let splits = route
         .upstreams
@@ -63,8 +63,9 @@ pub(in crate::plan) fn check_headers(name: &Name, route: &Route, violations: &mu
     }
 }
 
-/// Compiles a route that answers the requests of a generated route with 500. It replaces a route that
-/// does not fit a requirement, so that an object in Kubernetes can neither block nor avoid one.
+/// Compiles a route that answers the requests of a generated route with 500. It replaces a route
+/// that does not fit a requirement, so that an object in Kubernetes can neither block nor avoid
+/// one.
 pub(in crate::plan) fn compile_closed(
     name: &Name,
     entry: &Entry<Route>,
@@ -119,7 +120,13 @@ mod tests {
     /// Returns a route that is attached to a listener for all hosts.
     fn generated(created_s: u64) -> Value {
         let listeners = json!([{"listener": "proxy", "attached": true}]);
-        let origin = json!({"kind": "HTTPRoute", "name": "a/b", "created_s": created_s, "rule": 0, "listeners": listeners});
+        let origin = json!({
+            "kind": "HTTPRoute",
+            "name": "a/b",
+            "created_s": created_s,
+            "rule": 0,
+            "listeners": listeners,
+        });
         json!({"respond": {"status": 200}, "kubernetes": origin})
     }
 
@@ -176,7 +183,13 @@ mod tests {
         };
         let own = |name: &str, host: &str| route(name, json!({"respond": {"status": 200}}), host);
         let listeners = json!([{"listener": "proxy-tls", "attached": true}]);
-        let origin = json!({"kind": "TLSRoute", "name": "a/b", "created_s": 1, "rule": 0, "listeners": listeners});
+        let origin = json!({
+            "kind": "TLSRoute",
+            "name": "a/b",
+            "created_s": 1,
+            "rule": 0,
+            "listeners": listeners,
+        });
         let tls_route = json!({"hosts": ["a.corp.test"], "upstream": "u", "kubernetes": origin});
         let upstream = put(
             Kind::Upstream,

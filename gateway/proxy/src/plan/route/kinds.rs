@@ -50,7 +50,8 @@ impl<'k> PolicyKinds<'k> {
         }
     }
 
-    /// Reports the policies whose type needs no route. `path` is the path of the list in the config.
+    /// Reports the policies whose type needs no route. `path` is the path of the list in the
+    /// config.
     pub(crate) fn check_need_routes(
         &self,
         names: &[Name],
@@ -60,7 +61,8 @@ impl<'k> PolicyKinds<'k> {
         for (index, name) in names.iter().enumerate() {
             if let Some(kind) = self.get(name).filter(|kind| kind.stage == Stage::Endpoint) {
                 let message = format!(
-                    "is of the type {}, which needs no route and protects none: name a policy that accepts its credentials",
+                    "is of the type {}, which needs no route and protects none: name a policy \
+                     that accepts its credentials",
                     kind.name
                 );
                 violations.add(format!("{path}[{index}]"), message);
@@ -68,7 +70,8 @@ impl<'k> PolicyKinds<'k> {
         }
     }
 
-    /// Returns these policies in the order of the catalog. Policies of the same type keep their order.
+    /// Returns these policies in the order of the catalog. Policies of the same type keep their
+    /// order.
     pub(crate) fn sort(&self, mut names: Vec<&Name>) -> Box<[Name]> {
         let position = |kind: &str| self.catalog.iter().position(|one| one.name == kind);
         names.sort_by_cached_key(|name| self.name(name).and_then(position));

@@ -260,7 +260,8 @@ impl RareParts {
     }
 }
 
-/// Compiles the changes to request headers and to response headers of the route or split at `location`.
+/// Compiles the changes to request headers and to response headers of the route or split at
+/// `location`.
 pub(super) fn compile_headers(
     request: &RequestChanges,
     response: &ResponseChanges,

@@ -132,7 +132,8 @@ impl Weighted {
         self.upstream(self.pick_among(None, turn)?)
     }
 
-    /// Returns the entry that has the request's sticky session, if it must replace the `picked` one.
+    /// Returns the entry that has the request's sticky session, if it must replace the `picked`
+    /// one.
     pub(crate) fn find_session(
         &self,
         plan: &Plan,

@@ -168,7 +168,8 @@ impl Detached {
             ..Start::default()
         };
         start.hooks.on_boxed_response(hook);
-        // Nobody waits for the response, so only the time limits of the route and the upstream apply.
+        // Nobody waits for the response, so only the time limits of the route and the upstream
+        // apply.
         let limit = route.timeout().request.filter(|limit| !limit.is_zero());
         let end_ms = limit.map(|limit| timer::now_ms().saturating_add(timer::millis(limit)));
         let mut sending = StepRequestState {

@@ -22,8 +22,8 @@ struct Calls {
     by_element: Vec<Result<usize, StepFailure>>,
 }
 
-/// Sends the requests for all elements, and returns the list of responses, or of elements with their
-/// responses. Returns `None` if there is no list and the step is optional.
+/// Sends the requests for all elements, and returns the list of responses, or of elements with
+/// their responses. Returns `None` if there is no list and the step is optional.
 pub(super) async fn run<T: Targets>(
     run: &Run<'_, T>,
     at: usize,

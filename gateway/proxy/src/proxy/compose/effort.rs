@@ -1,5 +1,5 @@
-//! Limits how long a composition keeps its worker thread busy. Clients and targets choose the values
-//! that expressions read, and so their cost.
+//! Limits how long a composition keeps its worker thread busy. Clients and targets choose the
+//! values that expressions read, and so their cost.
 
 use std::{
     cell::Cell,

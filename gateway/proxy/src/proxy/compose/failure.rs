@@ -39,7 +39,8 @@ pub(crate) enum Cause {
     Status(StatusCode),
     /// There was no complete response, for this reason.
     Gateway(Reason),
-    /// A policy of the step has refused the request, or could not change a message, for this reason.
+    /// A policy of the step has refused the request, or could not change a message, for this
+    /// reason.
     Policy(Reason),
     /// The response can't be parsed as a step value.
     Response(Cow<'static, str>),
@@ -109,8 +110,8 @@ impl StepFailure {
         }
     }
 
-    /// The reason of the request if the step is required. A failure that any client can cause keeps its
-    /// reason, so that it counts as a client error.
+    /// The reason of the request if the step is required. A failure that any client can cause keeps
+    /// its reason, so that it counts as a client error.
     pub(super) fn reason(&self) -> Reason {
         match self.cause {
             Cause::Gateway(reason @ (Reason::Loop | Reason::OverBudget)) => reason,

@@ -32,7 +32,8 @@ use crate::plan::compose::names::{Source, source};
 const COPIED_BYTES_MAX: usize = 1 << 20;
 /// An expression's memory limit, per byte of `max`. Its inputs need up to 5 more bytes per byte.
 const MEMORY_PER_BYTE: usize = 10;
-/// The maximum memory for the index of a document, for each byte of `max`. It is enough for `[0,0,…]`.
+/// The maximum memory for the index of a document, for each byte of `max`. It is enough for
+/// `[0,0,…]`.
 const INDEX_PER_BYTE: usize = 4;
 /// The lower bound on `max` when memory budgets are computed.
 const BUDGET_BYTES_MIN: usize = 1 << 20;

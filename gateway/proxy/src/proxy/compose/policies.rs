@@ -1,5 +1,5 @@
-//! The policies of a step: they see each of its requests before the target gets it, and each response
-//! before expressions read it.
+//! The policies of a step: they see each of its requests before the target gets it, and each
+//! response before expressions read it.
 
 use std::{borrow::Cow, pin::pin, sync::Arc};
 
@@ -220,8 +220,8 @@ impl Upstreams<'_> {
         ))))
     }
 
-    /// Lets the policies of a step change a response. They see a failure as a response with the status
-    /// that the client would get, which a cache can replace by a stale one.
+    /// Lets the policies of a step change a response. They see a failure as a response with the
+    /// status that the client would get, which a cache can replace by a stale one.
     async fn change_response(
         &self,
         outcome: Outcome,

@@ -149,8 +149,8 @@ pub(super) struct Finished {
 }
 
 impl<T: Targets> Run<'_, T> {
-    /// Runs all steps, until they have finished or a required one has failed. The other requests are
-    /// then dropped.
+    /// Runs all steps, until they have finished or a required one has failed. The other requests
+    /// are then dropped.
     async fn steps(&self) -> Result<(), FailedStep> {
         let mut schedule = Schedule::new(&self.composition.waits);
         let mut running = FuturesUnordered::new();
@@ -252,7 +252,12 @@ impl<T: Targets> Run<'_, T> {
                 }
                 // As in policies, a condition that reads a missing value counts as false.
                 Err(failure) => {
-                    tracing::debug!(target: DIAGNOSTIC, step = %step.name, %failure, "a condition has failed");
+                    tracing::debug!(
+                        target: DIAGNOSTIC,
+                        step = %step.name,
+                        %failure,
+                        "a condition has failed"
+                    );
                     return Ok(None);
                 }
             }

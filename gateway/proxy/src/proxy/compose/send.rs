@@ -57,7 +57,8 @@ pub(super) struct Upstreams<'f> {
     pub(super) headers: HeaderMap,
     /// The headers of the client's request.
     pub(super) client_headers: &'f HeaderMap,
-    /// The client's headers in which the route's policies have put secrets. `send` can forward them.
+    /// The client's headers in which the route's policies have put secrets. `send` can forward
+    /// them.
     pub(super) secret_headers: &'f [HeaderName],
     /// The client's body, if a step forwards it.
     pub(super) client_body: Option<Bytes>,

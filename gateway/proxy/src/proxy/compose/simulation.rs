@@ -1,5 +1,5 @@
-//! Random compositions with random responses, delays and failures, compared with an oracle that runs
-//! one step after the other.
+//! Random compositions with random responses, delays and failures, compared with an oracle that
+//! runs one step after the other.
 
 use std::{
     cell::RefCell,
@@ -106,8 +106,14 @@ fn config(steps: &[RandomStep]) -> Route {
         let method = if step.writes { "POST" } else { "GET" };
         let path = format!("/{at}");
         let optional = step.optional;
-        let spec = json!({"upstream": "u", "path": path, "method": method, "query": query, "after": after,
-            "optional": optional});
+        let spec = json!({
+            "upstream": "u",
+            "path": path,
+            "method": method,
+            "query": query,
+            "after": after,
+            "optional": optional,
+        });
         (step.name(at), spec)
     };
     let steps: serde_json::Map<_, _> = steps.iter().enumerate().map(spec).collect();

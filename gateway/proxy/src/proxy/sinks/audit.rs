@@ -1,7 +1,7 @@
 //! Sends the audit log to a sink, on the leader (ADR 0099).
 //!
-//! Records wait in the replicated history and not in this node's memory, so that the next leader can
-//! send them. They are sent in order, one batch at a time.
+//! Records wait in the replicated history and not in this node's memory, so that the next leader
+//! can send them. They are sent in order, one batch at a time.
 
 use std::sync::Arc;
 
@@ -78,7 +78,8 @@ fn undelivered<'l>(sender: &Sender, sink: &CompiledSink, log: &'l AuditLog) -> &
             sink = %sink.name,
             first = delivered + 1,
             last,
-            "a sink never gets these audit records, because the cluster does not keep them any longer"
+            "a sink never gets these audit records, because the cluster does not keep them any \
+             longer"
         );
         sink.queue.count_dropped(last - delivered);
         set_delivered(sender, sink, last);
@@ -108,7 +109,8 @@ fn encode(sink: &CompiledSink, node: &str, events: &[Arc<Event>]) -> (Chunk, u64
     (chunk, first.number + count - 1)
 }
 
-/// Moves the oldest records to the spool while too many wait. From then on, only this node has them.
+/// Moves the oldest records to the spool while too many wait. From then on, only this node has
+/// them.
 async fn spool_surplus(sender: &Sender, sink: &CompiledSink, waiting: &[Arc<Event>]) {
     let Some(disk) = sender.disk.as_ref().filter(|_| sink.spool_bytes > 0) else {
         return;

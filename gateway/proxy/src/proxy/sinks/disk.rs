@@ -72,7 +72,11 @@ impl Disk {
                 break;
             };
             for error in &found.damage {
-                tracing::warn!(sink = %sink.name, %error, "a part of a spool can't be read, and is skipped");
+                tracing::warn!(
+                    sink = %sink.name,
+                    %error,
+                    "a part of a spool can't be read, and is skipped"
+                );
             }
             let chunks: Vec<Chunk> = found
                 .records
@@ -136,7 +140,11 @@ impl Disk {
         if let Err(error) = &result
             && !self.is_failing.replace(true)
         {
-            tracing::warn!(sink = %sink.name, %error, "the spool of a sink has failed; new data waits in memory");
+            tracing::warn!(
+                sink = %sink.name,
+                %error,
+                "the spool of a sink has failed; new data waits in memory"
+            );
         }
         result.ok()
     }
@@ -153,6 +161,10 @@ pub(super) fn remove_orphaned_spools(spools: &Path, sinks: &[Name]) {
 
 fn remove(directory: &Path) {
     if let Err(error) = std::fs::remove_dir_all(directory) {
-        tracing::warn!(folder = %directory.display(), %error, "can't delete a spool that no sink needs any more");
+        tracing::warn!(
+            folder = %directory.display(),
+            %error,
+            "can't delete a spool that no sink needs any more"
+        );
     }
 }

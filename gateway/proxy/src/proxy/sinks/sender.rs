@@ -1,5 +1,5 @@
-//! The task of one sink. It collects the chunks of the workers, stores them if the sink has a spool, and
-//! sends them until the receiver has taken or refused them.
+//! The task of one sink. It collects the chunks of the workers, stores them if the sink has a
+//! spool, and sends them until the receiver has taken or refused them.
 
 use std::{
     cell::{Cell, RefCell},
@@ -216,8 +216,8 @@ impl Sender {
         true
     }
 
-    /// Backs off after a failure, at least as long as the receiver has requested. `failures` counts the
-    /// failures before this one.
+    /// Backs off after a failure, at least as long as the receiver has requested. `failures` counts
+    /// the failures before this one.
     pub(super) async fn wait(&self, failures: u32, retry_after: Duration) {
         let delay = BACKOFF.delay(failures);
         // Jitter keeps all nodes from retrying at the same moment.

@@ -20,8 +20,8 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often the thread looks for the spools of sinks that were deleted while the node was down.
 const CLEANING_INTERVAL: Duration = Duration::from_secs(600);
 
-/// Runs on this thread until `ending` is cancelled, and then flushes the queues. The thread counts as the
-/// worker with this number.
+/// Runs on this thread until `ending` is cancelled, and then flushes the queues. The thread counts
+/// as the worker with this number.
 pub(crate) fn run(
     number: usize,
     shared: Shared,

@@ -23,7 +23,8 @@ pub const WEBHOOK_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct WebhookFailure {
     /// The reason, which never contains the path.
     pub reason: String,
-    /// The delay in the response's `Retry-After`, or zero without it. `None` if there was no response.
+    /// The delay in the response's `Retry-After`, or zero without it. `None` if there was no
+    /// response.
     pub retry_after: Option<Duration>,
 }
 

@@ -122,7 +122,12 @@ async fn callers_that_policies_find_get_no_stored_response_of_others() {
         (
             Kind::Policy,
             "asks",
-            json!({"type": "forward-auth", "upstream": "auth", "take": ["x-user"], "consumer": "claims['x-user']"}),
+            json!({
+                "type": "forward-auth",
+                "upstream": "auth",
+                "take": ["x-user"],
+                "consumer": "claims['x-user']",
+            }),
         ),
         (Kind::Consumer, "ann", json!({})),
         (Kind::Consumer, "eve", json!({})),
@@ -139,7 +144,11 @@ async fn callers_that_policies_find_get_no_stored_response_of_others() {
         (
             Kind::Route,
             "own",
-            json!({"match": [{"path": {"prefix": "/own"}}], "upstream": "u", "policies": ["asks", "own"]}),
+            json!({
+                "match": [{"path": {"prefix": "/own"}}],
+                "upstream": "u",
+                "policies": ["asks", "own"],
+            }),
         ),
     ];
     let gateway = cached_with(&origin, json!({}), &objects);
@@ -224,7 +233,8 @@ async fn a_target_that_gets_computed_values_is_always_asked() {
     let origin = Origin::with_response(|request| {
         let team = header(&request.head, "x-team").unwrap_or_default();
         format!(
-            "HTTP/1.1 200 OK\r\nCache-Control: public, max-age=60\r\nContent-Length: {}\r\n\r\n{team}",
+            "HTTP/1.1 200 OK\r\nCache-Control: public, max-age=60\r\nContent-Length: {}\r\n\r\n\
+             {team}",
             team.len()
         )
     })
@@ -282,7 +292,8 @@ async fn expressions_in_redirects_and_in_policies_of_steps_count_too() {
     let personal =
         json!({"type": "transform", "request": {"headers": {"set": {"x-a": "{caller.subject}"}}}});
     let composed = json!({
-        "policies": ["pages"], "compose": {"steps": {"a": {"upstream": "u", "path": "/", "policies": ["t"]}}}
+        "policies": ["pages"],
+        "compose": {"steps": {"a": {"upstream": "u", "path": "/", "policies": ["t"]}}},
     });
     let moved = json!({
         "match": [{"path": {"prefix": "/home"}}], "policies": ["pages"],

@@ -9,7 +9,13 @@ use crate::support::header;
 #[tokio::test]
 async fn each_obstacle_has_its_reason() {
     let origin = counting("Cache-Control: max-age=60\r\nSurrogate-Key: secret\r\n").await;
-    let route = |path: &str, policies: &[&str]| json!({"match": [{"path": {"prefix": path}}], "upstream": "u", "policies": policies});
+    let route = |path: &str, policies: &[&str]| {
+        json!({
+            "match": [{"path": {"prefix": path}}],
+            "upstream": "u",
+            "policies": policies,
+        })
+    };
     let personal =
         json!({"type": "transform", "request": {"headers": {"set": {"x-a": "{caller.subject}"}}}});
     let objects = [

@@ -47,7 +47,8 @@ async fn waiting(gateway: &TestGateway, count: usize) {
     wait_until(|| gateway.metric("phalanx_cache_waiting") == Some(count as f64)).await;
 }
 
-/// Sends the same request from this many clients, and waits until all but the first wait for its response.
+/// Sends the same request from this many clients, and waits until all but the first wait for its
+/// response.
 async fn many(gateway: &TestGateway, target: &Target, count: usize) -> (Vec<Client>, TcpStream) {
     // Each client needs up to four descriptors, and the soft limit of a login shell is often 1,024.
     let maximum = getrlimit(Resource::Nofile).maximum;
@@ -143,7 +144,8 @@ async fn each_variant_is_fetched_once() {
     }
     waiting(&gateway, 19).await;
     let respond = async |mut stream: TcpStream, body: &str| {
-        let head = "HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\nVary: Accept-Language\r\nContent-Length: 2";
+        let head = "HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\nVary: Accept-Language\r\n\
+                    Content-Length: 2";
         stream
             .write_all(format!("{head}\r\n\r\n{body}").as_bytes())
             .await
@@ -238,7 +240,8 @@ async fn a_response_under_way_during_a_purge_is_not_used_again() {
     );
     let response = |body: &str| {
         format!(
-            "HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\nConnection: close\r\nContent-Length: 3\r\n\r\n{body}"
+            "HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\nConnection: close\r\n\
+             Content-Length: 3\r\n\r\n{body}"
         )
     };
     first.write_all(response("old").as_bytes()).await.unwrap();
@@ -258,8 +261,11 @@ async fn a_response_under_way_during_a_purge_is_not_used_again() {
 
 /// Returns a response with a body of three bytes, after which the connection ends.
 fn closing(status: u16, headers: &str, body: &str) -> Vec<u8> {
-    format!("HTTP/1.1 {status} Status\r\n{headers}\r\nConnection: close\r\nContent-Length: 3\r\n\r\n{body}")
-        .into()
+    format!(
+        "HTTP/1.1 {status} Status\r\n{headers}\r\nConnection: close\r\nContent-Length: 3\r\n\
+         \r\n{body}"
+    )
+    .into()
 }
 
 /// Sends a request with these headers from each of ten new clients.

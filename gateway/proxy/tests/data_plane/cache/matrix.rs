@@ -106,7 +106,13 @@ async fn gateway(provider: &Provider, staff: &Issuer, ca: &Ca) -> (TestGateway, 
     let mut tls = certificate.default();
     tls["client"] = json!({"ca": ca.pem, "mode": "optional"});
     let partners = json!({"type": "client-certificate", "consumer": "dns-name"});
-    let asks = json!({"type": "forward-auth", "upstream": "auth", "take": ["x-user"], "consumer": "claims['x-user']", "timeout": "1m"});
+    let asks = json!({
+        "type": "forward-auth",
+        "upstream": "auth",
+        "take": ["x-user"],
+        "consumer": "claims['x-user']",
+        "timeout": "1m",
+    });
     let callers = json!(["keys", "passwords", "staff", "shop", "partners"]);
     let mut objects = login::objects(provider, &target, &json!({}));
     objects.retain(|(kind, ..)| *kind != Kind::Route);
@@ -150,7 +156,9 @@ async fn gateway(provider: &Provider, staff: &Issuer, ca: &Ca) -> (TestGateway, 
     ]);
     for (path, authentication, cache) in ROUTES {
         let route = json!({
-            "match": [{"path": {"prefix": path}}], "upstream": "u", "policies": [authentication, cache]
+            "match": [{"path": {"prefix": path}}],
+            "upstream": "u",
+            "policies": [authentication, cache],
         });
         objects.push((Kind::Route, path.trim_matches('/'), route));
     }

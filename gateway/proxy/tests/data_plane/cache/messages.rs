@@ -1,5 +1,5 @@
-//! Parts of messages that a cache can lose or mix up: trailers, interim responses, versions of a page,
-//! and encodings.
+//! Parts of messages that a cache can lose or mix up: trailers, interim responses, versions of a
+//! page, and encodings.
 
 use std::io::Read;
 
@@ -17,8 +17,9 @@ use crate::{
 #[tokio::test]
 async fn trailers_are_stored_too() {
     let origin = Origin::with_response(|_| {
-        "HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\nTrailer: X-Sum\r\nTransfer-Encoding: chunked\r\n\r\n\
-            3\r\none\r\n0\r\nX-Sum: 7\r\n\r\n"
+        "HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\nTrailer: X-Sum\r\n\
+         Transfer-Encoding: chunked\r\n\r\n\
+         3\r\none\r\n0\r\nX-Sum: 7\r\n\r\n"
             .into()
     })
     .await;
@@ -202,7 +203,12 @@ async fn callers_with_the_same_groups_share_a_copy() {
         format!("HTTP/1.1 200 OK\r\nX-Consumer: {user}\r\nContent-Length: 0\r\n\r\n")
     })
     .await;
-    let asks = json!({"type": "forward-auth", "upstream": "auth", "take": ["x-consumer"], "consumer": "claims['x-consumer']"});
+    let asks = json!({
+        "type": "forward-auth",
+        "upstream": "auth",
+        "take": ["x-consumer"],
+        "consumer": "claims['x-consumer']",
+    });
     let objects = [
         (
             Kind::Upstream,
@@ -278,7 +284,8 @@ pub(super) async fn http2_gateway(origin: &Origin) -> (TestGateway, crate::clien
 #[tokio::test]
 async fn http2_clients_get_stored_responses() {
     let origin = Origin::with_response(|_| {
-        "HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\nETag: \"a\"\r\nContent-Length: 10\r\n\r\n0123456789"
+        "HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\nETag: \"a\"\r\nContent-Length: 10\r\n\r\n\
+         0123456789"
             .into()
     })
     .await;

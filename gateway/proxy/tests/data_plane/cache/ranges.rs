@@ -7,16 +7,30 @@ const BODY: &str = r#"{"secret":1}"#;
 /// A target that serves ranges. The path is the type of the body.
 async fn with_ranges() -> Origin {
     Origin::with_response(|request| {
-        let kind = request.head.split(' ').nth(1).unwrap().trim_start_matches('/');
-        let fields = format!("Content-Type: {kind}\r\nETag: \"a\"\r\nCache-Control: max-age=60\r\nAccept-Ranges: bytes\r\n");
-        let Some((first, last)) = header(&request.head, "range").and_then(|range| range[6..].split_once('-')) else {
+        let kind = request
+            .head
+            .split(' ')
+            .nth(1)
+            .unwrap()
+            .trim_start_matches('/');
+        let fields = format!(
+            "Content-Type: {kind}\r\nETag: \"a\"\r\nCache-Control: max-age=60\r\n\
+             Accept-Ranges: bytes\r\n"
+        );
+        let Some((first, last)) =
+            header(&request.head, "range").and_then(|range| range[6..].split_once('-'))
+        else {
             return format!("HTTP/1.1 200 OK\r\n{fields}Content-Length: 12\r\n\r\n{BODY}");
         };
         let first = first.parse().unwrap();
         let last = last.parse().unwrap_or(11);
         let part = &BODY[first..=last];
         let length = part.len();
-        format!("HTTP/1.1 206 Partial Content\r\n{fields}Content-Range: bytes {first}-{last}/12\r\nContent-Length: {length}\r\n\r\n{part}")
+        format!(
+            "HTTP/1.1 206 Partial Content\r\n\
+             {fields}Content-Range: bytes {first}-{last}/12\r\nContent-Length: {length}\r\n\
+             \r\n{part}"
+        )
     })
     .await
 }
@@ -79,10 +93,16 @@ async fn only_a_type_that_a_policy_reads_loses_its_range() {
 async fn with_pages() -> Origin {
     Origin::with_response(|request| {
         let row = u8::from(header(&request.head, "range").is_some());
-        let status = if header(&request.head, "prefer").is_some() { "206 Partial Content" } else { "200 OK" };
+        let status = if header(&request.head, "prefer").is_some() {
+            "206 Partial Content"
+        } else {
+            "200 OK"
+        };
         format!(
-            "HTTP/1.1 {status}\r\nContent-Type: application/json\r\nContent-Range: {row}-{row}/*\r\n\
-             Cache-Control: max-age=60\r\nContent-Length: 20\r\n\r\n[{{\"n\":{row},\"secret\":1}}]"
+            "HTTP/1.1 {status}\r\nContent-Type: application/json\r\n\
+             Content-Range: {row}-{row}/*\r\n\
+             Cache-Control: max-age=60\r\nContent-Length: 20\r\n\r\n\
+             [{{\"n\":{row},\"secret\":1}}]"
         )
     })
     .await

@@ -102,8 +102,8 @@ async fn a_part_is_not_taken_for_the_whole_page() {
 
 #[tokio::test]
 async fn a_confirmed_page_is_sent_whole_and_with_its_age() {
-    // caddyserver/cache-handler#137: clients without a condition got a 304. envoyproxy/envoy#15830: the
-    // age was missing later. darkweak/souin#846: the body was sent twice.
+    // caddyserver/cache-handler#137: clients without a condition got a 304. envoyproxy/envoy#15830:
+    // the age was missing later. darkweak/souin#846: the body was sent twice.
     let origin = Origin::with_response(|request| match header(&request.head, "if-none-match") {
         Some(_) => format!("HTTP/1.1 304 Not Modified\r\n{FRESH}ETag: \"a\"\r\nAge: 7\r\n\r\n"),
         None => response(
@@ -233,7 +233,8 @@ async fn errors_that_one_client_has_caused_do_not_reach_others() {
 
 #[tokio::test]
 async fn other_methods_are_neither_answered_nor_obeyed() {
-    // apache/apisix#7096: a POST was answered with the page. apache/apisix#9688: anyone could purge.
+    // apache/apisix#7096: a POST was answered with the page. apache/apisix#9688: anyone could
+    // purge.
     let count = AtomicUsize::new(0);
     let origin =
         Origin::with_response(
@@ -285,8 +286,9 @@ async fn an_empty_page_replaces_a_long_one() {
 #[tokio::test]
 async fn headers_of_the_target_about_caching_reach_the_client() {
     // apache/apisix#3677.
-    let headers = "Cache-Control: max-age=60, stale-if-error=5\r\nExpires: Thu, 18 Aug 2050 02:01:18 GMT\r\n\
-        Last-Modified: Sun, 06 Nov 1994 08:49:37 GMT\r\nVary: X-A\r\n";
+    let headers = "Cache-Control: max-age=60, stale-if-error=5\r\n\
+                   Expires: Thu, 18 Aug 2050 02:01:18 GMT\r\n\
+                   Last-Modified: Sun, 06 Nov 1994 08:49:37 GMT\r\nVary: X-A\r\n";
     let origin = echo("x-a", headers).await;
     let gateway = cached(&origin, json!({"override": true, "ttl": {"200": "1m"}}));
     let mut client = gateway.client().await;

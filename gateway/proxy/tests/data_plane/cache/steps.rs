@@ -77,8 +77,8 @@ async fn values(gateway: &TestGateway, path: &str, headers: &str) -> Value {
     serde_json::from_str(&response.body).unwrap()
 }
 
-/// Starts a target that reads one request on each connection, sends the next of these answers, and closes
-/// the connection.
+/// Starts a target that reads one request on each connection, sends the next of these answers, and
+/// closes the connection.
 async fn closing(answers: Vec<String>) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -216,10 +216,15 @@ async fn a_caller_never_gets_the_part_of_another_one() {
 
 #[tokio::test]
 async fn a_stale_part_is_used_while_the_rest_of_its_step_runs_in_the_background() {
-    let stale = "Content-Type: application/json\r\nCache-Control: max-age=1, stale-while-revalidate=600\r\nAge: 5\r\n";
+    let stale = "Content-Type: application/json\r\n\
+                 Cache-Control: max-age=1, stale-while-revalidate=600\r\nAge: 5\r\n";
     let target = counting(stale).await;
     let step = json!({
-        "upstream": "u", "path": "/x", "query": {"q": "1"}, "send": ["x-tenant"], "policies": ["parts", "double"]
+        "upstream": "u",
+        "path": "/x",
+        "query": {"q": "1"},
+        "send": ["x-tenant"],
+        "policies": ["parts", "double"],
     });
     let gateway = composed(target.address, json!({"a": step}));
     let value = async || values(&gateway, "/", "X-Tenant: a\r\n").await["a"].clone();
@@ -243,7 +248,8 @@ async fn a_stale_part_is_used_while_the_rest_of_its_step_runs_in_the_background(
 
 #[tokio::test]
 async fn a_stale_part_replaces_an_error_a_broken_body_and_a_missing_target() {
-    let stale = "HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nConnection: close\r\nETag: \"a\"\r\n\
+    let stale = "HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nConnection: close\r\n\
+                 ETag: \"a\"\r\n\
                  Cache-Control: max-age=1, stale-if-error=600\r\nAge: 5\r\n";
     let answers = vec![
         format!("{stale}Content-Length: 1\r\n\r\n7"),
@@ -293,7 +299,8 @@ async fn a_large_part_counts_once_for_the_limit_of_the_composition() {
     let target = Origin::with_response(|_| {
         let body = format!("\"{}\"", "a".repeat(700_000));
         format!(
-            "HTTP/1.1 200 OK\r\n{FRESH}Transfer-Encoding: chunked\r\n\r\n{:x}\r\n{body}\r\n0\r\n\r\n",
+            "HTTP/1.1 200 OK\r\n{FRESH}Transfer-Encoding: chunked\r\n\r\n{:x}\r\n{body}\r\n0\r\n\
+             \r\n",
             body.len()
         )
     })

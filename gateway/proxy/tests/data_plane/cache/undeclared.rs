@@ -112,8 +112,8 @@ fn forwarding() -> Value {
     json!({"upstream": "u", "policies": ["pages", "own"]})
 }
 
-/// Requests a path as Alice and as Bob. Returns whether Bob gets Alice's page, and whether caches in front
-/// may store it.
+/// Requests a path as Alice and as Bob. Returns whether Bob gets Alice's page, and whether caches
+/// in front may store it.
 async fn is_shared(gateway: &TestGateway, path: &str) -> (bool, bool) {
     let alice = get(&mut gateway.client().await, path, ALICE).await;
     let bob = get(&mut gateway.client().await, path, BOB).await;

@@ -6,14 +6,16 @@ use serde_json::json;
 use super::{cache_status, cached, counting, get, page};
 use crate::support::{Origin, header, wait_until};
 
-/// A target whose page is stale at once, and has the number of its `X-Team`. It confirms the page with a 304.
+/// A target whose page is stale at once, and has the number of its `X-Team`. It confirms the page
+/// with a 304.
 async fn confirming(page: &'static str, not_modified: &'static str) -> Origin {
     Origin::with_response(move |request| {
         let team = header(&request.head, "x-team").unwrap_or("0");
         match header(&request.head, "if-none-match") {
             Some(_) => format!("HTTP/1.1 304 Not Modified\r\nETag: \"a\"\r\n{not_modified}\r\n"),
             None => format!(
-                "HTTP/1.1 200 OK\r\nETag: \"a\"\r\nCache-Control: no-cache\r\n{page}Content-Length: 1\r\n\r\n{team}"
+                "HTTP/1.1 200 OK\r\nETag: \"a\"\r\nCache-Control: no-cache\r\n\
+                 {page}Content-Length: 1\r\n\r\n{team}"
             ),
         }
     })
@@ -97,10 +99,15 @@ async fn a_soft_purge_does_not_revive_a_response_that_needs_validation() {
 async fn failing() -> Origin {
     Origin::with_response(|request| match header(&request.head, "x-fail") {
         Some(status) => {
-            format!("HTTP/1.1 {status} Error\r\nCache-Control: max-age=3600\r\nContent-Length: 0\r\n\r\n")
+            format!(
+                "HTTP/1.1 {status} Error\r\nCache-Control: max-age=3600\r\n\
+                 Content-Length: 0\r\n\r\n"
+            )
         }
         None => {
-            "HTTP/1.1 200 OK\r\nAge: 9\r\nCache-Control: max-age=9\r\nContent-Length: 4\r\n\r\ngood".into()
+            "HTTP/1.1 200 OK\r\nAge: 9\r\nCache-Control: max-age=9\r\nContent-Length: 4\r\n\r\n\
+             good"
+                .into()
         }
     })
     .await

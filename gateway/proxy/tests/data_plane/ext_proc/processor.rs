@@ -1,5 +1,5 @@
-//! An external processor that a test drives message by message. It writes Protobuf by hand, so that it
-//! shares no field numbers with the policy.
+//! An external processor that a test drives message by message. It writes Protobuf by hand, so that
+//! it shares no field numbers with the policy.
 
 use std::net::SocketAddr;
 
@@ -149,8 +149,8 @@ impl Call {
         self.output().send_trailers(trailers).unwrap();
     }
 
-    /// Waits until the gateway ends the stream, which must have no more messages. Returns the code if the
-    /// gateway has reset the stream.
+    /// Waits until the gateway ends the stream, which must have no more messages. Returns the code
+    /// if the gateway has reset the stream.
     pub(super) async fn reset_code(&mut self) -> Option<Reason> {
         while let Some(chunk) = with_timeout(self.input.data()).await {
             match chunk {

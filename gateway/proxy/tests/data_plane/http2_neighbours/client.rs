@@ -12,7 +12,8 @@ pub(super) const VERSIONS: [Version; 2] = [Version::HTTP_11, Version::HTTP_2];
 /// The window of an HTTP/2 stream. A larger body waits in the gateway until the client reads it.
 const WINDOW: u32 = 4_096;
 
-/// Sends the head of a request on a new HTTP/2 connection. Only a GET request is complete after that.
+/// Sends the head of a request on a new HTTP/2 connection. Only a GET request is complete after
+/// that.
 pub(super) async fn send_head(
     gateway: &TestGateway,
     head: Request<()>,

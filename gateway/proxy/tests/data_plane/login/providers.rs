@@ -27,7 +27,11 @@ async fn the_secret_is_sent_in_the_form_if_the_provider_or_the_config_says_so() 
 
 #[tokio::test]
 async fn the_login_page_gets_the_parameters_and_offline_access_of_google_starts_refreshes() {
-    let parameters = json!({"access_type": "offline", "audience": "https://api.example/?a&b", "hd": "corp.example"});
+    let parameters = json!({
+        "access_type": "offline",
+        "audience": "https://api.example/?a&b",
+        "hd": "corp.example",
+    });
     let Shop {
         gateway, provider, ..
     } = shop(json!({"parameters": parameters})).await;

@@ -82,7 +82,10 @@ async fn a_logout_at_the_provider_counts_although_the_refreshed_token_has_no_ses
     provider.set(|now| now.claims = json!({"sid": null}));
     assert_eq!(browser.send(&gateway, "GET /a", SCRIPT).await.status, 200);
     let revocation = json!({
-        "issuer": provider.issuer(), "tokens": {"session": "s1"}, "issued_before_s": u64::MAX, "ends_at_s": u64::MAX
+        "issuer": provider.issuer(),
+        "tokens": {"session": "s1"},
+        "issued_before_s": u64::MAX,
+        "ends_at_s": u64::MAX,
     });
     put(&gateway, &[(Kind::Revocation, "v1", revocation)]).await;
     assert_eq!(browser.send(&gateway, "GET /a", SCRIPT).await.status, 401);

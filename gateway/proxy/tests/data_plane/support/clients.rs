@@ -33,7 +33,10 @@ pub fn self_signed(hosts: &[&str]) -> TestCertificate {
 
 impl TestCertificate {
     pub fn spec(&self) -> Value {
-        json!({"chain": self.certified_key.cert.pem(), "key": self.certified_key.signing_key.serialize_pem()})
+        json!({
+            "chain": self.certified_key.cert.pem(),
+            "key": self.certified_key.signing_key.serialize_pem(),
+        })
     }
 
     pub fn default(&self) -> Value {

@@ -33,8 +33,8 @@ pub const PAGE_BYTES: usize = 24_000;
 const INITIAL_WINDOW_SIZE: u16 = 4;
 const ACK: u8 = 0x1;
 
-/// Starts a gateway with HTTP/2 on its plain port. It answers `/own` and `/page` itself, and `/locked`
-/// with 401. It forwards all other paths to this upstream.
+/// Starts a gateway with HTTP/2 on its plain port. It answers `/own` and `/page` itself, and
+/// `/locked` with 401. It forwards all other paths to this upstream.
 pub fn start_with_routes(mut settings: Settings, upstream: Value) -> TestGateway {
     settings.options.http2_plain = true;
     let exact = |path: &str| json!([{"path": {"exact": path}}]);
@@ -78,8 +78,8 @@ pub fn request_memory(gateway: &TestGateway) -> f64 {
     gateway.metric("phalanx_request_memory_bytes").unwrap()
 }
 
-/// Checks that a client with an unused address gets two requests at a time. The second one needs the
-/// budget for open requests.
+/// Checks that a client with an unused address gets two requests at a time. The second one needs
+/// the budget for open requests.
 pub async fn assert_others_are_served(gateway: &TestGateway, path: &str) {
     // In rare cases, an address shares its counter with another one.
     for address in ["127.0.0.101", "127.0.0.102"] {
@@ -140,8 +140,8 @@ fn size(bytes: &[u8]) -> usize {
     u32::from_be_bytes(bytes.try_into().unwrap()) as usize
 }
 
-/// A connection without TLS. It reads only while a test waits for something. It never answers a PING or
-/// enlarges the window of a stream by itself.
+/// A connection without TLS. It reads only while a test waits for something. It never answers a
+/// PING or enlarges the window of a stream by itself.
 pub struct FrameClient {
     io: BufReader<TcpStream>,
     streams: HashMap<u32, Stream>,
@@ -194,7 +194,8 @@ impl FrameClient {
         client
     }
 
-    /// Sends these frames in one write. If the gateway has closed the connection, the next read notices.
+    /// Sends these frames in one write. If the gateway has closed the connection, the next read
+    /// notices.
     pub async fn write(&mut self, frames: &[u8]) {
         let _ = with_timeout(self.io.get_mut().write_all(frames)).await;
     }
@@ -215,8 +216,8 @@ impl FrameClient {
             .await;
     }
 
-    /// Encodes `count` requests with these further headers. Returns the stream and the frame of each.
-    /// A GET request ends with its head.
+    /// Encodes `count` requests with these further headers. Returns the stream and the frame of
+    /// each. A GET request ends with its head.
     pub fn heads(
         &mut self,
         count: usize,

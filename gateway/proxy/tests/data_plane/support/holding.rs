@@ -33,8 +33,8 @@ pub fn patient_upstream(target: SocketAddr, protocol: &str) -> Value {
     })
 }
 
-/// An HTTP/1.1 target. Paths that begin with `/held` get their response after `release`. `/events` gets
-/// [`EVENT_STREAM`], which `release` breaks off. All other paths get `hello` at once.
+/// An HTTP/1.1 target. Paths that begin with `/held` get their response after `release`. `/events`
+/// gets [`EVENT_STREAM`], which `release` breaks off. All other paths get `hello` at once.
 #[derive(Clone)]
 pub struct HoldingOrigin {
     address: SocketAddr,
@@ -108,7 +108,8 @@ impl HoldingOrigin {
     }
 }
 
-/// An HTTP/2 target that hands its requests to the test. It takes 64 KiB of a body that is not read.
+/// An HTTP/2 target that hands its requests to the test. It takes 64 KiB of a body that is not
+/// read.
 pub struct ManualOrigin {
     address: SocketAddr,
     requests: mpsc::UnboundedReceiver<ManualRequest>,

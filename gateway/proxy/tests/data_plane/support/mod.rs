@@ -220,8 +220,8 @@ pub async fn with_timeout<T>(future: impl Future<Output = T>) -> T {
         .expect("nothing came in a long time")
 }
 
-/// Returns an address on which nothing listens. The socket stays open until the test program ends, so
-/// that no other test gets the port.
+/// Returns an address on which nothing listens. The socket stays open until the test program ends,
+/// so that no other test gets the port.
 pub fn unused_address() -> SocketAddr {
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();

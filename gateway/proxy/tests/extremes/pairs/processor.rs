@@ -1,5 +1,5 @@
-//! An external processor that authenticates: it replaces the token of Alice or Bob by `x-user`. It changes
-//! nothing else.
+//! An external processor that authenticates: it replaces the token of Alice or Bob by `x-user`. It
+//! changes nothing else.
 
 use std::net::SocketAddr;
 

@@ -1,5 +1,5 @@
-//! A target that speaks REST, gRPC and SOAP, and names in each response the caller that it has seen.
-//! It is also an auth service and an identity provider.
+//! A target that speaks REST, gRPC and SOAP, and names in each response the caller that it has
+//! seen. It is also an auth service and an identity provider.
 
 use std::{convert::Infallible, net::SocketAddr};
 
@@ -94,8 +94,8 @@ fn respond(head: &Parts) -> Response<Body> {
     }
     if head.headers.contains_key("soapaction") {
         let envelope = format!(
-            "<s:Envelope xmlns:s='http://schemas.xmlsoap.org/soap/envelope/'><s:Body><r><who>{who}</who></r>\
-             </s:Body></s:Envelope>"
+            "<s:Envelope \
+             xmlns:s='http://schemas.xmlsoap.org/soap/envelope/'><s:Body><r><who>{who}</who></r></s:Body></s:Envelope>"
         );
         return build(200, &[("content-type", "text/xml")], &envelope, None);
     }

@@ -1,5 +1,5 @@
-//! Simulated guards, canaries and weeks. `JUDGE_RUNS=10000` sets the number of runs, and `--no-capture` shows
-//! the results.
+//! Simulated guards, canaries and weeks. `JUDGE_RUNS=10000` sets the number of runs, and
+//! `--no-capture` shows the results.
 
 use std::sync::Arc;
 
@@ -56,8 +56,8 @@ struct Weather {
     flood: f64,
 }
 
-/// A route with 1 to 20 clients of different sizes. Its rate drifts by 20 %, and half of its requests fail for
-/// 2 s about every 10 minutes.
+/// A route with 1 to 20 clients of different sizes. Its rate drifts by 20 %, and half of its
+/// requests fail for 2 s about every 10 minutes.
 struct Model {
     random: Random,
     requests_per_s: f64,
@@ -171,7 +171,8 @@ impl Model {
         );
     }
 
-    /// Runs a guard of `seconds`, and returns `true` if it reverts a change that has not touched the targets.
+    /// Runs a guard of `seconds`, and returns `true` if it reverts a change that has not touched
+    /// the targets.
     fn is_reverted(
         &mut self,
         seconds: u64,
@@ -202,9 +203,9 @@ impl Model {
         })
     }
 
-    /// Chooses what one address sends before the change, and from some time after it: for each, any mix of
-    /// outcomes, at up to 30 times the rate of the other clients. Before the change, it has at most as many
-    /// successes as they have, or it would be the route's main client.
+    /// Chooses what one address sends before the change, and from some time after it: for each, any
+    /// mix of outcomes, at up to 30 times the rate of the other clients. Before the change, it has
+    /// at most as many successes as they have, or it would be the route's main client.
     fn attacker(&mut self) -> impl Fn(&mut Self, &mut History, u64) + use<> {
         let mut mix = |successes_max: f64| {
             [
@@ -295,7 +296,8 @@ fn at_least_95_percent_of_changes_with_5_points_of_errors_are_reverted_within_90
     assert!(percentage("harmful changes missed", run) <= 5.0);
 }
 
-/// Returns an outage of 30 to 100 % of the requests, and its start: 6 s to 5 minutes before the change.
+/// Returns an outage of 30 to 100 % of the requests, and its start: 6 s to 5 minutes before the
+/// change.
 fn outage(model: &mut Model) -> (Weather, u64) {
     let part = if model.random.share() < 0.5 {
         1.0
@@ -487,8 +489,8 @@ fn one_hostile_address_hides_at_most_2_percent_of_lockouts() {
     assert!(percentage("lockouts hidden by an attacker", run) <= 2.0);
 }
 
-/// True if a canary with a `part` of the traffic fails in a step. `weather` returns that of the stable side
-/// and of the canary, by the seconds since the start.
+/// True if a canary with a `part` of the traffic fails in a step. `weather` returns that of the
+/// stable side and of the canary, by the seconds since the start.
 fn has_failed(mut model: Model, part: f64, weather: impl Fn(u64) -> [Weather; 2]) -> bool {
     let mut history = History::default();
     history.add(CHANGE_S - SLICE_S, None);
@@ -537,8 +539,8 @@ fn at_least_95_percent_of_canaries_with_5_points_of_errors_fail_at_a_quarter_of_
     assert!(percentage("harmful canaries missed", run) <= 5.0);
 }
 
-/// Simulates a week of a route with a daily rhythm, random failures, scanners and bursts of errors. Returns
-/// the number of alarms.
+/// Simulates a week of a route with a daily rhythm, random failures, scanners and bursts of errors.
+/// Returns the number of alarms.
 fn false_alarms(requests_per_s: f64, failures: f64, seed: u64) -> usize {
     const WEEK_S: u64 = 7 * 86_400;
     let mut model = Model::new(seed, 1.0);
@@ -549,8 +551,8 @@ fn false_alarms(requests_per_s: f64, failures: f64, seed: u64) -> usize {
     for at_s in (START_S..START_S + WEEK_S).step_by(3) {
         let time = at_s as f64;
         let random = &mut model.random;
-        // A burst of 2 s begins every 10 minutes on average, and a scanner every hour. Half of them have many
-        // addresses.
+        // A burst of 2 s begins every 10 minutes on average, and a scanner every hour. Half of them
+        // have many addresses.
         let spilled_s = (burst_s.end - time).max(0.0);
         if random.share() < 3.0 / 600.0 {
             let start = time + 3.0 * random.share();

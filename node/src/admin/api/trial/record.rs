@@ -46,8 +46,8 @@ pub(super) async fn record(
         }) => {
             let secrets = secrets.join(" and ");
             let detail = format!(
-                "the document affects how {object} uses {secrets}, so it can't be tried while {obstacle}. \
-                 Nothing was sent. Try it later, or without the document"
+                "the document affects how {object} uses {secrets}, so it can't be tried while \
+                 {obstacle}. Nothing was sent. Try it later, or without the document"
             );
             Err(Refusal::from_code(Code::Unavailable, detail))
         }

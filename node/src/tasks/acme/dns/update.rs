@@ -164,7 +164,8 @@ impl Key {
         let code = u16::from(header.metadata.response_code);
         match signature.as_ref().and_then(|(_, tsig)| tsig.error) {
             Some(error) => bail!(
-                "the server answers {} ({}): check the key's name, secret, algorithm and permission (ACL), and the clocks",
+                "the server answers {} ({}): check the key's name, secret, algorithm and \
+                 permission (ACL), and the clocks",
                 code_name(code),
                 code_name(error.into())
             ),
@@ -229,14 +230,10 @@ mod tests {
 
     // An exchange with Knot 3.2, and its response to a wrong key.
     const TIME_S: u64 = 1_798_574_882;
-    const UPDATE: &str = "0007280000010000000100000161076578616d706c65000006000101780161076578616d706c65\
-                          00001000010000003c00020176";
+    const UPDATE: &str = "0007280000010000000100000161076578616d706c65000006000101780161076578616d706c6500001000010000003c00020176";
     const MAC: &str = "e2558208d1012ec172c69eaf2e2a3f9f7bcb7167e99ffc42a1a61fb4a76cd5fd";
-    const ACCEPTED: &str = "0007a80000010000000000010161076578616d706c6500000600010461636d650000fa00ff00\
-                            000000003d0b686d61632d7368613235360000006b341322012c0020913167284a5cd1324a0e\
-                            ee6189b623478dc39ba52a4f1132c1fb87c45d7c70ca000700000000";
-    const REJECTED: &str = "0007a80900010000000000010161076578616d706c6500000600010461636d650000fa00ff00\
-                            000000001d0b686d61632d7368613235360000006b341322012c0000000700100000";
+    const ACCEPTED: &str = "0007a80000010000000000010161076578616d706c6500000600010461636d650000fa00ff00000000003d0b686d61632d7368613235360000006b341322012c0020913167284a5cd1324a0eee6189b623478dc39ba52a4f1132c1fb87c45d7c70ca000700000000";
+    const REJECTED: &str = "0007a80900010000000000010161076578616d706c6500000600010461636d650000fa00ff00000000001d0b686d61632d7368613235360000006b341322012c0000000700100000";
 
     fn key() -> Key {
         Key::new("Acme.", "c2Vj\ncmV0", TsigAlgorithm::HmacSha256).unwrap()

@@ -32,7 +32,13 @@ impl World {
             .cert
             .pem();
         let account = json!({"directory": AUTHORITY}).to_string();
-        let spec = json!({"chain": chain, "key": "", "hosts": [host], "acme": acme, "acme_account": account});
+        let spec = json!({
+            "chain": chain,
+            "key": "",
+            "hosts": [host],
+            "acme": acme,
+            "acme_account": account,
+        });
         let op = Op::Put {
             kind: Kind::Certificate,
             name: name(certificate),

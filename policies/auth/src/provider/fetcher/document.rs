@@ -19,7 +19,8 @@ pub(super) struct Documents {
     pub(super) keys: Bytes,
     /// The URL of the key set, if the discovery document has named it.
     pub(super) keys_url: Option<String>,
-    /// `None` if the config has the URL of the key set, so that the discovery document is not needed.
+    /// `None` if the config has the URL of the key set, so that the discovery document is not
+    /// needed.
     pub(super) endpoints: Option<Endpoints>,
 }
 
@@ -58,8 +59,8 @@ pub(super) async fn fetch(
         "{}/.well-known/openid-configuration",
         source.issuer.trim_end_matches('/')
     );
-    // Requests may wait for the keys, whose URL hardly ever changes. So both documents are fetched at
-    // the same time.
+    // Requests may wait for the keys, whose URL hardly ever changes. So both documents are fetched
+    // at the same time.
     let at_last_url = OptionFuture::from(last.keys_url.as_ref().map(|url| client.get(url, source)));
     let (document, at_last_url) = join(client.get(&url, source), at_last_url).await;
     let (keys_url, endpoints) = read(source, &document?)?;

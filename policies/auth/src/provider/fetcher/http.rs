@@ -39,7 +39,8 @@ pub(super) enum FetchError {
     #[error("the discovery document is not valid: {0}")]
     Discovery(serde_json::Error),
     #[error(
-        "the discovery document names the issuer {0:?}: write exactly this in the policy if it is the right one"
+        "the discovery document names the issuer {0:?}: write exactly this in the policy if it is \
+         the right one"
     )]
     Issuer(String),
     #[error("can't use the key set: {0}")]
@@ -124,7 +125,8 @@ impl Client {
             .resolve(url)
             .map_err(|problem| FetchError::Url(url.to_owned(), problem))?;
         let headers = request.headers_mut();
-        // A provider that derives its issuer from the request needs the public address, as from a proxy.
+        // A provider that derives its issuer from the request needs the public address, as from a
+        // proxy.
         if let Ok(public) = url.parse::<Uri>()
             && public.authority() != uri.authority()
         {

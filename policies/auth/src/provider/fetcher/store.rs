@@ -1,5 +1,5 @@
-//! Stores the last documents of each identity provider, so that a node can start while the provider is
-//! down.
+//! Stores the last documents of each identity provider, so that a node can start while the provider
+//! is down.
 
 use std::{
     fs, io,
@@ -126,7 +126,12 @@ fn remove_old(directory: &Path) {
 
 fn report(path: &Path, error: &io::Error) {
     let path = path.display();
-    tracing::warn!(%path, %error, "can't store the keys of an identity provider; after a restart, this node needs the provider");
+    tracing::warn!(
+        %path,
+        %error,
+        "can't store the keys of an identity provider; after a restart, this node needs the \
+         provider"
+    );
 }
 
 #[cfg(test)]

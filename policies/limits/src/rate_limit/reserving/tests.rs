@@ -29,8 +29,9 @@ use crate::KIT;
 /// Expressions for the APIs of OpenAI and Anthropic.
 const RESERVE: &str = "raw_body.size() / 4 + [?body.?max_tokens, ?body.?max_completion_tokens, \
     ?body.?max_output_tokens].filter(n, type(n) == int && n > 0).sort().last().orValue(4096)";
-const VALUE: &str = "has(usage.total_tokens) ? usage.total_tokens : usage.input_tokens + usage.output_tokens \
-    + usage.?cache_read_input_tokens.orValue(0) + usage.?cache_creation_input_tokens.orValue(0)";
+const VALUE: &str = "has(usage.total_tokens) ? usage.total_tokens : usage.input_tokens + \
+                     usage.output_tokens + usage.?cache_read_input_tokens.orValue(0) + \
+                     usage.?cache_creation_input_tokens.orValue(0)";
 /// A request that reserves 100.
 const REQUEST: &str = r#"{"max_tokens":96}"#;
 const JSON: &str = "application/json";

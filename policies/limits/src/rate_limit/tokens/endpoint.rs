@@ -46,8 +46,8 @@ impl Endpoint {
         }
     }
 
-    /// True if the whole path is that of a call that generates nothing. The end alone could be a disguise.
-    /// `is_read` stands for a GET without a body.
+    /// True if the whole path is that of a call that generates nothing. The end alone could be a
+    /// disguise. `is_read` stands for a GET without a body.
     pub(super) fn is_surely_free(path: &str, is_read: bool) -> bool {
         let call = path
             .split_once("/v1/")

@@ -1,5 +1,5 @@
-//! The JSON body of a call to an LLM server. Servers differ in how they read duplicate members, other
-//! spellings of names, and values of the wrong type. So the most expensive reading counts.
+//! The JSON body of a call to an LLM server. Servers differ in how they read duplicate members,
+//! other spellings of names, and values of the wrong type. So the most expensive reading counts.
 
 use expression::{Spelling, Value, write_json_text};
 use policy::{Exchange, Refusal, message::new_body::correct_request};
@@ -69,8 +69,8 @@ impl RequestBody {
         })
     }
 
-    /// Returns the most tokens that one choice can have. `default` stands for no limit. Only `fields` can
-    /// make the result smaller than that.
+    /// Returns the most tokens that one choice can have. `default` stands for no limit. Only
+    /// `fields` can make the result smaller than that.
     pub(super) fn maximum(&self, fields: &[&str], default: u32) -> u32 {
         let is_limited = fields
             .iter()
@@ -141,7 +141,8 @@ impl RequestBody {
         bytes
     }
 
-    /// Sets `stream_options.include_usage` in the request. Returns `true` if the client has not asked for it.
+    /// Sets `stream_options.include_usage` in the request. Returns `true` if the client has not
+    /// asked for it.
     pub(super) fn ask_for_usage(&self, exchange: &mut Exchange<'_>) -> Result<bool, Refusal> {
         let options = Self::from_object(self.exact("stream_options"))?;
         if options.exact("include_usage").and_then(Value::as_bool) == Some(true) {

@@ -87,7 +87,8 @@ pub(crate) fn compile(document: &Document, options: &Options) -> Result<Compiled
         }
         let template = path.split(SUFFIX_STARTS).next().unwrap_or_default();
         let Some(item) = requests.follow(path, item) else {
-            // The methods are unknown. No request may pass as an operation with a less specific path.
+            // The methods are unknown. No request may pass as an operation with a less specific
+            // path.
             for base in fixed_base.as_ref().unwrap_or(&root_bases) {
                 if !requests
                     .bundle
@@ -189,8 +190,8 @@ impl Draft {
         })
     }
 
-    /// Records the first problem of the operation, also in its schemas. Returns the problem with the
-    /// name of the operation.
+    /// Records the first problem of the operation, also in its schemas. Returns the problem with
+    /// the name of the operation.
     fn find_problem(
         &mut self,
         requests: &Schemas<'_>,
@@ -404,7 +405,8 @@ impl<'d> Compiler<'d> {
                     .spend(3 * own.len() + text("in").len() + parameters.len());
                 let location = match text("in") {
                     "path" => {
-                        // No request can have a parameter that the path lacks, so there is nothing to check.
+                        // No request can have a parameter that the path lacks, so there is nothing
+                        // to check.
                         let Some(number) = variables(path).position(|variable| variable == own)
                         else {
                             continue;

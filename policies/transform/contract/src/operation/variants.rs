@@ -34,7 +34,8 @@ pub(super) fn merge<'b>(
         let variants = others.iter().filter_map(|name| schemas.get(*name));
         let own = schemas.get(*last);
         let merged = if status.is_none() && !last.contains(SUFFIX_STARTS) {
-            // Variants of a general operation describe only a few members. The others need checks too.
+            // Variants of a general operation describe only a few members. The others need checks
+            // too.
             let closed =
                 variants.map(|variant| json!({"allOf": [variant], "unevaluatedProperties": false}));
             json!({"if": {"anyOf": Vec::from_iter(closed)}, "else": own})

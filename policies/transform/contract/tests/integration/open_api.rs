@@ -200,7 +200,8 @@ fn forms_and_other_types_are_checked_as_far_as_possible() {
         ["body.name may occur only once"]
     );
     assert_eq!(post("text/plain", "x"), [""; 0]);
-    let wrong = "headers.content-type must be application/json or application/x-www-form-urlencoded or text/*";
+    let wrong = "headers.content-type must be application/json or \
+                 application/x-www-form-urlencoded or text/*";
     assert_eq!(post("image/png", "x"), [wrong]);
     assert!(
         !SHOP
@@ -416,7 +417,9 @@ fn a_json_schema_checks_all_bodies() {
 fn problems_say_where_they_are() {
     let problems = |paths: &str| {
         let document = format!(
-            "openapi: 3.1.0\npaths: {{{paths}}}\ncomponents: {{schemas: {{A: {{type: object, properties: {{b: {{pattern: '(?=a)b(?!c)'}}}}}}}}}}"
+            "openapi: 3.1.0\npaths: {{{paths}}}\n\
+             components: {{schemas: {{A: {{type: object, properties: {{b: {{pattern: \
+             '(?=a)b(?!c)'}}}}}}}}}}"
         );
         Contract::compile(document.as_bytes(), &Options::default())
             .unwrap()

@@ -76,7 +76,8 @@ impl Encoder<'_, '_> {
     }
 }
 
-/// Returns the bits of a number, a boolean or an enum. Returns `None` if the token has another type.
+/// Returns the bits of a number, a boolean or an enum. Returns `None` if the token has another
+/// type.
 fn bits(field: &Field, token: &Token<'_>) -> Option<u64> {
     let signed = |number: i64| number.cast_unsigned();
     let zigzag = |number: i64| ((number << 1) ^ (number >> 63)).cast_unsigned();

@@ -51,7 +51,8 @@ impl<'j> Tokens<'j> {
         self.0.len()
     }
 
-    /// Skips the rest of the value that begins with this token. Returns the number of skipped tokens.
+    /// Skips the rest of the value that begins with this token. Returns the number of skipped
+    /// tokens.
     pub(crate) fn skip_value(&mut self, first: &Token<'_>) -> usize {
         let mut depth = usize::from(matches!(first, Token::List | Token::Object));
         let mut count = 0;

@@ -40,7 +40,8 @@ impl Encoder<'_, '_> {
         }
     }
 
-    /// Appends the paths of the values in an opened object, sorted by name. Each begins with `prefix`.
+    /// Appends the paths of the values in an opened object, sorted by name. Each begins with
+    /// `prefix`.
     fn append_paths(&mut self, message: &Message, mut json: Tokens<'_>, prefix: &str) -> Result {
         let types = self.types;
         let mut members = Vec::new();

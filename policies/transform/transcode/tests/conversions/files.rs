@@ -66,7 +66,8 @@ fn nesting_is_limited() {
         },
     ];
     for form in forms {
-        // A deep file at the end of the longest chain. Like protoc, the compiler accepts 31 messages.
+        // A deep file at the end of the longest chain. Like protoc, the compiler accepts 31
+        // messages.
         assert_eq!(compile(&chain(32, form(31))), Ok(()));
         assert_refused(&[form(33)], "at most 32");
         assert_refused(&[form(5_000)], "at most 32");

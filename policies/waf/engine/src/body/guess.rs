@@ -31,8 +31,8 @@ impl Syntax {
         }
     }
 
-    /// True if the beginning of a body is too short for [`guess`](Self::guess). Attackers can send a body
-    /// byte by byte.
+    /// True if the beginning of a body is too short for [`guess`](Self::guess). Attackers can send
+    /// a body byte by byte.
     pub fn needs_more(beginning: &[u8]) -> bool {
         let text = skip_padding(beginning);
         beginning.len() < 4 || (text.len() <= NAME_MAX && text.iter().all(|byte| is_in_name(*byte)))

@@ -272,8 +272,8 @@ fn disposition(value: &str) -> Result<PartHead, Unclear> {
     Ok(part)
 }
 
-/// Returns the name of a file if `filename` and `filename*` agree. In `filename`, .NET writes names that are
-/// not ASCII as `=?utf-8?B?…?=` (RFC 2047).
+/// Returns the name of a file if `filename` and `filename*` agree. In `filename`, .NET writes names
+/// that are not ASCII as `=?utf-8?B?…?=` (RFC 2047).
 fn agreed_file_name(file: &str, encoded: &str) -> Option<String> {
     let (_, name) = encoded
         .split_once("''")

@@ -135,8 +135,9 @@ fn two_content_types_are_refused() {
 #[test]
 fn parts_become_fields_and_files() {
     let body = "--x\r\nContent-Disposition: form-data; name=\"a;b\"\r\n\r\n1\n2\r\n\r\n3\r\n\
-        --x\r\ncontent-disposition: form-data; name=f; filename=\"C:\\dir\\f.txt\"\r\nContent-Type: text/plain\r\n\r\n\
-        12345\r\n--x--\r\n";
+                --x\r\ncontent-disposition: form-data; name=f; filename=\"C:\\dir\\f.txt\"\r\n\
+                Content-Type: text/plain\r\n\r\n\
+                12345\r\n--x--\r\n";
     let request = read(MULTIPART, body).unwrap();
     assert_eq!(texts(&request.body.arguments), "a;b=1\n2\r\n\r\n3");
     let [file] = &*request.body.files else {
@@ -414,7 +415,8 @@ fn depth_is_limited() {
 
 #[test]
 fn xml_becomes_texts_and_attributes() {
-    let xml = "<?xml version='1.0' encoding='utf-8'?>\n<a b=\"1 &lt; 2\">\n  <c d='&#x27;'>x<!-- --> &amp; <![CDATA[<y>]]></c>&#39;</a>";
+    let xml = "<?xml version='1.0' encoding='utf-8'?>\n\
+               <a b=\"1 &lt; 2\">\n  <c d='&#x27;'>x<!-- --> &amp; <![CDATA[<y>]]></c>&#39;</a>";
     let body = read("application/soap+xml; charset=UTF-8", xml)
         .unwrap()
         .body;

@@ -253,7 +253,8 @@ fn character(text: &[u8]) -> Option<(u32, &[u8])> {
     ))
 }
 
-/// Decodes a character reference after its `&`, such as `#x6a;` or `lt;`. Also returns the text after it.
+/// Decodes a character reference after its `&`, such as `#x6a;` or `lt;`. Also returns the text
+/// after it.
 pub(crate) fn character_reference(text: &[u8]) -> Option<(u32, &[u8])> {
     let (radix, digits) = match text {
         [b'#', b'x' | b'X', digits @ ..] => (16, digits),

@@ -53,7 +53,8 @@ impl Files {
         }
         if !files.0.keys().any(|name| name.contains('/')) {
             return Err(Problem::new(
-                "the archive has no rules/*.conf and no plugins/*.conf; use a release of CRS or of a plugin",
+                "the archive has no rules/*.conf and no plugins/*.conf; use a release of CRS or \
+                 of a plugin",
             ));
         }
         Ok(files)

@@ -38,8 +38,8 @@ impl Budget {
 
     /// Fails if the budget is used up.
     pub(super) fn check(&self) -> Result<(), Problem> {
-        let message = "the rule set needs too much memory or time to compile; remove rules or phrases, or \
-                       simplify the largest regular expressions";
+        let message = "the rule set needs too much memory or time to compile; remove rules or \
+                       phrases, or simplify the largest regular expressions";
         self.0.get().map(drop).ok_or_else(|| Problem::new(message))
     }
 }

@@ -46,7 +46,8 @@ pub(super) struct Constants {
 }
 
 impl Constants {
-    /// `pinned` are variables that rules can't change. Without a value, a variable depends on the request.
+    /// `pinned` are variables that rules can't change. Without a value, a variable depends on the
+    /// request.
     pub(super) fn new(mut names: Names, pinned: &[(String, Option<String>)]) -> Self {
         let pinned: Vec<_> = pinned
             .iter()

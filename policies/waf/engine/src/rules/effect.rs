@@ -137,7 +137,8 @@ impl Effect {
         Ok(Self::Variable { name, change })
     }
 
-    /// Parses `ctl:ruleRemoveById=942100`. Returns `None` for settings that the gateway doesn't need.
+    /// Parses `ctl:ruleRemoveById=942100`. Returns `None` for settings that the gateway doesn't
+    /// need.
     pub(super) fn parse_control(text: &str, names: &mut Names) -> Result<Option<Self>, Problem> {
         let (name, value) = text.split_once('=').unwrap_or((text, ""));
         let (filter, target) = value.split_once(';').unwrap_or((value, ""));

@@ -73,7 +73,8 @@ impl Exception {
             // An error in the regular expression. The other problems have advice for rule files.
             Err(problem) if !problem.is_unsupported => Err(problem),
             _ => Err(Problem::new(format!(
-                "{target:?} is no value of a request; write a target such as ARGS:comment or REQUEST_COOKIES:/^pref_/"
+                "{target:?} is no value of a request; write a target such as ARGS:comment or \
+                 REQUEST_COOKIES:/^pref_/"
             ))),
         }
     }

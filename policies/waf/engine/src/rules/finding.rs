@@ -14,8 +14,8 @@ const NAME_BYTES_MAX: usize = 100;
 pub struct Finding {
     /// The id of the rule.
     pub rule: u32,
-    /// The value, written as in exceptions: `ARGS:comment`. Empty if the rule didn't look at a value of
-    /// the request.
+    /// The value, written as in exceptions: `ARGS:comment`. Empty if the rule didn't look at a
+    /// value of the request.
     pub target: String,
     /// The start of the value. For a built-in rule, the part around the match.
     pub value: Vec<u8>,

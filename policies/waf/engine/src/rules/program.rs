@@ -140,7 +140,8 @@ impl Program {
         &self.skipped
     }
 
-    /// Returns the score from which CRS refuses responses. `None` if the rule set has no such score.
+    /// Returns the score from which CRS refuses responses. `None` if the rule set has no such
+    /// score.
     pub fn response_threshold(&self) -> Option<u32> {
         let text = self.initial(self.names.find(RESPONSE_THRESHOLD.as_bytes())?)?;
         u32::try_from(number(text)).ok()
@@ -218,8 +219,8 @@ impl Compiler<'_> {
         }
     }
 
-    /// Adds the part of a rule that depends on the request. `is_certain` is false if some requests skip
-    /// the rule.
+    /// Adds the part of a rule that depends on the request. `is_certain` is false if some requests
+    /// skip the rule.
     fn add_rule(&mut self, rule: &Rule, is_certain: bool) -> Match {
         let mut rule = rule.clone();
         self.constants.exclude(&mut rule);

@@ -99,8 +99,8 @@ impl Regex {
             .sum()
     }
 
-    /// Searches a text. If the search yields, `suspended` keeps it for the next call, which must have
-    /// the same text.
+    /// Searches a text. If the search yields, `suspended` keeps it for the next call, which must
+    /// have the same text.
     #[inline]
     pub(super) fn find(
         &self,

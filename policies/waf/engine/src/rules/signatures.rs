@@ -1,6 +1,6 @@
 //! Signatures of attacks, for the built-in rules. The tokenizers for SQL and HTML judge only the
-//! start of a statement, and only markup. Signatures find attacks anywhere in a value, in scripts and
-//! URLs, and behind escapes.
+//! start of a statement, and only markup. Signatures find attacks anywhere in a value, in scripts
+//! and URLs, and behind escapes.
 
 use std::{cell::RefCell, ops::Range, sync::LazyLock};
 
@@ -68,8 +68,8 @@ pub(crate) struct SignatureSearch {
 }
 
 impl SignatureSearch {
-    /// Continues the search, and returns the range of the match in [`text`](Self::text). If it yields,
-    /// call it again with the same arguments.
+    /// Continues the search, and returns the range of the match in [`text`](Self::text). If it
+    /// yields, call it again with the same arguments.
     pub(crate) fn advance(
         &mut self,
         signatures: &Signatures,
@@ -95,8 +95,8 @@ impl SignatureSearch {
     }
 }
 
-/// Decodes the escapes of HTML and JavaScript, converts to lower case, and replaces each run of white
-/// space, control characters and short comments by one space.
+/// Decodes the escapes of HTML and JavaScript, converts to lower case, and replaces each run of
+/// white space, control characters and short comments by one space.
 fn normalize(text: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
     for_each_token(text, chunk, |first, after| {
         let widen = |(code, after)| (u32::from(code), after);

@@ -23,8 +23,8 @@ pub(super) struct Directive {
     pub arguments: Vec<String>,
 }
 
-/// Splits a file into its directives. A line that ends with `\` continues on the next line, and a line
-/// that begins with `#` is a comment.
+/// Splits a file into its directives. A line that ends with `\` continues on the next line, and a
+/// line that begins with `#` is a comment.
 pub(super) fn directives(
     file: &str,
     text: &str,

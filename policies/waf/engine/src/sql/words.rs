@@ -1,7 +1,7 @@
 //! The words of SQL, and the fingerprints of attacks.
 //!
-//! Both are data of libinjection, from the crate `libinjectionrs`. The code of that crate is not used:
-//! it may panic, and needs 1 µs for each byte of some values.
+//! Both are data of libinjection, from the crate `libinjectionrs`. The code of that crate is not
+//! used: it may panic, and needs 1 µs for each byte of some values.
 
 use std::{collections::HashMap, sync::LazyLock};
 

@@ -15,7 +15,8 @@ fn order(items: usize) -> String {
     };
     let items: String = (0..items).map(item).collect();
     format!(
-        "<?xml version=\"1.0\"?>\n<order xmlns=\"urn:orders\">{items}\n  <note>a &lt; b</note>\n</order>"
+        "<?xml version=\"1.0\"?>\n<order xmlns=\"urn:orders\">{items}\n  <note>a &lt; b</note>\n\
+         </order>"
     )
 }
 

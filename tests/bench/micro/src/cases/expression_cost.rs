@@ -73,7 +73,8 @@ pub(super) fn run(bench: &Bench) {
     let mut results = Vec::new();
     for text in EXPRESSIONS.split(['|', '\n']) {
         let repeated = format!(
-            "cel.bind(x, body.x, cel.bind(y, body.y, lists.range(1000).all(each, [{text}].size() == 1)))"
+            "cel.bind(x, body.x, cel.bind(y, body.y, lists.range(1000).all(each, [{text}].size() \
+             == 1)))"
         );
         let program = Program::compile(&repeated, &scope).expect("the expressions are valid");
         for (x, x_json) in &values {

@@ -19,8 +19,9 @@ const PARTS: [&str; 16] = [
     "a", "1", " ", "'", "\\", "%", "&lt;", "/*", ";a", "(", "é", "x=x ", "or 1 ", "$(a", "<a ", "a,(b'c\"d;",
 ];
 
-const PROSE: &str = "Thanks for the quick answer! I'd like to order two more chairs, and select a table from the \
-    second catalogue; the price (about $200) is fine for us. Could you deliver them on Monday or Tuesday? ";
+const PROSE: &str = "Thanks for the quick answer! I'd like to order two more chairs, and select a \
+                     table from the second catalogue; the price (about $200) is fine for us. \
+                     Could you deliver them on Monday or Tuesday? ";
 
 fn json(items: usize) -> Request {
     let mut arguments = Vec::new();
@@ -36,7 +37,8 @@ fn json(items: usize) -> Request {
             arguments.push(field(&format!("json.items.{item}.{name}"), value));
         }
         raw.push_str(
-            "{\"name\":\"Oak chair, small\",\"price\":19.90,\"count\":2,\"note\":\"blue & green\"},",
+            "{\"name\":\"Oak chair, small\",\"price\":19.90,\"count\":2,\"note\":\"blue & \
+             green\"},",
         );
     }
     raw.push_str("null]}");

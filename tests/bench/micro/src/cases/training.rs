@@ -152,7 +152,13 @@ fn workloads() -> Vec<Workload> {
 }
 
 fn document(origins: [SocketAddr; 2]) -> Value {
-    let prefix = |path: &str, policies: &[&str]| json!({"match": [{"path": {"prefix": path}}], "policies": policies, "upstream": "origin"});
+    let prefix = |path: &str, policies: &[&str]| {
+        json!({
+            "match": [{"path": {"prefix": path}}],
+            "policies": policies,
+            "upstream": "origin",
+        })
+    };
     json!({
         "version": 1,
         "upstreams": {
@@ -162,23 +168,49 @@ fn document(origins: [SocketAddr; 2]) -> Value {
         "consumers": {"shop": {}},
         "policies": {
             "keys": {"type": "api-key"},
-            "limited": {"type": "rate-limit", "by": "address", "limit": {"requests": 1_000_000, "per": "1s"}},
+            "limited": {
+                "type": "rate-limit",
+                "by": "address",
+                "limit": {"requests": 1_000_000, "per": "1s"},
+            },
             "cors": {"type": "cors", "origins": ["https://shop.example"]},
             "ids": {"type": "request-id"},
             "compressed": {"type": "compress"},
             "few": {"type": "concurrency", "by": "address", "limit": 1000},
             "office": {"type": "ip", "allow": ["127.0.0.0/8"]},
-            "pages": {"type": "error-pages", "of": "all", "pages": {"4xx": {"html": "<h1>{{status}} {{title}}</h1>"}}},
+            "pages": {
+                "type": "error-pages",
+                "of": "all",
+                "pages": {"4xx": {"html": "<h1>{{status}} {{title}}</h1>"}},
+            },
             "small": {"type": "body-limit", "max": "4MiB"},
         },
         "routes": {
             "all": {"upstream": "origin"},
             "http2": {"match": [{"path": {"prefix": "/over-http2"}}], "upstream": "http2"},
-            "template": {"match": [{"path": {"template": "/template/{id}/items/{item}"}}], "upstream": "origin"},
+            "template": {
+                "match": [{"path": {"template": "/template/{id}/items/{item}"}}],
+                "upstream": "origin",
+            },
             "regex": {"match": [{"path": {"regex": "/regex/[0-9]+"}}], "upstream": "origin"},
-            "exact": {"match": [{"path": {"exact": "/exact"}, "query": {"of": {"exact": "query"}}, "methods": ["GET"]}], "upstream": "origin"},
-            "moved": {"match": [{"path": {"exact": "/moved"}}], "redirect": {"host": "www.example"}},
-            "fixed": {"match": [{"path": {"exact": "/fixed"}}], "respond": {"status": 200, "body": "fixed"}},
+            "exact": {
+                "match": [
+                    {
+                        "path": {"exact": "/exact"},
+                        "query": {"of": {"exact": "query"}},
+                        "methods": ["GET"],
+                    },
+                ],
+                "upstream": "origin",
+            },
+            "moved": {
+                "match": [{"path": {"exact": "/moved"}}],
+                "redirect": {"host": "www.example"},
+            },
+            "fixed": {
+                "match": [{"path": {"exact": "/fixed"}}],
+                "respond": {"status": 200, "body": "fixed"},
+            },
             "keys": prefix("/keys", &["keys"]),
             "limited": prefix("/limited", &["limited"]),
             "cors": prefix("/cors", &["cors"]),
@@ -211,7 +243,11 @@ pub(super) fn run(bench: &Bench) {
     cluster
         .admin(0)
         .must("POST", "/v1/apply?wait=all", &json!({"document": document}));
-    let pair = json!({"chain": certificate.cert.pem(), "key": certificate.signing_key.serialize_pem(), "default": true});
+    let pair = json!({
+        "chain": certificate.cert.pem(),
+        "key": certificate.signing_key.serialize_pem(),
+        "default": true,
+    });
     cluster
         .admin(0)
         .must("PUT", "/v1/certificates/all?wait=all", &pair);

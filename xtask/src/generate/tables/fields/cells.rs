@@ -65,7 +65,8 @@ pub(super) fn describe<'d>(
     [kind + range.as_str(), default, to_cell_style(&meaning)]
 }
 
-/// Returns the description without its sentence about the default, and the default in that sentence.
+/// Returns the description without its sentence about the default, and the default in that
+/// sentence.
 fn split_default(description: &str) -> (String, Option<String>) {
     let Some((before, rest)) = DEFAULT_SENTENCES
         .iter()
@@ -222,7 +223,10 @@ mod tests {
     use super::*;
 
     fn cells(field: &Value) -> String {
-        let mode = json!({"enum": ["pass", "deny"], "markdownEnumDescriptions": ["Serve it.", "Send 403."]});
+        let mode = json!({
+            "enum": ["pass", "deny"],
+            "markdownEnumDescriptions": ["Serve it.", "Send 403."],
+        });
         describe(Schemas(&json!({"Mode": mode})), field, false, true).join(" | ")
     }
 
@@ -257,7 +261,11 @@ mod tests {
 
     #[test]
     fn the_default_comes_from_the_doc_comment_or_else_from_the_schema() {
-        let said = json!({"type": "array", "default": [], "description": "Hosts. By default, all. Or one."});
+        let said = json!({
+            "type": "array",
+            "default": [],
+            "description": "Hosts. By default, all. Or one.",
+        });
         assert_eq!(cells(&said), "list | all | hosts. Or one");
         assert_eq!(
             cells(&json!({"type": "array", "default": ["a", 1.0]})),

@@ -60,8 +60,8 @@ fn a_line_has_the_chosen_fields_that_have_values() {
     let record = record_with("/a b\n\"é=");
     assert_eq!(
         as_text(&record),
-        "1970-01-01T00:00:00.000Z 192.0.2.1 GET /a%20b%0A%22%C3%A9%3D /a%20b%0A%22%C3%A9%3D 404 in=0 out=7 \
-         ms=1.5 reason=no_route retries=0 id=id"
+        "1970-01-01T00:00:00.000Z 192.0.2.1 GET /a%20b%0A%22%C3%A9%3D /a%20b%0A%22%C3%A9%3D 404 \
+         in=0 out=7 ms=1.5 reason=no_route retries=0 id=id"
     );
     let line: Value = serde_json::from_str(&as_json(
         &record_with("/a"),
@@ -69,9 +69,20 @@ fn a_line_has_the_chosen_fields_that_have_values() {
     ))
     .unwrap();
     let expected = json!({
-        "timestamp": "1970-01-01T00:00:00.000Z", "client": "192.0.2.1", "method": "GET", "path": "/a",
-        "status": 404, "reason": "no_route", "code": Reason::NoRoute.code(), "bytes_in": 0, "bytes_out": 7,
-        "duration_ms": 1.5, "retries": 0, "request_id": "id", "revision": 7, "headers": {"user-agent": "/a"},
+        "timestamp": "1970-01-01T00:00:00.000Z",
+        "client": "192.0.2.1",
+        "method": "GET",
+        "path": "/a",
+        "status": 404,
+        "reason": "no_route",
+        "code": Reason::NoRoute.code(),
+        "bytes_in": 0,
+        "bytes_out": 7,
+        "duration_ms": 1.5,
+        "retries": 0,
+        "request_id": "id",
+        "revision": 7,
+        "headers": {"user-agent": "/a"},
     });
     assert_eq!(line, expected);
     let none = Field::ALL

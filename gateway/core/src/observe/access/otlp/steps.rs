@@ -105,8 +105,8 @@ mod tests {
         record::{ExchangeRecord, Trail},
     };
 
-    /// Sends 25 requests of a step. Returns the number of spans, their bytes as hexadecimal digits, and
-    /// the span in the `traceparent` of each request.
+    /// Sends 25 requests of a step. Returns the number of spans, their bytes as hexadecimal digits,
+    /// and the span in the `traceparent` of each request.
     fn traced(steps: Vec<StepLine>) -> (usize, String, Vec<String>) {
         let mut of_client = HeaderMap::new();
         let mut record = ExchangeRecord::example();
@@ -168,8 +168,8 @@ mod tests {
             },
         ]);
         assert_eq!(count, 21);
-        // Requests without a span of their own name the step's span. 1208 begins the id of a span, and
-        // 2208 the id of its parent.
+        // Requests without a span of their own name the step's span. 1208 begins the id of a span,
+        // and 2208 the id of its parent.
         let step = &parents[20];
         assert!(
             spans.contains(&format!("1208{step}"))

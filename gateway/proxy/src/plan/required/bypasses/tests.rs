@@ -29,9 +29,15 @@ fn protected() -> Config {
             "twin": {"targets": [{"address": "10.0.0.3:80"}, {"address": "10.0.0.1:80"}]},
             "other": upstream("10.0.0.2:80"),
         },
-        "policies": {"keys": {"type": "api-key"}, "partners": {"type": "basic"}, "stored": {"type": "cache"}},
+        "policies": {
+            "keys": {"type": "api-key"},
+            "partners": {"type": "basic"},
+            "stored": {"type": "cache"},
+        },
         "routes": {"api": {"hosts": ["api"], "upstream": "u"}},
-        "requirements": {"admin": {"for": ["api/admin"], "except": ["api/admin/health"], "policies": ["keys"]}},
+        "requirements": {
+            "admin": {"for": ["api/admin"], "except": ["api/admin/health"], "policies": ["keys"]},
+        },
     });
     let mut config = Config::default();
     assert_eq!(apply(&mut config, document), Vec::<String>::new());
@@ -51,14 +57,22 @@ fn assert_warning(warnings: &[String], expected: &str) {
 }
 
 fn rewriting(host: &str, path: Value, rewrite: Value) -> Value {
-    json!({"hosts": [host], "match": [{"path": path}], "request": {"path": rewrite}, "upstream": "u"})
+    json!({
+        "hosts": [host],
+        "match": [{"path": path}],
+        "request": {"path": rewrite},
+        "upstream": "u",
+    })
 }
 
 #[test]
 fn each_way_to_a_protected_path_gets_a_warning_with_a_request() {
     let matching = |one: Value| json!({"hosts": ["b"], "match": [one], "upstream": "u"});
     let step = |path: &str| json!({"steps": {"s": {"upstream": "u", "path": path}}});
-    let split = json!([{"upstream": "other"}, {"upstream": "u", "request": {"path": {"full": "/admin/a"}}}]);
+    let split = json!([
+        {"upstream": "other"},
+        {"upstream": "u", "request": {"path": {"full": "/admin/a"}}},
+    ]);
     for (route, expected) in [
         (
             json!({"upstream": "u"}),
@@ -78,7 +92,11 @@ fn each_way_to_a_protected_path_gets_a_warning_with_a_request() {
         ),
         // The other policy may let everybody pass.
         (
-            json!({"match": [{"path": {"prefix": "/admin"}}], "upstream": "u", "policies": ["partners"]}),
+            json!({
+                "match": [{"path": {"prefix": "/admin"}}],
+                "upstream": "u",
+                "policies": ["partners"],
+            }),
             "GET any.invalid/admin ",
         ),
         (
@@ -142,7 +160,10 @@ fn each_way_to_a_protected_path_gets_a_warning_with_a_request() {
             "reaches /admin/users ",
         ),
         (
-            json!({"match": [{"path": {"template": "/all/{area}"}}], "compose": step("/{area}/list")}),
+            json!({
+                "match": [{"path": {"template": "/all/{area}"}}],
+                "compose": step("/{area}/list"),
+            }),
             "GET any.invalid/all/admin ",
         ),
     ] {
@@ -163,7 +184,10 @@ fn routes_that_open_no_protected_path_get_no_warning() {
         json!({"r": {"upstream": "u", "policies": ["keys"]}}),
         json!({"r": {"upstream": "u", "match": at("/shop")}}),
         json!({"r": {"upstream": "u", "match": at("/admin/health")}}),
-        json!({"r": {"upstream": "u"}, "closed": {"match": at("/admin"), "respond": {"status": 404}}}),
+        json!({
+            "r": {"upstream": "u"},
+            "closed": {"match": at("/admin"), "respond": {"status": 404}},
+        }),
         json!({"r": rewriting("b", json!({"prefix": "/admin"}), json!({"prefix": "/shop"}))}),
         json!({
             "api": {"hosts": ["api"], "request": {"host": "a.internal"}, "upstream": "u"},

@@ -9,8 +9,8 @@ const CHAT: &str = "/v1/chat/completions";
 const USAGE: &str = "data: {\"choices\":[],\"usage\":{\"total_tokens\":5000}}\n\n";
 const DONE: &str = "data: [DONE]\n\n";
 /// An event with one token.
-const WORD: &str = "data: {\"id\":\"chatcmpl-0123456789\",\"object\":\"chat.completion.chunk\",\"usage\":null,\
-    \"choices\":[{\"index\":0,\"delta\":{\"content\": \" \\\"a\"}}]}\n\n";
+const WORD: &str = "data: \
+                    {\"id\":\"chatcmpl-0123456789\",\"object\":\"chat.completion.chunk\",\"usage\":null,\"choices\":[{\"index\":0,\"delta\":{\"content\": \" \\\"a\"}}]}\n\n";
 
 fn budget(tokens: u32, is_shadow: bool) -> Node {
     let limits = json!({"month": {"tokens": tokens, "per": "month"}});

@@ -1,4 +1,5 @@
-//! A nondeterministic automaton (NFA) for one direction, and the step from a set of its states to the next set.
+//! A nondeterministic automaton (NFA) for one direction, and the step from a set of its states to
+//! the next set.
 
 use regex_automata::{
     nfa::thompson::{NFA, State, Transition},

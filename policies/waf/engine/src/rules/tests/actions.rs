@@ -128,7 +128,8 @@ fn decisions_end_the_inspection() {
         "SecRule ARGS \"@rx .\" \"id:1,ctl:ruleEngine=Off\"\nSecRule ARGS \"@rx .\" \"id:2,deny\""
     ));
     assert!(!denied(
-        "SecRule ARGS \"@rx .\" \"id:1,ctl:ruleEngine=DetectionOnly\"\nSecRule ARGS \"@rx .\" \"id:2,deny\""
+        "SecRule ARGS \"@rx .\" \"id:1,ctl:ruleEngine=DetectionOnly\"\n\
+         SecRule ARGS \"@rx .\" \"id:2,deny\""
     ));
 }
 

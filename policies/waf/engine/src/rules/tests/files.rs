@@ -20,7 +20,8 @@ fn problems(rules: &str) -> Vec<String> {
 
 #[test]
 fn directives_have_several_lines_and_quotes() {
-    let rules = "# SecRule comment\n\nSecRule \\\n  ARGS \\\n  \"@rx \\\"|n+$\" \\\n  \"id:7,\\\n   msg:'It\\'s, here'\"\r\n";
+    let rules = "# SecRule comment\n\nSecRule \\\n  ARGS \\\n  \"@rx \\\"|n+$\" \\\n  \
+                 \"id:7,\\\n   msg:'It\\'s, here'\"\r\n";
     let inspection = inspect(rules, &request());
     assert_eq!(inspection.findings()[0].message, "It's, here");
     assert_eq!(ids("SecRule ARGS n+$ id:8"), [8]);
