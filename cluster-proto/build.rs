@@ -13,6 +13,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let descriptors = protox::compile(&files, ["proto"])?;
     let out = env::var("OUT_DIR")?;
     fs::write(Path::new(&out).join("schema.rs"), schema(&descriptors)?)?;
+
     let mut config = tonic_prost_build::Config::new();
     config.enable_type_names();
     // Ordered maps, so that a message has one encoding: entries and snapshots are the same bytes on
@@ -35,6 +36,7 @@ fn schema(descriptors: &FileDescriptorSet) -> Result<String, Box<dyn Error>> {
             add_types(file.package(), message, &mut types);
         }
     }
+
     let mut source = "&[\n".to_owned();
     for (name, message) in &types {
         let mut fields = String::new();

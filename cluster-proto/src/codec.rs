@@ -72,6 +72,7 @@ fn count(
         let Ok((number, wire_type)) = prost::encoding::decode_key(&mut message) else {
             return Ok(());
         };
+
         let skipped = match wire_type {
             WireType::Varint => prost::encoding::decode_varint(&mut message).map(|_| 0),
             WireType::SixtyFourBit => Ok(8),

@@ -281,6 +281,7 @@ fn decode_all(bytes: &[u8]) {
             }
         }
     }
+
     let _ = convert::cluster_change(bytes);
     decode!(bytes;
         common::Header, forward::ChangeRequest, forward::ClusterChangeRequest, forward::ReportUsageRequest, forward::ForwardReply,

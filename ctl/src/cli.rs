@@ -231,6 +231,7 @@ impl Cli {
         {
             root = help::with_types(root, help::chosen_type(&words));
         }
+
         let arguments = help::with_groups(root)
             .try_get_matches_from(&words)
             .map_err(|error| help::suggest(&help::with_aliases(Self::command()), &words, error))?;
@@ -273,6 +274,7 @@ impl Cli {
                 Err(_) => WaitFor::Node(self.global.client()?.node_names().await.id(text)?),
             });
         }
+
         let Err(mut failure) = Box::pin(self.command.run(&self.global)).await else {
             return Ok(());
         };
@@ -392,6 +394,7 @@ mod tests {
             .flat_map(|text| text.lines().skip(1).take_while(|line| !line.is_empty()))
             .collect();
         assert!(examples.len() > 20, "{examples:?}");
+
         for example in examples {
             assert!(
                 example.len() <= 100,

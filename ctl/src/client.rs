@@ -142,6 +142,7 @@ impl Client {
                 Failure::usage("the context has no address").hint("use --address HOST:PORT")
             );
         }
+
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let roots = roots(&context.ca)?;
         // Without ALPN, a node presents its own certificate instead of `admin_certificate`.
@@ -150,6 +151,7 @@ impl Client {
             .map_err(|error| Failure::refused(error.to_string()))?
             .with_root_certificates(roots)
             .with_no_client_auth();
+
         // Without a token, each request for the status would be listed as refused.
         let watches_status = token.is_some();
         let transport = Transport::Network {
@@ -296,6 +298,7 @@ impl Client {
                 path.display()
             )));
         }
+
         let write = call.method != Method::GET;
         if write {
             call.headers
@@ -306,6 +309,7 @@ impl Client {
                 call.path.push_str(&format!("{separator}timeout={timeout}"));
             }
         }
+
         let order = if self.is_local() {
             vec!["the socket".to_owned()]
         } else {
@@ -359,6 +363,7 @@ impl Client {
                 }
             }
         }
+
         let mut failure = if sent && write {
             Failure::unknown("it is unknown whether the change was made").hint(format!(
                 "check the current state before you repeat the command. {CRASH_HINT}"
@@ -467,6 +472,7 @@ async fn request(
     for (name, value) in &call.headers {
         request = request.header(name, value);
     }
+
     let request = request
         .body(Full::new(call.body.clone()))
         .map_err(|error| unreachable(format!("the request is invalid: {error}")))?;

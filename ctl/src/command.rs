@@ -132,6 +132,7 @@ impl Confirm {
             ))
             .await;
         }
+
         changes::print_result(global, applied)?;
         if applied.guarded {
             output::note(&format!(

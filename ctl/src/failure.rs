@@ -156,6 +156,7 @@ impl Failure {
                 format!("the node responded with status {status} and no description"),
             );
         };
+
         // The title only repeats the status.
         let mut text = if detail.is_empty() { title } else { detail };
         // The id of this call would be mistaken for the id that was not found.
@@ -218,6 +219,7 @@ mod tests {
         ] {
             assert_eq!(Failure::from_response(status, b"").exit, exit, "{status}");
         }
+
         let body = br#"{"type":"urn:phalanx:problem:invalid","title":"Invalid","status":400,"detail":"1 violation",
             "code":"invalid","violations":[{"path":"routes.a.upstream","message":"no such \u001b[31mupstream"}]}"#;
         let text = Failure::from_response(400, body).to_string();

@@ -173,6 +173,7 @@ impl Global {
                 .filter(|address| !address.is_empty());
             context.addresses = addresses.map(str::to_owned).collect();
         }
+
         // The token file can only be given on the command line, so it has priority over an
         // environment variable.
         if let Some(file) = &self.token_file {
@@ -187,6 +188,7 @@ impl Global {
         } else if let Some(token) = &self.token {
             context.token = clean_secret("--token or PHALANX_TOKEN", token, Form::Token)?;
         }
+
         if let Some(ca) = &self.ca {
             context.ca = if ca.trim_start().starts_with("-----BEGIN") {
                 ca.clone()

@@ -259,6 +259,7 @@ mod tests {
         ] {
             assert!(config.only_revokes_access(&op, &Types, 99), "{op:?}");
         }
+
         for op in [
             put(Kind::Key, "a", "{}"),
             put(Kind::Sso, "a", "{}"),
@@ -299,6 +300,7 @@ mod tests {
             base: config.revision,
             ops: vec![put(Kind::Certificate, "a", old)],
         });
+
         let new = old.replace("old", "new");
         assert!(config.only_revokes_access(&put(Kind::Certificate, "a", &new), &Types, 0));
         assert!(!config.only_revokes_access(&put(Kind::Certificate, "b", &new), &Types, 0));

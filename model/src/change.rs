@@ -110,6 +110,7 @@ impl Config {
                 } => self.set_created(*kind, name, *created, revision),
             };
         }
+
         if changed {
             self.revision = revision;
             Outcome::Applied(revision)
@@ -205,6 +206,7 @@ mod tests {
         };
         assert_eq!(apply(vec![age(7)]), (Outcome::Unchanged(Revision(0)), None));
         assert_eq!(apply(vec![put()]).1, Some((1, 1)));
+
         apply(vec![Op::Delete {
             kind,
             name: name.clone(),

@@ -147,11 +147,13 @@ pub fn check_applied(
             violations.add("", unreadable.error.clone());
             continue;
         }
+
         let value: serde_json::Value = serde_json::from_slice(doc).unwrap_or_default();
         for Violation { path, message } in schema::for_kind(*kind).check("", &value) {
             violations.add(path, message);
         }
         check_object(after, *kind, name, &mut violations);
+
         // In the Gateway API, all values are literal.
         if !name.belongs_to_controller() {
             variables::check(*kind, &value, catalog, &mut violations);

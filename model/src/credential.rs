@@ -239,6 +239,7 @@ mod tests {
             shown(Kind::Upstream, upstream.clone()),
             json!({"headers": {"a": HIDDEN, "b": upstream["headers"]["b"]}})
         );
+
         for (kind, spec) in [(Kind::Route, route), (Kind::Sink, sink)] {
             let with =
                 |text| serde_json::from_str::<Value>(&spec.to_string().replace('%', text)).unwrap();

@@ -48,6 +48,7 @@ impl<'c> Dependencies<'c> {
                 );
             }
         }
+
         let mut affected = BTreeSet::new();
         for config in configs {
             let mut dependencies = Dependencies::new(config, catalog);
@@ -78,6 +79,7 @@ impl<'c> Dependencies<'c> {
                     .map(|one| (Kind::Requirement, one.name.clone())),
             );
         }
+
         let mut found = BTreeSet::from([(kind, name.clone())]);
         while let Some((kind, name)) = open.pop() {
             // Other kinds lead away from the route: a group references each policy that it
@@ -144,6 +146,7 @@ mod tests {
             base: config.revision,
             ops: ops.into(),
         });
+
         let mut dependencies = Dependencies::new(&config, &TestCatalog);
         let mut names = |route: &str| {
             let objects = dependencies.objects_of(route);

@@ -81,11 +81,13 @@ pub fn read_object(kind: Kind, path: &str, value: &Value) -> Result<Arc<[u8]>, I
             rest,
         });
     }
+
     macro_rules! read {
         ($name:ident) => {
             reader::read::<crate::$name>(path, value).map(drop)
         };
     }
+
     let read = with_type!(kind, read);
     let mut violations: Vec<_> = removed::find(kind, value)
         .map(|feature| feature.violation(path))
@@ -98,12 +100,14 @@ pub fn read_object(kind: Kind, path: &str, value: &Value) -> Result<Arc<[u8]>, I
             rest: canonical(&rest),
         });
     }
+
     if !violations.is_empty() {
         return Err(InvalidObject {
             violations,
             rest: doc,
         });
     }
+
     // The placeholder needs no JSON escapes, so a substring search rules out most objects.
     if std::str::from_utf8(&doc).is_ok_and(|text| text.contains(credential::HIDDEN)) {
         return Err(InvalidObject {
@@ -178,6 +182,7 @@ impl Document {
             )),
             None => violations.push(violation("version", "is missing: write version: 1")),
         }
+
         for (field, value) in &top {
             let kind = DOCUMENT_KINDS
                 .into_iter()
@@ -207,6 +212,7 @@ impl Document {
                 }
             }
         }
+
         if violations.len() >= VIOLATIONS_MAX {
             // Parsing stopped early. Return no objects, so that the unparsed ones don't seem
             // missing.
@@ -227,6 +233,7 @@ impl Document {
                 return;
             }
             let path = format!("{}.{name}", kind.plural());
+
             // `acme:` without a value is an object with default values.
             let empty = Value::Object(Map::new());
             let value = if value.is_null() { &empty } else { value };
@@ -278,6 +285,7 @@ impl Document {
                 });
             }
         }
+
         // Delete objects before the objects that they refer to.
         for kind in DOCUMENT_KINDS.into_iter().rev().filter(|_| prune) {
             let gone = names_for_documents(config, kind)
@@ -351,6 +359,7 @@ keys: {}
 ";
         let mut paths = paths(text);
         paths.sort();
+
         let want = [
             "colour",
             "keys",

@@ -48,6 +48,7 @@ pub fn parse(text: &str) -> Result<Duration, String> {
             break;
         }
     }
+
     let duration = Duration::from_millis(ms);
     if duration > MAX {
         return Err(format!(

@@ -42,6 +42,7 @@ pub fn check(text: &str) -> Result<(), String> {
             return Err(format!("the kubeconfig has `{field}`, but {reason}"));
         }
     }
+
     let context = find(&config, "context", &config["current-context"]).ok_or(
         "the kubeconfig has no current context: choose one with `kubectl config use-context`",
     )?;
@@ -54,6 +55,7 @@ pub fn check(text: &str) -> Result<(), String> {
                 .to_owned(),
         );
     }
+
     let has_user = context["user"]
         .as_str()
         .is_some_and(|user| !user.is_empty());

@@ -171,6 +171,7 @@ mod tests {
         for port in 1..=3 {
             before.register(&name, address(port), TTL_DEFAULT).unwrap();
         }
+
         let mut after = before.clone();
         after.expire(&name, &[address(1), address(9)], true);
         after.expire(&name, &[address(2)], false);

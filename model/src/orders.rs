@@ -182,6 +182,7 @@ mod tests {
             0,
         );
         assert!(orders.pending[&name].is_requested);
+
         orders.apply(
             &OrderChange::Put {
                 name: name.clone(),

@@ -79,6 +79,7 @@ impl Requirement {
                 ));
             }
         }
+
         for text in &self.except {
             let region = Share::parse(text).region();
             if !self.for_shares().any(|share| share.overlaps(region)) {

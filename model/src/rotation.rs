@@ -32,6 +32,7 @@ pub fn due(config: &Config, now_s: u64, catalog: &dyn PolicyCatalog) -> Due {
         let Some(algorithm) = declared.rotating_keys else {
             continue;
         };
+
         let mut keys = by_policy.remove(name).unwrap_or_default();
         keys.sort_by_key(|(_, key)| key.used_from_s);
         // Keys for another algorithm predate a policy change. They can go if they never became
@@ -41,6 +42,7 @@ pub fn due(config: &Config, now_s: u64, catalog: &dyn PolicyCatalog) -> Due {
             keys.extract_if(.., |(_, key)| is_unused(key))
                 .map(|(id, _)| id.clone()),
         );
+
         let is_usable = |key: &RotatingKey| key.algorithm == algorithm && key.used_from_s <= now_s;
         match keys.iter().rfind(|(_, key)| key.algorithm == algorithm) {
             _ if !keys.iter().any(|(_, key)| is_usable(key)) => {
@@ -58,6 +60,7 @@ pub fn due(config: &Config, now_s: u64, catalog: &dyn PolicyCatalog) -> Due {
                 }
             }
         }
+
         // A key is active until its successor becomes active.
         let expired = keys.windows(2).filter(|pair| {
             pair[1]
@@ -68,6 +71,7 @@ pub fn due(config: &Config, now_s: u64, catalog: &dyn PolicyCatalog) -> Due {
         });
         due.delete.extend(expired.map(|pair| pair[0].0.clone()));
     }
+
     due.delete
         .extend(by_policy.into_values().flatten().map(|(id, _)| id.clone()));
     due
@@ -177,6 +181,7 @@ mod tests {
         put_key(&mut config, "of-a-deleted-policy", "gone", "ES256", 1);
         put_key(&mut config, "of-another-algorithm", "tokens", "ES256", 1);
         put_key(&mut config, "never-used", "tokens", "ES256", DAY_S + 1);
+
         let Due { create, mut delete } = due(&config, DAY_S);
         delete.sort();
         assert_eq!(
@@ -187,6 +192,7 @@ mod tests {
             delete.iter().map(Name::as_str).collect::<Vec<_>>(),
             ["never-used", "of-a-deleted-policy"]
         );
+
         // Tokens that were signed with the old key stay valid until they expire.
         put_key(&mut config, "new", "tokens", "RS256", DAY_S);
         let deleted = due(&config, 2 * DAY_S + 3_600).delete;

@@ -432,6 +432,7 @@ impl Route {
                     .references(&format!("mirror[{at}].request.headers")),
             );
         }
+
         for (name, step) in self.compose.iter().flat_map(|compose| &compose.steps) {
             for (field, values) in [("headers", &step.headers), ("query", &step.query)] {
                 references.extend(text_or_secret::references(

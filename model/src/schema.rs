@@ -148,12 +148,14 @@ fn document_schema(generator: &mut SchemaGenerator, policies: &[PolicyType]) -> 
         if matches!(kind, Kind::Group | Kind::Consumer) {
             value = json!({"anyOf": [value, {"type": "null"}]});
         }
+
         let mut schema = json!({
             "description": description(kind),
             "type": ["object", "null"],
             "propertyNames": Name::json_schema(generator),
             "additionalProperties": value,
         });
+
         // The key of a new kind is as new as its objects.
         if let Some(level) = generator
             .definitions()
@@ -164,6 +166,7 @@ fn document_schema(generator: &mut SchemaGenerator, policies: &[PolicyType]) -> 
         }
         fields.insert(kind.plural().to_owned(), schema);
     }
+
     Map::from_iter([
         (
             "description".to_owned(),
@@ -209,17 +212,20 @@ fn policy(generator: &mut SchemaGenerator, policies: &[PolicyType]) -> Schema {
             .entry("properties")
             .or_insert_with(|| json!({}));
         fields["type"] = json!({"const": name});
+
         let reference = define(generator, &format!("{}Policy", camel_case(name)), schema);
         types.push(json!({
             "if": {"properties": {"type": {"const": name}}, "required": ["type"]},
             "then": reference,
         }));
+
         let mut body: Map<String, Value> = yaml::from_str(example).unwrap_or_default();
         body.insert("type".to_owned(), json!(name));
         snippets.push(json!({"label": name, "description": description, "body": body}));
         names.push(*name);
         descriptions.push(description);
     }
+
     let schema = json_schema!({
         "description": "A rule for requests. Its type decides which other fields it has.",
         "type": "object",
@@ -275,6 +281,7 @@ mod tests {
             policy["defaultSnippets"][0]["body"],
             json!({"type": "say-hello", "name": "ana"})
         );
+
         let of_type = &schema["$defs"]["SayHelloPolicy"];
         assert_eq!(of_type["properties"]["type"], json!({"const": "say-hello"}));
         assert_eq!(of_type["additionalProperties"], false);

@@ -143,6 +143,7 @@ pub fn list(
             | Kind::Sso => {}
         }
     }
+
     add(CREDENTIALS, &mut with_credentials.into_iter());
     add(
         ADMIN_TOKENS,
@@ -151,6 +152,7 @@ pub fn list(
             .map(|(id, token)| format!("{id} {}", token.label)),
     );
     add("join tokens, as digests", &mut join_tokens.keys().cloned());
+
     let formed = usize::from(founding.is_some());
     let unnamed = [
         ("CA key", formed),
@@ -243,6 +245,7 @@ mod tests {
             "newer",
             json!({"written": "by a newer version"}),
         );
+
         let key =
             json!({"policy": "tokens", "algorithm": "ES256", "value": "hush", "used_from_s": 0});
         put(Kind::RotatingKey, "r1", key);
@@ -272,6 +275,7 @@ mod tests {
             };
             cluster.join_tokens.insert(id.to_owned(), token);
         }
+
         let lines: Vec<String> = list(&config, &cluster, &NoPolicyTypes, 2)
             .iter()
             .map(ToString::to_string)

@@ -228,6 +228,7 @@ fn values<T: 'static>(
             help,
             is_list,
         });
+
         let texts = reader.input.get(name).cloned().unwrap_or_default();
         let parse = |text: &String| {
             parser
@@ -294,6 +295,7 @@ mod tests {
             ),
             (5, 0, 3, 7)
         );
+
         let declared: Vec<_> = reader
             .declarations
             .iter()
@@ -319,6 +321,7 @@ mod tests {
             (outer.high, outer.switches, outer.inner.low),
             (5, vec![true, false], 6)
         );
+
         let expected = [
             "high: 10 is not 1 to 9",
             "switches: \"yes\" must be on or off",

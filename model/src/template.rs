@@ -68,6 +68,7 @@ pub fn parse(template: &str) -> Result<Vec<Segment<'_>>, String> {
                 "{text:?}: the name of a variable may only contain letters, digits and _"
             ));
         }
+
         let is_same =
             |other: &Segment<'_>| matches!(other, Segment::Variable(other) if *other == name);
         if segments.iter().any(is_same) {
@@ -75,6 +76,7 @@ pub fn parse(template: &str) -> Result<Vec<Segment<'_>>, String> {
         }
         segments.push(segment);
     }
+
     let before_last = segments.split_last().map_or(&[][..], |(_, before)| before);
     match before_last.iter().find_map(|segment| {
         if let Segment::Rest(name) = segment {

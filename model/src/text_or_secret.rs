@@ -65,6 +65,7 @@ impl<'de> Deserialize<'de> for TextOrSecret {
             let text = texts::to_text(value, "a text in quotes, or {secret: NAME}");
             return text.map(Self::Text).map_err(de::Error::custom);
         }
+
         let mut names = value
             .as_object()
             .into_iter()

@@ -137,6 +137,7 @@ impl QuotaUsage {
         if report.resets > self.resets {
             self.counts.clear();
         }
+
         let counts = std::mem::take(&mut self.counts);
         *self = Self {
             counts,
@@ -209,6 +210,7 @@ impl Usage {
             if text.iter().any(|text| text.len() > TEXT_BYTES_MAX) {
                 continue;
             }
+
             let known = self
                 .by_key
                 .get(&report.key)
@@ -320,6 +322,7 @@ mod tests {
         assert_eq!(usage.apply(&[used(1, 24, &[(1, 5, 8)])]), [] as [u64; 0]);
         assert_eq!(usage.apply(&[used(1, 24, &[(1, 6, 2), (2, 5, 4)])]), [1]);
         assert_eq!(usage.get(1).unwrap().total(), 16);
+
         let reset = QuotaUsage {
             resets: 1,
             ..used(1, 24, &[])
@@ -390,6 +393,7 @@ mod tests {
             .map(|key| used(key, 700, &[(1, 1, 1)]))
             .collect();
         usage.apply(&many);
+
         let before = usage.clone();
         assert_eq!(
             usage.apply(&[used(3, 700, &[(1, 1, 1)])]),
@@ -403,6 +407,7 @@ mod tests {
             }]),
             [3]
         );
+
         usage.remove(10);
         assert_eq!(usage.changed_since(&before), [3, 10]);
         assert!(usage.is_same(&usage.clone()) && !usage.is_same(&before));

@@ -98,6 +98,7 @@ impl Api for Arc<Node> {
                 }
             }
         };
+
         // The member stops after the grace period, so the request could not finish.
         let answered = tokio::select! {
             answered = answering => {
@@ -168,12 +169,14 @@ async fn route(
             detail,
         ));
     };
+
     let mut action = describe_action(&request, origin, request_id);
     let (head, body) = request.into_parts();
     let request = Request::from_parts(head, ());
     let caller = check_access(node, &request, operation, origin, &action)?;
     action.role = Some(caller.role);
     action.token_id.clone_from(&caller.token_id);
+
     // Public operations skip the query, and all but logins the body.
     let is_open = operation.role.is_none();
     // A body of unknown length is assumed to have the maximum size.
@@ -197,6 +200,7 @@ async fn route(
         false => read_body(body, bytes_max, body_bytes).await?,
     };
     let _allowance = allowance::ALLOWANCES.for_body(body.len());
+
     // The caller's token may have been deleted while the body was being received.
     if !is_open && length != Some(0) {
         check_access(node, &request, operation, origin, &action)?;
@@ -215,6 +219,7 @@ async fn route(
         action,
     };
     let handling = pin!(endpoint.handle(node.clone(), context, (path_values, query), body));
+
     // Public operations are quick, and unauthenticated clients must not start threads.
     let mut response = if is_open {
         handling.await?
@@ -283,6 +288,7 @@ fn describe_action<B>(request: &Request<B>, origin: &Origin, request_id: &str) -
             .and_then(|value| value.to_str().ok())
             .unwrap_or_default()
     };
+
     // Browsers add this header, and the console is the only page with the same origin.
     let tool = match header("sec-fetch-site") {
         "same-origin" => Tool::Console,
@@ -341,6 +347,7 @@ async fn read_body(
         received.fetch_add(data.len() as u64, Ordering::Relaxed);
         whole.extend_from_slice(&data);
     }
+
     drop(whole);
     let mut rest = Limited::new(body, DISCARDED_BYTES_MAX);
     let discard = async { while let Some(Ok(_)) = rest.frame().await {} };

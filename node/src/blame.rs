@@ -65,6 +65,7 @@ impl Change {
                 objects.insert((kind, name), [old, new]);
             }
         }
+
         for kind in [
             Kind::Key,
             Kind::Revocation,
@@ -83,6 +84,7 @@ impl Change {
                 objects.entry((kind, name)).or_default();
             }
         }
+
         let author = event.author.clone();
         let message = event.action.message.clone();
         Some(Self {
@@ -110,6 +112,7 @@ impl Change {
             .iter()
             .filter(|((kind, _), [old, _])| *kind == Kind::Requirement && old.is_some());
         used.extend(had_requirement.map(|(object, _)| object.clone()));
+
         let has = |kind, fields: &[&str]| {
             used.iter()
                 .any(|object| object.0 == kind && self.differs(object, fields))
@@ -368,11 +371,13 @@ mod tests {
                     ..record
                 };
             }
+
             for _ in 0..10 {
                 recorder.record(recorder.epoch(), record);
             }
             history.add(at_s, Some(&recorder.take()));
         }
+
         history
             .trial(Watcher::Guard, ["shop"].into_iter())
             .judge_change(None, Some(57))
@@ -425,6 +430,7 @@ mod tests {
             base: config.revision,
             ops: ops.into(),
         });
+
         let harms = [
             ("500", harm(500, None, None)),
             ("down", harm(502, None, Some(Fault::Unreachable))),
@@ -488,6 +494,7 @@ mod tests {
                 change.denies(&policies_standard::standard(), &Name::new("eve").unwrap()),
                 new["type"] == "authorize"
             );
+
             let caused = harms.iter().filter(|(_, harm)| {
                 change.can_cause(&config, &policies_standard::standard(), "shop", harm)
             });

@@ -292,10 +292,12 @@ fn finish(running: impl Future<Output = anyhow::Result<()>>) -> ExitCode {
     };
     let ended = runtime.block_on(running);
     runtime.shutdown_timeout(std::time::Duration::from_secs(2));
+
     let Err(error) = ended else {
         return ExitCode::SUCCESS;
     };
     terminal::print_error(format_args!("{error:#}"));
+
     let damaged = matches!(error.downcast_ref(), Some(raft::Error::Storage { .. }))
         || matches!(error.downcast_ref(), Some(identity::Error::Corrupt { .. }));
     if matches!(error.downcast_ref(), Some(raft::Error::TooOld(_)))

@@ -287,6 +287,7 @@ impl Doctor {
                 .with_label_values(&[kind.as_str()])
                 .set((severity == Some(Severity::Critical)).into());
         }
+
         found
             .into_iter()
             .map(|one| FoundProblem {

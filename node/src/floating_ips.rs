@@ -86,6 +86,7 @@ pub(crate) async fn run(outputs: Arc<Outputs>, node: Arc<Node>, member: Arc<Memb
         {
             return std::future::pending().await;
         }
+
         let mut driver = Driver::new(&node, &outputs);
         while let Some(addresses) = driver.addresses() {
             driver.tick(&member, addresses);
@@ -211,6 +212,7 @@ impl<'a> Driver<'a> {
             .send_replace(hold.is_empty() || is_draining && !is_leaving);
         self.wait_for_long_requests(steps.values().any(|step| *step == HandoverStep::Notify));
         self.follow_steps(steps, &hold);
+
         let probe = packets_of(Packet::Probe);
         let announce = packets_of(Packet::Announcement);
         self.announcer.update(Update {
@@ -242,6 +244,7 @@ impl<'a> Driver<'a> {
                 machine.record_drained(ip, at_ms);
             }
         }
+
         let before = machine.report().clone();
         (
             machine.tick(inputs, now_ms),
@@ -259,12 +262,14 @@ impl<'a> Driver<'a> {
         if !is_notifying || !self.long_search.is_empty() {
             return;
         }
+
         let (mut ages, long) = finished.and_then(Result::ok).unwrap_or_default();
         if let Some(machine) = &mut *self.node.floating.machine.lock() {
             for ip in long {
                 machine.record_long_request(ip, now_ms);
             }
         }
+
         let ports = self.ports.clone();
         self.long_search.spawn(async move {
             tokio::time::sleep(LONG_SEARCH_INTERVAL).await;
@@ -284,6 +289,7 @@ impl<'a> Driver<'a> {
             .iter()
             .filter(|(ip, step)| hold.contains(ip) && **step >= HandoverStep::Drain);
         let draining: BTreeSet<IpAddr> = draining.map(|(ip, _)| *ip).collect();
+
         // A released address keeps its filter until the announcer has removed it.
         let filtered = self
             .announcer
@@ -341,6 +347,7 @@ impl<'a> Driver<'a> {
                 _ => {}
             }
         }
+
         for ip in before.keys() {
             let _ = self.outputs.held.remove_label_values(&[ip.to_string()]);
         }

@@ -414,6 +414,7 @@ pub(crate) fn check_address(what: &str, address: &str) -> Result<(), Error> {
     if !port.parse::<u16>().is_ok_and(|port| port != 0) {
         return bad("needs a port between 1 and 65535");
     }
+
     let bare = base::address::without_brackets(host);
     match bare.parse::<std::net::IpAddr>() {
         Ok(ip) if ip.is_unspecified() || ip.is_multicast() => {

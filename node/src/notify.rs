@@ -233,6 +233,7 @@ impl Sender {
             self.notifier.doctor.webhooks.retain(|_| false);
             return;
         }
+
         let (mut observation, ()) =
             tokio::join!(observe(&self.node, member), self.notifier.share(member));
         for webhook in webhooks {
@@ -240,6 +241,7 @@ impl Sender {
                 .problems
                 .retain(|problem| !message::is_about_receiver(problem, &webhook.spec.upstream));
         }
+
         // A finished delivery is in the ledger, so this must happen before the ledger is read.
         while let Some(Ok(sink)) = self.deliveries.try_join_next() {
             self.busy.remove(&sink);
@@ -277,6 +279,7 @@ impl Sender {
                 )));
             }
         }
+
         self.notifier
             .doctor
             .webhooks
@@ -321,6 +324,7 @@ async fn observe(node: &Node, member: &Member) -> Observation {
     for problem in &mut report.problems {
         message::name_finders(problem, report.nodes.len(), |id| member.name_of(id));
     }
+
     let now_ms = clock::unix_ms();
     let history = member.consensus.past().history;
     let recent = history
@@ -384,6 +388,7 @@ async fn deliver(
             .add(&subscriber(&webhook).id, records);
         notifier.share(&member).await;
     }
+
     notifier.doctor.webhooks.record(&webhook.name, outcome);
     tokio::time::sleep(backoff.min(RETRY_AFTER_MAX)).await;
     webhook.name

@@ -133,6 +133,7 @@ pub(crate) async fn lead(
             }
             findings.steps = steps.advance(node, member, &reports, now_s).await;
         }
+
         *doctor.waiting_canaries.lock() = steps.find_overdue(&findings.steps);
         rollouts.local.lock().findings = findings;
         (phase, steps)

@@ -76,6 +76,7 @@ pub(crate) async fn run(
     data_key::encrypt(&settings.data, settings.data_key.as_ref())?;
     warn_of_plain_tokens(&settings);
     rejoin::set_old_data_aside(&settings.data, &settings.name)?;
+
     let identity = NodeIdentity::load(&settings.data)?;
     let opened = start::open_storage(&settings, &catalog, descriptors, identity.as_ref()).await?;
     let ControlFlow::Continue(storage) = opened else {
@@ -88,6 +89,7 @@ pub(crate) async fn run(
             &storage.config().borrow(),
         )?;
     }
+
     let served = files
         .as_ref()
         .map(|files| files.load_state(&settings.data))
@@ -112,6 +114,7 @@ pub(crate) async fn run(
         .node
         .tasks
         .spawn(hangup::follow(runner.node.clone(), hangups));
+
     // Sending blocks while systemd does not read its socket.
     tokio::task::spawn_blocking(|| {
         if let Err(error) = sd_notify::notify(&[sd_notify::NotifyState::Ready]) {
@@ -173,6 +176,7 @@ impl Runner {
             why = first_reason(&mut failed) => why,
         };
         tracing::error!(why, "this node takes no part in the cluster any more");
+
         // A restart would not fix a full or broken disk, so keep serving the current config.
         let writable = async {
             let node_id = self
@@ -222,6 +226,7 @@ impl Runner {
                 gateway.drain(node.settings.grace).await;
             }
         };
+
         // Boxed, because the future is large.
         tokio::join!(Box::pin(announcing), draining);
         // The last minute is stored once all workers have ended.
@@ -232,6 +237,7 @@ impl Runner {
         if let Some(member) = node.member.get() {
             traffic::hand_over_before_stop(&node.traffic, &member).await;
         }
+
         // Open admin requests still need the member. But a slow client must not delay the handover.
         let _ = tokio::time::timeout(admin::STOP_GRACE, node.tasks.stop()).await;
         if let Some(member) = node.member.replace(None) {
@@ -248,6 +254,7 @@ impl Runner {
             }
             Box::pin(member.stop()).await;
         }
+
         node.tasks.stop().await;
         let socket = node.socket_path();
         write_to_disk("remove its socket", move || {

@@ -194,6 +194,7 @@ impl Settings {
                 );
             }
         }
+
         if self.cluster_size.is_some() && self.remove_after < Duration::from_secs(5) {
             reader.reject("remove_after", "must be at least 5s");
         }
@@ -207,6 +208,7 @@ impl Settings {
                 "must be outside the data directory, or each copy of the data has the key",
             );
         }
+
         self.check_backups(reader);
         let has_secret = self.join_secret.is_some();
         match self.bootstrap {
@@ -246,6 +248,7 @@ impl Settings {
             (false, true) => reader.reject("backup_encrypt_to", "only works with backup_dir"),
             _ => {}
         }
+
         if !self.backup_encrypt_to.is_empty()
             && let Err(error) = backup_keys::encryptor(&self.backup_encrypt_to)
         {
@@ -271,6 +274,7 @@ impl Settings {
             };
             self.advertise = address.map(|address| address.to_string());
         }
+
         if self.admin_advertise.is_empty() {
             self.admin_advertise = match self
                 .advertise

@@ -298,6 +298,7 @@ mod tests {
                 prefix: "gwa1"
             })
         );
+
         let text = join.text();
         for at in 5..text.len() {
             let mut bytes = text.clone().into_bytes();
@@ -327,6 +328,7 @@ mod tests {
             Some((&*token.id, &cluster.admin_tokens[&token.id]))
         );
         assert_eq!(verify_admin(&cluster, &token.text(), 1_000), None);
+
         let forged = Admin {
             secret: hex::encode(&[1; SECRET_BYTES]),
             ..token.clone()

@@ -111,6 +111,7 @@ impl Traffic {
             "Size of the stored traffic statistics.",
         )?;
         registry.register(Box::new(disk_bytes.clone()))?;
+
         let traffic = Self {
             samples: Arc::default(),
             current: Mutex::new(CurrentStep::new(clock::unix_s())),
@@ -169,6 +170,7 @@ impl Traffic {
                 .0
                 .max(newest.0.saturating_sub(REVISIONS_MAX))
                 + 1;
+
             // Catch panics, because the values come from clients. A panic loses some counts, and is
             // reported on drop.
             drop(panics::catch(|| {
@@ -210,6 +212,7 @@ impl Traffic {
             current.counts.add_batch(batch);
         }
         current.counts.sampled.merge(&self.samples.take_counts());
+
         let is_due = is_last || now_s / STEP_S != current.from_s / STEP_S;
         drop(current);
         self.history().add(now_s, batch);
@@ -306,6 +309,7 @@ impl Traffic {
             self.store.read(length_max_s, times_s.clone(), parts, each);
         }
         steps.read(times_s, !needs_disk, parts, each);
+
         let current = self.current.lock();
         let to_s = clock::unix_s().max(current.from_s);
         if current.from_s < times_s.end && times_s.start <= to_s {
@@ -379,12 +383,14 @@ mod tests {
         let open = || Traffic::for_tests(folder.path());
         let traffic = open();
         traffic.current.lock().from_s = FIRST_S;
+
         // Ten and a half minutes, with one request in each step.
         for step in 1..=63 {
             traffic.current.lock().counts.count(&Record::default());
             traffic.end_step(FIRST_S + step * STEP_S, false);
         }
         traffic.current.lock().counts.count(&Record::default());
+
         let since = |traffic: &Traffic, start_s: u64| {
             let (counts, from_s) =
                 traffic.sum(&(FIRST_S + start_s..FIRST_S + 640), Parts::default());
@@ -397,6 +403,7 @@ mod tests {
         assert_eq!(since(&traffic, 95), (58, 60));
         assert_eq!(since(&traffic, 335), (31, 330));
         assert_eq!(since(&traffic, 620), (2, 620));
+
         // A node that is killed loses the present minute, and a node that stops loses nothing.
         assert_eq!(since(&open(), 0), (60, 0));
         traffic.end_step(FIRST_S + 635, true);

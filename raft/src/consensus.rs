@@ -191,6 +191,7 @@ impl Consensus {
             stop.clone(),
         );
         tasks.spawn(proposing);
+
         let (died, fatal) = watch::channel(None);
         tasks.spawn(watch_fatal(raft.clone(), died, stop.clone()));
         let inner = Inner {
@@ -315,6 +316,7 @@ impl Consensus {
                 .await
                 .map_err(|error| fatal(&error))?;
         }
+
         // On a slow disk, even a node alone needs a while to commit an entry.
         let until = Instant::now() + FORM_TIMEOUT;
         let outcome = loop {

@@ -230,6 +230,7 @@ pub fn raise_high_water(bytes: &[u8]) -> Result<Vec<u8>, String> {
     let mut file = HighWater::open(&files, path, false).map_err(text)?;
     let before = file.mark().clone();
     let term = before.vote.as_ref().map_or(0, |vote| vote.term);
+
     // Real nodes never reach these numbers.
     if before.sequence == u64::MAX || term == u64::MAX {
         return Err("no higher number exists".into());
@@ -243,6 +244,7 @@ pub fn raise_high_water(bytes: &[u8]) -> Result<Vec<u8>, String> {
         ..before.clone()
     };
     file.write(raised.clone()).map_err(text)?;
+
     let read = HighWater::open(&files, path, false).map_err(text)?;
     assert_eq!(
         *read.mark(),

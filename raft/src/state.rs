@@ -157,6 +157,7 @@ impl State {
                 cluster.feature_level = request.feature_level.clone()
             });
         }
+
         let fingerprint = outcomes::fingerprint(&request.command);
         if let Some(known) = request
             .idempotency_key
@@ -165,6 +166,7 @@ impl State {
         {
             return known.unwrap_or(Response::None);
         }
+
         let mut touched = Vec::new();
         let response = match &request.command {
             // The change was checked against a config that never existed: another change took that
@@ -274,6 +276,7 @@ impl State {
                 &mut touched,
             );
         }
+
         steps.extend(touched.iter().map(|key| self.history_step(key)));
         // The outcome of a revision conflict is not stored, because the edit is checked and
         // proposed again under the same key.
@@ -438,6 +441,7 @@ mod tests {
         };
         let mut state = State::default();
         state.request(&request, 1, &mut Vec::new());
+
         let event = state.history.events().next().unwrap();
         assert_eq!(
             (event.objects.len(), event.objects_total),
@@ -517,6 +521,7 @@ mod tests {
                 ids
             );
         }
+
         let record = key(CLUSTER, &login_part("1"));
         assert!(
             steps
@@ -556,10 +561,12 @@ mod tests {
             version: "7.2.0".into(),
         };
         Arc::make_mut(&mut state.cluster).feature_level = newer;
+
         let first =
             state.records(|space, rest, payload| Err((space, rest.to_vec(), payload.to_vec())));
         let (space, rest, payload) = first.unwrap_err();
         assert_eq!(space, SPACES[0]);
+
         let error = State::default()
             .load(space, &rest, &payload)
             .unwrap_err()

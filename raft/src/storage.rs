@@ -145,6 +145,7 @@ impl Storage {
                 .sync_folder(parent)
                 .map_err(|error| Error::io(parent, &error))?;
         }
+
         let disk = DiskWatch::default();
         let backend = Backend {
             files: Arc::new(WatchedFiles {
@@ -215,6 +216,7 @@ impl Storage {
             segment_bytes,
             store_limits,
         } = backend;
+
         // The high-water mark stays plain: it has only numbers, and is overwritten in place.
         let encrypted = encryption::layer(files.clone(), cipher);
         let snapshots = Snapshots::open(encrypted.clone(), dir.join("snapshots"))?;
@@ -222,6 +224,7 @@ impl Storage {
         let mut high_water = HighWater::open(&*files, &dir.join("high-water"), journal.is_empty())?;
         let mark = high_water.mark().clone();
         check_end(&journal, &mark)?;
+
         let store = StoreWriter::new(
             stores,
             Boot::new(files, dir.join("store-boot")),
@@ -249,6 +252,7 @@ impl Storage {
                 state
             }
         };
+
         // Raise the mark: the log may be ahead of it, and from now on peers can see these entries.
         let applied = state.applied.as_ref().map(|id| id.index);
         high_water.write(Mark {
@@ -257,6 +261,7 @@ impl Storage {
             applied,
             ..Mark::default()
         })?;
+
         let (syncer, worker) = Syncer::new(journal.clone(), high_water);
         let log = Log::new(journal.clone(), syncer.clone());
         cover_purged_entries(&journal, &state, &snapshots)?;
@@ -340,6 +345,7 @@ impl StateLoader<'_> {
             }
             Ok(())
         })?;
+
         if next <= upto {
             let reason = "it is missing. This node had applied it, but neither the snapshot nor \
                           the store contains it";
@@ -406,6 +412,7 @@ fn check_end(journal: &Journal, mark: &Mark) -> Result<(), Error> {
             ));
         }
     }
+
     if let Some(want) = &mark.last {
         let last = journal.last();
         let (have_term, have) = last.map_or((0, None), |last| (last.term, Some(last.index)));

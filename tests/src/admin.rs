@@ -154,6 +154,7 @@ impl Admin {
             Value::Null,
             "more routes than fit on one page"
         );
+
         let route = |item: &Value| Some((item["name"].as_str()?.to_owned(), item["spec"].clone()));
         let routes = list["items"]
             .as_array()

@@ -87,6 +87,7 @@ impl Client {
                 *connection = None;
                 continue;
             }
+
             let was_idle = connection.is_some();
             match http::get_on(connection, backend.proxy, target) {
                 Ok(answer) => return Ok(answer),

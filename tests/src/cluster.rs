@@ -42,6 +42,7 @@ fn build_programs() -> PathBuf {
     };
     let folder = folder.expect("the program is in target/PROFILE");
     let mut build = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+
     // With the whole workspace, dependencies get the features of the demo, and are not built again.
     build.args([
         "build",
@@ -52,6 +53,7 @@ fn build_programs() -> PathBuf {
         "--bin",
         "gwctl",
     ]);
+
     build.args(folder.ends_with("release").then_some("--release"));
     build.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."));
     assert!(
@@ -234,6 +236,7 @@ impl Cluster {
             "{}",
             String::from_utf8_lossy(&restored.stderr)
         );
+
         node.start();
         let nodes = vec![node];
         let folders = Vec::new();

@@ -121,6 +121,7 @@ impl Shared {
             name.push_str(&String::from_utf8_lossy(label).to_ascii_lowercase());
             name.push('.');
         }
+
         let query_type = u16::from_be_bytes(query.get(at..at + 2)?.try_into().ok()?);
         let question = query.get(12..at + 4)?;
         let names = self.names();
@@ -131,6 +132,7 @@ impl Shared {
             .into_iter()
             .filter(|(kind, _)| *kind == query_type)
             .collect();
+
         // A response with "recursion desired" and "recursion available". Code 3 means that the name
         // does not exist.
         let code: u16 = if records.is_some() { 0x8180 } else { 0x8183 };
@@ -140,6 +142,7 @@ impl Shared {
             answer.extend(number.to_be_bytes());
         }
         answer.extend(question);
+
         let ttl_s = self.ttl_s.load(Ordering::Relaxed);
         for (kind, data) in answers {
             // A pointer to the name in the question, and class IN.

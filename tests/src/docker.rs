@@ -71,6 +71,7 @@ pub fn compose(project: &str, overrides: &[&str]) -> Command {
         "docker-compose"
     });
     command.args(HAS_PLUGIN.then_some("compose"));
+
     // Version 1 is written in Python, and fails with the newer `requests` that the SDKs bring.
     command.env_remove("PYTHONPATH");
     command.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."));

@@ -80,6 +80,7 @@ impl Gwctl {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped());
+
         let mut child = command.spawn().expect("gwctl runs");
         // A command that needs no input may end before it is written.
         let _ = child

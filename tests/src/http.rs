@@ -82,10 +82,12 @@ pub fn exchange<S: Read + Write>(
     stream
         .get_mut()
         .write_all(&[head.as_bytes(), body].concat())?;
+
     let mut line = String::new();
     if stream.read_line(&mut line)? == 0 {
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
+
     let status = line
         .split(' ')
         .nth(1)
@@ -109,6 +111,7 @@ pub fn exchange<S: Read + Write>(
             .headers
             .push((name.to_ascii_lowercase(), value.trim().to_owned()));
     }
+
     if method == "HEAD" || matches!(answer.status, 204 | 304) {
         return Ok(answer);
     }

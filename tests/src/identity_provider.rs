@@ -27,6 +27,7 @@ impl IdentityProvider {
             env!("CARGO_MANIFEST_DIR"),
             "/peers/identity_provider.py"
         ));
+
         let mut process = command
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -35,6 +36,7 @@ impl IdentityProvider {
         let mut line = String::new();
         let mut output = BufReader::new(process.stdout.take().expect("it is piped"));
         output.read_line(&mut line).expect("the output is text");
+
         let issuer = line.trim().to_owned();
         let address = issuer
             .trim_start_matches("http://")

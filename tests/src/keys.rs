@@ -184,6 +184,7 @@ impl Shared {
             self.change(rng, "DELETE", &target, &Value::Null, TRIES, operations)?;
         let revoked_at = Instant::now();
         let revoked_us = self.now_us();
+
         // In parallel, so that a paused node does not delay the others.
         let after: Vec<Vec<KeyCheck>> = thread::scope(|scope| {
             let key = &key;
@@ -247,10 +248,12 @@ impl Shared {
                 Ok((other, _)) => first = first.or(Some(other)),
                 Err(error) => first = first.or(Some(Outcome::Unknown(error.to_string()))),
             }
+
             if acknowledged.is_some() {
                 break;
             }
         }
+
         let outcome = match (&acknowledged, first) {
             (
                 Some(AcknowledgedChange {

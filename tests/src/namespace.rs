@@ -19,6 +19,7 @@ pub fn in_own_network(name: &str, test: fn()) {
         test();
         return;
     }
+
     let mut again = Command::new("setpriv");
     again.args([
         "--pdeathsig",
@@ -29,12 +30,14 @@ pub fn in_own_network(name: &str, test: fn()) {
         "--pid",
         "--mount-proc",
     ]);
+
     again.args(["--kill-child", "sh", "-c", PREPARE]);
     again.arg(env::current_exe().expect("the path of this program"));
     again
         .args(["--ignored", "--exact", name])
         .env(MARK, "1")
         .env("TMPDIR", "/dev/shm");
+
     // A build inside would have no network.
     again.env("PHALANX_GWNODE", gwnode());
     let output = again.output().expect("setpriv is in PATH");

@@ -50,6 +50,7 @@ fn reserve_ports() -> Range<u16> {
             .ok()
             .map(|lock| (first, lock))
     };
+
     // The start varies, so that a new test rarely gets the ports of a test that has just ended.
     let blocks = (20_000..32_000).step_by(BLOCK.into());
     let count = blocks.len();

@@ -145,12 +145,14 @@ fn serve(stream: TcpStream, shared: &Shared) {
                 Ok(_) => {}
             }
         }
+
         let is_held =
             head.split(' ').nth(1) == Some(HELD) && !shared.holds_none.load(Ordering::Relaxed);
         if is_held && !shared.hold(stream.get_ref()) {
             return;
         }
         shared.served.fetch_add(1, Ordering::Relaxed);
+
         let answer = format!(
             "HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{head}",
             head.len()

@@ -29,6 +29,7 @@ impl Preload {
             cc.status().expect("cc runs").success(),
             "{source} does not compile"
         );
+
         Self {
             library,
             sync_file: folder.join("sync-ms"),

@@ -183,6 +183,7 @@ impl Scenario {
                 .is_some_and(|extension| extension == "yaml")
         });
         files.sort();
+
         let read = |file: &Path| {
             let name = file
                 .file_name()

@@ -136,6 +136,7 @@ impl Shared {
                 ..sample
             });
         }
+
         let called_us = self.now_us();
         if view && let Ok(answer) = admin.ask("GET", "/v1/routes?limit=10000", &Value::Null) {
             let outcome = response::outcome(&Action::ReadAll, &answer, &self.prefix);

@@ -52,6 +52,7 @@ impl Written {
             .filter(|name| !routes.contains_key(*name))
             .collect();
         assert!(lost.is_empty(), "acknowledged routes are missing: {lost:?}");
+
         let unexpected: Vec<_> = self
             .unchanged
             .iter()
@@ -61,6 +62,7 @@ impl Written {
             unexpected.is_empty(),
             "rejected routes exist: {unexpected:?}"
         );
+
         self.acknowledged.len()
             + self
                 .unknown
@@ -205,6 +207,7 @@ impl Writers {
             );
             revisions.extend(reported);
         }
+
         let reported = revisions.len();
         revisions.sort_unstable();
         revisions.dedup();
@@ -213,6 +216,7 @@ impl Writers {
             reported,
             "two responses report the same revision"
         );
+
         let changes: usize = changed.iter().map(|it| it.revisions.len()).sum();
         assert_eq!(
             revision - self.before,

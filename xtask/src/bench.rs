@@ -126,6 +126,7 @@ fn find_all(sh: &Shell) -> Result<Vec<Benchmark>> {
             let Some(name) = name.filter(|name| !name.starts_with('_')) else {
                 continue;
             };
+
             let description = read_description(&sh.read_file(&path)?, language);
             ensure!(
                 !description.is_empty(),
@@ -221,6 +222,7 @@ fn run_smoke(sh: &Shell, benchmarks: &[Benchmark], arguments: &[String]) -> Resu
     {
         tools::install(sh, &TOOLS)?;
     }
+
     let binaries = build::binaries(sh)?;
     let mut jobs = Vec::new();
     for benchmark in benchmarks {
@@ -235,6 +237,7 @@ fn run_smoke(sh: &Shell, benchmarks: &[Benchmark], arguments: &[String]) -> Resu
             );
             continue;
         }
+
         tools::install(sh, benchmark.conda_tools())?;
         let command = benchmark
             .command(sh, &binaries)
@@ -243,6 +246,7 @@ fn run_smoke(sh: &Shell, benchmarks: &[Benchmark], arguments: &[String]) -> Resu
         let command = command.env("PHALANX_GWNODE", binaries.join("gwnode"));
         jobs.push((benchmark.name.as_str(), Command::from(command)));
     }
+
     let queue = Mutex::new(jobs.into_iter());
     let next_job = || queue.lock().expect("no thread panics with the lock").next();
     let failures = AtomicUsize::new(0);
@@ -257,6 +261,7 @@ fn run_smoke(sh: &Shell, benchmarks: &[Benchmark], arguments: &[String]) -> Resu
             });
         }
     });
+
     let failures = failures.into_inner();
     ensure!(
         failures == 0,

@@ -61,6 +61,7 @@ pub(crate) fn run(sh: &Shell, args: &Args) -> Result<()> {
             eprintln!("SKIPPED sanitizer: {reason}");
         }
     }
+
     // Clippy compiles the crates of the workspace, so that one build serves all checks.
     // `cargo clippy` would go through all dependencies a second time.
     sh.set_var("RUSTC_WORKSPACE_WRAPPER", "clippy-driver");

@@ -202,6 +202,7 @@ fn release(sh: &Shell, args: &Args, dist: &Path) -> Result<()> {
     }
     packages::build(sh, &folder, dist)?;
     image::release_image(sh, &folder, DEFAULT_TAG)?;
+
     let tag = format!("phalanx:{VERSION}");
     let arch = std::env::consts::ARCH;
     cmd!(sh, "docker tag {DEFAULT_TAG} {tag}").run()?;
@@ -210,6 +211,7 @@ fn release(sh: &Shell, args: &Args, dist: &Path) -> Result<()> {
         "docker save --output {dist}/phalanx-{VERSION}-image-{arch}.tar {tag}"
     )
     .run()?;
+
     let packaged_chart = chart::package(sh, dist)?;
     checksums::write(sh, dist, key.as_deref())?;
     run_tests(sh, Suite::value_variants(), dist, &tag, &packaged_chart)

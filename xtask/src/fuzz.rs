@@ -48,6 +48,7 @@ pub(crate) fn run(sh: &Shell, args: &Args) -> Result<()> {
         !targets.is_empty(),
         "there is no fuzz target `{wanted}`; `cargo xtask fuzz` lists them"
     );
+
     let compiler = cmd!(sh, "c++ --version").quiet().ignore_stdout().run();
     compiler
         .context("libFuzzer needs a C++ compiler: install one, such as Debian's package g++")?;
@@ -106,6 +107,7 @@ fn run_fuzzer(sh: &Shell, fuzzer: &Path, target: &str, args: &Args) -> Result<()
             .arg(sh.create_dir(output.join("corpus").join(target))?)
             .arg(Path::new("tests/fuzz/corpus").join(target));
     }
+
     for file in &args.files {
         // The fuzzer runs in the checkout root, which may not be the user's working directory.
         command = command.arg(path::absolute(file)?);

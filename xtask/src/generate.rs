@@ -81,6 +81,7 @@ fn generate(sh: &Shell) -> Result<Vec<Generated>> {
         text: types,
     });
     files.extend(tables::fill_pages(sh, &description)?);
+
     // gwctl contains the old schema until its next build, but `gwctl import` does not use it.
     files.extend(import_cases(sh, &binaries.join("gwctl"))?);
     Ok(files)

@@ -324,6 +324,7 @@ fn conda(sh: &Shell, package: &str, version: &str, program: &str) -> Result<()> 
         bail!("neither {program} nor micromamba is in PATH: install one of them");
     }
     announce(&format!("{package} {version}"), "conda-forge");
+
     let root = tools_dir().join("conda");
     let prefix = tools_dir().join("conda").join(package);
     let options = [
@@ -364,6 +365,7 @@ fn pip_install(sh: &Shell, requirements: &str, packages: &Path) -> Result<()> {
         debian::unpack(sh, &["python3-minimal", "python3"])?;
         link(&debian::find("usr/bin/python3")?)?;
     }
+
     // Compiled packages work with one version of Python only.
     let version = cmd!(sh, "python3 --version").read()?;
     let stamp = packages.join("installed");
@@ -374,6 +376,7 @@ fn pip_install(sh: &Shell, requirements: &str, packages: &Path) -> Result<()> {
     {
         return Ok(());
     }
+
     let mut pip = cmd!(
         sh,
         "python3 -m pip install --quiet --disable-pip-version-check --no-compile"
@@ -388,11 +391,13 @@ fn pip_install(sh: &Shell, requirements: &str, packages: &Path) -> Result<()> {
         debian::unpack(sh, &["python3-pip"])?;
         pip = pip.env("PYTHONPATH", debian::find("usr/lib/python3/dist-packages")?);
     }
+
     announce(&format!("the packages of {requirements}"), "PyPI");
     sh.remove_path(packages)?;
     let pip = pip
         .args(["--requirement", requirements, "--target"])
         .arg(packages);
+
     // Override user settings that would conflict with `--target`.
     let pip = pip.env("PIP_USER", "0").env("PIP_REQUIRE_VIRTUALENV", "0");
     pip.env("PIP_ROOT_USER_ACTION", "ignore").quiet().run()?;

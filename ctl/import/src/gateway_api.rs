@@ -53,11 +53,13 @@ pub fn gateway_api(file: &str, text: &str, options: &Options) -> Result<Imported
         };
         return Err(Error::in_file(file, message));
     }
+
     let mut manifests = Manifests {
         objects,
         output: Output::new(file, options),
     };
     manifests.report_gateways();
+
     let mut rules = Vec::new();
     for (kind, route) in manifests.objects.clone() {
         match kind {
@@ -76,12 +78,14 @@ pub fn gateway_api(file: &str, text: &str, options: &Options) -> Result<Imported
             _ => {}
         }
     }
+
     // Gateway API precedence: the most specific match, then the oldest, then by name.
     let specificity = |rule: &Rule| {
         let host = rule.patterns().map(host::rank).max();
         (host, rule.conditions.first().map(Condition::rank))
     };
     rules.sort_by_cached_key(|rule| std::cmp::Reverse(specificity(rule)));
+
     let rules = order::settle(rules, &mut manifests.output);
     manifests.output.add_rules(rules, Source::GatewayApi);
     Ok(manifests.output.finish())
@@ -117,6 +121,7 @@ impl<'m> Manifests<'m> {
         let Some(listeners) = self.listeners(route, spec) else {
             return Vec::new();
         };
+
         let protocols: Vec<&str> = listeners
             .iter()
             .filter_map(|listener| listener.text("protocol"))

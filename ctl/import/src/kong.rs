@@ -61,6 +61,7 @@ pub fn kong(file: &str, text: &str, options: &Options) -> Result<Imported, Error
         users: HashMap::new(),
     };
     kong.consumers();
+
     let mut rules: Vec<(route::Priority, Rule)> = Vec::new();
     for service in root.list("services") {
         let is_own = |route: &&Node| is_named(service, reference(route, "service"));
@@ -72,6 +73,7 @@ pub fn kong(file: &str, text: &str, options: &Options) -> Result<Imported, Error
             rules.extend(kong.route(route, Some(service)));
         }
     }
+
     let has_service = |route: &Node| {
         root.list("services")
             .iter()
@@ -84,6 +86,7 @@ pub fn kong(file: &str, text: &str, options: &Options) -> Result<Imported, Error
     {
         rules.extend(kong.route(route, None));
     }
+
     // A stable sort, because Kong prefers the oldest of equal routes.
     rules.sort_by(|(one, _), (other, _)| other.cmp(one));
     let rules = order::settle(
@@ -145,6 +148,7 @@ impl Kong<'_> {
             "routes",
             "plugins",
         ];
+
         let root = self.root;
         let services = root.list("services");
         let routes = services

@@ -48,6 +48,7 @@ impl Listener {
             .parse::<IpAddr>()
             .ok()
             .map(|ip| ip.to_canonical());
+
         // 100.64.0.0/10 (RFC 6598) is common in VPNs.
         let is_shared = |[first, second, ..]: [u8; 4]| first == 100 && (64..128).contains(&second);
         let reach = match ip {

@@ -73,6 +73,7 @@ pub fn nginx(
         server::replace_own_name(server);
         rewrite::number_groups(server);
     }
+
     let mut nginx = Nginx {
         http: &http,
         files,
@@ -97,6 +98,7 @@ pub fn nginx(
             nginx.output.skip(&server.position, "stream", text);
         }
     }
+
     nginx.report_settings();
     let servers = Server::read(&http, &mut nginx.output);
     for server in &servers {
@@ -116,6 +118,7 @@ impl Nginx<'_> {
             let text = "set the addresses in `set_real_ip_from` on each node: `trusted_proxies`";
             self.output.report_step(&first.position, text);
         }
+
         let mut directives = self
             .http
             .iter()

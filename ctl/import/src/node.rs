@@ -58,6 +58,7 @@ impl Node {
         if let Some(root) = Source::new(file, text).parse_json() {
             return Ok(vec![root?]);
         }
+
         let mut converter = YamlConverter {
             file: file.into(),
             ..YamlConverter::default()
@@ -270,6 +271,7 @@ impl Node {
         if !matches!(self.content, Content::Map(_)) {
             self.content = Content::Map(Vec::new());
         }
+
         let Content::Map(fields) = &mut self.content else {
             return;
         };
@@ -323,6 +325,7 @@ impl YamlConverter {
                 message: "the file has too many values".to_owned(),
             });
         }
+
         let content = match &node.content {
             _ if node.is_null() => Content::Null,
             yaml::Content::Plain(text) | yaml::Content::String(text) => {
@@ -419,6 +422,7 @@ mod tests {
         }
         assert!(parse(&bomb).unwrap_err().message.contains("too large"));
         assert!(parse(&"[".repeat(1_000)).is_err());
+
         let long = format!(
             "a: &a {}\nb: [{}]",
             "x".repeat(100_000),
@@ -430,6 +434,7 @@ mod tests {
                 .message
                 .contains("too many values")
         );
+
         let deep: String = (1..200)
             .map(|at| format!("a{at}: &a{at} [*a{}]\n", at - 1))
             .collect();

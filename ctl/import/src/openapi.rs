@@ -39,6 +39,7 @@ pub fn openapi(
         .ok_or_else(|| Error::in_file(file, message))?;
     let mut output = Output::new(file, options);
     output.refer(Kind::Upstream, upstream.as_str());
+
     let all_servers = servers(root, &mut output);
     let mut rules = Vec::new();
     for (template, item) in root.entries("paths") {
@@ -59,6 +60,7 @@ pub fn openapi(
             }
             continue;
         }
+
         // Vendors describe one path twice by adding a suffix such as `#lock` or `?action=lock`.
         let described = template;
         let template = template.split(['#', '?']).next().unwrap_or(template);
@@ -70,6 +72,7 @@ pub fn openapi(
             );
             continue;
         }
+
         for (own, methods) in group_by_servers(item, &methods, &all_servers, &mut output) {
             let operation =
                 |method: &&str| item.at(&[method, "operationId"]).and_then(Node::as_text);
@@ -102,6 +105,7 @@ pub fn openapi(
                     rule.conditions.push(condition);
                 }
             }
+
             let hosts = own.iter().filter_map(|server| server.host.clone());
             rule.hosts = hosts.collect();
             rule.hosts.dedup();
@@ -111,6 +115,7 @@ pub fn openapi(
             rules.push((specificity(template), rule));
         }
     }
+
     rules.sort_by(|(one, _), (other, _)| one.cmp(other));
     let rules = order::settle(
         rules.into_iter().map(|(_, rule)| rule).collect(),
@@ -178,6 +183,7 @@ fn servers(node: &Node, output: &mut Output) -> Vec<Server> {
             path,
         }];
     }
+
     let mut servers = Vec::new();
     for server in node.list("servers") {
         let mut url = server.text("url").unwrap_or_default().to_owned();
@@ -198,6 +204,7 @@ fn servers(node: &Node, output: &mut Output) -> Vec<Server> {
             }
         }
     }
+
     if servers.is_empty() {
         servers.push(Server {
             host: None,
@@ -221,6 +228,7 @@ fn condition(template: &str) -> Path {
     if !template.split('/').all(is_whole) {
         return Path::Regex(template_to_regex(template));
     }
+
     let segment = |segment: &str| match segment.strip_prefix('{') {
         Some(name) => {
             let valid = |char: char| {

@@ -56,6 +56,7 @@ pub(crate) fn settle(mut rules: Vec<Rule>, output: &mut Output) -> Vec<Rule> {
             break;
         }
     }
+
     rules.retain(|rule| !rule.conditions.is_empty());
     rules.sort_by_key(|rule| rule.rank);
     regexes::pad(&mut rules);
@@ -112,6 +113,7 @@ impl Conflict {
         {
             return None;
         }
+
         let hosts = one
             .patterns()
             .flat_map(|a| other.patterns().map(move |b| (a, b)));
@@ -194,6 +196,7 @@ impl Conflict {
             }
             return;
         }
+
         if let (Path::Inside(inside), Path::Below(below)) = (&winner.path, &loser.path)
             && inside == below
             && winner.equals_except_path(&loser)
@@ -211,6 +214,7 @@ impl Conflict {
             }
             return;
         }
+
         match intersect_conditions(&winner, &loser) {
             Some(condition) if condition == loser => self.remove(rules, findings),
             Some(condition) if condition.rank() > loser.rank() => {

@@ -258,6 +258,7 @@ impl Output {
             let text = format!("`gwctl apply` refuses {violation}");
             self.findings.add(Effect::Invalid, &position, text);
         }
+
         let count = self
             .script
             .iter()
@@ -274,6 +275,7 @@ impl Output {
             );
             self.findings.add(Effect::Step, &self.start, text);
         }
+
         let findings = std::mem::take(&mut self.findings).into_sorted();
         let mut document = String::new();
         let title = format!(
@@ -297,6 +299,7 @@ impl Output {
                 write_object(name, object, &mut document);
             }
         }
+
         let mut credentials = String::new();
         if !self.script.is_empty() {
             credentials.push_str(
@@ -307,6 +310,7 @@ impl Output {
                 .iter()
                 .for_each(|line| credentials.push_str(&format!("{line}\n")));
         }
+
         Imported {
             document,
             value,

@@ -11,6 +11,7 @@ pub(crate) fn whole(found: &str, ignores_case: bool) -> Option<String> {
     if has_alternation(found) {
         return Some(format!("{flags}.*(?:{found}).*"));
     }
+
     let (start, rest) = match found.strip_prefix('^') {
         Some(rest) => ("", rest),
         None => (".*", found),
@@ -21,6 +22,7 @@ pub(crate) fn whole(found: &str, ignores_case: bool) -> Option<String> {
     } else {
         (rest, ".*")
     };
+
     // One `.*` at each end is enough.
     let is_whole = |shorter: &&str| regex::Regex::new(shorter).is_ok() && !shorter.ends_with('\\');
     let rest = if start.is_empty() {

@@ -153,6 +153,7 @@ impl Report {
             finding.positions.sort();
             findings.push(finding);
         }
+
         findings.sort_by(|one, other| {
             (one.effect, &one.positions).cmp(&(other.effect, &other.positions))
         });

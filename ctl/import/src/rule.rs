@@ -288,6 +288,7 @@ impl Condition {
                 });
             }
         }
+
         if parts.is_empty() {
             "true".to_owned()
         } else {

@@ -99,6 +99,7 @@ pub fn traefik(
     if has_public {
         entry_point::report_redirections(&sources.settings, &mut output);
     }
+
     let mut traefik = Traefik {
         sources: &sources,
         output,
@@ -115,6 +116,7 @@ pub fn traefik(
             );
             continue;
         }
+
         if exposure.entry_points.is_empty() && !has_public {
             exposure = Exposure::unrecognised(router, &sources.settings);
         }
@@ -129,6 +131,7 @@ pub fn traefik(
                 .skip(&router.position, unqualified(name), &text);
             continue;
         }
+
         let length = router.text("rule").map_or(0, str::len);
         let priority = router
             .text("priority")
@@ -139,10 +142,12 @@ pub fn traefik(
         let translated = traefik.router(name, router, &exposure, has_plain);
         rules.extend(translated.into_iter().map(|rule| (priority, rule)));
     }
+
     rules.sort_by_key(|(priority, _)| std::cmp::Reverse(*priority));
     let rules = repeats::remove(rules.into_iter().map(|(_, rule)| rule), &mut traefik.output);
     let rules = order::settle(rules, &mut traefik.output);
     traefik.output.add_rules(rules, Source::Traefik);
+
     let imported = traefik.output.finish();
     if imported.routes == 0 && imported.findings.is_empty() {
         return Err(Error::in_file(
@@ -241,6 +246,7 @@ impl<'t> Traefik<'t> {
             base.close(position, text);
         }
         exposure.report_listeners(&self.sources.settings, &base, &mut self.output);
+
         let mut scheme = exposure.scheme;
         if scheme == Some("https") && !has_plain {
             scheme = None;
@@ -252,6 +258,7 @@ impl<'t> Traefik<'t> {
         if exposure.tls.is_empty() && exposure.scheme != Some("http") {
             self.check_tls(name, &Node::null(&router.position), &mut base);
         }
+
         let mut defaults: Vec<_> = exposure
             .entry_points
             .iter()
@@ -264,6 +271,7 @@ impl<'t> Traefik<'t> {
             self.output
                 .report(Effect::Breaking, &router.position, text, &base);
         }
+
         let middlewares = defaults
             .concat()
             .into_iter()
@@ -297,6 +305,7 @@ impl<'t> Traefik<'t> {
                 self.output
                     .report(Effect::Changed, &router.position, text, &rule);
             }
+
             if rule.hosts.iter().any(|host| host.contains('*')) {
                 let text = "`HostRegexp` has become a wildcard, which takes all subdomains";
                 self.output
@@ -306,10 +315,12 @@ impl<'t> Traefik<'t> {
                 let text = "`ClientIP` in the rule of the router: use the policy `ip`";
                 rule.close_without_fallback(&router.position, text);
             }
+
             let before = rule.problems.len();
             if let Some(service) = router.text("service") {
                 self.service(&qualify(service, name), &mut rule);
             }
+
             let of_service = before..rule.problems.len();
             self.apply(middlewares.clone(), &mut rule);
             // No request reaches the service of a router that only redirects.
@@ -332,6 +343,7 @@ impl<'t> Traefik<'t> {
             }
             rules.push(rule);
         }
+
         self.report_unread("the router", router, &[], &base);
         for config in exposure
             .entry_points
@@ -405,6 +417,7 @@ impl<'t> Traefik<'t> {
             );
             return None;
         };
+
         let servers = balancer.list("servers").iter();
         let addresses: Vec<Address> = servers
             .filter_map(|server| Address::parse(server.text("url")?))
@@ -419,6 +432,7 @@ impl<'t> Traefik<'t> {
             );
             return None;
         };
+
         let transport = match balancer
             .text("serverstransport")
             .filter(|name| *name != "default@internal")
@@ -455,6 +469,7 @@ impl<'t> Traefik<'t> {
             }
             upstream["health"] = json!({"active": active});
         }
+
         if let Some(cookie) = balancer.at(&["sticky", "cookie"]) {
             let name = cookie.text("name").unwrap_or("phalanx-target");
             upstream["sticky"] = json!({"cookie": name});
@@ -462,6 +477,7 @@ impl<'t> Traefik<'t> {
         if balancer.flag("passhostheader") == Some(false) {
             rule.treatment.host = Some(first.authority());
         }
+
         // Without this option, Traefik ignores the path in a URL.
         if balancer
             .list("servers")
@@ -473,6 +489,7 @@ impl<'t> Traefik<'t> {
                 "`preservePath` has no equivalent. Use `request.path` of the route",
             );
         }
+
         self.report_unread("the service", service, &[], rule);
         Some(self.output.share(
             Kind::Upstream,

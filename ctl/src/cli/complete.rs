@@ -55,6 +55,7 @@ fn add_name_completion(command: Command, kind: Option<Kind>) -> Command {
         .into_iter()
         .find(|kind| command_name(*kind) == command.get_name())
         .or(kind);
+
     // `add` takes a new name, so existing names are not suggested.
     let kind = kind.filter(|_| command.get_name() != "add");
     let named = move |argument: &str| match argument {

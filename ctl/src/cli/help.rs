@@ -70,6 +70,7 @@ pub(super) fn with_groups(root: Command) -> Command {
         groups.push_str(&format_group(heading, commands));
     }
     groups.push_str(&format_group("Other", rest.into_iter()));
+
     let head = "{before-help}{about-with-newline}\n{usage-heading} {usage}";
     root.help_template(format!(
         "{head}\n\n{groups}Global options:\n{{options}}{{after-help}}"
@@ -153,6 +154,7 @@ pub(super) fn suggest(root: &Command, words: &[OsString], mut error: Error) -> E
     else {
         return error;
     };
+
     let mut before = words
         .iter()
         .skip(1)
@@ -160,6 +162,7 @@ pub(super) fn suggest(root: &Command, words: &[OsString], mut error: Error) -> E
     if before.any(|word| root.find_subcommand(word).is_some()) {
         return error;
     }
+
     let meant: Vec<String> = match SYNONYMS
         .iter()
         .find(|(known, _)| known.split(' ').any(|one| one == unknown))
@@ -228,6 +231,7 @@ mod tests {
             help.contains("Diagnosis commands:\n  doctor ") && help.contains("--timeout"),
             "{help}"
         );
+
         let other = help
             .split_once("Other commands:\n")
             .unwrap()

@@ -138,6 +138,7 @@ mod tests {
             addresses.order(),
             ["n2:9000", "old:9000", "n1:9000", "tunnel:1"]
         );
+
         let learned = addresses.updated(&known, &status);
         assert_eq!(learned, ["n2:9000", "n1:9000", "tunnel:1", "n3:9000"]);
         assert_eq!(

@@ -67,6 +67,7 @@ pub(super) fn unreachable(reasons: &[String], is_local: bool) -> Failure {
             false => "is gwnode running on this machine? If so, set --data or --socket",
         });
     }
+
     // The new CA of a cluster has the same name as the old one, so only the signature differs.
     if says(&["UnknownIssuer", "BadSignature"]) {
         return failure.hint(
@@ -80,6 +81,7 @@ pub(super) fn unreachable(reasons: &[String], is_local: bool) -> Failure {
             "use an address that the node advertises, or set this name in its admin_advertise",
         );
     }
+
     // These messages already explain what to change.
     if says(&[NO_ADMIN_PORT, "certificate"]) {
         return failure;

@@ -41,6 +41,7 @@ impl Legend {
             else {
                 continue;
             };
+
             let ReasonHelp {
                 reason,
                 meaning,

@@ -167,10 +167,12 @@ mod tests {
             "gw-1, gw-1#2, twin#4, twin#6, 1#8, 9, 292"
         );
         assert_eq!(names.id("typo#4").unwrap_err().exit, NOT_FOUND);
+
         for id in ids {
             assert_eq!(names.id(&names.name(id)), Ok(id));
         }
         assert_eq!(names.id("4"), Ok(NodeId(4)));
+
         for ambiguous in ["twin", "1"] {
             assert_eq!(names.id(ambiguous).unwrap_err().exit, USAGE);
         }

@@ -121,6 +121,7 @@ NUMBER  TIME    BY   FROM      REQUEST          OBJECTS         REVISION
 7       5m ago  ana  10.0.0.9  POST /v1/tokens  admin-token ci  -
 ";
         assert_eq!(describe(&AuditReport { items: vec![event] }, 300_000), want);
+
         let attempt = RefusedAttempt {
             at_ms: 0,
             reason: "token_invalid".into(),

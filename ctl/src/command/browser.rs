@@ -42,6 +42,7 @@ pub(super) async fn serve(
             tokio::time::sleep(ACCEPT_BACKOFF).await;
             continue;
         };
+
         let refusal = refusal.filter(|_| {
             !stream
                 .local_addr()

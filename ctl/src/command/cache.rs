@@ -145,6 +145,7 @@ fn describe(found: &StoredPages, names: &NodeNames) -> String {
             ));
         }
     }
+
     if !empty.is_empty() {
         missing.push_str(&format!(
             "nothing is stored on node {}: no request has reached the cache lately, or the page \

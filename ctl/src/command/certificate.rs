@@ -175,6 +175,7 @@ async fn renew(global: &Global, name: Name, message: Option<String>) -> Result<(
             ))
             .await?;
     }
+
     output::print(global.output, &status, |_| {
         format!("Certificate {name} was renewed, with a new key.\n")
     })
@@ -323,6 +324,7 @@ Examples:
             // Otherwise the next ACME renewal would overwrite this certificate.
             field::drop_field(spec, "acme");
         }
+
         let begins_acme = self.acme && spec["acme"].is_null();
         let pem = |file: &Option<String>| file.as_deref().map(read).transpose();
         field::put_option(spec, &["chain"], pem(&self.chain)?);
@@ -334,6 +336,7 @@ Examples:
                 .map(|file| secret(file, Form::Text))
                 .transpose()?,
         );
+
         field::put_option(spec, &["hosts"], &self.host);
         field::put_option(spec, &["default"], self.default);
         field::put_option(spec, &["min_version"], &self.min_version);
@@ -350,6 +353,7 @@ Examples:
         field::put_option(spec, &["acme", "directory"], &self.acme_directory);
         field::put_option(spec, &["acme", "contact"], &self.acme_contact);
         field::put_option(spec, &["acme", "ca"], pem(&self.acme_ca)?);
+
         let account = |id| json!({"key_id": id, "secret": self.acme_eab_secret});
         field::put_option(
             spec,

@@ -153,6 +153,7 @@ pub(crate) fn steps(steps: &[Step], all: Counts, has_fields: impl Fn(&Step) -> b
             }
         }
     }
+
     let shown = Counts::from_iter(steps.iter().map(|step| step.verb));
     let missing = Counts {
         create: all.create - shown.create,

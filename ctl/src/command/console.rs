@@ -65,6 +65,7 @@ impl Console {
         // Fail early, instead of in the browser, if no node is reachable.
         client.download(&GetConsole {}).await?;
         client.call(&GetCluster {}).await?;
+
         let (listener, port) = browser::listen().await?;
         let proxy = Proxy {
             client,
@@ -75,11 +76,13 @@ impl Console {
         };
         let address = format!("http://127.0.0.1:{port}{}/console/", proxy.prefix);
         output::write(&format!("{address}\n"))?;
+
         let has_browser = !self.no_browser && browser::open(&address);
         output::note(match has_browser {
             true => "Press Ctrl-C to stop the console.",
             false => "Open this address in a browser. Press Ctrl-C to stop the console.",
         });
+
         let handle = async move |request: Request<Incoming>| proxy.handle_request(request).await;
         browser::serve(listener, has_browser.then_some(OTHER_USER), handle).await;
         Ok(())
@@ -98,6 +101,7 @@ impl Proxy {
                 "this address belongs to gwctl console",
             );
         }
+
         let target = request
             .uri()
             .path_and_query()
@@ -111,6 +115,7 @@ impl Proxy {
                 "open the whole address that gwctl console has printed",
             );
         };
+
         let method = request.method().clone();
         let path = target.split('?').next().unwrap_or_default();
         // `Explain` is the only POST operation without side effects.
@@ -122,6 +127,7 @@ impl Proxy {
                 "the console was opened with --read-only",
             );
         }
+
         // Cross-site links may open the page, but cross-site API requests are refused.
         let site = request.headers().get("sec-fetch-site");
         if !path.starts_with("/console")
@@ -132,10 +138,12 @@ impl Proxy {
                 "only the console itself may use this address",
             );
         }
+
         let is_session = path == GetSession::declaration().path;
         if is_session && !is_read {
             return text_response(StatusCode::FORBIDDEN, "gwctl console does not use cookies");
         }
+
         let path = target.to_owned();
         let mut headers = Vec::new();
         if self.is_read_only {
@@ -154,6 +162,7 @@ impl Proxy {
                 headers.push((name.clone(), value.to_owned()));
             }
         }
+
         let Ok(body) = Limited::new(request.into_body(), BODY_BYTES_MAX)
             .collect()
             .await

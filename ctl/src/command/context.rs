@@ -81,10 +81,12 @@ impl Command {
                         ),
                     );
                 }
+
                 let context = line::check(global.describe(|| line::decode(&read_pasted_line()?))?)?;
                 contexts.contexts.insert(name.clone(), context);
                 let current = contexts.current.get_or_insert_with(|| name.clone()).clone();
                 contexts.save(&path)?;
+
                 let name = sanitize(&name);
                 output::write(&match current == name {
                     true => format!(

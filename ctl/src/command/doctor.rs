@@ -41,11 +41,13 @@ impl Doctor {
             ));
             return Ok(());
         }
+
         let report = client.call(&ListProblems {}).await?;
         let names = client.node_names().await;
         output::print(global.output, &report, |report| {
             describe(report, |id| names.name(id), clock::unix_ms(), line_width())
         })?;
+
         let is_well = report.problems.iter().all(|found| found.ended_ms.is_some())
             && report.silent.is_empty();
         if is_well {
@@ -88,6 +90,7 @@ fn describe(
             text += &headline(found, width);
             continue;
         }
+
         let severity = if found.severity == Severity::Critical {
             "critical"
         } else {
@@ -119,6 +122,7 @@ fn describe(
         );
         text += &wrapped("  ", &format!("Next: {next}"));
     }
+
     if !report.silent.is_empty() {
         text += &wrapped(
             "",
@@ -128,6 +132,7 @@ fn describe(
             ),
         );
     }
+
     let open = || {
         report
             .problems
@@ -182,10 +187,12 @@ TargetsOut: 1 of 3 targets of upstream orders is unavailable
 1 problem, 13 checks passed on 2 of 2 nodes
 ";
         assert_eq!(describe(&report, name, 300_000, 100), want);
+
         let narrow = describe(&report, name, 300_000, 48);
         assert!(narrow.lines().all(|line| line.len() <= 48), "{narrow}");
         report.problems.clear();
         report.silent.push(NodeId(3));
+
         let text = describe(&report, name, 0, 100);
         assert!(
             text.starts_with("No response from gw-3") && text.ends_with("on 2 of 3 nodes\n"),

@@ -73,6 +73,7 @@ impl Explain {
             .find(|(name, _)| name.eq_ignore_ascii_case("host"))
             .map(|(_, v)| v.clone());
         check_url(&self.url, host.is_some())?;
+
         let data = self.data.unwrap_or_default();
         let body = match data.strip_prefix('@') {
             Some(path) => input::read(path)?,
@@ -201,6 +202,7 @@ fn format_outcome(explanation: &Explanation) -> String {
     let Some(last) = explanation.policies.iter().find(ends) else {
         return explanation.action.clone().unwrap_or_default();
     };
+
     let verb = if last.result == PolicyResult::Refuses {
         "refused"
     } else {
@@ -340,10 +342,12 @@ mod tests {
         )
         .unwrap();
         assert!(format_explanation(&explanation).contains("r -> respond with 200"));
+
         explanation.policies = vec![
             policy("staff", PolicyResult::Refuses),
             policy("rules", PolicyResult::NotReached),
         ];
+
         let text = format_explanation(&explanation);
         assert!(
             text.contains("r -> refused by the policy staff with 401 (token_expired)"),
@@ -382,6 +386,7 @@ mod tests {
             read,
             [("a", "1"), ("authorization", "Bearer a:b"), ("x-b", "c")]
         );
+
         std::fs::write(file.path(), "s3cret").unwrap();
         let failure = headers(&[from]).unwrap_err();
         assert!(!failure.to_string().contains("s3cret"), "{failure}");

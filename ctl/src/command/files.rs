@@ -84,6 +84,7 @@ pub(crate) async fn store(
             "the files have {mebibytes} MiB, but may have at most {most} MiB"
         )));
     }
+
     let name = parse_name(name)?;
     let request = FilesRequest { files };
     let common = wait.parameters(global);
@@ -186,6 +187,7 @@ mod tests {
         for name in ["one.proto", "a/b/two.proto", "a/notes.txt"] {
             std::fs::write(dir.path().join(name), name).unwrap();
         }
+
         let mut files = BTreeMap::new();
         add_folder(
             dir.path(),

@@ -118,6 +118,7 @@ impl History {
                 .await?;
             return output::print(global.output, &change, describe_change);
         }
+
         let list = ListChanges {
             filter: self.range.filter(),
             route: self.object.route,
@@ -185,6 +186,7 @@ pub(crate) fn objects(event: &Event) -> String {
             .or_default()
             .push(&object.name);
     }
+
     let kinds = kinds.into_iter().map(|((verb, kind), names)| {
         let plural = Kind::ALL
             .into_iter()
@@ -217,6 +219,7 @@ fn describe(report: &HistoryReport, now_ms: u64) -> String {
     if has_verdicts {
         table = table.column("GUARD", |event| optional(rollout::format::verdict(event)));
     }
+
     let table = table.column("MESSAGE", |event| &event.action.message);
     let wrapped = [3, 4 + usize::from(has_verdicts)];
     let mut text = if report.items.is_empty() {
@@ -237,6 +240,7 @@ fn describe(report: &HistoryReport, now_ms: u64) -> String {
              confirm\n"
         ));
     }
+
     if report.since.0 > 0 {
         text.push_str(&format!(
             "The history begins with revision {}\n",
@@ -345,12 +349,14 @@ REVISION  TIME    BY   CHANGED                 MESSAGE
 The history begins with revision 7
 ";
         assert_eq!(describe(&report, 1_300_000), want);
+
         report.items.clear();
         report.unconfirmed = Some(UnconfirmedChange {
             revision: Revision(42),
             author: "ana".into(),
             left_ms: 61_000,
         });
+
         let text = describe(&report, 0);
         assert!(
             text.contains("Revision 42 by ana is reverted in 61s"),
@@ -367,6 +373,7 @@ The history begins with revision 7
         for item in &mut items {
             item.action.guard = Some(Box::new(GuardReport::reverted_by("ana", Revision(42))));
         }
+
         let report = HistoryReport {
             revision: Revision(43),
             since: Revision(0),

@@ -116,6 +116,7 @@ impl Command {
         | Self::Traefik { common, .. }
         | Self::Openapi { common, .. }
         | Self::GatewayApi { common }) = &self;
+
         // The config of Traefik may be a folder.
         let text = if matches!(self, Self::Traefik { .. }) {
             String::new()

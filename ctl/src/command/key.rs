@@ -162,6 +162,7 @@ impl Command {
                         ..failure
                     })?);
                 }
+
                 let last = last
                     .ok_or_else(|| Failure::usage(format!("{file}: the file contains no keys")))?;
                 let count = if keys.len() == 1 {
@@ -186,6 +187,7 @@ impl Command {
                         })
                         .await?;
                 }
+
                 let belongs_to_consumer = |key: &Object| {
                     key.spec["consumer"].as_str() == consumer.as_ref().map(Name::as_str)
                 };

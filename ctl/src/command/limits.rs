@@ -62,6 +62,7 @@ impl Limits {
                     .await?,
             );
         }
+
         let used = client
             .call(&GetLimits {
                 limit: Some(limit),

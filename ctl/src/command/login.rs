@@ -65,6 +65,7 @@ impl Login {
         let login = client.call_with(&LogIn {}, &request).await?;
         context.token = login.token;
         contexts.contexts.insert(name.clone(), context);
+
         // Later commands with the same options must use this token, and not that of another
         // cluster.
         if global.context.is_none() || contexts.current.is_none() {
@@ -76,6 +77,7 @@ impl Login {
                 "warning: unset PHALANX_TOKEN, or other commands use it instead of the new token",
             );
         }
+
         let label = login.label;
         let role = format!("{:?}", login.role).to_lowercase();
         let shown = json!({
@@ -236,6 +238,7 @@ mod tests {
         let three = cluster("CCCC");
         let mut contexts = Contexts::default();
         assert_eq!(context_name(&contexts, None, &one).unwrap(), "default");
+
         for (name, context) in [("default", &one), ("mine", &one), ("two", &two)] {
             contexts.contexts.insert(name.to_owned(), context.clone());
         }

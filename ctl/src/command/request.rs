@@ -124,6 +124,7 @@ impl Requests {
                 }
             }
         }
+
         if !found.silent.is_empty() {
             let names = client.node_names().await;
             let silent = join(found.silent.iter().map(|node| names.name(*node)), ", ");
@@ -131,6 +132,7 @@ impl Requests {
                 "No answer from {silent}: some requests may be missing."
             )));
         }
+
         let mut legend = client.legend(global.output).await;
         output::print(global.output, &found, list)?;
         // Scripts read the table from standard output.

@@ -153,6 +153,7 @@ Examples:
         field::put_option(spec, &["https_redirect"], self.https_redirect);
         field::put_option(spec, &["access_log"], &self.access_log);
         field::put_option(spec, &["request", "host"], &self.host_rewrite);
+
         let prefix = self
             .rewrite_prefix
             .as_ref()
@@ -219,6 +220,7 @@ impl RouteSpec {
         if path.is_none() && self.method.is_empty() && self.header.is_empty() {
             return Ok(());
         }
+
         let mut matches = spec["match"].as_array().cloned().unwrap_or_default();
         if matches.len() > 1 {
             let text = format!(
@@ -229,6 +231,7 @@ impl RouteSpec {
                 "use --set 'match[0].path.prefix=/…', or gwctl route edit {name}"
             )));
         }
+
         let mut matched = matches.pop().unwrap_or_else(|| json!({}));
         field::put_option(&mut matched, &["path"], path);
         field::put_option(&mut matched, &["methods"], &self.method);
@@ -290,6 +293,7 @@ pub(crate) fn parse_weighted(upstreams: &[String]) -> Result<Value, Failure> {
                 .hint("write --upstream NAME:WEIGHT for each"),
         );
     }
+
     let weighted = |text: &String| match text.split_once(':') {
         None => Ok(json!({ "upstream": text, "weight": 1 })),
         Some((name, weight)) => match weight.parse::<u16>() {
@@ -335,6 +339,7 @@ fn redirect(url: &str, status: u64) -> Result<Value, Failure> {
     if url.starts_with('/') {
         return Ok(json!({"status": status, "path": {"full": url}}));
     }
+
     let (scheme, rest) = url.split_once("://").ok_or_else(bad)?;
     let authority: http::uri::Authority = rest
         .split('/')
@@ -346,6 +351,7 @@ fn redirect(url: &str, status: u64) -> Result<Value, Failure> {
     if let Some(port) = authority.port_u16() {
         redirect["port"] = json!(port);
     }
+
     // Without a path in the URL, the redirect keeps the path of the request.
     if let Some(at) = rest.find('/') {
         redirect["path"] = json!({"full": rest[at..]});
@@ -453,6 +459,7 @@ mod tests {
             Ok(json!({"upstreams": [
                 {"upstream": "orders", "weight": 90}, {"upstream": "orders-v2", "weight": 10}]}))
         );
+
         for bad in [
             "--path /a",
             "--upstream a:1 --upstream b",
@@ -506,6 +513,7 @@ mod tests {
                 "{flags}"
             );
         }
+
         let (added, _) = change(
             "--header y=1 --set-request-header c=3",
             route.clone(),
@@ -530,6 +538,7 @@ mod tests {
         let composed = json!({"compose": {"steps": {"a": {"upstream": "u"}}}});
         let (moved, _) = change("--upstream u", composed, json!({})).unwrap();
         assert_eq!(moved, json!({"upstream": "u"}));
+
         let (moved, pool) = change("--to a --to c", route, pool).unwrap();
         assert_eq!(
             (&moved["upstream"], moved.get("redirect")),

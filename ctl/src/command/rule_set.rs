@@ -94,6 +94,7 @@ fn collect_files(paths: &[String]) -> Result<BTreeMap<String, String>, Failure> 
             );
         }
     }
+
     if files.is_empty() {
         return Err(Failure::usage(format!(
             "{} has no rules: no files *.conf",
@@ -116,6 +117,7 @@ fn disable_unsupported(texts: &mut BTreeMap<String, String>) -> Result<Vec<Probl
     texts
         .iter()
         .for_each(|(name, text)| files.insert(name.clone(), text.clone()));
+
     let settings = Settings {
         last_phase: Phase::ResponseBody,
         skips_unsupported: true,
@@ -161,6 +163,7 @@ mod tests {
             std::fs::create_dir_all(path.parent().unwrap()).unwrap();
             std::fs::write(path, text).unwrap();
         }
+
         let own = dir.path().join("own.conf");
         std::fs::write(&own, "own").unwrap();
         let paths = [&crs, &own].map(|path| path.to_string_lossy().into_owned());
@@ -175,6 +178,7 @@ mod tests {
                 "rules/words.data"
             ]
         );
+
         let error = collect_files(&[crs.join("util").to_string_lossy().into_owned() + "/x.zip"])
             .unwrap_err();
         assert!(error.to_string().contains(".tar.gz"), "{error}");

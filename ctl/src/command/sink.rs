@@ -140,6 +140,7 @@ Examples:
             }
             Some(when) => field::put(spec, &["logs", "when"], json!(when)),
         }
+
         field::put_option(spec, &["audit"], self.audit.then_some(true));
         field::put_option(spec, &["spool"], &self.spool);
         Ok(())

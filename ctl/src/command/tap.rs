@@ -101,6 +101,7 @@ impl Tap {
                 })
                 .await?;
         }
+
         let when = self.condition();
         let body = self.body.unwrap_or_default();
         let tap = StartTap {
@@ -121,6 +122,7 @@ impl Tap {
                 "TIME", "NODE", "STATUS", "TOOK", "ROUTE", "CALLER", "REQUEST",
             ]))?;
         }
+
         let mut pending = Vec::new();
         let mut count = 0_u64;
         let explain = |failure: Failure| {
@@ -155,6 +157,7 @@ impl Tap {
             }
             pending.drain(..end);
         }
+
         output::note(&format!(
             "{count} {} in {duration}.",
             if count == 1 { "request" } else { "requests" }
@@ -265,6 +268,7 @@ fn describe(request: &TappedRequest, zone: TimeZone, layout: &Layout) -> String 
         let details = names.filter_map(|name| Some(sanitize(&format!("{name}={}", field(name)?))));
         text.push_str(&wrap(details, layout.width.unwrap_or(LINE_WIDTH)));
     }
+
     if let Some(message) = &request.request {
         text.push_str(&describe_message('>', Some(&asked), message));
     }
@@ -296,6 +300,7 @@ fn describe_message(mark: char, first: Option<&str>, message: &TappedMessage) ->
     for (name, values) in &message.headers {
         lines.extend(values.iter().map(|value| format!("{name}: {value}")));
     }
+
     let remark = match (message.body_binary, message.body_cut) {
         (true, false) => Some("(the body is not text)"),
         (true, true) => Some("(the body is not text, or it is compressed and larger than --body)"),

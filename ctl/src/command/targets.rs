@@ -62,6 +62,7 @@ fn format_health(health: &TargetHealthReport, names: &NodeNames) -> String {
     if items.iter().any(|item| item.checked) {
         table = table.column("CHECKS", |item| format_checks(item, names));
     }
+
     let table = table.column("WHY", |item| item.why.as_deref().unwrap_or_default());
     let mut text = table.with_optional(&["CHECKS", "WEIGHT"]).text();
     text.push_str(&omitted_rows(health.targets.saturating_sub(items.len())));
@@ -75,6 +76,7 @@ fn format_health(health: &TargetHealthReport, names: &NodeNames) -> String {
             "upstream {upstream} has no target from {target}: {why}\n"
         ));
     }
+
     let drained = items.iter().filter(|item| item.state == "drained").count();
     let failing = health.out.saturating_sub(drained);
     text.push_str(&format!(
@@ -156,6 +158,7 @@ mod tests {
             words.contains("ejected for 10s fail on gw-1 reset u b:1 2 7 drained"),
             "{text}"
         );
+
         let end = "1 more are not shown\n1 of 3 targets are unavailable, 1 drained; no answer \
                    from gw-2\n";
         assert!(text.ends_with(end), "{text}");

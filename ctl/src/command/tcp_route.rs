@@ -194,6 +194,7 @@ mod tests {
         let route = json!({"listeners": ["postgres"], "upstream": "db"});
         let upstream = json!({"targets": [{"address": "10.0.1.11:5432"}, {"address": "db2:5432"}]});
         assert_eq!(change(flags, json!({})), Ok((route.clone(), upstream)));
+
         let (changed, _) = change("--host db.example --upstream u", route).unwrap();
         let want = json!({
             "listeners": ["postgres"], "hosts": ["db.example"], "upstream": "u",
@@ -203,6 +204,7 @@ mod tests {
             TcpRouteSpec::cells(&changed),
             ["postgres", "db.example", "u"]
         );
+
         for bad in ["--host db.example", "--to 10.0.1.11", "--to http://a:1"] {
             assert_eq!(
                 change(bad, json!({})).unwrap_err().exit,

@@ -123,6 +123,7 @@ impl Command {
                     RoleName::Operator => Role::Operator,
                     RoleName::Admin => Role::Admin,
                 };
+
                 // Fetch this before the token is created: if a later request failed, the new token
                 // could not be shown.
                 let status = status::fetch(&client).await?;

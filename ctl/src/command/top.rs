@@ -53,6 +53,7 @@ impl Top {
         if !std::io::stdin().is_terminal() || !std::io::stdout().is_terminal() {
             return Err(Failure::usage("gwctl top needs a terminal").hint("in scripts, use --once"));
         }
+
         let mut state = State::new(global.context_name(), self.view);
         state.show(Ok(load::Loaded::Snapshot(first)), Instant::now());
         let watched = watch(&client, state).await;

@@ -110,6 +110,7 @@ impl Traffic {
                 format::comparison(compared, &names)
             });
         }
+
         if let Some(since) = self.unused {
             let unused = client
                 .call(&ListUnusedRoutes { since: Some(since) })
@@ -118,6 +119,7 @@ impl Traffic {
                 format::unused(unused, since.as_secs(), &names)
             });
         }
+
         let traffic = GetTraffic {
             period: TrafficPeriod {
                 since: Some(self.since),
@@ -150,6 +152,7 @@ impl Traffic {
                 .for_each(output::note);
             return output::write(&csv::report(&report));
         }
+
         let mut problems = String::new();
         if global.output != Format::Json && self.to.is_none() {
             let found = related_problems(&client, traffic).await?;
@@ -158,6 +161,7 @@ impl Traffic {
                 .map(|one| doctor::headline(one, line_width()))
                 .collect();
         }
+
         let mut legend = String::new();
         if report.by.starts_with("reason") {
             let mut all = client.legend(global.output).await;

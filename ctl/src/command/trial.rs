@@ -94,6 +94,7 @@ fn parse(text: &str) -> Result<TrialResponse, String> {
             body: text.to_owned(),
         });
     }
+
     let text = text.replace("\r\n", "\n");
     let (head, body) = text.split_once("\n\n").unwrap_or((&text, ""));
     let mut lines = head.lines();
@@ -152,6 +153,7 @@ fn text(trial: &Trial) -> String {
             sanitize(reason)
         ));
     }
+
     for call in &trial.calls {
         text.push_str(&call_text(call));
     }
@@ -178,6 +180,7 @@ fn call_text(call: &TrialCall) -> String {
     let mut text = format!("\n{step}the upstream {} gets:\n", call.upstream);
     text.push_str(&format!("  {}\n", sanitize(&call.target)));
     text.push_str(&message(&call.sent));
+
     let from = if call.source == TrialSource::Request {
         "the given file"
     } else {

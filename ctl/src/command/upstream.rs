@@ -206,6 +206,7 @@ pub(crate) fn set_targets(spec: &mut Value, urls: &[String]) -> Result<(), Failu
                 .hint("write https://, or first turn TLS off with --remove tls"),
         );
     }
+
     let default_port = if is_tls || https != 0 { 443 } else { 80 };
     let addresses: Result<Vec<String>, Failure> =
         urls.iter().map(|url| address(url, default_port)).collect();
@@ -259,12 +260,14 @@ fn address(url: &str, default_port: u16) -> Result<String, Failure> {
     if rest.contains("://") {
         return Err(bad("only http and https are supported"));
     }
+
     let rest = rest.strip_suffix('/').unwrap_or(rest);
     if rest.contains('/') {
         return Err(bad(
             "the URL of a target cannot have a path; see --rewrite-prefix",
         ));
     }
+
     // An IPv6 address has colons within its brackets.
     let with_port = if rest.rsplit(']').next().is_some_and(|end| end.contains(':')) {
         rest.to_owned()

@@ -87,6 +87,7 @@ impl Usage {
                     .await?,
             );
         }
+
         if let Some(month) = month {
             return month.run(global, &client, consumer).await;
         }
@@ -201,6 +202,7 @@ mod tests {
         };
         assert!(format_usage(&tokens, &NodeNames::default()).contains("1000 tokens"));
         assert!(format_csv(&tokens).trim_end().ends_with(",tokens"));
+
         let text = format_usage(
             &QuotaReport {
                 keys: 5,

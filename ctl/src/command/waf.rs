@@ -111,6 +111,7 @@ fn describe_one(node: &str, report: &AttackReport) -> String {
             finding.score.to_string(),
             finding.message.clone(),
         ]);
+
         match exceptions.iter_mut().find(|one| one.target == target) {
             Some(known) => {
                 known.rules.insert(rule);
@@ -129,6 +130,7 @@ fn describe_one(node: &str, report: &AttackReport) -> String {
             }
         }
     }
+
     let (sizes, exceptions): (Vec<_>, Vec<_>) =
         exceptions.iter().partition(|one| hit_inspection_limit(one));
     let mut advice: Vec<String> = sizes.into_iter().map(format_exception).collect();
@@ -160,6 +162,7 @@ fn format_exception(exception: &SuggestedException) -> String {
         };
         return advice.to_owned();
     }
+
     let rules: Vec<String> = exception.rules.iter().map(ToString::to_string).collect();
     if exception.target.is_empty() {
         return format!("{{rules: [{}]}}", rules.join(", "));
@@ -199,6 +202,7 @@ fn list(suggested: &SuggestedExceptions, names: &NodeNames) -> String {
     if suggested.items.is_empty() {
         return format!("no recent firewall findings\n{silent}");
     }
+
     let mut table = Table::new(&["POLICY", "REQUESTS", "EXCEPTION"]);
     for one in &suggested.items {
         table.row([
@@ -207,6 +211,7 @@ fn list(suggested: &SuggestedExceptions, names: &NodeNames) -> String {
             format_exception(one),
         ]);
     }
+
     let offers: String = suggested.items.iter().filter_map(offer_field).collect();
     format!(
         "{}{offers}Add an exception to `except` only if its requests are harmless.\n{silent}",
@@ -290,6 +295,7 @@ mod tests {
             text.ends_with("To let it pass: a larger `max`, or `larger: pass`\n"),
             "{text}"
         );
+
         let too_slow = ReportedFinding {
             target: "DURATION".into(),
             ..finding(waf_engine::TOO_LARGE_RULE)
@@ -299,6 +305,7 @@ mod tests {
             ..report.clone()
         });
         assert!(text.ends_with("To let it pass: a larger `max`\n"), "{text}");
+
         let text = explain(report);
         assert!(
             text.starts_with("refused by shield on node gw-2, "),

@@ -170,6 +170,7 @@ pub(crate) fn remove(spec: &mut Value, path: &str, value: Option<&Value>) -> Res
                 _ => Err(missing()),
             };
         }
+
         at = match index {
             Some(index) => at.get_mut(index),
             None => at.get_mut(part),
@@ -180,11 +181,13 @@ pub(crate) fn remove(spec: &mut Value, path: &str, value: Option<&Value>) -> Res
         }
         rest = next;
     }
+
     let (Value::Array(items), Some(value)) = (at, value) else {
         return Err(
             Failure::usage(format!("{path} is not a list")).hint(format!("use --remove {path}"))
         );
     };
+
     let before = items.len();
     // A list of texts has the number 7 as "7".
     let text = value
@@ -224,6 +227,7 @@ fn find<'a>(at: &'a mut Value, path: &str, whole: &str) -> Result<&'a mut Value,
                 .hint("write a path as timeout.request or targets[0].weight"),
         );
     }
+
     let found = if let Some(length) = at.as_array().map(Vec::len) {
         let index = index(at, name)
             .filter(|index| *index < length)
@@ -341,6 +345,7 @@ mod tests {
         );
         assert_eq!(pair("a.regex=[a-z]").unwrap().1, json!("[a-z]"));
         assert_eq!(pair("targets=[::1]:80").unwrap().1, json!("[::1]:80"));
+
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), "PEM\n").unwrap();
         assert_eq!(
@@ -423,6 +428,7 @@ mod tests {
             (&changed["timeout"], changed.get("policies")),
             (&json!({}), None)
         );
+
         for (path, value) in [("hosts", Some("b.example")), ("hosts[0]", None)] {
             let value = value.map(|value| json!(value));
             let last = remove(&mut changed.clone(), path, value.as_ref()).unwrap_err();

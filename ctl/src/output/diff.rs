@@ -107,17 +107,20 @@ fn compare<'a>(
         }
         return;
     }
+
     let fields = |side: Option<&'a Value>| match side {
         None => Some(None),
         // An empty object is shown as a value, except at the top level.
         Some(Value::Object(fields)) if !fields.is_empty() || path.is_empty() => Some(Some(fields)),
         Some(_) => None,
     };
+
     // Compare the fields one by one, unless one side is not an object or is empty.
     let (Some(old), Some(new)) = (fields(before), fields(after)) else {
         changes.push(changed());
         return;
     };
+
     let names: BTreeSet<&String> = old
         .into_iter()
         .chain(new)
@@ -171,12 +174,14 @@ fn compare_lists<'a>(
             }
             return;
         }
+
         for one in olds.union(&news) {
             let find = |items: &'a [Value]| items.iter().find(|item| name(item) == Some(*one));
             compare_items(&format!("{path}[{one}]"), find(old), find(new), changes);
         }
         return;
     }
+
     // Skip equal items at the beginning and end, so that an inserted item does not look like a
     // change of all following items.
     let start = old
@@ -344,6 +349,7 @@ mod tests {
                 .count(),
             2
         );
+
         let moved = targets(&[("a:1", 1), ("b:2", 1)]);
         assert_eq!(lines(&before, &moved), ["~ targets[1].address: b:1 -> b:2"]);
         let one = json!({"m": 1});

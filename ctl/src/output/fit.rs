@@ -78,6 +78,7 @@ pub(super) fn fit(mut columns: Vec<Column>, optional: &[usize], width: usize) ->
     {
         columns.remove(last);
     }
+
     let mut excess = columns
         .iter()
         .map(|column| column.width + GAP)

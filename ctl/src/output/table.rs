@@ -210,6 +210,7 @@ impl Table {
             widths[column.index] = column.width;
             shown.push(column.index);
         }
+
         let lines = |column: usize, cell: &str| {
             let is_wrapped = wrapped.contains(&column) || column + 1 == head.len();
             let lines = if is_wrapped {
@@ -245,6 +246,7 @@ impl Table {
                 );
             }
         }
+
         let position = |old: usize| columns.partition_point(|column| *column < old);
         Self {
             rows,
@@ -321,6 +323,7 @@ mod tests {
             .map(str::to_owned),
         );
         assert_eq!(table.fitted_text(200, &[]), table.text());
+
         let expected = "\
 NAME                      REQUESTS  HOSTS                  WHY
 checkout-payments-europe     1,234  payments.e…xample.com  the connection was
@@ -328,6 +331,7 @@ checkout-payments-europe     1,234  payments.e…xample.com  the connection was
 More columns: -o wide
 ";
         assert_eq!(table.fitted_text(79, &[]), expected);
+
         for width in 24..130 {
             let text = table.fitted_text(width, &[]);
             assert!(

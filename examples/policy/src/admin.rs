@@ -77,6 +77,7 @@ pub(crate) async fn get_deliveries(call: Call<GetDeliveries>) -> Result<Delivery
         );
         return Err(Failure::new(Code::NotFound, detail));
     }
+
     let Answers { answers, silent } = call.cluster.ask_all(&CountDeliveries { policy }).await;
     Ok(DeliveryReport {
         accepted: answers.values().map(|counts| counts.accepted).sum(),

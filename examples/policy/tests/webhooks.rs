@@ -103,6 +103,7 @@ fn a_policy_is_refused_while_a_member_lacks_its_type() {
     cluster.nodes[1].stop();
     cluster.nodes[1].program = gwnode();
     cluster.nodes[1].start();
+
     let policy = json!({"type": "webhook-signature", "secret": "github"});
     until("gossip has brought the types of the standard build", || {
         let response = cluster

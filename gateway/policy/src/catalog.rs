@@ -105,6 +105,7 @@ impl Catalog {
             "paths of {} must begin with /.",
             T::NAME
         );
+
         for field in T::LOG_FIELDS {
             let name = field.name();
             let is_valid =
@@ -119,6 +120,7 @@ impl Catalog {
             );
             Arc::make_mut(&mut self.log_fields).push(*field);
         }
+
         let registration = Registration {
             name: T::NAME,
             stage: T::STAGE,

@@ -54,6 +54,7 @@ pub fn header(headers: &HeaderMap, name: &str) -> Option<Value> {
         lines.peek()?;
         return Some(lines.collect());
     }
+
     let first = lines.next()?;
     Some(match lines.next() {
         None => first.into(),
@@ -140,6 +141,7 @@ mod tests {
         ] {
             headers.try_append(name, line.parse().unwrap()).unwrap();
         }
+
         let json =
             |name| header(&headers, name).map(|value| String::from_utf8(value.to_json()).unwrap());
         assert_eq!(json("vary").as_deref(), Some("\"a, b\""));

@@ -113,6 +113,7 @@ impl Gateway {
         let (sources, unresolved) = Sources::new();
         let mut context = CompileContext::new(sources.clone(), settings.options.zone.clone());
         context.connector = Arc::new(settings.options.connector());
+
         let tls = settings.listen_tls.map(|_| PROXY_TLS.to_owned());
         let listeners = settings
             .listen_tcp
@@ -125,6 +126,7 @@ impl Gateway {
         initial.route_counts = Arc::new(RouteCounts::new(settings.worker_count()));
         initial.limits = Arc::new(settings.limits.clone());
         initial.is_trial = settings.is_trial;
+
         let plan = Arc::new(ArcSwap::from_pointee(initial));
         let first = config.borrow_and_update().clone();
         let installer = Installer::new(plan.clone(), sources.clone(), registry)?;
@@ -144,6 +146,7 @@ impl Gateway {
             sources.adopt(&settings.source_answers);
             installer.refresh();
         });
+
         let settings = Arc::new(settings);
         let sink_counts = WorkerCounts::default();
         let all_counts = (&counts[..], sink_counts.clone());
@@ -160,6 +163,7 @@ impl Gateway {
         )?;
         register_request_memory(registry, server.shared.client.request_budget.clone())?;
         installer.spawn(config, ended)?;
+
         let started_s = clock::unix_s();
         let worker_metrics = counts
             .iter()
@@ -440,6 +444,7 @@ impl Installer {
             GenericGauge::<AtomicU64>::new("phalanx_config_failed_revision", help)?;
         registry.register(Box::new(failures.clone()))?;
         registry.register(Box::new(failed_revision.clone()))?;
+
         let publish = watch::Sender::new(Installed::new(plan.load().revision()));
         Ok(Self {
             plan,
@@ -461,6 +466,7 @@ impl Installer {
             .build()
             .map_err(Error::Worker)?;
         let mut changes = self.sources.changes();
+
         // Sources may have answered since the last refresh.
         changes.mark_changed();
         let installing = async move {
@@ -554,6 +560,7 @@ impl Installer {
             error: Some(error),
             panic_location,
         });
+
         // Even so, callers whose access was revoked must be refused.
         if let Ok(Ok(new)) = panics::catch(|| old.install(&old.config().with_callers_of(config))) {
             self.activate(&old, new);

@@ -122,6 +122,7 @@ pub(crate) async fn handle(
     let plan = services.plan();
     let mut flow = Flow::new(services, connection, &plan, &id, ending);
     flow.begin(&mut head, body);
+
     let outcome = match head_fault {
         Some(error) => Err(error.into()),
         None => {
@@ -236,6 +237,7 @@ impl<'a> Flow<'a> {
         if let Some((stream, upload)) = ending.stream.as_ref().zip(ending.upload.as_ref()) {
             upload.report_to(stream);
         }
+
         let record = &mut ending.record;
         services
             .trails
@@ -263,11 +265,13 @@ impl<'a> Flow<'a> {
             return Ok(Response::new(ResponseBody::full(content.into())));
         }
         self.check_limits(&host)?;
+
         let uri = head.uri.clone();
         let query = uri.query();
         if query.is_some_and(|query| !query.is_ascii()) {
             return Err(ErrorResponse::bad_request("The query is not ASCII").into());
         }
+
         let (matched, path) = self.route(&head, &host, uri.path(), query)?;
         let target = Target {
             authority,
@@ -277,6 +281,7 @@ impl<'a> Flow<'a> {
         };
         let route = matched.route;
         crate::test_faults::trigger_while_serving(&route.name);
+
         let received = route.keeps_received_request().then(|| {
             let mut headers = head.headers.clone();
             headers.extend(removed);
@@ -296,6 +301,7 @@ impl<'a> Flow<'a> {
                 build_redirect(self.connection, matched, to_https, &head, &target, None)?;
             return Ok(self.finish_route_response(route, response));
         }
+
         self.serve(
             head,
             matched,
@@ -329,6 +335,7 @@ impl<'a> Flow<'a> {
         // Read the address before policies can change `X-Forwarded-For`.
         let client = client_address(self.services, self.connection, &head.headers);
         self.ending.record.trail.client = Some(client.nearest());
+
         let mut query = target.query.map(Cow::Borrowed);
         let mut caller = None;
         let mut new_path = None;
@@ -340,6 +347,7 @@ impl<'a> Flow<'a> {
             let authorized = self
                 .authorize(&mut head, matched, target, client, start)
                 .await;
+
             // The time of the policies is a part of the latency.
             timer::refresh();
             let authorized = authorized?;
@@ -358,12 +366,14 @@ impl<'a> Flow<'a> {
                 return Ok(*response);
             }
         }
+
         if let Some(canary) = route.canary().filter(|_| self.side == Variant::None) {
             let headers = hidden.restore_headers(&head.headers);
             let query = hidden.restore_query(query.as_deref());
             self.side = canary.choose(self.plan, &headers, query.as_deref(), client.nearest());
         }
         self.plan.remove_private_cookies(&mut head.headers);
+
         let weighted = match &route.action {
             Action::Forward(weighted) => weighted,
             Action::Redirect(redirect) => {
@@ -395,10 +405,12 @@ impl<'a> Flow<'a> {
         if !decrement_max_forwards(&head.method, &mut head.headers) {
             return Ok(self.finish_route_response(route, Response::new(ResponseBody::empty())));
         }
+
         let (name, split) = self.choose_upstream(route, weighted, &head);
         if let Some(fixed) = split.and_then(|split| split.respond.as_ref()) {
             return Ok(self.respond_with(fixed, route, split));
         }
+
         let upstream = self.upstream(name).await?;
         self.record_upstream(&upstream);
         let client = client.nearest();
@@ -408,6 +420,7 @@ impl<'a> Flow<'a> {
             let affinity = rules.read(&headers, query.as_deref(), || client);
             head.extensions.insert(affinity);
         }
+
         let scheme = self.connection.arrival().scheme(&head.headers);
         let upstream = &upstream;
         let to = Forwarding {

@@ -96,6 +96,7 @@ impl Server {
         let by_address =
             (by_address_max > 0).then(|| Arc::new(ConnectionsByAddress::new(by_address_max)));
         timer::refresh();
+
         let shared = Shared {
             ticks_due_ms: counts
                 .iter()
@@ -138,6 +139,7 @@ impl Server {
             });
             threads.push(thread.map_err(Error::Worker)?);
         }
+
         Ok(Self {
             addresses,
             shared_listeners,
@@ -183,6 +185,7 @@ impl Server {
             })
             .await;
         }
+
         let access_log = self.shared.access.clone();
         let _ = tokio::task::spawn_blocking(move || access_log.flush(FLUSH_WAIT)).await;
         for thread in self.threads.drain(..).filter(JoinHandle::is_finished) {

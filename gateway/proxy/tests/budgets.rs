@@ -105,6 +105,7 @@ async fn requests_and_idle_connections_keep_to_their_heap_budgets() {
     settings.traffic = Some(sender);
     // On a busy machine, the first connections would time out before the last one is open.
     settings.limits.idle_timeout = Duration::from_secs(3_600);
+
     let gateway = start_with_upstream(
         settings,
         json!({"targets": [{"address": start_target().to_string()}]}),

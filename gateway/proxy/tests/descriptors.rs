@@ -69,6 +69,7 @@ async fn make_room_for_clients() -> TestGateway {
         assert_eq!(client.response().await.status, 200);
         clients.push(client);
     }
+
     let _files = take_all();
     let mut late = gateway.client().await;
     late.write("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
@@ -98,6 +99,7 @@ async fn run_out_of_descriptors() -> TestGateway {
         200,
         "the gateway has accepted the connection"
     );
+
     let files = take_all();
     client.write("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
     assert_eq!(client.response().await.status, 502);
@@ -121,6 +123,7 @@ async fn open_too_many_streams() -> TestGateway {
     let gateway = start_with_routes(few(), origin.upstream());
     let mut client = FrameClient::connect_from(&gateway, "127.0.0.2").await;
     let streams = client.open_many(128, "GET", "/held", &[]).await;
+
     // A network gets a sixth of the descriptors. The first request of a connection needs none of
     // them.
     let admitted = usize::try_from(END).unwrap() / 6 + 1;

@@ -142,6 +142,7 @@ impl<S: AsRawFd> Batch<S> {
             }
             report(send.socket, send.error.map_or(Ok(&bytes[send.unsent]), Err));
         }
+
         // The same holds after an error.
         self.ring = ring?;
         self.bytes = mem::ManuallyDrop::into_inner(bytes);
@@ -166,6 +167,7 @@ fn run<S: AsRawFd>(mut ring: IoUring, bytes: &[u8], sends: &mut [Send<S>]) -> io
         // freed.
         unsafe { ring.submission().push(&entry) }.map_err(io::Error::other)?;
     }
+
     let mut pending = sends.len();
     while pending > 0 {
         let entered = ring.submit_and_wait(pending);
@@ -250,6 +252,7 @@ mod tests {
                 peers.push(peer);
             }
             assert_eq!(submit(&mut batch), vec![Ok(0); peers.len()]);
+
             for (index, peer) in peers.into_iter().enumerate() {
                 assert_eq!(receive(peer), [&[round][..], &index.to_be_bytes()].concat());
             }
@@ -261,6 +264,7 @@ mod tests {
         let [(full, slow), (closed, _), (good, fast)] =
             [(); 3].map(|()| UnixStream::pair().unwrap());
         batch.push(full.try_clone().unwrap(), &[IoSlice::new(&large)]);
+
         let sent = large.len() - submit(&mut batch)[0].unwrap();
         closed.shutdown(std::net::Shutdown::Write).unwrap();
         for socket in [full, closed, good] {

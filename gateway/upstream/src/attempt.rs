@@ -146,6 +146,7 @@ pub(crate) async fn attempt(
     let reservation = upstream
         .transport
         .reservation(request.headers(), caller.connection, login);
+
     // An upgrade only matters for the choice of HTTP/2.
     let is_upgrade = upstream.transport.protocols != Protocols::Http1
         && request.headers().contains_key(http::header::UPGRADE);
@@ -157,6 +158,7 @@ pub(crate) async fn attempt(
         None
     };
     let descriptor = reserve_descriptor(to, caller)?;
+
     // The total timeout may expire before this attempt's timeout.
     let queue_end_ms = limits.end_ms.into_iter().chain(times.end_ms).min();
     // Servers support connection-based authentication (NTLM, Negotiate) only over HTTP/1.1.
@@ -295,6 +297,7 @@ async fn send_on_http1(
         {
             break received;
         }
+
         let remaining = match Box::pin(silence::wait(to, check_ms, reading_head)).await {
             Waited::Response(received) => break received,
             Waited::Deadline => remaining_time(limit, end_ms, upload.as_deref(), |_| {
@@ -334,6 +337,7 @@ async fn send_on_http1(
             if connection_auth::is_requested(&parts.headers) {
                 exchange.reserve_for(caller.begin_login(target.state.id));
             }
+
             let status = parts.status;
             let request = upstream
                 .retry
@@ -341,6 +345,7 @@ async fn send_on_http1(
                 .then(|| exchange.take_head());
             let body = ResponseBytes::new(exchange, decoder, keep_alive, pool);
             let response = Response::from_parts(parts, RawBody::Http1(body));
+
             // The progress refers to the client's connection, which a tunnel must own alone.
             let upload = upload.filter(|_| status != StatusCode::SWITCHING_PROTOCOLS);
             let lease = Lease {
@@ -412,6 +417,7 @@ async fn send_on_http2(
     else {
         return Err(FailedAttempt::reset(request, true));
     };
+
     let saved_body = save_body(to, &mut request);
     // A retry may need the head.
     let body = std::mem::replace(request.body_mut(), RequestBody::Empty);
@@ -422,6 +428,7 @@ async fn send_on_http2(
     if let Some(sender) = sender {
         sent.begin_upload(sender, body).await;
     }
+
     let mut sending = std::pin::pin!(sent.response());
     let mut wait = limit;
     let sent = loop {
@@ -433,6 +440,7 @@ async fn send_on_http2(
         {
             break sent;
         }
+
         let remaining = match Box::pin(silence::wait(to, check_ms, sending.as_mut())).await {
             Waited::Response(sent) => break sent,
             Waited::Deadline => {
@@ -476,6 +484,7 @@ async fn send_on_http2(
         %error,
         "an attempt at a target failed"
     );
+
     let is_unsent = unsent.is_some();
     let failed = FailedAttempt::reset(unsent.unwrap_or(head), is_unsent);
     let needs_http1 = not_processed == Some(NotProcessed::NeedsHttp1);
@@ -499,10 +508,12 @@ pub(crate) fn response_on_stream(
         return Err(FailedAttempt::invalid_response());
     }
     headers::remove_invalid_names(response.headers_mut());
+
     let lease = Lease {
         stream: Some(slot),
         ..Lease::default()
     };
+
     // The caller sets the target.
     Ok(Box::new(TargetResponse {
         status: response.status(),

@@ -156,12 +156,14 @@ impl<'u> Choice<'u> {
             });
             shares.refresh(spec.panic_percent, health);
         }
+
         let is_untried = |at: usize| !self.tried.contains(&at);
         let all = endpoints.all();
         let mut bound = self.login.into_iter().chain(self.affinity.bound);
         if let Some(at) = bound.find(|at| is_untried(*at) && is_available(&all[*at])) {
             return Some(at);
         }
+
         let is_eligible =
             |at: usize, in_panic: bool| is_untried(at) && (in_panic || is_available(&all[at]));
         let window_ms = timer::millis(spec.slow_start);
@@ -184,6 +186,7 @@ impl<'u> Choice<'u> {
         let Some(shares) = self.upstream.endpoints.shares() else {
             return self.draw_from_level(levels.first()?, |at| is_eligible(at, false));
         };
+
         let number = self
             .affinity
             .hash

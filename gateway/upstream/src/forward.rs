@@ -132,6 +132,7 @@ pub async fn forward(
     if let Some(token) = &upstream.token {
         token::add(token, &mut request).await?;
     }
+
     let upload = request.body().progress();
     let call = Call::from_request(request.method(), request.headers());
     let is_grpc_client = call.is_some() && request.extensions().get::<ClientMethod>().is_none();
@@ -168,6 +169,7 @@ pub async fn forward(
     let status = answer
         .as_ref()
         .map_or_else(|error| error.status, |answer| answer.status);
+
     // An attempt with a response has just read the clock.
     let now = if answer.is_ok() {
         timer::last()
@@ -255,6 +257,7 @@ impl<'a> Forwarding<'a> {
             };
             let mut target = next.endpoint;
             record.attempt(&target.label, request.headers_mut());
+
             let attempted = match hedge::rule_for(self, &request, &choice) {
                 None => {
                     self.current_target.set(Some(target));
@@ -268,6 +271,7 @@ impl<'a> Forwarding<'a> {
                 }
             };
             record.trail.end_attempt(attempt_status(&attempted));
+
             let has_retries_left = self.retries.get() < self.upstream.spec.retry.attempts;
             let has_untried_targets = choice.has_untried();
             match attempted {
@@ -308,6 +312,7 @@ impl<'a> Forwarding<'a> {
                         return Err(failed.error);
                     }
                     suspect_targets.push(target.state.id);
+
                     let delay = || self.delay_after_failure(&failed, has_untried_targets);
                     let Some(wait) = has_retries_left.then(delay).flatten() else {
                         return Err(failed.error);

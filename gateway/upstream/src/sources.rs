@@ -180,6 +180,7 @@ impl Sources {
         if let Some(watched) = known.get(&source).and_then(Weak::upgrade) {
             return watched;
         }
+
         let watched = Arc::new(WatchedSource {
             source: source.clone(),
             resolution: Mutex::default(),
@@ -282,16 +283,19 @@ pub(crate) mod tests {
         let one = sources.watch(query.clone());
         let two = sources.watch(query.clone());
         assert!(Arc::ptr_eq(&one, &two));
+
         let received = receiver.try_recv().unwrap();
         assert!(receiver.try_recv().is_err());
         drop((one, two));
         assert!(received.upgrade().is_none());
+
         let again = sources.watch(query.clone());
         sources.remove_unused();
         assert!(
             Arc::ptr_eq(&again, &sources.watch(query)),
             "a name that is in use again stays"
         );
+
         drop(again);
         sources.remove_unused();
         assert!(sources.known.lock().is_empty());

@@ -131,6 +131,7 @@ mod tests {
         ];
         let keys = texts.map(|text| text.parse::<PublicKey>().unwrap());
         assert!(matches!(encryptor(&keys), Err(Error::Mixed)));
+
         for key in keys.chunks(1) {
             let (encryptor, throwaway) = encryptor_with_throwaway_key(key).unwrap();
             let file = encryptor

@@ -19,6 +19,7 @@ pub fn weight<'h>(
             continue;
         };
         is_said = true;
+
         let nearness = match (of.eq_ignore_ascii_case(kind), sub) {
             (true, sub) if sub.eq_ignore_ascii_case(subtype) => 3,
             (true, "*") => 2,

@@ -209,6 +209,7 @@ mod tests {
         assert!(large.grow(7 * SMALL_AMOUNT_MAX) && !large.grow(1));
         assert!(small.grow(SMALL_AMOUNT_MAX) && !budget.unauthenticated_permit(None).grow(1));
         assert!(budget.try_acquire(None, 8 * SMALL_AMOUNT_MAX).is_some());
+
         drop((large, small));
         let all = budget.try_acquire(None, 16 * SMALL_AMOUNT_MAX);
         assert!(all.is_some() && !budget.unauthenticated_permit(None).grow(1));

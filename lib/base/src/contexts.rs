@@ -94,6 +94,7 @@ impl Contexts {
         if mode & 0o077 != 0 {
             return Err(Error::NotPrivate(path.to_owned()));
         }
+
         // Do not show the whole message of the parser: it quotes the line, which may contain the
         // token.
         let mut contexts: Self =
@@ -197,6 +198,7 @@ mod tests {
         };
         contexts.save(&path).unwrap();
         contexts.save(&path).unwrap();
+
         let loaded = Contexts::load(&path).unwrap();
         assert_eq!(
             (&loaded.current, &loaded.contexts),
@@ -233,6 +235,7 @@ mod tests {
         commands
             .iter()
             .for_each(|contexts| contexts.save(&link).unwrap());
+
         let names: Vec<String> = Contexts::load(&file)
             .unwrap()
             .contexts

@@ -82,6 +82,7 @@ mod tests {
             )
             .unwrap();
         }
+
         let path = directory.path().join("a.json");
         write_atomically(&path, b"new").unwrap();
         assert_eq!(fs::read(&path).unwrap(), b"new");

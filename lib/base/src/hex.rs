@@ -29,6 +29,7 @@ mod tests {
         assert_eq!(encode(&bytes), "00090aabff");
         assert_eq!(decode_array("00090aabff"), Some(bytes));
         assert_eq!(decode("00090AABff"), Some(bytes.to_vec()));
+
         for bad in [
             "",
             "00090aabf",

@@ -152,6 +152,7 @@ impl Shared {
                 continue;
             }
             is_failing = false;
+
             // The report may go into this queue, so it waits until there is room.
             let dropped = self.dropped.load(Relaxed);
             if dropped > reported && self.memory.used() <= bytes_max / 2 {

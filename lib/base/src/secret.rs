@@ -31,6 +31,7 @@ pub fn clean(input: &[u8], form: Form) -> io::Result<String> {
     if input.len() as u64 > BYTES_MAX {
         return Err(invalid("it is larger than 1 MiB"));
     }
+
     let text = str::from_utf8(input)
         .ok()
         .filter(|text| !text.contains('\0'));

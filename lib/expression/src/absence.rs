@@ -288,6 +288,7 @@ impl AbsenceAnalysis<'_> {
         if over == Presence::Null {
             return Err(WouldFail);
         }
+
         let element = if over == Presence::NullElements {
             Presence::Null
         } else {
@@ -304,6 +305,7 @@ impl AbsenceAnalysis<'_> {
             if let Some(condition) = &repeat.condition {
                 asks = check.check_condition(condition)?;
             }
+
             let before = check.is_guarded;
             check.is_guarded |= asks;
             let has_nulls = match repeat.purpose {

@@ -50,6 +50,7 @@ pub(crate) fn compile(
         return Ok((code, compiler.names));
     }
     compiler.errors.sort_by_key(|error| error.offset);
+
     // Both names in `blue-pen` are unknown, but they get one error.
     compiler.errors.dedup_by(|a, b| a.message == b.message);
     Err(compiler.errors)
@@ -156,6 +157,7 @@ impl<'c> Compiler<'c> {
             }
             compiled.push((code, self.code(&element.value), element.is_optional));
         }
+
         let constants = compiled.iter().map(|member| match member {
             (Code::Constant(key), Code::Constant(value), false) => {
                 Some((key.clone(), value.clone()))

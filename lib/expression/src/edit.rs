@@ -168,6 +168,7 @@ impl Edit {
             // A rename may have moved a client's object onto the path of another edit.
             remove_lookalikes(&mut draft, cost)?;
         }
+
         let mut json = Vec::with_capacity(document.view().map_or(0, |view| view.raw().len()) + 64);
         draft.write(&mut json);
         Ok(json)
@@ -341,6 +342,7 @@ mod tests {
         );
         assert!(edit("1", &["a=1"]).is_err());
         assert_eq!(Edit::default().remove("a.b[]").unwrap_err().column, 4);
+
         let problem = Edit::default()
             .rename("customer.mail", "customer.email")
             .unwrap_err();

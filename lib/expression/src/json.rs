@@ -66,6 +66,7 @@ pub(crate) fn scan(json: &[u8]) -> Result<Vec<Token>, InvalidJson> {
             message: "invalid UTF-8",
         });
     }
+
     // A growing list would need twice the memory.
     let count = if json.len() > UNCOUNTED_SIZE_MAX {
         count_tokens(json)
@@ -108,6 +109,7 @@ impl Scanner<'_> {
                         Err(self.error("text after the document"))
                     };
                 };
+
                 let is_object = self.json[self.tokens[open].start as usize] == b'{';
                 match byte {
                     Some(b',') => {
@@ -205,6 +207,7 @@ impl Scanner<'_> {
                 None => return Err(self.error("unexpected end")),
             }
         }
+
         self.at += 1;
         self.push(start, position(self.at - start) | flags);
         Ok(())
@@ -333,6 +336,7 @@ mod tests {
         ] {
             assert_eq!(message(json), "valid", "{json}");
         }
+
         let wrong = [
             "",
             "01",

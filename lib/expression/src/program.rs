@@ -195,6 +195,7 @@ fn explain(error: SourceError, text: &str, scope: &Scope) -> SourceError {
     if inner.is_some_and(|inner| parse(inner).is_ok()) {
         return SourceError::new(0, "this field is an expression: leave out the braces");
     }
+
     let is_known = scope
         .names()
         .iter()
@@ -458,6 +459,7 @@ mod tests {
             |levels: usize| evaluate(&format!("{}1{}", "(".repeat(levels), ")".repeat(levels)));
         assert_eq!(nested(60), "1");
         assert!(nested(70).contains("more than 64 levels"));
+
         for text in [
             "!".repeat(1_000),
             "-".repeat(1_000),

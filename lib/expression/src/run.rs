@@ -223,6 +223,7 @@ impl Run<'_, '_> {
         let Some(mut elements) = of.list() else {
             return of.entry(key, self.cost);
         };
+
         let index = key.read_number(self.cost)?.and_then(Number::to_int);
         let Some(index) = index.and_then(|index| usize::try_from(index).ok()) else {
             return Ok(None);
@@ -230,12 +231,14 @@ impl Run<'_, '_> {
         if let Kind::List(elements) = &of.0 {
             return Ok(elements.get(index).cloned());
         }
+
         let found = elements.nth(index);
         let searched = if found.is_some() {
             index
         } else {
             of.list().map_or(0, |elements| elements.size())
         };
+
         // Each skipped element can cause a cache miss.
         self.cost.spend(searched as u64)?;
         Ok(found)
@@ -338,6 +341,7 @@ impl Run<'_, '_> {
             if !key.is_key(self.cost)? {
                 return Err(Failure::invalid("the name of a member must be a text").at(at));
             }
+
             // The compiler has already checked constant keys for duplicates.
             for (other, _) in values.iter().filter(|_| !is_fixed) {
                 self.cost.spend(1)?;

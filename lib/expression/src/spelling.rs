@@ -47,6 +47,7 @@ impl Spelling {
             rest = characters.as_str();
             is_inner |= !is_separator(wanted);
         }
+
         match rest.chars().next() {
             // Some parsers drop a lone surrogate, which is U+FFFD here.
             None | Some('\0' | char::REPLACEMENT_CHARACTER) => true,

@@ -35,6 +35,7 @@ impl Template {
         if text.len() > TEXT_MAX {
             return Err(problem(0, "a text with expressions may have at most 4 KiB"));
         }
+
         let mut parts = Vec::new();
         let mut names = Vec::new();
         let mut problems = Vec::new();
@@ -55,6 +56,7 @@ impl Template {
                     "no expression begins before this brace; write `}}` for a brace",
                 ));
             }
+
             let end = find_closing_brace(&text[at..])
                 .map_err(|error| problem(at + error.offset, &error.message))?;
             if !literal.is_empty() {
@@ -75,6 +77,7 @@ impl Template {
             }
             at += end + 1;
         }
+
         if !problems.is_empty() {
             return Err(problems);
         }
@@ -322,6 +325,7 @@ mod tests {
         );
         assert!(problem("a{body.id").contains("has no closing brace"));
         assert!(problem("{}").contains("empty"));
+
         let known = "known here: request, body, caller, now";
         assert_eq!(
             problem("{id}"),

@@ -64,6 +64,7 @@ pub(crate) fn evaluate(text: &str) -> String {
     let written = program.run_json(&sample, 20_000);
     let json = program.run(&sample, 20_000).map(|value| value.to_json());
     assert_eq!(json, written, "{text}");
+
     match json {
         Ok(json) => String::from_utf8(json).unwrap(),
         Err(failure) => format!("! {failure}"),

@@ -134,6 +134,7 @@ mod tests {
         form.list("tag").unwrap();
         form.number("count").unwrap();
         form.boolean("['is.new']").unwrap();
+
         let read = |text: &str| String::from_utf8(form.read(text.as_bytes())).unwrap();
         assert_eq!(read("b=2&a=1&b=%2B+%C3%A9"), r#"{"b":["2","+ é"],"a":"1"}"#);
         assert_eq!(

@@ -78,6 +78,7 @@ impl<'a, V> Members<'a, V> {
             }
             write_json_text(&name, json);
             json.push(b':');
+
             let shape = shape.member(&name);
             let is_list = shape.is_list || values.len() > 1;
             if is_list {

@@ -246,6 +246,7 @@ impl SeriesStore {
             Some(newest) => Some(newest),
             None => self.resume(files)?,
         };
+
         // A much older record gets a new segment, because reading skips segments by the time of
         // their first record. This happens when a wrong clock was corrected.
         let is_too_old = self
@@ -268,6 +269,7 @@ impl SeriesStore {
             max,
         })?;
         let appended = newest.append(&frame, 1).and_then(|()| newest.file.sync());
+
         // A failed write may have made the file longer, too.
         if let (Some(stored), Ok(length)) = (self.segments.last_mut(), newest.file.length()) {
             stored.bytes = length;

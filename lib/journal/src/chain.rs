@@ -171,6 +171,7 @@ impl Chain {
                 .sync_folder(&self.folder)
                 .map_err(|error| Error::io(&self.folder, &error))?;
         }
+
         // Segment numbers are never reused. Otherwise an old file could be read as the next
         // segment.
         let highest = self.segments.keys().chain(&self.leftovers).max().copied();
@@ -189,6 +190,7 @@ impl Chain {
             };
             self.next_segment(number, state())?;
         }
+
         for number in self.leftovers.drain(..) {
             segment::remove(&*self.files, &self.folder, number)?;
         }
@@ -268,6 +270,7 @@ impl Chain {
             let number = newest.number + 1;
             self.next_segment(number, state())?;
         }
+
         let Some(mut newest) = self.segments.last_entry() else {
             let reason = "the journal is not open for writing".to_owned();
             return Err(Error::Io {
@@ -275,6 +278,7 @@ impl Chain {
                 reason,
             });
         };
+
         let newest = newest.get_mut();
         let mut frames = Vec::new();
         let mut positions = Vec::with_capacity(payloads.len());
@@ -292,6 +296,7 @@ impl Chain {
             });
             frames.extend_from_slice(&frame);
         }
+
         newest
             .append(&frames, (self.segment_bytes / PREALLOCATION_STEPS).max(1))
             .map_err(|error| Error::io(&newest.path, &error))?;

@@ -215,6 +215,7 @@ pub fn rewrite(files: &dyn Files, cipher: &Cipher, path: &Path) -> io::Result<()
     {
         return Ok(());
     }
+
     let plain = files.open(path)?;
     if !is_encrypted(&*plain)? {
         let temporary = path.with_added_extension(UNFINISHED);

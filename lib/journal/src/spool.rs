@@ -74,6 +74,7 @@ impl Spool {
                 at: length.map_err(|error| Error::io(path, &error))?,
             });
         }
+
         ends.sort_unstable();
         // Without this position, some records are read a second time.
         let confirmed = read_position(&*files, &folder.join(CONFIRMED)).unwrap_or_default();
@@ -129,6 +130,7 @@ impl Spool {
         let Some(first) = fitting.next() else {
             return Ok(0);
         };
+
         let mut newest = match self.newest.take() {
             Some(newest) => newest,
             None => self.next_segment()?,
@@ -178,6 +180,7 @@ impl Spool {
                 segment: end.segment,
                 at: 0,
             });
+
             let path = segment::path(&self.folder, end.segment);
             let file = match self.files.open(&path) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -203,6 +206,7 @@ impl Spool {
                     break;
                 };
                 position.at += length as u64;
+
                 // Skip the header, and any record kinds that newer versions may add.
                 if let Some((&RECORD, record)) = payload.split_first() {
                     found_bytes += record.len();
@@ -224,6 +228,7 @@ impl Spool {
             return Ok(());
         }
         self.confirmed = self.read;
+
         let written = self.newest.as_ref().map(|newest| newest.number);
         while let Some(end) = self
             .ends
@@ -238,6 +243,7 @@ impl Spool {
                 _ => self.ends.pop_front(),
             };
         }
+
         let path = self.folder.join(CONFIRMED);
         let Position { segment, at } = self.confirmed;
         let record = record::seal(

@@ -325,6 +325,7 @@ impl Counter {
             }
             None => newest_first.find(is_same_kind),
         };
+
         // The sum of the released costs must not overflow.
         shared
             .filter(|entry| entry.refunds < Rule::LIMIT_MAX)

@@ -74,6 +74,7 @@ impl Gradient {
         let age_us = now_us.abs_diff(started_us);
         let is_over =
             age_us >= MEASUREMENT_US && samples >= SAMPLES_MIN || age_us >= MEASUREMENT_MAX_US;
+
         // Only one thread ends the measurement.
         if is_over
             && self
@@ -103,6 +104,7 @@ impl Gradient {
             average_us *= 0.95;
         }
         self.average_us.store(average_us.to_bits(), Relaxed);
+
         let limit = self.current(bounds);
         let gradient =
             (bounds.tolerance.max(1.0) * average_us / latest_us).clamp(GRADIENT_MIN, 1.0);
@@ -112,6 +114,7 @@ impl Gradient {
             // The limit was not used, so the measurement says nothing about a higher limit.
             return;
         }
+
         let target = limit * gradient + room;
         // Raise the limit at once, because only more requests can show whether the target handles
         // them. Lower it gradually.
@@ -120,6 +123,7 @@ impl Gradient {
         } else {
             limit + (target - limit) * SMOOTHING
         };
+
         // `limit()` applies the bounds. This only prevents unbounded growth.
         self.limit.store(
             next.clamp(1.0, f64::from(bounds.max.max(1))).to_bits(),
@@ -180,6 +184,7 @@ mod tests {
             tolerance: 1.0,
         };
         assert_eq!(gradient.limit(bounds), 5);
+
         for at in 1..200 {
             gradient.sample(bounds, 1_000, 1, at * 20_000);
         }
@@ -188,10 +193,12 @@ mod tests {
             5,
             "the limit must not rise while it is not used"
         );
+
         for at in 200..2_000 {
             gradient.sample(bounds, 1_000, 20, at * 20_000);
         }
         assert_eq!(gradient.limit(bounds), 20);
+
         for at in 2_000..4_000 {
             gradient.sample(bounds, 1_000 * at, 20, at * 20_000);
         }

@@ -139,6 +139,7 @@ impl Pusher {
         if before.reachable == self.peers.reachable {
             return;
         }
+
         let gone = before
             .reachable
             .iter()
@@ -255,6 +256,7 @@ impl Pusher {
                 round_bytes += bytes;
             }
         }
+
         if !batch.is_empty() {
             self.send_push(batch, context);
         }

@@ -67,6 +67,7 @@ async fn only_a_panic_that_nothing_catches_aborts_the_process() {
         install_hook();
         return run_case(&case).await;
     }
+
     let run = |case: &str| {
         let mut child = Command::new("sh");
         child.args([
@@ -94,6 +95,7 @@ async fn only_a_panic_that_nothing_catches_aborts_the_process() {
         );
     }
     assert_eq!(run("blocked log").0.signal(), Some(SIGABRT));
+
     for case in [
         "plain task",
         "plain thread",

@@ -59,6 +59,7 @@ impl Sources {
         options.cache_size = 0;
         options.ip_strategy = strategy;
         options.use_hosts_file = ResolveHosts::Never;
+
         let builder = TokioResolver::builder_with_config(config, TokioRuntimeProvider::default());
         let mut dns = builder.with_options(options).build()?;
         let hosts = Arc::new(parse_hosts(&std::fs::read(HOSTS_FILE).unwrap_or_default()));

@@ -111,6 +111,7 @@ impl Counts {
         self.routes
             .row(route)
             .count(&tally, bucket, record.status, code);
+
         let caller = Caller {
             tally,
             last_s: record.ended_ms / 1_000,
@@ -125,6 +126,7 @@ impl Counts {
                 row.times.add(bucket, 1);
             }
         }
+
         if code != NONE_ID || tally.errors > 0 {
             let key = [
                 self.route_key(route),
@@ -160,6 +162,7 @@ impl Counts {
                 self.routes.row(*route).merge_with(stats, &codes);
             }
         }
+
         let consumers: Vec<u32> = other
             .consumers
             .iter()
@@ -172,6 +175,7 @@ impl Counts {
                 caller,
             );
         }
+
         let keys: Vec<u32> = other.keys.iter().map(|name| self.keys.id(name)).collect();
         self.upstreams.merge(&other.upstreams, &keys);
         self.targets.merge(&other.targets, &keys);

@@ -151,6 +151,7 @@ mod tests {
             }
             assert!(frequent.counts.len() <= 2 * NAMES_AFTER_EVICTION);
         }
+
         let (rows, others) = frequent.top(2);
         let [("busy", busy), ("late", late)] = rows[..] else {
             panic!("{rows:?}")

@@ -135,6 +135,7 @@ impl Histogram {
         ) else {
             return;
         };
+
         let from = first + skipped;
         let length = last + 1 - skipped;
         let added = counts[skipped..=last]
@@ -155,6 +156,7 @@ impl Histogram {
             }
             self.counts = Buckets::Wide(counts.iter().copied().map(u64::from).collect());
         }
+
         if let Buckets::Wide(counts) = &mut self.counts {
             // Real counts never overflow, and this loop is several times faster without an overflow
             // check.
@@ -270,6 +272,7 @@ mod tests {
                 sum: u16::MAX
             }
         );
+
         histogram.merge(&histogram.clone());
         histogram.add(9, 1);
         assert_eq!(

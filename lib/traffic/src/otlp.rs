@@ -192,6 +192,7 @@ pub fn export(service: &[(&str, &str)], scope: (&str, &str), buffers: &[&[u8]]) 
         write_bytes(to, 1, scope.0.as_bytes());
         write_bytes(to, 2, scope.1.as_bytes());
     });
+
     let scope_size = scope_bytes.len() + buffers.iter().map(|buffer| buffer.len()).sum::<usize>();
     let resource_size = resource.len() + delimited_size(scope_size);
     let mut body = Vec::with_capacity(delimited_size(resource_size));
@@ -353,6 +354,7 @@ mod tests {
             attributes.double("d", 0.5);
         };
         assert_eq!(export_one(|to| span.write(to, attributes)), SPANS);
+
         let record = LogRecord {
             time_ns: 1,
             is_error: true,

@@ -243,6 +243,7 @@ impl Query {
         rows.sort_by(|one, other| {
             (Reverse(one.requests), &one.keys).cmp(&(Reverse(other.requests), &other.keys))
         });
+
         let more = rows.len().saturating_sub(self.top);
         rows.truncate(self.top);
         Ok(Answer { rows, more })

@@ -228,6 +228,7 @@ impl Counts {
                 code,
             );
         }
+
         for &Attempt {
             response_us,
             route,
@@ -246,6 +247,7 @@ impl Counts {
                 (status > 0).then_some((status, response_us)),
             );
         }
+
         self.translations.insert(*epoch, ids);
         if let Some(earlier) = &records.earlier {
             self.merge(earlier);

@@ -203,6 +203,7 @@ impl Summary {
             0 => return Err(InvalidSummary::Damaged("format")),
             newer => return Err(InvalidSummary::Newer(newer)),
         }
+
         let all = [
             &envelope.totals,
             &envelope.routes,
@@ -219,6 +220,7 @@ impl Summary {
         {
             return Err(InvalidSummary::Damaged("size"));
         }
+
         let totals = unpack(&envelope.totals, true, "totals", TotalsPart::is_valid)?;
         Ok(Self {
             from_s: envelope.from_s,

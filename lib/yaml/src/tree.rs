@@ -214,6 +214,7 @@ impl Builder {
                     Some(name) => matches!(&*name, "null" | "bool" | "int" | "float"),
                     None => matches!(style, ScalarStyle::Plain { .. }),
                 };
+
                 // The parser writes `~` for an omitted value.
                 let text = if matches!(style, ScalarStyle::Plain { implicit: true, .. }) {
                     ""
@@ -408,6 +409,7 @@ mod tests {
             let error = error(&level.repeat(100_000));
             assert!(error.contains("nested"), "{level:?}: {error}");
         }
+
         let aliases: String = (1..200)
             .map(|at| format!("a{at}: &a{at} [*a{}]\n", at - 1))
             .collect();

@@ -71,6 +71,7 @@ pub fn document(
             }
         }
     }
+
     if !merger.problems.is_empty() {
         let error = Error::invalid("the documents have errors; nothing was sent");
         return Err(Error {
@@ -85,6 +86,7 @@ pub fn document(
             )),
         );
     }
+
     // A missing version is reported at the start of the first file.
     merger
         .origins
@@ -193,6 +195,7 @@ impl Merger {
             (known, value) if *known == value => {}
             _ => conflicts.push((field, "has another value in")),
         }
+
         for (path, conflict) in conflicts
             .into_iter()
             .take(PROBLEMS_MAX.saturating_sub(self.problems.len()))
@@ -292,6 +295,7 @@ mod tests {
             "f.yml: the document is empty",
         ];
         assert_eq!(problems.len(), causes.len(), "{problems:#?}");
+
         for cause in causes {
             assert!(
                 problems.iter().any(|problem| problem.contains(cause)),
@@ -352,6 +356,7 @@ mod tests {
             value,
             json!({"a": [2, ["x"], "']\nb: c.", "${text}", "!value text"]})
         );
+
         options.value.push("numbr=3".to_owned());
         assert!(
             folder

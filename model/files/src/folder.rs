@@ -42,6 +42,7 @@ pub fn list(
             folder.display()
         )));
     }
+
     let entries = std::fs::read_dir(folder).and_then(|entries| {
         entries
             .map(|entry| entry.map(|entry| entry.path()))
@@ -58,6 +59,7 @@ pub fn list(
         if name.starts_with(['.', '#']) || name.ends_with('~') || name == "lost+found" {
             continue;
         }
+
         let has_ending = |ending: &&str| {
             name.strip_suffix(*ending)
                 .is_some_and(|stem| stem.ends_with('.'))
@@ -103,6 +105,7 @@ mod tests {
         ] {
             std::fs::write(folder.path().join(ignored), "").unwrap();
         }
+
         let mut problems = Vec::new();
         assert!(
             files(folder.path().to_str().unwrap(), &mut problems)

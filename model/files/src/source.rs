@@ -64,6 +64,7 @@ impl Source {
                 let previous = std::mem::replace(&mut current, Self::new(&self.name, index, ""));
                 documents.extend(std::mem::take(&mut has_content).then_some(previous));
             }
+
             let rest = after("---").or_else(|| after("...")).unwrap_or(line).trim();
             if !has_content && line.starts_with('%') {
                 is_after_directive = true;

@@ -64,6 +64,7 @@ impl Values {
             }
             values.by_name.extend(by_name);
         }
+
         for option in &options.value {
             let malformed =
                 || Error::usage(format!("--value {option:?} must have the form NAME=VALUE"));
@@ -120,6 +121,7 @@ impl Values {
                 template = after;
                 continue;
             }
+
             let (name, rest) = after
                 .split_once('}')
                 .ok_or("`${` has no `}`: write `$${` for this text")?;
@@ -216,6 +218,7 @@ mod tests {
             "{a: +4930123, b: 0x1F, c: True, d: 1.10, e: 1}",
         )
         .unwrap();
+
         let options = ValueOptions {
             values: vec![file.path().display().to_string()],
             value: vec!["e= 2".to_owned()],

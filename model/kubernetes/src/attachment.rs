@@ -44,6 +44,7 @@ pub(crate) fn parents(
         else {
             continue;
         };
+
         let mut candidates: Vec<usize> = gateway.listeners.clone().collect();
         let mut keep =
             |reason: &'static str, message: &str, fits: &mut dyn FnMut(&Listener) -> bool| {
@@ -132,6 +133,7 @@ impl Placement {
             // The listeners still restrict the route.
             hosts = hostname::route_hosts(hostnames, &[""])?;
         }
+
         let mut listeners = Vec::new();
         for other in all {
             let (Some(listener), name) = (other.owns, other.spec.hostname.as_str()) else {

@@ -97,6 +97,7 @@ impl Resolver<'_, '_> {
             );
             return Err(Fault::new("InvalidKind", message));
         }
+
         let Some(name) = allowed
             .iter()
             .find(|allowed| allowed.as_str() == name && !allowed.belongs_to_controller())
@@ -122,6 +123,7 @@ impl Resolver<'_, '_> {
         if !port.name.is_empty() {
             target["port"] = json!(port.name);
         }
+
         let mut upstream = settings.clone();
         upstream["targets"] = json!([target]);
         let mut rest = format!("{}.{}", key.name, port.port);
@@ -167,6 +169,7 @@ impl Resolver<'_, '_> {
             );
             return Err(Fault::new("UnsupportedProtocol", message));
         }
+
         if port.app_protocol == "kubernetes.io/h2c" {
             upstream["protocol"] = json!("http2");
         }
@@ -189,6 +192,7 @@ fn find_port<'c>(
             format!("{key} has the type ExternalName: use an upstream from gwctl"),
         ));
     }
+
     let number = number
         .ok_or_else(|| Fault::new(NOT_FOUND, format!("the reference to {key} needs a port")))?;
     let mut ports = service

@@ -56,6 +56,7 @@ pub(crate) fn translate(context: &mut Context<'_>, listeners: &mut [Listener]) -
                 .then(|| Fault::new(INVALID, "tls.certificateRefs is empty")),
             Err(fault) => Some(fault.clone()),
         };
+
         let own = listener.spec.hostname.as_str();
         let secrets = resolved
             .into_iter()
@@ -77,6 +78,7 @@ pub(crate) fn translate(context: &mut Context<'_>, listeners: &mut [Listener]) -
             );
         }
     }
+
     let mut checked = Vec::new();
     for (
         secret,
@@ -130,17 +132,20 @@ fn resolve(
             format!("the certificate {} must be a Secret", reference.name),
         ));
     }
+
     let secret = reference.key(ResourceKind::Secret, gateway);
     context.check_grant(gateway, &secret)?;
     if known.contains_key(&secret) {
         return Ok(secret);
     }
+
     let Some(Body::Secret { chain, key }) = context.get(&secret).map(|object| &object.body) else {
         return Err(Fault::new(
             INVALID,
             format!("there is no {secret} of the type kubernetes.io/tls"),
         ));
     };
+
     let certificate = json!({"chain": chain, "key": key, "hosts": [NO_HOST]});
     let draft = (
         Kind::Certificate,
@@ -150,6 +155,7 @@ fn resolve(
     context
         .check(&secret, &[draft])
         .map_err(|message| Fault::new(INVALID, message))?;
+
     let names = dns_names(chain).unwrap_or_default();
     known.insert(
         secret.clone(),

@@ -108,6 +108,7 @@ impl<'c> Context<'c> {
         {
             return Ok(());
         }
+
         Err(Fault::new(
             "RefNotPermitted",
             format!("no ReferenceGrant allows {from} to use {to}"),
@@ -139,6 +140,7 @@ impl<'c> Context<'c> {
                 },
             ));
         }
+
         let result = match self
             .trace
             .checks

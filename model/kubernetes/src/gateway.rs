@@ -99,6 +99,7 @@ impl Gateways {
                 class_faults.insert(&key.name, fault);
             }
         }
+
         for (key, object) in context.list(ResourceKind::Gateway, "") {
             let Body::Gateway(spec) = &object.body else {
                 continue;
@@ -106,6 +107,7 @@ impl Gateways {
             let Some(class_fault) = class_faults.get(&spec.gateway_class_name) else {
                 continue;
             };
+
             let refusal = class_fault.clone().or_else(|| all.refusal(object, spec));
             let start = all.listeners.len();
             for listener in &spec.listeners {
@@ -116,6 +118,7 @@ impl Gateways {
                 }
                 all.listeners.push(listener);
             }
+
             let gateway = Gateway {
                 version: object.version.clone(),
                 refusal,
@@ -124,6 +127,7 @@ impl Gateways {
             };
             all.by_key.insert(key.clone(), gateway);
         }
+
         all.settle_conflicts();
         all.certificates = certificate::translate(context, &mut all.listeners);
         all

@@ -59,6 +59,7 @@ impl Listener {
             )
         });
         let served_by = node_listener(spec, ports);
+
         // Serving without the requested validation would let all clients in.
         let validates_clients =
             !gateway.tls["frontend"].is_null() || !spec.tls.frontend_validation.is_null();
@@ -68,6 +69,7 @@ impl Listener {
                 "the validation of client certificates is not supported",
             )
         });
+
         // Options can restrict the versions and ciphers of TLS.
         let options_fault = has_entries(&spec.tls.options).then(|| {
             Fault::new(

@@ -56,11 +56,13 @@ pub(crate) fn translate(
     else {
         return route;
     };
+
     let parents = attachment::parents(context, gateways, key, spec);
     route.listeners = parents
         .iter()
         .flat_map(|parent| parent.listeners.iter().flatten().copied())
         .collect();
+
     let faults = if let Some(error) = &object.error {
         Faults {
             refusal: Some(Fault::new(UNSUPPORTED, error)),
@@ -78,6 +80,7 @@ pub(crate) fn translate(
     if faults.refusal.is_some() {
         route.listeners.clear();
     }
+
     let entries = parents.iter().map(|parent| {
         (
             parent.reference.clone(),
@@ -124,6 +127,7 @@ impl TranslatedRoute {
                 .context
                 .name(&key.namespace, &format!("{}.{protocol}-{number}", key.name));
             resolver.drafts.clear();
+
             let action = rule::action(key.kind, rule, &mut resolver);
             let Some(placement) = placement else { continue };
             let listeners = placement.listeners.clone();
@@ -141,6 +145,7 @@ impl TranslatedRoute {
                 warnings.push(format!("Rule {number}: {warning}"));
             }
         }
+
         self.tls_policies = resolver.tls_policies;
         let mut faults = Faults {
             unresolved: resolver.unresolved,
@@ -157,6 +162,7 @@ impl TranslatedRoute {
             // The Gateway API requires the message to begin with "Dropped Rule".
             warnings.insert(0, format!("Dropped {}", errors.join(". ")));
         }
+
         if !warnings.is_empty() {
             faults.partial = Some(Fault::new(UNSUPPORTED, warnings.join(". ")));
         }
@@ -194,6 +200,7 @@ impl TranslatedRoute {
             }
             base["match"] = matches.into_iter().flatten().collect();
         }
+
         let result = action.and_then(|action| check_route(resolver, base.clone(), &action));
         let result = result.map(|objects| self.objects.extend(objects));
         if result.is_err() {

@@ -86,6 +86,7 @@ pub fn action(
         };
         route = filtered;
     }
+
     let forwards = shares
         .iter()
         .any(|share| share["upstream"].is_string() && share["weight"] != 0);
@@ -100,6 +101,7 @@ pub fn action(
         }
         return Ok(answer);
     }
+
     match &shares[..] {
         [only] if only["request"].is_null() && only["response"].is_null() => {
             route["upstream"] = only["upstream"].clone()

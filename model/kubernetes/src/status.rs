@@ -149,6 +149,7 @@ impl Status {
             merged[list.field] = entries.into();
             return Some(merged);
         }
+
         let mut wanted = stamp.apply(&self.wanted, current);
         for listener in wanted
             .get_mut("listeners")
@@ -161,6 +162,7 @@ impl Status {
                 .find(|old| old["name"] == listener["name"]);
             *listener = stamp.apply(listener, old.unwrap_or(&Value::Null));
         }
+
         for (field, value) in wanted.as_object().into_iter().flatten() {
             // All fields are lists, and a missing list is empty.
             if items(value) != items(&current[field]) {
@@ -207,6 +209,7 @@ impl Status {
                 entries.push(stamp.apply(missing.remove(at), old));
             }
         }
+
         let room = list.entries_max.saturating_sub(entries.len());
         entries.extend(
             missing

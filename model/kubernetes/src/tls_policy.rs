@@ -53,6 +53,7 @@ pub(crate) fn settings(context: &mut Context<'_>, key: &ObjectKey) -> Result<Val
     let authorities: Vec<&str> = references
         .map(|reference| read_ca(context, key, reference))
         .collect::<Result<_, _>>()?;
+
     // A route can have hundreds of backends, and each would copy up to 8 MiB.
     let bytes_max = Kind::Upstream.bytes_max();
     if authorities.iter().map(|pem| pem.len()).sum::<usize>() > bytes_max {
@@ -61,11 +62,13 @@ pub(crate) fn settings(context: &mut Context<'_>, key: &ObjectKey) -> Result<Val
             format!("the CAs have more than {bytes_max} bytes: remove some"),
         ));
     }
+
     let names = validation
         .subject_alt_names
         .iter()
         .map(|name| name.get("hostname").unwrap_or(&name["uri"]).clone());
     let mut tls = json!({"sni": validation.hostname, "names": Value::from_iter(names)});
+
     // The settings are checked without and with the CAs, because the status must name the cause.
     check(context, key, &tls).map_err(|message| Fault::new("Invalid", message))?;
     if !authorities.is_empty() {
@@ -119,6 +122,7 @@ pub(crate) fn conditions(context: &mut Context<'_>, key: &ObjectKey) -> (Version
     else {
         return Default::default();
     };
+
     let (refusal, unresolved) = match settings(context, key) {
         Ok(_) => (None, None),
         Err(fault) if fault.reason == "Invalid" => (Some(fault), None),

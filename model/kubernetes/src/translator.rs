@@ -167,6 +167,7 @@ impl Translator {
         };
         let mut is_changed = round.update_steps(&mut self.routes, &ResourceKind::ROUTES);
         is_changed |= round.update_steps(&mut self.tls_policies, &[ResourceKind::BackendTlsPolicy]);
+
         let mut has_new_parents = false;
         if round.is_stale(&self.gateways) {
             let old = round.run(&mut self.gateways, Gateways::translate);
@@ -185,6 +186,7 @@ impl Translator {
                 is_changed = true;
             }
         }
+
         for (key, step) in &mut self.tls_policies {
             if round.is_stale(step) {
                 round.run(step, |context| tls_policy::conditions(context, key));
@@ -206,10 +208,12 @@ impl Translator {
                 .entry(key.clone())
                 .or_insert_with(|| generated.clone());
         }
+
         let mut attached = vec![0; gateways.listeners.len()];
         routes()
             .flat_map(|route| &route.listeners)
             .for_each(|at| attached[*at] += 1);
+
         let of_gateways = gateways
             .by_key
             .iter()
@@ -252,6 +256,7 @@ impl Translator {
                 ancestors.entry(policy).or_default().extend(gateways);
             }
         }
+
         let mut statuses = Vec::new();
         for (
             key,

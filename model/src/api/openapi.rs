@@ -32,6 +32,7 @@ pub fn openapi<'a>(
             paths[path][method] = described;
         }
     }
+
     let mut components = schema::components(policies);
     for mut generator in [schemas.bodies, schemas.responses] {
         for (name, schema) in generator.take_definitions(true) {
@@ -42,6 +43,7 @@ pub fn openapi<'a>(
             components.insert(name, schema);
         }
     }
+
     json!({
         "openapi": "3.1.0",
         "info": {
@@ -94,6 +96,7 @@ impl Schemas {
         if declaration.is_socket_only {
             described["x-phalanx-socket-only"] = json!(true);
         }
+
         let mut body = (operation.body)(&mut self.bodies).to_value();
         if body["type"] != "null" {
             if let Some(kind) = kind {
@@ -120,6 +123,7 @@ impl Schemas {
             // Client generators don't accept the schema `true`.
             schema = json!({"type": "object", "additionalProperties": true});
         }
+
         let Declaration {
             statuses,
             media_type,
@@ -154,6 +158,7 @@ fn describe_parameters(declaration: &Declaration, schema: &Value) -> Vec<Value> 
             "schema": property,
         }));
     }
+
     let header = |name: &str, description: &str| {
         json!({
             "name": name,

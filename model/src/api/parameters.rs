@@ -216,6 +216,7 @@ impl Signature {
                 return Err(format!("the query has the parameter {name} twice"));
             }
         }
+
         let mut required = schema["required"]
             .as_array()
             .into_iter()
@@ -302,6 +303,7 @@ fn write_target(declaration: &Declaration, parameters: [Value; 2]) -> String {
             false => query.push(format!("{name}={text}")),
         }
     }
+
     if query.is_empty() {
         path
     } else {
@@ -427,6 +429,7 @@ mod tests {
             target.starts_with("/v1/tcp_routes/a.b?") && target.parse::<http::Uri>().is_ok(),
             "{target}"
         );
+
         let (read_common, put) = read::<PutObject>(&target).unwrap();
         assert_eq!((read_common, put.kind), (common, Kind::TcpRoute));
         let target = request_target(

@@ -48,6 +48,7 @@ fn check_sticky(sticky: &Sticky, violations: &mut Violations) {
             ),
         );
     }
+
     // RFC 6265bis, section 4.1.3.
     let name = sticky.cookie.to_ascii_lowercase();
     let is_for_host = name.starts_with("__host-");

@@ -16,6 +16,7 @@ pub(super) fn check(route: &Route, violations: &mut Violations) {
         ),
         Some(_) => {}
     }
+
     let steps = &canary.steps;
     if steps.last().is_some_and(|last| *last != 100) || !steps.is_sorted_by(|a, b| a < b) {
         violations.add(

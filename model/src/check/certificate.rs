@@ -93,6 +93,7 @@ pub(super) fn check(certificate: &Certificate, violations: &mut Violations) {
             );
         }
     }
+
     if certificate
         .client
         .as_ref()
@@ -104,6 +105,7 @@ pub(super) fn check(certificate: &Certificate, violations: &mut Violations) {
             format!("may have at most {most} MiB: leave out expired certificates"),
         );
     }
+
     if let Some(acme) = &certificate.acme {
         check_acme(certificate, acme, violations);
     }

@@ -50,6 +50,7 @@ pub(super) fn check(compose: &Compose, route: &Route, violations: &mut Violation
         return;
     }
     check_names(compose, route, violations);
+
     let known: Vec<&str> = steps.keys().map(String::as_str).collect();
     for (name, step) in steps {
         let location = format!("compose.steps.{name}");
@@ -69,6 +70,7 @@ pub(super) fn check(compose: &Compose, route: &Route, violations: &mut Violation
                 violations.add(location, unknown_word(other, &known));
             }
         }
+
         if !step.is_safe()
             && let Some(at) = route.matches_or_any().position(accepts_get)
         {
@@ -87,6 +89,7 @@ pub(super) fn check(compose: &Compose, route: &Route, violations: &mut Violation
             );
         }
     }
+
     let requests: u32 = steps
         .values()
         .map(requests_max)
@@ -100,6 +103,7 @@ pub(super) fn check(compose: &Compose, route: &Route, violations: &mut Violation
             ),
         );
     }
+
     if let Some(respond) = &compose.respond {
         check_respond(respond, violations);
     }
@@ -143,6 +147,7 @@ fn check_names(compose: &Compose, route: &Route, violations: &mut Violations) {
             );
         }
     }
+
     for name in compose.steps.keys() {
         violations.report(format!("compose.steps.{name}"), check_name(name, &taken));
     }
@@ -181,6 +186,7 @@ fn check_name(name: &str, taken: &BTreeMap<&str, String>) -> Result<(), String> 
                 .collect::<String>()
         ));
     }
+
     if RESERVED_NAMES.contains(&name) || CEL_KEYWORDS.contains(&name) {
         return Err(format!(
             "{name:?} has another meaning in expressions: use another name, as {name}_1"
@@ -199,6 +205,7 @@ fn check_step(location: &str, step: &Step, violations: &mut Violations) {
         format!("{location}.method"),
         text::check_method(&step.method),
     );
+
     // Few servers read the body of a GET request (RFC 9110, section 9.3.1).
     if step.body.is_some() && matches!(step.method.as_str(), "GET" | "HEAD") {
         let message = format!(
@@ -208,6 +215,7 @@ fn check_step(location: &str, step: &Step, violations: &mut Violations) {
         );
         violations.add(format!("{location}.body"), message);
     }
+
     if !step.path.starts_with('/') {
         violations.add(
             format!("{location}.path"),
@@ -225,6 +233,7 @@ fn check_step(location: &str, step: &Step, violations: &mut Violations) {
             text::check_header_is_changeable(name),
         );
     }
+
     for (at, name) in step.pick.iter().enumerate() {
         violations.report(format!("{location}.pick[{at}]"), check_member(name));
     }
@@ -240,6 +249,7 @@ fn check_step(location: &str, step: &Step, violations: &mut Violations) {
             checked => violations.report(location, checked),
         }
     }
+
     if let Some(name) = step.each.as_ref().and_then(|each| each.add.as_ref()) {
         violations.report(format!("{location}.each.add"), check_member(name));
     }
@@ -249,6 +259,7 @@ fn check_step(location: &str, step: &Step, violations: &mut Violations) {
             "has no effect: also set optional to true, or when",
         );
     }
+
     let why = match (step.optional, &step.each) {
         (true, _) => Some("has no effect on an optional step: remove pass_errors or optional"),
         (_, Some(_)) => {

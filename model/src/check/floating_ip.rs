@@ -60,6 +60,7 @@ pub fn floating_ips_of_members(ops: &[Op], cluster: &Cluster) -> Vec<Violation> 
         else {
             return None;
         };
+
         let FloatingIp { ip } = serde_json::from_slice(doc).ok()?;
         let (id, _) = cluster
             .nodes
@@ -208,6 +209,7 @@ mod tests {
                     .any(|found| found.path == "floating_ips.public.ip"),
                 is_refused
             );
+
             config.apply(&change);
             assert_eq!(
                 member_addresses(&node, &config).is_err(),

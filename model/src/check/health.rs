@@ -29,6 +29,7 @@ pub(super) fn check(upstream: &Upstream, violations: &mut Violations) {
             "must have exactly one of http, tcp and grpc",
         );
     }
+
     // A short interval must work with the default timeout.
     if active.timeout > active.interval.max(Active::default().timeout) {
         violations.add("health.active.timeout", "must be at most the interval");

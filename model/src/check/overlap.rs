@@ -25,6 +25,7 @@ pub(super) fn check(after: &Config, change: &Change, violations: &mut Violations
             }
         }
     }
+
     let put: HashSet<&Name> = checked_names(change, Kind::TcpRoute);
     for name in &put {
         let Some(entry) = after.tcp_routes.get(*name) else {

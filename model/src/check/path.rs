@@ -29,6 +29,7 @@ pub(super) fn check_path(text: &str, is_raw: bool) -> Result<(), String> {
             "{text:?} contains {bad:?}, which never occurs in a normalised path"
         ));
     }
+
     if text
         .split('/')
         .any(|segment| segment == "." || segment == "..")
@@ -37,6 +38,7 @@ pub(super) fn check_path(text: &str, is_raw: bool) -> Result<(), String> {
             "{text:?} has dot segments, which never occur in a normalised path"
         ));
     }
+
     if !is_raw && text.contains("//") {
         return Err(format!(
             "{text:?} has empty segments, which only occur in routes with raw_path"
@@ -117,6 +119,7 @@ pub(super) fn check_rewrite(
                                expressions, write `full`";
                 violations.add(format!("{location}.prefix"), message);
             }
+
             let prefix =
                 |matching: &Match| matches!(matching.path, None | Some(PathMatch::Prefix(_)));
             if !route.matches.iter().all(prefix) {
@@ -370,6 +373,7 @@ mod tests {
                 &route,
                 &mut violations,
             );
+
             let has_remedy = violations
                 .list
                 .iter()

@@ -331,6 +331,7 @@ pub fn upstreams_only_for_sinks(config: &Config, catalog: &dyn PolicyCatalog) ->
     if upstreams.is_empty() {
         return upstreams;
     }
+
     let suspects: BTreeSet<(Kind, Name)> = upstreams
         .iter()
         .map(|name| (Kind::Upstream, name.clone()))
@@ -400,6 +401,7 @@ pub(super) fn check(
             Op::SetCreated { .. } => {}
         }
     }
+
     deleted.retain(|(kind, name)| after.get(*kind, name).is_none());
     let of_policy = |policy: &Policy| policy_references(policy, catalog, &deleted);
     let mut missing = 0;
@@ -424,6 +426,7 @@ pub(super) fn check(
             }
         });
     }
+
     // Only a deletion can leave an existing object with a dangling reference, so the full scan is
     // skipped otherwise.
     let referring: BTreeSet<Kind> = deleted
@@ -451,6 +454,7 @@ pub(super) fn check(
                         continue;
                     }
                     violations.set_object(of, &target);
+
                     let user = format!("{}.{name}.{field}", kind.plural());
                     let advice = match kind {
                         // Documents have no keys.

@@ -76,6 +76,7 @@ fn check_gateway_api(
         );
         violations.add("gateway_api", message);
     }
+
     let is_controller = settings
         .controller
         .split_once('/')
@@ -135,6 +136,7 @@ fn check_consul(registry: &Registry, violations: &mut Violations) {
             "has no effect, because address begins with http://: write https://",
         );
     }
+
     if registry
         .datacenter
         .as_ref()
@@ -166,6 +168,7 @@ pub(super) fn check_kubernetes_service(
     {
         return Ok(());
     }
+
     Err(format!(
         "the registry {name} does not watch the namespace {namespace}: add it to its `namespaces`"
     ))

@@ -73,6 +73,7 @@ fn replacement(upstream: &Upstream, header: &str) -> Option<String> {
             "replaces it with its `headers.{name}`: remove one of them"
         ));
     }
+
     let reason = match header.as_str() {
         "authorization" if upstream.token.is_some() => {
             "replaces it with its `token`: remove one of them"
@@ -112,6 +113,7 @@ fn settings(route: &Route) -> Vec<Setting<'_>> {
             settings.push((format!("{field}.host"), "host", own));
         }
     }
+
     for (at, mirror) in route.mirror.iter().enumerate() {
         let field = format!("mirror[{at}].request");
         settings.extend(header_settings(
@@ -120,6 +122,7 @@ fn settings(route: &Route) -> Vec<Setting<'_>> {
             &[&mirror.upstream],
         ));
     }
+
     for (name, step) in route.compose.iter().flat_map(|compose| &compose.steps) {
         let set = step
             .headers

@@ -57,6 +57,7 @@ fn check_share(share: &str) -> Result<(), String> {
              and `//`: it includes all paths below it"
         ));
     }
+
     let is_needed = |escape: &str| {
         let digits = escape
             .get(..2)
@@ -125,6 +126,7 @@ mod tests {
                 "{share}"
             );
         }
+
         let bad = "//admin **/a */a/* A.example a:443/b https://a/b a. a/b/* a/{id} a/b;c a//b \
                    a// a/b/.. a/%61 a/b%2Fc a/%c3%a9 a/% a/b?c a/:id /a$ /a/.+ /v[0-9] a/\u{e9}";
         for share in bad.split(' ').chain([""]) {

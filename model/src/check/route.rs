@@ -39,6 +39,7 @@ pub(super) fn check(route: &Route, violations: &mut Violations) {
             violations.add(format!("hosts[{at}]"), format!("{host:?} occurs twice"));
         }
     }
+
     for (at, matching) in route.matches.iter().enumerate() {
         check_match(at, matching, route, violations);
     }
@@ -53,6 +54,7 @@ pub(super) fn check(route: &Route, violations: &mut Violations) {
     for (at, split) in route.upstreams.iter().enumerate() {
         check_split(&format!("upstreams[{at}]"), split, route, violations);
     }
+
     let names_scheme = |matching: &Match| matching.scheme.is_some();
     if route.https_redirect
         && let Some(at) = route.matches.iter().position(names_scheme)
@@ -89,6 +91,7 @@ fn check_replaced_by_splits(route: &Route, violations: &mut Violations) {
     if splits.is_empty() || route.kubernetes.is_some() {
         return;
     }
+
     let fields = [
         (
             "path",
@@ -141,6 +144,7 @@ fn check_changes(
         &response.headers,
         violations,
     );
+
     let query = &request.query;
     let count = query.remove.len() + query.set.len() + query.add.len();
     violations.check_length(format!("{location}request.query"), count, CHANGES_MAX);
@@ -272,6 +276,7 @@ fn check_action(route: &Route, violations: &mut Violations) {
              compose",
         ),
     }
+
     if !route.upstreams.is_empty() && route.upstreams.iter().all(|upstream| upstream.weight == 0) {
         violations.add(
             "upstreams",
@@ -296,6 +301,7 @@ fn check_action(route: &Route, violations: &mut Violations) {
         let message = "has no effect, because redirect and respond forward no request: delete it";
         violations.refuse_fields("", &fields, message);
     }
+
     if let Some(compose) = &route.compose {
         compose::check(compose, route, violations);
     }
@@ -327,6 +333,7 @@ fn check_redirect(redirect: &Redirect, route: &Route, violations: &mut Violation
             ),
         );
     }
+
     if let Some(host) = &redirect.host {
         violations.report("redirect.host", text::check_host(host));
     }

@@ -58,6 +58,7 @@ pub(super) fn check(targets: &[Target], violations: &mut Violations) {
                 "is only for a target with registry: remove it",
             );
         }
+
         if !seen.insert((source, target.label())) {
             let message = match source {
                 "registered" => "occurs twice: write all networks in one target".to_owned(),
@@ -120,10 +121,12 @@ fn check_service(
                 location,
                 registry::check_kubernetes_service(name, spec, service),
             );
+
             let message =
                 format!("is only for Consul, but the registry {name} has the type kubernetes");
             violations.refuse_fields(prefix, &[("tags", !target.tags.is_empty())], &message);
             let Some(port) = &target.port else { return };
+
             // A port may have the name "8080". A controller has read that name from the Service,
             // but a person probably means the number.
             let is_number = port.bytes().all(|byte| byte.is_ascii_digit());

@@ -17,6 +17,7 @@ pub(super) fn check(route: &TcpRoute, violations: &mut Violations) {
             );
         }
     }
+
     for (at, host) in route.hosts.iter().enumerate() {
         if let Err(error) = text::check_host_pattern(host) {
             violations.add(format!("hosts[{at}]"), error);
@@ -30,6 +31,7 @@ pub(super) fn check(route: &TcpRoute, violations: &mut Violations) {
             violations.add(format!("hosts[{at}]"), format!("{host:?} occurs twice"));
         }
     }
+
     match (&route.upstream, &route.upstreams[..]) {
         (Some(_), []) => {}
         (None, []) => violations.add("", "has no upstream: set upstream or upstreams"),

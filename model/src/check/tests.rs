@@ -685,6 +685,7 @@ fn a_canary_needs_another_upstream_and_rising_steps() {
             "{route}"
         );
     }
+
     let both = || {
         vec![
             next(),
@@ -692,6 +693,7 @@ fn a_canary_needs_another_upstream_and_rising_steps() {
         ]
     };
     assert!(violation_paths(both()).is_empty());
+
     let mut config = valid_config();
     config.apply(&change(&config, both()));
     let gone = Op::Delete {
@@ -812,6 +814,7 @@ fn a_policy_that_another_one_names_exists_and_stays() {
         violation_paths(vec![any_of(json!(["p", "gone"]))]),
         ["policies.any.policies[1]"]
     );
+
     let mut config = valid_config();
     config.apply(&change(
         &config,
@@ -823,6 +826,7 @@ fn a_policy_that_another_one_names_exists_and_stays() {
             },
         ],
     ));
+
     let delete = |names: &[&str]| {
         let ops = names.iter().map(|name| Op::Delete {
             kind: Kind::Policy,
@@ -857,6 +861,7 @@ fn objects_stay_if_a_policy_that_can_not_be_parsed_may_name_them() {
         &config,
         vec![secret("used"), secret("unused"), policy],
     ));
+
     let delete = |name| {
         let op = Op::Delete {
             kind: Kind::Secret,
@@ -942,6 +947,7 @@ fn routes_for_the_same_requests_are_refused() {
         .len(),
         2
     );
+
     // A route does not overlap with its own previous version.
     assert!(
         violation_paths(vec![put(
@@ -1021,15 +1027,18 @@ fn the_claims_of_old_route_versions_are_removed() {
         vec![put(Kind::Route, "old", &route("/one"))],
     ));
     assert_eq!(overlaps(&config), ["routes.new.match"]);
+
     config.apply(&change(
         &config,
         vec![put(Kind::Route, "old", &route("/two"))],
     ));
     assert_eq!(overlaps(&config), [""; 0]);
+
     config.apply(&change(
         &config,
         vec![put(Kind::Route, "old", &route("/one"))],
     ));
+
     let gone = Op::Delete {
         kind: Kind::Route,
         name: Name::new("old").unwrap(),
@@ -1098,6 +1107,7 @@ fn tcp_routes_for_the_same_connections_are_refused() {
     let mut config = valid_config();
     let first = json!({"hosts": ["a.example", "*.example"], "upstream": "u"});
     config.apply(&change(&config, vec![put(Kind::TcpRoute, "first", &first)]));
+
     let overlaps = |config: &Config, listener: &str, hosts: &[&str]| {
         let new = change(
             config,
@@ -1115,6 +1125,7 @@ fn tcp_routes_for_the_same_connections_are_refused() {
     assert_eq!(overlaps(&config, "proxy-tls", &["b.example"]), [""; 0]);
     assert_eq!(overlaps(&config, "postgres", &["a.example"]), [""; 0]);
     assert_eq!(overlaps(&config, "proxy-tls", &[]), [""; 0]);
+
     let gone = Op::Delete {
         kind: Kind::TcpRoute,
         name: Name::new("first").unwrap(),
@@ -1140,6 +1151,7 @@ fn tcp_routes_cannot_use_an_upstream_with_tls() {
         violation_paths(both(&tls)),
         ["upstreams.x.tls", "tcp_routes.t.upstream"]
     );
+
     let mut config = valid_config();
     config.apply(&change(&config, both(&plain)));
     let later = check(
@@ -1153,6 +1165,7 @@ fn tcp_routes_cannot_use_an_upstream_with_tls() {
             .collect::<Vec<_>>(),
         ["upstreams.x.tls"]
     );
+
     let gone = Op::Delete {
         kind: Kind::Upstream,
         name: Name::new("x").unwrap(),

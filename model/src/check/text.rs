@@ -26,6 +26,7 @@ pub(super) fn check_host(text: &str) -> Result<(), String> {
             .map(drop)
             .map_err(|_| format!("{text:?} is not an IPv6 address"));
     }
+
     if !is_dns_name(text) {
         return Err(match suggest_host(text) {
             Some(meant) => format!("{text:?} is not a host name: write {meant}"),
@@ -92,12 +93,14 @@ pub(super) fn check_address(text: &str) -> Result<(), String> {
              service, as _http._tcp.orders"
         )
     };
+
     // A fully qualified name may end with a dot.
     let whole =
         |name: &str| check_host(&name.strip_suffix('.').unwrap_or(name).to_ascii_lowercase());
     if text.starts_with('_') && !text.contains(':') {
         return whole(text).map_err(|_| wrong());
     }
+
     let (name, port) = text.rsplit_once(':').ok_or_else(wrong)?;
     if !port.parse::<u16>().is_ok_and(|port| port > 0) || port.starts_with('+') {
         return Err(format!("{text:?}: the port must be 1 to 65535"));

@@ -55,6 +55,7 @@ let message = "$request_uri is not replaced: write the new path as a `prefix`, s
                /`. The rest of the path and the query then follow";
 return violations.add(location, message);
 }
+
         // A page or a script can have variables of its own.
         if text.trim_end().contains('\n') {
             return;

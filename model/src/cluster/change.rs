@@ -297,6 +297,7 @@ impl Cluster {
                 if let Some(refusal) = self.check_address(&node.address, Some(*node_id)) {
                     return refusal;
                 }
+
                 let public_key = listed.public_key.clone();
                 self.nodes.insert(
                     *node_id,
@@ -496,6 +497,7 @@ impl Cluster {
                 "the join token is unknown, or was deleted or used up long ago",
             );
         };
+
         // A node that did not receive the response to its join request sends the request again.
         // This must succeed even if the token is used up. The node is identified by its public key.
         let known = self
@@ -518,6 +520,7 @@ impl Cluster {
             }
             return ClusterOutcome::Admitted(known);
         }
+
         if token.expires_at_ms <= at_ms {
             return refused(
                 Code::Unauthenticated,

@@ -86,6 +86,7 @@ impl Logins {
                 self.remove(&oldest);
             }
         }
+
         let number = self
             .iter()
             .map(|(_, old)| old.number.saturating_add(1))

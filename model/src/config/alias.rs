@@ -90,6 +90,7 @@ mod tests {
             "ops",
             r#"{"aliases":["Shop Admins"]}"#,
         );
+
         let consumer =
             |config: &Config, text: &str| config.consumer(text).map(|(name, _)| name.to_string());
         assert_eq!(consumer(&config, "acme").as_deref(), Some("acme"));
@@ -101,6 +102,7 @@ mod tests {
             None,
             "a consumer has this alias, not a group"
         );
+
         put(&mut config, Kind::Consumer, "acme", r#"{"aliases":["x"]}"#);
         assert_eq!(
             (

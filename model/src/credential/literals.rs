@@ -135,6 +135,7 @@ fn map_template(text: &str, mut replace: impl FnMut(&str) -> String) -> String {
             at = brace + 2;
             continue;
         }
+
         let mut open = 0_usize;
         let closing = TOKEN.find_iter(&text[brace..]).find(|token| {
             open = open + usize::from(token.as_str() == "{") - usize::from(token.as_str() == "}");
@@ -148,6 +149,7 @@ fn map_template(text: &str, mut replace: impl FnMut(&str) -> String) -> String {
         start = at;
         shown.extend(["{", &hide_in_expression(&text[brace + 1..at - 1]), "}"]);
     }
+
     if start < text.len() {
         shown.push_str(&replace(&text[start..]));
     }

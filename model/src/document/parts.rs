@@ -39,6 +39,7 @@ pub fn read_parts<A: DeserializeOwned, B: DeserializeOwned>(
             ));
         }
     }
+
     let read = (
         read_as::<A>(path, &of_first.into()),
         read_as::<B>(path, &of_second.into()),
@@ -117,6 +118,7 @@ mod tests {
             "p.hide: is the number 2, but must be true or false",
         ];
         assert_eq!(found, want);
+
         let found = read(json!({"issuer": "a", "hide": true}), &["hide"]).unwrap_err();
         assert_eq!(
             found,

@@ -344,6 +344,7 @@ impl<'v> SeqAccess<'v> for Items<'v, '_> {
         let Some((index, value)) = self.rest.find(|(_, value)| !state.is_skipped(value)) else {
             return Ok(None);
         };
+
         let location = Location::Item(location, index);
         Reader {
             value,
@@ -378,6 +379,7 @@ impl<'v> MapAccess<'v> for Entries<'v, '_> {
             return Ok(None);
         };
         self.next = Some((name, value));
+
         // An error in a key is reported for the field, and the field is skipped.
         let location = Location::Field(location, name);
         let field = Reader {

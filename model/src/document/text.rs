@@ -23,6 +23,7 @@ pub fn parse(text: &str) -> Result<Value, Violation> {
             text.len()
         )));
     }
+
     // Some editors on Windows add a byte order mark.
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     // What is left. Each value costs 1 of the size, and so does each byte of a string.
@@ -42,6 +43,7 @@ pub fn parse(text: &str) -> Result<Value, Violation> {
             allows_any_number: false,
         }
     };
+
     // Programs mostly write JSON. The JSON parser is several times faster than the YAML parser.
     let json_error = match text.trim_start().starts_with(['{', '[']) {
         false => None,

@@ -115,6 +115,7 @@ impl<'s> FieldSchema<'s> {
         for schema in schemas {
             narrowed.add(schema, value);
         }
+
         // Each field of a struct needs its own mark, so that a new field is hidden.
         let is_struct = self
             .parts
@@ -132,6 +133,7 @@ impl<'s> FieldSchema<'s> {
             return;
         }
         self.parts.push(schema);
+
         let variant = variants(schema).find(|variant| self.fits(variant, value));
         let then = schema
             .get("then")

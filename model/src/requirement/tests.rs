@@ -30,6 +30,7 @@ fn any_reading_may_fit_for_but_all_must_fit_except() {
         assert_eq!(internal.holds(host, readings), holds, "{host} {readings:?}");
     }
     assert!(requirement(&[], &["api"]).holds("", &["/"]));
+
     for (share, host) in [("/admin", "x"), ("*/admin", "x"), ("*/admin", "")] {
         let admin = requirement(&[share], &["*/admin/open"]);
         let holds = ["/admin/a", "/admin/open", "/shop"].map(|path| admin.holds(host, &[path]));

@@ -132,6 +132,7 @@ mod tests {
         let spec: Canary = serde_json::from_value(json!({"upstream": "v2"})).unwrap();
         let mut canaries = Canaries::default();
         assert_eq!(canaries.progress(&route, &spec).percent(), 5);
+
         canaries.insert(
             route.clone(),
             CanaryProgress {
@@ -143,6 +144,7 @@ mod tests {
             canaries.progress(&route, &spec).state(),
             CanaryState::Running
         );
+
         canaries.insert(
             route.clone(),
             CanaryProgress {
@@ -155,6 +157,7 @@ mod tests {
             canaries.progress(&route, &spec).state(),
             CanaryState::Passed
         );
+
         let slower = Canary {
             every: std::time::Duration::from_secs(3_600),
             ..spec

@@ -125,6 +125,7 @@ mod tests {
             ),
             2
         );
+
         let named_canary = json!({"upstream": "canary", "respond": {"headers": {"canary": "1"}}});
         assert_eq!(level(&marks, Kind::Route, &named_canary), 1);
         let delete = Op::Delete {
@@ -163,6 +164,7 @@ mod tests {
         fn new(_: &mut SchemaGenerator) -> Schema {
             json_schema!({"x-level": 2})
         }
+
         let marks = Marks::new(&[
             PolicyType {
                 name: "old",
@@ -194,6 +196,7 @@ mod tests {
             {"properties": {"new": {}}, "required": ["new"], "x-level": 2},
         ]});
         crate::schema::tidy::tidy(&mut mode);
+
         let route = json!({"properties": {
             "list": {"items": {"$ref": "#/$defs/Mode"}},
             "map": {"additionalProperties": {"$ref": "#/$defs/Route"}},

@@ -14,6 +14,7 @@ pub(super) fn tidy(schema: &mut Schema) {
     };
     remove_null(fields);
     shorten(fields);
+
     // Editors know only the standard keywords. These apply to a size that is written as a number.
     for (own, standard) in [("x-minimum", "minimum"), ("x-maximum", "maximum")] {
         if let Some(Ok(bytes)) = fields
@@ -24,6 +25,7 @@ pub(super) fn tidy(schema: &mut Schema) {
             fields.insert(standard.to_owned(), bytes.into());
         }
     }
+
     // The types accept unknown fields for forward compatibility, but documents must not have any.
     if fields.get("type").is_some_and(|kind| kind == "object") && fields.contains_key("properties")
     {
@@ -133,6 +135,7 @@ fn merge_variants(fields: &mut Fields) {
             return;
         }
     }
+
     // A walk takes the first alternative that fits.
     let mut forms = marked;
     if !words.is_empty() {
@@ -148,6 +151,7 @@ fn merge_variants(fields: &mut Fields) {
             "maxProperties": 1,
         }));
     }
+
     fields.remove("oneOf");
     match &mut forms[..] {
         [Value::Object(only)] => fields.append(only),

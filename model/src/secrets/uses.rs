@@ -46,6 +46,7 @@ pub fn uses(
         .iter()
         .map(|op| (op.target().0, op.target().1.clone()))
         .collect();
+
     // Consumers and groups decide who gets a signed token, and with which scopes.
     if changed
         .iter()
@@ -58,11 +59,13 @@ pub fn uses(
         });
         changed.extend(issuers.map(|(name, _)| (Kind::Policy, name.clone())));
     }
+
     let mut affected = changed.clone();
     for kind in [Kind::Route, Kind::Policy] {
         let names = Dependencies::affected(kind, changed.clone(), [before, after], catalog);
         affected.extend(names.into_iter().map(|name| (kind, name)));
     }
+
     let mut dependencies = Dependencies::new(after, catalog);
     let objects: BTreeSet<(Kind, Name)> = affected
         .iter()
@@ -233,6 +236,7 @@ mod tests {
             base: config.revision,
             ops,
         });
+
         let introspect = json!({"type": "t", "url": "HTTPS://a:hush@b:1/hush", "secret": "s"});
         for (op, text) in [
             (

@@ -103,6 +103,7 @@ mod tests {
             serde_json::from_str::<Condition>(r#""503""#).unwrap(),
             Condition::Status(StatusPattern::Exact(503))
         );
+
         for bad in [
             r#""conect""#,
             "200",

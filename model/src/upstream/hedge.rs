@@ -47,6 +47,7 @@ mod tests {
             serde_json::to_string(&read).unwrap(),
             r#"{"after":"50ms","max":1}"#
         );
+
         for bad in [
             "{}",
             r#"{"after":"95"}"#,

@@ -148,6 +148,7 @@ fn a_node_that_is_too_old_for_a_used_feature_can_t_join() {
         join(&mut cluster, 1, 0),
         ClusterOutcome::Admitted(NodeId(11))
     );
+
     cluster.feature_level = model::feature::FeatureLevel::first_release();
     let refused = join(&mut cluster, 2, 0);
     assert!(
@@ -252,12 +253,14 @@ fn a_join_token_has_a_limited_number_of_uses_and_a_lifetime() {
         code(&cluster.apply(&admit("s", node(3, 3)), 6, 0)),
         Some(Code::Unauthenticated)
     );
+
     // A node that did not receive the response sends the request again, although the token is used
     // up and expired.
     assert_eq!(
         cluster.apply(&admit("s", node(2, 2)), 7, 1_000),
         ClusterOutcome::Admitted(NodeId(5))
     );
+
     // A removed node gets a new id, even if it has the same key.
     cluster.apply(&ClusterChange::Remove { node_id: NodeId(5) }, 8, 0);
     cluster.apply(&put_token("t", 1, 100), 9, 0);
@@ -300,6 +303,7 @@ fn two_members_cannot_have_the_same_address() {
         Some(Code::Conflict),
         "asking again"
     );
+
     let update = ClusterChange::Update {
         node_id: NodeId(3),
         node: node(1, 0),
@@ -335,6 +339,7 @@ fn nodes_and_tokens_are_limited() {
         let outcome = cluster.apply(&admit("s", node(number, number)), u64::from(number) + 10, 0);
         assert_eq!(code(&outcome), None);
     }
+
     let extra = Node {
         name: "extra".into(),
         address: "10.0.1.1:7000".into(),
@@ -345,6 +350,7 @@ fn nodes_and_tokens_are_limited() {
         code(&cluster.apply(&admit("s", extra), 400, 0)),
         Some(Code::Exhausted)
     );
+
     for number in 1..TOKENS_MAX {
         assert_eq!(
             cluster.apply(&put_token(&number.to_string(), 1, 100), 500, 0),
@@ -355,6 +361,7 @@ fn nodes_and_tokens_are_limited() {
         code(&cluster.apply(&put_token("x", 1, 100), 501, 0)),
         Some(Code::Exhausted)
     );
+
     // Expired tokens make room for new ones.
     assert_eq!(
         cluster.apply(&put_token("x", 1, 200), 502, 100),

@@ -47,6 +47,7 @@ pub(crate) fn drop_syns(addresses: impl Iterator<Item = IpAddr>) -> Vec<SockFilt
             IpAddr::V4(address) => (0x40, 16, address.octets().to_vec()),
             IpAddr::V6(address) => (0x60, 24, address.octets().to_vec()),
         };
+
         // The instructions that are left for this address: two for each word, and the drop.
         let mut left = if address.is_ipv4() { 3 } else { 9 };
         program.extend([

@@ -78,6 +78,7 @@ impl<'a> Host<'a> {
             watched.remove(ip);
         }
         self.interfaces = Interfaces::read()?;
+
         let mut status = BTreeMap::new();
         let mut used = Vec::new();
         for ip in update.watch.iter().copied() {
@@ -98,6 +99,7 @@ impl<'a> Host<'a> {
             self.watched.insert(ip, watched);
             status.insert(ip, result.err());
         }
+
         self.links.retain(|link| {
             used.iter()
                 .any(|(one, is_ipv6)| (one, *is_ipv6) == (&link.interface, link.is_ipv6))
@@ -124,6 +126,7 @@ impl<'a> Host<'a> {
         {
             return Err(Obstacle::Failed);
         }
+
         // The route of a held address is local. On any interface but the route's, reverse
         // path filtering would drop the clients' packets.
         let index = watched
@@ -154,6 +157,7 @@ impl<'a> Host<'a> {
             self.links
                 .push(Link::open(interface.clone(), ip.is_ipv6())?);
         }
+
         let send = |packet| match self.links[position].send(ip, packet) {
             // A full queue loses the packet like the network may. Later packets replace it.
             Err(error)
@@ -172,6 +176,7 @@ impl<'a> Host<'a> {
         if !update.hold.contains(&ip) {
             return Ok(());
         }
+
         // A new MAC address, for example after a bond has failed over, needs an announcement too.
         let is_new = watched
             .added
@@ -191,6 +196,7 @@ impl<'a> Host<'a> {
                 renewed_at: Instant::now(),
             });
         }
+
         if is_new || update.announce.contains(&ip) {
             send(Packet::Announcement)?;
         }

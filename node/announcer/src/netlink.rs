@@ -69,6 +69,7 @@ pub(crate) fn on_link_interface(ip: IpAddr) -> Option<u32> {
     question
         .attributes
         .push(RouteAttribute::Destination(ip.into()));
+
     let route =
         RouteMessage::parse(&request(RouteNetlinkMessage::GetRoute(question), 0).ok()?[..]).ok()?;
     let mut index = None;
@@ -108,6 +109,7 @@ fn request(message: RouteNetlinkMessage, flags: u16) -> io::Result<Vec<u8>> {
     let mut buffer = [0; 1024];
     let request = &mut buffer[..message.buffer_len()];
     message.serialize(request);
+
     let socket = net::socket_with(
         net::AddressFamily::NETLINK,
         SocketType::RAW,
@@ -115,6 +117,7 @@ fn request(message: RouteNetlinkMessage, flags: u16) -> io::Result<Vec<u8>> {
         None,
     )?;
     net::send(&socket, request, SendFlags::empty())?;
+
     let (length, _) = net::recv(&socket, &mut buffer[..], RecvFlags::DONTWAIT)?;
     let response = &buffer[..length];
     let response = NetlinkBuffer::new_checked(&response).map_err(io::Error::other)?;

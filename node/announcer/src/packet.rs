@@ -128,6 +128,7 @@ mod tests {
             read_advertisement(&[&message[..], &[9, 0, 0, 0, 0, 0, 0, 0]].concat()),
             None
         );
+
         let (question, group) = solicitation(MAC, ip);
         assert_eq!(
             (read_advertisement(&question), group.to_string()),

@@ -191,6 +191,7 @@ mod tests {
         let file = tempfile::tempfile().unwrap();
         near.send(&request, &[file.as_fd(); DESCRIPTORS_MAX])
             .unwrap();
+
         let (received, descriptors) = far.receive::<Request>().await.unwrap();
         assert_eq!((received, descriptors.len()), (request, DESCRIPTORS_MAX));
         drop(near);

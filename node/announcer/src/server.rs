@@ -52,6 +52,7 @@ pub async fn run(path: &Path, allowed: &[Cidr]) -> Result<Infallible, Error> {
     // No interface has the index 0, and the kernel checks the capability first.
     netlink::remove(0, Ipv4Addr::UNSPECIFIED.into())
         .map_err(|error| Error::Capability("CAP_NET_ADMIN", error))?;
+
     let listen_error = |error| Error::Listen(path.to_owned(), error);
     let listener = listen(path)
         .and_then(|socket| UnixListener::from_std(socket.into()))
@@ -75,6 +76,7 @@ fn listen(path: &Path) -> io::Result<Socket> {
         fs::create_dir(folder)?;
         fs::set_permissions(folder, Permissions::from_mode(0o755))?;
     }
+
     let new_socket = || Socket::new(Domain::UNIX, Type::SEQPACKET.nonblocking(), None);
     let address = SockAddr::unix(path)?;
     match fs::symlink_metadata(path) {
@@ -88,6 +90,7 @@ fn listen(path: &Path) -> io::Result<Socket> {
             _ => return Err(io::Error::other("another process listens there")),
         },
     }
+
     let socket = new_socket()?;
     socket.bind(&address)?;
     fs::set_permissions(path, Permissions::from_mode(0o660))?;
@@ -110,6 +113,7 @@ async fn serve(mut channel: Channel, mut host: Host<'_>) -> io::Result<Error> {
                 continue;
             }
         };
+
         // If this process was paused, the request is stale, and another node has the addresses.
         let Some((request, listeners)) = received.filter(|_| Instant::now() < deadline) else {
             return Err(io::Error::new(
@@ -154,6 +158,7 @@ mod tests {
             listen(&path).unwrap_err().to_string(),
             "another process listens there"
         );
+
         drop(first);
         listen(&path).unwrap();
         fs::write(&file, "data").unwrap();

@@ -87,6 +87,7 @@ impl Clients {
                     started.insert(name.clone(), (settings, handle));
                 }
             }
+
             drop(config);
             tokio::select! {
                 changed = self.config.changed() => if changed.is_err() { return },

@@ -66,6 +66,7 @@ impl PolledService {
             }
             context.sources.publish(query, selected);
         }
+
         match failure {
             Some(reason) => self.reporter.fail(reason),
             None => self.reporter.recover(),
@@ -95,6 +96,7 @@ pub(crate) async fn follow(context: Context, agent: Arc<Agent>, token: Option<St
             }
         }
         cleanup = Instant::now() + CLEANUP_INTERVAL;
+
         let used = context.queries();
         services.retain(|name, _| used.contains_key(name));
         for (name, queries) in used {

@@ -74,6 +74,7 @@ impl Failures {
             else {
                 continue;
             };
+
             let duration = now.saturating_duration_since(*began);
             if longest
                 .get(&part.registry)
@@ -112,6 +113,7 @@ impl Reporter {
                 "a registry fails"
             );
         }
+
         let began = previous.map_or_else(Instant::now, |last| last.began);
         *outage = Some(Outage {
             began,

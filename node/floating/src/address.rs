@@ -159,6 +159,7 @@ impl Address {
         self.conflict = self
             .conflict
             .filter(|conflict| now < conflict.last_at + CONFLICT_MS);
+
         let mut has_rival = false;
         for (id, entry) in peers.entries(self.ip) {
             self.highest_claim = self.highest_claim.max(entry.claim);
@@ -169,6 +170,7 @@ impl Address {
                 self.last_holder = None;
             }
         }
+
         let holder = peers.holder(self.ip);
         let witnessed = peers.witnessed_claim(self.ip);
         if let State::Held(hold) = &mut self.state {
@@ -183,6 +185,7 @@ impl Address {
                 return;
             }
         }
+
         let release = peers.release(self.ip).filter(|_| holder.is_none());
         match (&self.state, release) {
             // A node that has released the address again must not follow the older report.
@@ -226,6 +229,7 @@ impl Address {
             let rank = placement.assign_free(self.ip, self.able_since);
             self.try_to_take(rank, context, &mut send);
         }
+
         let State::Held(hold) = &mut self.state else {
             return;
         };
@@ -234,6 +238,7 @@ impl Address {
         let successor =
             successor.or_else(|| must_leave.then(|| placement.assign_successor(self.ip))?);
         hold.set_successor(successor, now);
+
         let can_serve = match self.obstacle {
             None | Some(Obstacle::Stopping | Obstacle::NoTargets) => true,
             Some(Obstacle::NotReady) => successor.is_some(),
@@ -271,10 +276,12 @@ impl Address {
             *probe = None;
             return;
         };
+
         let delay = rank * FALLBACK_MS;
         if probe.is_none() && now < able_since.max(*since) + delay {
             return;
         }
+
         // An isolated holder would answer a probe.
         if peers.has_stable_majority() && self.last_holder.is_some_and(|id| peers.is_isolated(id)) {
             return self.take(None, context);
@@ -293,6 +300,7 @@ impl Address {
         {
             return;
         }
+
         let probe = probe.get_or_insert(Probe {
             sent: 0,
             next_at: now,

@@ -108,6 +108,7 @@ impl Machine {
         }
         self.ticked_at = now;
         self.peers.update(self.me, &inputs.voters, now);
+
         let context = Context {
             me: self.me,
             peers: &self.peers,
@@ -163,6 +164,7 @@ impl Machine {
         {
             return;
         }
+
         let owners = self
             .addresses
             .iter()

@@ -55,6 +55,7 @@ impl Peers {
         {
             self.arrival_at = now;
         }
+
         let peer = self.heard.entry(from).or_insert_with(|| Peer {
             report: Report::default(),
             heard_at: now,
@@ -68,6 +69,7 @@ impl Peers {
         if peer.report == report {
             return false;
         }
+
         let able = report
             .entries
             .iter()

@@ -137,6 +137,7 @@ impl Report {
         let Some(flags) = bytes.split_off_first() else {
             return Ok(Self::default());
         };
+
         let mut report = Self {
             has_majority: flags & HAS_MAJORITY != 0,
             entries: BTreeMap::new(),

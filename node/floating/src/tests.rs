@@ -160,6 +160,7 @@ fn a_handover_takes_its_steps_in_order_and_waits_for_connections() {
             );
             world.step();
         }
+
         steps.dedup();
         let (expected, duration) = if is_busy {
             (&[Notify, Drain, Close][..], 3_500..3_900)
@@ -257,6 +258,7 @@ fn a_longer_timeout_outlasts_a_pause_and_lost_frames() {
         }
         world.run(15_000);
         world.takes.clear();
+
         let ip = world.ips[0];
         let holder = world.server(ip).unwrap();
         for fault in [(true, false), (false, false), (false, true), (false, false)] {

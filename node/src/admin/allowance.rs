@@ -66,6 +66,7 @@ mod tests {
         let timeout = Duration::from_secs(10);
         drop(all.for_objects(100_000));
         assert!(!all.is_busy());
+
         let large = all.for_objects(100_000);
         let small = all.for_body(200);
         tokio::time::advance(Duration::from_secs(60)).await;
@@ -74,6 +75,7 @@ mod tests {
             (large.extend(timeout), small.extend(timeout)),
             (Duration::from_secs(50), timeout)
         );
+
         tokio::time::advance(Duration::from_secs(60)).await;
         assert!(!all.is_busy());
         assert_eq!(large.extend(timeout), timeout);

@@ -240,6 +240,7 @@ mod tests {
             document["paths"]["/v1/traffic"]["get"]["summary"],
             "Show requests and errors by route, consumer, upstream, target, node or reason"
         );
+
         let created = &document["paths"]["/v1/tokens"]["post"]["responses"]["201"]["content"];
         assert_eq!(
             created["application/json"]["schema"],
@@ -259,6 +260,7 @@ mod tests {
                 .chain(value.as_array().into_iter().flatten())
                 .for_each(|part| check(part, document));
         }
+
         let document = openapi_document(&policies_standard::standard());
         check(&document, &document);
         let body = &document["paths"]["/v1/routes/{name}"]["put"]["requestBody"]["content"];

@@ -33,6 +33,7 @@ async fn ask(
     for (name, value) in headers {
         request = request.header(*name, *value);
     }
+
     let body = if body.is_null() {
         Bytes::new()
     } else {
@@ -107,6 +108,7 @@ async fn a_node_is_formed_and_configured_over_its_socket() {
     }
     settings.options.workers = 1;
     settings.advertise = None;
+
     let running = tokio::spawn(crate::run::run(
         settings,
         policies_standard::standard(),
@@ -124,17 +126,20 @@ async fn a_node_is_formed_and_configured_over_its_socket() {
         (StatusCode::SERVICE_UNAVAILABLE, &json!("not_formed"))
     );
     assert_eq!(headers["content-type"], "application/problem+json");
+
     until(&data, "/readyz", StatusCode::SERVICE_UNAVAILABLE).await;
     let nowhere = ask(&data, Method::POST, "/v1/cluster/init", &[], json!({}))
         .await
         .unwrap();
     assert_eq!(nowhere.0, StatusCode::BAD_REQUEST, "{}", nowhere.2);
+
     let init = json!({"advertise": "127.0.0.1:7000"});
     let (status, _, formed) = ask(&data, Method::POST, "/v1/cluster/init", &[], init)
         .await
         .unwrap();
     assert_eq!(status, StatusCode::CREATED, "{formed}");
     assert_eq!(formed["join_address"], "127.0.0.1:7000");
+
     until(&data, "/readyz", StatusCode::OK).await;
     let (_, _, types) = until(&data, "/v1/policy-types", StatusCode::OK).await;
     assert_eq!(types["items"][0], "cors");
@@ -159,10 +164,12 @@ async fn a_node_is_formed_and_configured_over_its_socket() {
         "{made}"
     );
     assert_eq!(made["steps"][0]["verb"], "create");
+
     let (_, headers, object) = ask(&data, Method::GET, "/v1/upstreams/u", &[], Value::Null)
         .await
         .unwrap();
     assert_eq!(object["spec"]["targets"], target["targets"]);
+
     let tag = headers["etag"].to_str().unwrap();
     assert_eq!(tag, format!("\"{}\"", made["revision"]));
     let same = ask(
@@ -175,14 +182,17 @@ async fn a_node_is_formed_and_configured_over_its_socket() {
     .await
     .unwrap();
     assert_eq!(same.0, StatusCode::NOT_MODIFIED);
+
     let again = put(&[("if-none-match", "*")], target.clone())
         .await
         .unwrap();
     assert_eq!(again.0, StatusCode::PRECONDITION_FAILED, "{}", again.2);
+
     let stale = put(&[("if-match", "\"999\"")], target.clone())
         .await
         .unwrap();
     assert_eq!(stale.0, StatusCode::PRECONDITION_FAILED, "{}", stale.2);
+
     let unknown = put(
         &[],
         json!({"targets": [{"address": "127.0.0.1:9"}], "colour": "red"}),
@@ -195,6 +205,7 @@ async fn a_node_is_formed_and_configured_over_its_socket() {
         "{}",
         unknown.2
     );
+
     let linear = "/v1/upstreams?consistency=linearizable";
     assert_eq!(
         ask(&data, Method::GET, linear, &[], Value::Null)
@@ -221,6 +232,7 @@ async fn a_node_is_formed_and_configured_over_its_socket() {
             .contains("did you mean dry_run?"),
         "{problem}"
     );
+
     let dangling = json!({
         "version": 1,
         "routes": {"r": {"match": [{"path": {"prefix": "/"}}], "upstream": "none"}},
@@ -229,6 +241,7 @@ async fn a_node_is_formed_and_configured_over_its_socket() {
         apply(dangling, false).await.unwrap().0,
         StatusCode::UNPROCESSABLE_ENTITY
     );
+
     let good = json!({
         "version": 1,
         "consumers": {"alice": {}},
@@ -306,6 +319,7 @@ async fn a_node_is_formed_and_configured_over_its_socket() {
     ] {
         assert!(headers.contains_key(name), "{name}");
     }
+
     let (status, _, problem) = ask(
         &data,
         Method::PUT,
@@ -316,6 +330,7 @@ async fn a_node_is_formed_and_configured_over_its_socket() {
     .await
     .unwrap();
     assert_eq!(status, StatusCode::BAD_REQUEST, "{problem}");
+
     let none = ask(&data, Method::GET, "/v1/consumers/dave", &[], Value::Null)
         .await
         .unwrap();
@@ -337,6 +352,7 @@ async fn a_node_is_formed_and_configured_over_its_socket() {
         .await
         .unwrap();
     assert_eq!(status, StatusCode::CREATED, "{issued}");
+
     let first = format!("/v1/keys/{}", first["id"].as_str().unwrap());
     assert_eq!(
         ask(&data, Method::GET, &first, &[], Value::Null)
@@ -345,6 +361,7 @@ async fn a_node_is_formed_and_configured_over_its_socket() {
             .0,
         StatusCode::OK
     );
+
     let key = format!("/v1/keys/{}", issued["id"].as_str().unwrap());
     let shown = ask(&data, Method::GET, &key, &[], Value::Null)
         .await
@@ -429,14 +446,17 @@ async fn a_node_is_formed_and_configured_over_its_socket() {
             "{path}"
         );
     }
+
     let too_large = ask(&data, Method::POST, "/v1/explain", &[], long)
         .await
         .unwrap();
     assert_eq!(too_large.0, StatusCode::PAYLOAD_TOO_LARGE);
+
     let wrong = ask(&data, Method::DELETE, "/v1/cluster", &[], Value::Null)
         .await
         .unwrap();
     assert_eq!(wrong.0, StatusCode::METHOD_NOT_ALLOWED);
+
     let status = ask(&data, Method::GET, "/v1/cluster", &[], Value::Null)
         .await
         .unwrap()
@@ -445,6 +465,7 @@ async fn a_node_is_formed_and_configured_over_its_socket() {
         (&status["quorum"], &status["members"][0]["role"]),
         (&json!(true), &json!("leader"))
     );
+
     let metrics = ask(&data, Method::GET, "/metrics", &[], Value::Null)
         .await
         .unwrap()

@@ -267,6 +267,7 @@ mod tests {
         for name in kept.into_iter().chain(deleted) {
             fs::write(dir.path().join(name), "").unwrap();
         }
+
         let now: Timestamp = "2026-12-27T03:00:00Z".parse().unwrap();
         assert_eq!(folder.scan(now).unwrap().pop().unwrap().0, now);
         folder.prune(now, 2).unwrap();

@@ -104,6 +104,7 @@ impl Scheduler<'_> {
             return;
         };
         self.catch_up().await;
+
         let mut written = None;
         loop {
             let result = self.back_up_if_due(path, &mut written).await;
@@ -142,6 +143,7 @@ impl Scheduler<'_> {
         let Some(folder) = self.folder(path) else {
             return Ok(MEMBER_INTERVAL);
         };
+
         let scanned = folder.clone();
         let backups = self
             .status
@@ -149,6 +151,7 @@ impl Scheduler<'_> {
             .await?;
         let mut newest_s = backups.last().map_or(0, |(time, _)| time.as_second());
         self.status.last_success.set(newest_s);
+
         let config = self.member.consensus.config().borrow().clone();
         let cluster = self.member.consensus.cluster().borrow().clone();
         // After a disaster, the newest file must not be from a new cluster that has formed by
@@ -175,12 +178,14 @@ impl Scheduler<'_> {
             *written = Some((newest_s, config, cluster));
             self.status.last_success.set(newest_s);
         }
+
         // The last attempt may have failed after it had written its file.
         if is_due || self.status.failure().is_some() {
             self.status
                 .run_blocking(SCAN_TIMEOUT, move || folder.prune(now, keep))
                 .await?;
         }
+
         let left = time_left(newest_s, every, clock::unix_time());
         Ok(if left.is_zero() && !is_due {
             every
@@ -226,6 +231,7 @@ impl Scheduler<'_> {
         if !self.may_back_up() {
             return Ok(None);
         }
+
         let state = self
             .member
             .consensus

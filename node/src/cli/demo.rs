@@ -84,6 +84,7 @@ pub(crate) async fn run(dir: Option<PathBuf>) -> anyhow::Result<()> {
             format!("the demo needs port {port} on 127.0.0.1, but another program uses it")
         })?;
     }
+
     // A temporary directory is removed even if the demo fails, because it contains the CA key.
     let (dir, temporary) = match dir {
         Some(dir) => {
@@ -104,6 +105,7 @@ pub(crate) async fn run(dir: Option<PathBuf>) -> anyhow::Result<()> {
         "Starting three nodes; their data and logs are in {}",
         dir.display()
     ));
+
     let nodes: Vec<Node> = (1..=NODES)
         .map(|number| start(number, &dir))
         .collect::<anyhow::Result<_>>()?;
@@ -246,6 +248,7 @@ async fn run_steps(nodes: &[Node], dir: &Path) -> anyhow::Result<()> {
             ca: formed.ca_certificate,
         };
         Stored { context, key: None }.write(&file)?;
+
         let request = JoinRequest {
             address: formed.join_address,
             token: formed.join_token,
@@ -255,6 +258,7 @@ async fn run_steps(nodes: &[Node], dir: &Path) -> anyhow::Result<()> {
             request_until_success(node, &JoinCluster {}, &request, &defaults).await?;
         }
     }
+
     let what = || {
         format!(
             "read {}, which the demo's first run in this directory wrote",
@@ -270,6 +274,7 @@ async fn run_steps(nodes: &[Node], dir: &Path) -> anyhow::Result<()> {
             "the context for gwctl was not stored: {error:#}"
         ));
     }
+
     let until = Instant::now() + STEP_TIMEOUT;
     let status = loop {
         let status = request_until_success(first, &GetCluster {}, &NoBody, &defaults).await?;
@@ -284,6 +289,7 @@ async fn run_steps(nodes: &[Node], dir: &Path) -> anyhow::Result<()> {
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     };
+
     // Later starts leave the routes as the user changed them.
     let key = match kept.key.clone() {
         Some(key) => key,
@@ -300,6 +306,7 @@ async fn run_steps(nodes: &[Node], dir: &Path) -> anyhow::Result<()> {
         .position(|member| Some(member.id) == status.leader)
         .unwrap_or(0);
     explain(nodes, leader, &key)?;
+
     let proxies: Vec<SocketAddr> = nodes
         .iter()
         .map(|node| localhost(PROXY + node.number))
@@ -318,6 +325,7 @@ async fn create_routes_and_key(node: &Node) -> anyhow::Result<String> {
         skip_unsupported: None,
     };
     request_until_success(node, &schema, &files, &CommonParameters::default()).await?;
+
     let apply = ApplyRequest {
         document: DOCUMENT.to_owned(),
         prune: false,
@@ -332,6 +340,7 @@ async fn create_routes_and_key(node: &Node) -> anyhow::Result<String> {
         ..wait.clone()
     };
     request_until_success(node, &Apply {}, &apply, &common).await?;
+
     let consumer = Name::new("alice").context("a name")?;
     let request = KeyRequest {
         consumer,
@@ -363,6 +372,7 @@ fn explain(nodes: &[Node], leader: usize, key: &str) -> anyhow::Result<()> {
             leads = if at_index == leader { "   leader" } else { "" },
         ));
     }
+
     terminal::print(format_args!(
         "\nTry:\n  curl -i http://127.0.0.1:8081/orders/7\n  curl -i -H 'x-api-key: {key}' \
          http://127.0.0.1:8082/private\n  curl -i http://127.0.0.1:8083/overview/7   # one \
@@ -404,6 +414,7 @@ async fn stop(mut nodes: Vec<Node>) -> anyhow::Result<()> {
                 .context("signal a node to stop")?;
         }
     }
+
     let until = Instant::now() + Duration::from_secs(15);
     for node in &mut nodes {
         while node.child.try_wait().context("wait for a node")?.is_none() && Instant::now() < until
@@ -429,6 +440,7 @@ mod tests {
             std::fs::metadata(one).unwrap().permissions().mode() & 0o777,
             0o700
         );
+
         let log = one.join("node1.log");
         std::fs::write(&log, "").unwrap();
         std::fs::set_permissions(&log, PermissionsExt::from_mode(0o644)).unwrap();

@@ -65,6 +65,7 @@ async fn list_metrics(data: &Path, catalog: Catalog) -> anyhow::Result<Vec<Value
     settings.admin = any_port;
     settings.data = data.to_owned();
     settings.options.workers = 1;
+
     let registry = Registry::new();
     tokio::select! {
         stopped = Box::pin(run::run(settings, catalog, registry.clone(), None)) => {
@@ -73,6 +74,7 @@ async fn list_metrics(data: &Path, catalog: Catalog) -> anyhow::Result<Vec<Value
         }
         formed = form_cluster(data) => formed?,
     }
+
     let registered = registry.descs().into_iter().map(
         |desc| json!({"name": desc.fq_name, "labels": desc.variable_labels, "help": desc.help}),
     );

@@ -63,6 +63,7 @@ async fn send(
         let status = response.status();
         anyhow::Ok((status, response.into_body().collect().await?.to_bytes()))
     };
+
     // The connection ends when the exchange drops the sender.
     let (answered, _) = tokio::join!(exchange, connection);
     answered

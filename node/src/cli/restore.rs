@@ -67,6 +67,7 @@ pub(crate) async fn run(
         })?;
         (RestoreSource::from_backup(&from, snapshot), Some(days))
     };
+
     // Erase the error type, so that a corrupt source is not mistaken for corrupt local data.
     let remains = remains.map_err(|error| anyhow::anyhow!("nothing was restored: {error}"))?;
     describe(&from, &remains, days.as_ref(), &catalog)?;
@@ -74,16 +75,19 @@ pub(crate) async fn run(
     let Some(settings) = settings else {
         return Ok(());
     };
+
     let data = settings.data.clone();
     let voting = settings.voting();
     let advertise = settings.advertise.context(
         "the address at which other nodes reach this one is missing: --advertise HOST:PORT",
     )?;
     data_key::unlock(&data, data_key.as_ref())?;
+
     let (_lock, _) = (lock(&data)?, must_be_unused(&data)?);
     data_key::encrypt(&data, data_key.as_ref())?;
     // Stores this address, which is used until the address in the settings changes.
     address::choose(&data, None, Some(&advertise), None);
+
     let info = NodeInfo {
         name: settings.name,
         advertise,
@@ -91,6 +95,7 @@ pub(crate) async fn run(
         voting,
     };
     let (identity, node) = identity::found_restored(&data, &info, cluster, remains.node_id())?;
+
     // Members of the old cluster know its gossip keys, so the new cluster needs a new one.
     let newest = cluster.gossip_keys.first().map_or(0, |key| key.id);
     let members = cluster.nodes.clone();
@@ -111,6 +116,7 @@ pub(crate) async fn run(
             }
         }
     }
+
     // Store the identity last, because it marks the data directory as a member's.
     identity.store()?;
     let since = if from.is_dir() {
@@ -180,6 +186,7 @@ fn describe(
     if let Some(days) = days {
         let _ = writeln!(io::stdout(), "Days of traffic statistics: {}", days.count());
     }
+
     let _ = writeln!(io::stdout(), "It contains these secrets:");
     for secrets in remains.secrets(catalog, NAMES_MAX) {
         let _ = writeln!(io::stdout(), "  {secrets}");
@@ -213,6 +220,7 @@ fn must_be_unused(data: &Path) -> anyhow::Result<()> {
     if !has_cluster && Storage::delete_if_unused(data).is_ok_and(|is_deleted| is_deleted) {
         return Ok(());
     }
+
     let what = || format!("read the data directory {}", data.display());
     for entry in std::fs::read_dir(data).with_context(what)? {
         let name = entry.with_context(what)?.file_name();

@@ -77,6 +77,7 @@ mod tests {
             Some("listed:1"),
             "the file is missing"
         );
+
         std::fs::remove_file(data.path().join(FILE)).unwrap();
         assert_eq!(
             choose(None, Some("a:1")).as_deref(),

@@ -391,6 +391,7 @@ mod tests {
         };
         let catalog = policies_standard::standard();
         assert!(!gateway_proxy::check(&catalog, &Config::default(), &change).is_empty());
+
         let found = violations(&catalog, &Config::default(), &change);
         let paths: Vec<&str> = found
             .iter()

@@ -109,6 +109,7 @@ impl Timekeeper {
             is_voter,
             has_one_voter,
         } = *readings;
+
         // The clock of a follower may confirm that of a single voter. It outvotes nobody.
         let own = (is_voter || others.len() < 2).then_some(own_ms);
         let majority_ms = majority(others.values().copied().chain(own).collect());
@@ -128,6 +129,7 @@ impl Timekeeper {
         if majority_ms.is_some() || is_supported || source == Source::System {
             self.supported_at = now;
         }
+
         let step_ms = match source {
             Source::System => own_ms,
             Source::Running(ms) => ms,
@@ -136,6 +138,7 @@ impl Timekeeper {
             self.steps = self.steps.wrapping_add(1);
             self.stepped_at = now;
         }
+
         let is_confirmed = majority_ms.is_some();
         let is_undisputed = others.is_empty() && source == Source::System;
         let clocks = Clocks {

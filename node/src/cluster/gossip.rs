@@ -98,12 +98,14 @@ impl Gossip {
         let address = socket.local_addr().context("the gossip socket")?;
         // Otherwise, the first heartbeats would count as lost.
         socket.writable().await.context("the gossip socket")?;
+
         let directory = Directory::new(node_id, cluster_id, address, cluster);
         let started_ms = boot.boot.started_ms;
         exchanges.0.view().set_start(NodeProcess {
             node: node_id,
             at_ms: started_ms,
         });
+
         let port = Arc::new(GossipSocket {
             socket,
             node: node_id,
@@ -135,6 +137,7 @@ impl Gossip {
             }
             exchange.stop().await;
         });
+
         Ok(Self {
             announced,
             known,

@@ -128,6 +128,7 @@ impl HealthGossip {
                 .nodes
                 .set(i64::try_from(self.shared.len()).unwrap_or(i64::MAX));
         }
+
         if now >= self.send_at {
             self.send_at = now + SEND_INTERVAL;
             self.send_results(&others, now, &mut send);

@@ -95,6 +95,7 @@ pub(crate) async fn join(
         Invitation::Secret(calls) => (None, Some(*calls)),
     };
     identity::check_address("the advertised address", &info.advertise)?;
+
     let file = joining_file(data);
     let key = match identity::read_file::<Joining>(&file)? {
         Some(joining) => Key::from_pem(&joining.key_pem.0).map_err(|error| Error::Corrupt {
@@ -146,6 +147,7 @@ pub(crate) async fn join(
             format!("{address} does not have the join secret: this node does not trust it");
         return Err(Error::refused(Code::Denied, reason));
     }
+
     let identity = NodeIdentity::issued(data, &key, reply)?;
     if identity.ca_sha256()? != token.ca_sha256 {
         return Err(Error::WrongCa {

@@ -55,6 +55,7 @@ impl Renewals {
             .lock()
             .await
             .renew(upstream, *address, Instant::now());
+
         let lease = member
             .consensus
             .cluster()

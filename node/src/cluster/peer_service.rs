@@ -114,6 +114,7 @@ impl Peer for PeerService {
                  of its data directory. It should stop by itself"
             );
         }
+
         let Session {
             boot: Boot { started_ms, nonce },
             secret,

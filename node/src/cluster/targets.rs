@@ -82,6 +82,7 @@ fn merge(
                 .push((id, item));
         }
     }
+
     let mut items: Vec<TargetHealth> = rows
         .values()
         .filter_map(|views| merge_target(views))
@@ -93,6 +94,7 @@ fn merge(
     for item in &mut items {
         item.summary = summarize(&item.nodes, answered, name);
     }
+
     let empty = empty.into_iter().take(LISTED_TARGETS_MAX).collect();
     TargetHealthReport {
         targets,
@@ -122,6 +124,7 @@ fn merge_target(views: &[(NodeId, TargetHealth)]) -> Option<TargetHealth> {
             result
         }));
     }
+
     // Nodes share their results. The newest copy counts.
     found.sort_by_key(|result| (result.node_id, result.age_ms));
     found.dedup_by_key(|result| result.node_id);
@@ -200,6 +203,7 @@ mod tests {
             });
             let report = merge(reports.collect(), &|id| format!("gw-{id}"));
             assert_eq!(report.empty.len(), 1);
+
             let item = &report.items[0];
             assert_eq!((&*item.state, &*item.summary), (state, summary));
             assert_eq!(item.why.as_deref(), Some("refused"));

@@ -18,6 +18,7 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
             .canary
             .as_deref()
             .filter(|spec| **spec == progress.spec)?;
+
         let cause = match progress.failure? {
             Reason::Errors => "had more errors than the stable version",
             Reason::ClientErrors => "had more 4xx responses than the stable version",

@@ -28,6 +28,7 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
         .lock()
         .expiring(&config, visit.now_ms / 1_000);
     expiring.sort_by_key(|(_, days_left)| *days_left);
+
     let (cluster, now_s) = (
         visit.member.consensus.cluster().borrow().clone(),
         visit.now_ms / 1_000,
@@ -78,6 +79,7 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
             failed.entry(name).or_insert(problem);
         }
     }
+
     let expiring = expiring
         .into_iter()
         .filter(|(name, _)| !failed.contains_key(name));
@@ -100,6 +102,7 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
         crls.filter_map(|(name, lists)| describe_crls(name, lists, now_s))
             .take(REPORTED_MAX),
     );
+
     let expires_ms = visit.member.identity.certificate_expires_at_ms();
     if expires_ms < visit.now_ms + NODE_EXPIRY_WARNING_MS {
         found.push(FoundProblem::new(
@@ -172,6 +175,7 @@ fn add_harm(visit: &CheckContext<'_>, name: &Name, problem: FoundProblem) -> Fou
         is_served && (route.spec.hosts.is_empty() || route.spec.hosts.iter().any(has_certificate))
     });
     let mut routes: Vec<Name> = routes.map(|(route, _)| route.clone()).collect();
+
     // Upstreams present certificates to their targets.
     let upstreams = config.upstreams.iter().filter(|(_, upstream)| {
         upstream

@@ -16,6 +16,7 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
     let Some(behind_ms) = offset_of_most(&offsets_ms) else {
         return Vec::new();
     };
+
     let word = if behind_ms > 0 { "behind" } else { "ahead of" };
     let name = visit.member.name_of(me);
     let seconds = behind_ms.unsigned_abs() / 1_000;

@@ -31,6 +31,7 @@ pub(crate) async fn report(node: &Node, member: &Member) -> ProblemReport {
     } = member.ask_within(&Examine, ANSWER_TIMEOUT).await;
     let scaled_in = member.scaled_in(node.settings.cluster_size);
     silent.retain(|id| !scaled_in.contains(id));
+
     let mut problems = merge(&answers);
     problems.extend(compare(&answers, clock::unix_ms(), |id| member.name_of(id)));
     problems.sort_by(rank);
@@ -63,6 +64,7 @@ fn merge(answers: &BTreeMap<NodeId, CheckReport>) -> Vec<FoundProblem> {
         .values()
         .flat_map(|examined| examined.problems.iter().take(PROBLEMS_MAX))
         .collect();
+
     // A node may see the errors of routes before it knows their cause, which another node has
     // found.
     let lacks_cause =
@@ -72,6 +74,7 @@ fn merge(answers: &BTreeMap<NodeId, CheckReport>) -> Vec<FoundProblem> {
             .cmp(&lacks_cause(other))
             .then_with(|| rank(one, other))
     });
+
     let mut merged: Vec<FoundProblem> = Vec::new();
     for problem in all {
         let is_same = |known: &&mut FoundProblem| {

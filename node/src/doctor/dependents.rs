@@ -135,6 +135,7 @@ mod tests {
             base: config.revision,
             ops: ops.into(),
         });
+
         let routes = Dependents::new(&policies_standard::standard(), &config)
             .routes(&[&Name::new("auth").unwrap()], &[]);
         assert_eq!(
@@ -157,6 +158,7 @@ mod tests {
             base: config.revision,
             ops: [put].into(),
         });
+
         let start = CanaryProgress::start(&serde_json::from_value(spec["canary"].clone()).unwrap());
         for (step, failure, expected) in [
             (0, None, [1, 1]),

@@ -103,6 +103,7 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
             "free some space, or move the data directory to a larger disk",
         ));
     }
+
     let window = visit.doctor.syncs.lock();
     if window.is_slow(visit.member.consensus.syncs())
         || visit.member.consensus.disk_delay() >= DELAY_MAX

@@ -45,6 +45,7 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
         let clients = "are served with an outdated config by this node";
         return vec![FoundProblem::new(ProblemKind::NoQuorum, "", what, clients, next).critical()];
     }
+
     let status = member.consensus.status();
     let cluster = member.consensus.cluster().borrow().clone();
     let silence = member.silences();
@@ -59,6 +60,7 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
         let missing: Vec<String> = missing.map(|id| member.name_of(*id)).collect();
         found.extend(describe_lost_quorum(visit, &status, &missing));
     }
+
     let has_quorum = visit.has_quorum();
     let scaled_in = member.scaled_in(visit.node.settings.cluster_size);
     let config = member.consensus.config().borrow().clone();
@@ -101,6 +103,7 @@ pub(super) fn check_crash(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
     let Some(at_ms) = visit.doctor.recovered_ms.get().copied().filter(is_recent) else {
         return Vec::new();
     };
+
     let me = visit.member.identity.node_id;
     let problem = FoundProblem::new(
         ProblemKind::NodeCrashed,
@@ -129,6 +132,7 @@ fn describe_lost_quorum(
     let followers = visit.followers.as_ref();
     let has_fault = |id: &NodeId| member.consensus.fault(*id).is_some();
     let lacks_majority = member.consensus.lacks_majority(followers);
+
     // A new leader has not heard its followers yet.
     let has_silent_follower = followers.is_some_and(|all| {
         all.values()
@@ -138,6 +142,7 @@ fn describe_lost_quorum(
     let without_contact = status
         .quorum_contact
         .unwrap_or_else(|| member.since.elapsed());
+
     // A node with a fault may not notice the leader of the others.
     let is_cut_off = without_contact >= NO_QUORUM_AFTER && !has_fault(&member.identity.node_id);
     let (what, action) = if lacks_majority && status.voters.iter().any(has_fault) {
@@ -210,6 +215,7 @@ fn name_denying_policies(config: &Config, is_affected: impl Fn(&Policy) -> bool)
             names.push(name.to_string());
         }
     }
+
     let noun = match names.len() {
         0 => return None,
         1 => "policy",
@@ -270,6 +276,7 @@ fn diagnose(
             )
         });
     }
+
     let clients = if has_quorum {
         "not affected if the load balancer leaves the node out, or its floating IPs have moved"
     } else {

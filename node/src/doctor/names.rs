@@ -55,6 +55,7 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
             {
                 continue;
             }
+
             let failing = upstream.failing_targets();
             let is_lost =
                 !name.has_addresses || failing.iter().any(|target| is_stale(target, &name));
@@ -77,6 +78,7 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
             });
         }
     }
+
     if by_subject.is_empty() {
         return Vec::new();
     }
@@ -84,6 +86,7 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
     by_subject
         .values_mut()
         .for_each(|uses| sort_by_harm(uses, &errors));
+
     let dependents = Dependents::new(&visit.node.catalog, plan.config());
     let revisions = Revisions::new(visit);
     let found = by_subject

@@ -57,6 +57,7 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
     if by_issuer.is_empty() {
         return Vec::new();
     }
+
     let dependents = Dependents::new(&visit.node.catalog, config);
     let revisions = Revisions::new(visit);
     let found = by_issuer

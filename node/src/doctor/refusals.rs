@@ -99,6 +99,7 @@ pub(super) fn check_routes(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
                 .push(limited);
         }
     }
+
     by_policy
         .into_values()
         .filter_map(describe_policy)

@@ -218,6 +218,7 @@ fn find_harm(
     {
         return target.worked_ago.is_none().then_some(ADDED);
     }
+
     let has_new_protocol = before.tls != after.tls
         || before.protocol != after.protocol
         || before.proxy_protocol != after.proxy_protocol;

@@ -93,6 +93,7 @@ pub(super) async fn accept(
         had_incident |= incident.regression.ended_s.is_none();
         incident.regression.ended_s.get_or_insert(clock::unix_s());
     }
+
     if had_incident {
         node.traffic.history().accept(&route);
     }
@@ -199,6 +200,7 @@ pub(super) async fn collect(
     } else {
         recent_changes(node, &member.consensus.past(), now_s)
     };
+
     // Requests without a route are only of interest if they have just lost it.
     suspects.retain(|route| {
         route != OTHERS && (route != NONE || changes.iter().any(|one| one.1.moves_requests()))
@@ -206,6 +208,7 @@ pub(super) async fn collect(
     if suspects.is_empty() && watched.is_empty() {
         return None;
     }
+
     let mut asked = watched;
     for route in suspects
         .iter()
@@ -215,6 +218,7 @@ pub(super) async fn collect(
             asked.insert(route.clone());
         }
     }
+
     let question = RecentTraffic(asked);
     let nodes = member.ask_within(&question, ANSWER_TIMEOUT).await.answers;
     Some(Evidence {
@@ -381,12 +385,14 @@ impl Incidents {
                 node.traffic.history().exclude(route, times_s);
             }
         }
+
         for route in suspects.iter().filter(|route| *route != NONE) {
             self.judge_route(route, traffic, node, &past, now_s);
         }
         for (at_s, change, routes) in changes {
             self.judge_change((*at_s, change, routes), evidence, now_s);
         }
+
         let cluster = member.consensus.cluster().borrow().clone();
         for incident in self.measurable(traffic, now_s) {
             let only_node = incident.measure(traffic, now_s);
@@ -411,6 +417,7 @@ impl Incidents {
         let Some((regression, series)) = self.find(&row, traffic, now_s) else {
             return;
         };
+
         // The revert of a repair would lead back to a worse incident.
         let harm = &regression.harm;
         let since_s = regression.since_s;
@@ -467,6 +474,7 @@ impl Incidents {
         }) {
             return;
         }
+
         let Evidence {
             suspects, traffic, ..
         } = evidence;
@@ -610,6 +618,7 @@ impl Incident {
         let usual_bad = harm.usual * (all.bad(symptom) + all.good(symptom)) as f64;
         let seconds = now_s.saturating_sub(times_s.start).max(1);
         self.harmed_per_s = (all.bad(symptom) as f64 - usual_bad).max(0.0) / seconds as f64;
+
         let slow = recent.with_symptom(Symptom::Slow);
         let slowest = slow
             .failures()
@@ -620,6 +629,7 @@ impl Incident {
         self.slow_upstream = slowest
             .filter(|_| is_slow_too)
             .and_then(|(failure, _)| failure.upstream.clone());
+
         let of_node = |node| harm.select(&self.row.add_up([node])).during(&times_s).sum();
         let sums: Vec<_> = traffic
             .nodes
@@ -632,6 +642,7 @@ impl Incident {
             .map(|(id, _)| *id)
             .collect();
         self.measured_s = now_s;
+
         let (id, own) = sums.into_iter().max_by_key(|(_, sum)| sum.bad(symptom))?;
         let expected = (all.requests() - own.requests()) * own.bad(symptom) / own.requests().max(1);
         (expected >= 20 && (all.bad(symptom) - own.bad(symptom)) * 10 <= expected).then_some(id)

@@ -17,6 +17,7 @@ pub(super) fn shared(settings: &Settings) -> BTreeMap<String, String> {
     listeners.extend(settings.proxy_tls.map(|_| "proxy_tls".to_owned()));
     listeners.extend(settings.tcp.iter().map(|(name, _)| format!("tcp {name}")));
     listeners.sort();
+
     let limits = &settings.limits;
     let values = [
         (
@@ -62,6 +63,7 @@ pub(super) fn shared(settings: &Settings) -> BTreeMap<String, String> {
             ("backup_keep", settings.backup_keep.to_string()),
         ]);
     }
+
     values
         .into_iter()
         .map(|(name, value)| (name.to_owned(), value))
@@ -89,6 +91,7 @@ pub(crate) fn compare(
         if by_value.len() < 2 {
             return None;
         }
+
         let groups = by_value.values().map(|ids| {
             let names: Vec<String> = ids.iter().copied().map(&name_of).collect();
             format!("node {}", names.join(", "))
@@ -137,6 +140,7 @@ mod tests {
             (NodeId(2), report(unset)),
         ]);
         assert_eq!(compare(&examined, 0, |id| id.to_string()), []);
+
         examined.insert(NodeId(3), report(set));
         let found = compare(&examined, 0, |id| id.to_string());
         assert_eq!((found.len(), found[0].subject.as_str()), (1, "backup_dir"));
@@ -155,6 +159,7 @@ mod tests {
         let mut examined = BTreeMap::from([(NodeId(1), with("100")), (NodeId(2), with("100"))]);
         let name_of = |id: NodeId| format!("n{id}");
         assert_eq!(compare(&examined, 0, name_of), []);
+
         examined.insert(NodeId(3), with("50"));
         let found = compare(&examined, 0, name_of);
         assert_eq!(found.len(), 1);

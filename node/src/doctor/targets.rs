@@ -48,6 +48,7 @@ fn find(visit: &CheckContext<'_>, is_wanted: fn(&Outage<'_>) -> bool) -> Vec<Fou
         if failing.is_empty() {
             return None;
         }
+
         let total = upstream
             .endpoints
             .all()
@@ -68,6 +69,7 @@ fn find(visit: &CheckContext<'_>, is_wanted: fn(&Outage<'_>) -> bool) -> Vec<Fou
     if outages.is_empty() {
         return Vec::new();
     }
+
     let dependents = Dependents::new(&visit.node.catalog, plan.config());
     let revisions = Revisions::new(visit);
     let found = outages.iter().map(|outage| {
@@ -248,6 +250,7 @@ mod tests {
             "1 of 3 targets of upstream orders is unavailable: 10.0.1.13:8080 (connection refused)"
         );
         assert_eq!(one.severity, Severity::Warning);
+
         let only = describe(TargetFault::Unreachable, 1, true);
         assert!(
             only.severity == Severity::Critical

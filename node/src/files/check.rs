@@ -54,6 +54,7 @@ impl Files {
         let mut after = Config::default();
         let ops = document.change(&before, false).ops;
         apply(&mut after, ops.clone());
+
         let references = outside_references(&after, catalog);
         let must_exist: BTreeSet<NamedObject> = references
             .iter()
@@ -75,6 +76,7 @@ impl Files {
             .collect();
         apply(&mut before, secrets.clone());
         apply(&mut after, secrets);
+
         // A field that has only the name of such an object can be wrong only because of that
         // object. An expression can have errors of its own.
         let unchecked: BTreeSet<&str> = references
@@ -87,6 +89,7 @@ impl Files {
         };
         let mut violations = admin::document_violations(catalog, &before, &document, found.clone());
         violations.extend(model::check::ownership(&ops, None));
+
         let errors: Vec<String> = violations
             .into_iter()
             .filter(is_error)
@@ -179,6 +182,7 @@ routes:
 ",
         );
         assert_eq!(report.errors, [""; 0]);
+
         let names: Vec<&str> = report
             .must_exist
             .iter()

@@ -212,6 +212,7 @@ fn read_document(
             found,
         ));
     }
+
     if document.objects.is_empty() && !owned.is_empty() {
         // A file that is cut off after its first line must not delete everything.
         let message =

@@ -66,6 +66,7 @@ impl Files {
                 path != "-" && !is_stream,
                 "{path}: serve reads its files again, so it can't use a pipe"
             );
+
             let inner = std::fs::canonicalize(path)
                 .ok()
                 .and_then(|folder| real_data.strip_prefix(folder).ok());
@@ -78,6 +79,7 @@ impl Files {
                 data.display()
             );
         }
+
         if NodeIdentity::load(data)?.is_none() {
             let errors = self.check(catalog).errors;
             ensure!(
@@ -121,6 +123,7 @@ impl Files {
         if config.revision == Revision::default() || ownership::load(data).is_some() {
             return Ok(());
         }
+
         let (text, _) = self.read().map_err(|errors| anyhow!(errors.join("\n  ")))?;
         let ops = Document::read_leniently(&text).0.change(config, false).ops;
         match ops
@@ -165,6 +168,7 @@ pub(crate) async fn run((node, files): (Arc<Node>, Files)) {
             node.socket_path().display()
         ),
     }
+
     Box::pin(follow(&node, &member, &files)).await;
     *node.served.lock() = Served::default();
     if let Err(error) = ownership::remove(&node.settings.data) {
@@ -176,6 +180,7 @@ pub(crate) async fn run((node, files): (Arc<Node>, Files)) {
          apply`, and start this node with `gwnode run` from now on",
         files.name()
     );
+
     // The cluster outlives this command.
     if let Ok(context) = context {
         context.keep();

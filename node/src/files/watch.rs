@@ -68,6 +68,7 @@ impl Watcher {
             .filter_map(|path| model_files::folder::files(path, &mut problems).ok());
         let files: Vec<String> = listed.flatten().collect();
         self.track_writers(&files);
+
         let stamp = |path: String| {
             let file = std::fs::metadata(&path).ok();
             (
@@ -75,6 +76,7 @@ impl Watcher {
                 file.map(|file| (file.ino(), file.size(), file.ctime(), file.ctime_nsec())),
             )
         };
+
         // Removing a file with a doubtful name also counts as a save.
         let stamps: Stamps = files.into_iter().chain(problems).map(stamp).collect();
         self.quiet_polls = if stamps == self.stamps {
@@ -118,12 +120,14 @@ mod tests {
         std::fs::write(&path, "old").unwrap();
         let mut watcher = Watcher::new(vec![folder.path().display().to_string()]);
         assert!(watcher.is_quiet());
+
         let mut writer = File::create(&path).unwrap();
         writer.write_all(b"first half").unwrap();
         for _ in 0..10 {
             watcher.poll();
         }
         assert!(!watcher.is_quiet());
+
         drop(writer);
         // A child process of another test may hold a copy of the descriptor for a moment.
         while !watcher.open.is_empty() {

@@ -81,6 +81,7 @@ impl AnnouncerClient {
         }) {
             return;
         }
+
         let session = match self.session.take() {
             Some(session) => Ok(session),
             None => Channel::connect(path).map(Session::new),
@@ -111,6 +112,7 @@ impl AnnouncerClient {
         if addresses == self.filtered {
             return;
         }
+
         let descriptors: Vec<_> = listeners.iter().map(AsFd::as_fd).collect();
         let request = Request::DropSyns(addresses.clone());
         let sent = descriptors

@@ -133,6 +133,7 @@ pub(crate) async fn watch(node: Arc<Node>, member: Arc<Member>) {
             choose_upstreams(&node, &unreached)
         };
         let (mut own, answers) = ask(&node, &member, &peers, &names).await;
+
         // The kernel's table can be large, so it is read only if it can change the result.
         if answers.iter().any(|theirs| wins(theirs, &own)) {
             excuse_connected(&node, &names, &mut own).await;
@@ -153,6 +154,7 @@ pub(crate) async fn watch(node: Arc<Node>, member: Arc<Member>) {
                 .filter(|(_, reach)| *reach == Some(false));
             unreached = failed.map(|(name, _)| name).collect();
         }
+
         let better = scores
             .iter()
             .filter(|(_, score)| **score >= WINS_MIN)
@@ -192,6 +194,7 @@ fn choose_upstreams(node: &Node, unreached: &[Name]) -> Vec<Name> {
     if !unreached.is_empty() {
         names.extend(others);
     }
+
     let http = config
         .routes
         .values()

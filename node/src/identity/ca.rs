@@ -88,6 +88,7 @@ impl Authority {
         params.distinguished_name = named(&format!("Phalanx cluster {cluster_id}"));
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+
         // The CA is valid until it is replaced, even if clocks are wrong (RFC 5280, section
         // 4.1.2.5).
         params.not_before = rcgen::date_time_ymd(1970, 1, 1);
@@ -131,6 +132,7 @@ impl Authority {
             ExtendedKeyUsagePurpose::ServerAuth,
             ExtendedKeyUsagePurpose::ClientAuth,
         ];
+
         let now = UNIX_EPOCH + base::clock::unix_time();
         params.not_before = (now - BACKDATE).into();
         params.not_after = (now + Duration::from_secs(LIFETIME_S)).into();

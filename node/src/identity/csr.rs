@@ -24,6 +24,7 @@ pub fn public_key(request: &[u8]) -> Result<&[u8], &'static str> {
     let Ok(([], parsed)) = X509CertificationRequest::from_der(request) else {
         return Err("the signing request is not in the format of RFC 2986");
     };
+
     let info = &parsed.certification_request_info;
     let key = info.subject_pki.raw;
     // Nodes are identified by the digest of the encoded key, so each key must have only one
@@ -31,6 +32,7 @@ pub fn public_key(request: &[u8]) -> Result<&[u8], &'static str> {
     if key.len() != P256_BYTES || !key.starts_with(&P256_PREFIX) {
         return Err("the key in the signing request is not an uncompressed P-256 key");
     }
+
     let algorithm = &parsed.signature_algorithm;
     if algorithm.algorithm != OID_SIG_ECDSA_WITH_SHA256 || algorithm.parameters.is_some() {
         return Err("the signing request is not signed with ECDSA and SHA-256");

@@ -42,6 +42,7 @@ pub(crate) async fn keep_renewed(
                 }
             }
         }
+
         tokio::select! {
             () = sleep(wait) => {}
             Ok(()) = cluster.changed() => {}

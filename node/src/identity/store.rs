@@ -44,6 +44,7 @@ pub(crate) fn read<T: DeserializeOwned>(file: &Path) -> Result<Option<T>, Error>
         file: file.to_owned(),
         reason,
     };
+
     // JSON alone does not detect damage: with a flipped bit, the file could name another node or
     // cluster.
     let sealed = text

@@ -105,6 +105,7 @@ async fn a_renewed_certificate_is_stored_and_shown_to_new_connections() {
     let founded = found(data.path(), &node_info()).unwrap();
     let one = founded.identity.clone();
     one.store().unwrap();
+
     let (server, client) = {
         let tls = one.peer_tls().unwrap();
         (tls.server, tls.client)
@@ -120,6 +121,7 @@ async fn a_renewed_certificate_is_stored_and_shown_to_new_connections() {
         .sign(&one.csr().unwrap(), NodeId(1), node)
         .unwrap();
     one.renew(&renewed, &one.ca_pem()).unwrap();
+
     let second = handshake(server, client, &name).await.unwrap();
     assert_ne!(first, second);
     let loaded = NodeIdentity::load(data.path()).unwrap().unwrap();
@@ -144,17 +146,20 @@ fn an_identity_is_private_to_its_owner_and_a_corrupt_one_says_so() {
         .identity
         .store()
         .unwrap();
+
     let file = data.path().join(FILE);
     assert_eq!(
         std::fs::metadata(&file).unwrap().permissions().mode() & 0o777,
         0o600
     );
+
     let sound = std::fs::read(&file).unwrap();
     let refused = |bytes: &[u8]| {
         std::fs::write(&file, bytes).unwrap();
         let error = NodeIdentity::load(data.path()).err().unwrap().to_string();
         assert!(error.contains("identity.json is corrupt"), "{error}");
     };
+
     // A digit of the cluster's id with a bit flipped is mostly another digit.
     for at in 0..sound.len() {
         let mut bytes = sound.clone();
@@ -174,6 +179,7 @@ fn only_the_key_is_taken_from_a_signing_request() {
     let key = Key::generate().unwrap();
     let mut node = cluster.nodes[&NodeId(1)].clone();
     node.admin = format!("{}:1", server_name(NodeId(1), "x"));
+
     let signed = authority(&cluster)
         .unwrap()
         .sign(&key.csr().unwrap(), NodeId(9), &node)
@@ -184,6 +190,7 @@ fn only_the_key_is_taken_from_a_signing_request() {
         csr_public_key(&key.csr().unwrap()).unwrap(),
         key.public_key_sha256()
     );
+
     let (_, parsed) = x509_parser::parse_x509_certificate(&der).unwrap();
     let names = format!(
         "{:?}",
@@ -216,6 +223,7 @@ fn a_signing_request_must_be_signed_with_its_own_p256_key() {
         csr_public_key(&[&sound[..], &[0]].concat()).is_err(),
         "a byte too many"
     );
+
     let other = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P384_SHA384).unwrap();
     let request = rcgen::CertificateParams::default()
         .serialize_request(&other)

@@ -64,6 +64,7 @@ impl Certificate {
                 "the certificate does not belong to this node's key",
             ));
         }
+
         let expires_at_ms = ca::expires_at_ms(&leaf)?;
         let inside =
             UnixTime::since_unix_epoch(Duration::from_millis(expires_at_ms.saturating_sub(60_000)));
@@ -72,6 +73,7 @@ impl Certificate {
                 "the certificate was not signed by the cluster's CA: {error}"
             ))
         })?;
+
         // Send the CA certificate too, because a joining node only knows its hash.
         let certified = Arc::new(certify(key, vec![leaf, root])?);
         Ok(Self {

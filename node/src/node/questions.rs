@@ -174,6 +174,7 @@ async fn poll_tap(
             .with_gateway(|gateway| gateway.read_tap(&id, &filter))?
             .await);
     }
+
     let opened = node
         .with_gateway(|gateway| gateway.open_tap(&id, &filter))?
         .await;

@@ -60,6 +60,7 @@ impl RecentAttempts {
         if self.attempts.len() <= KEPT_MAX {
             return;
         }
+
         let most = self.counts.values().max();
         let oldest = self
             .attempts
@@ -85,6 +86,7 @@ impl Refusals {
         let total =
             IntCounterVec::new(Opts::new("phalanx_admin_refusals_total", help), &["reason"])?;
         registry.register(Box::new(total.clone()))?;
+
         // Initialize the counters to 0, so that the first refusal shows as an increase.
         for reason in RefusalReason::VARIANTS {
             total.with_label_values(&[reason]);
@@ -106,6 +108,7 @@ impl Refusals {
             node_id: None,
             action,
         };
+
         // Anybody with an account at a provider can cause a refused login with a label.
         let has_token = owner.is_some() && reason != RefusalReason::LoginRefused;
         let kept = if has_token {
@@ -139,11 +142,13 @@ mod tests {
             let action = Action::of_cluster("GET /v1/routes", number.to_string());
             refusals.add(RefusalReason::TokenInvalid, None, action);
         }
+
         let kept = refusals.list();
         assert_eq!(
             (kept.len(), kept[0].action.message.as_str()),
             (KEPT_MAX, "1006")
         );
+
         let text = prometheus::TextEncoder::new()
             .encode_to_string(&registry.gather())
             .unwrap();
@@ -179,6 +184,7 @@ mod tests {
             add(None, "10.0.0.3");
         }
         assert!(has("ana") && has("10.0.0.2"));
+
         for number in 0..2 * KEPT_MAX {
             add(None, &format!("2001:db8::{number}"));
         }

@@ -147,6 +147,7 @@ pub(crate) async fn keep_stored(node: Arc<Node>) {
     let mut changes = sources.table.changes();
     let mut written = Vec::new();
     let mut written_at = Instant::now();
+
     // If anything was stored, the first round must replace the recent answers.
     let mut recent = Vec::new();
     let mut written_recent = sources.stored.clone();
@@ -162,6 +163,7 @@ pub(crate) async fn keep_stored(node: Arc<Node>) {
             recent = Vec::new();
             written_at = Instant::now();
         }
+
         if RECENT_FILE
             .update_json(data, recent.clone(), &mut written_recent)
             .await
@@ -242,6 +244,7 @@ mod tests {
             dir.path(),
             json!([[service, {"instances": []}]]).to_string().as_bytes()
         ));
+
         let downtime_ms = || {
             json!(load(dir.path()))[0][1]["downtime_ms"]
                 .as_u64()

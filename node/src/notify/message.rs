@@ -93,6 +93,7 @@ impl Notification {
         {
             return None;
         }
+
         // Only the message names the reverted revision. It need not be the one before the revert.
         let named = action
             .message
@@ -219,6 +220,7 @@ mod tests {
                          Critical: TargetsOut: &lt;!here&gt; &amp;. Clients: none. Next: wait",
             })
         );
+
         let many = parse(body(None, "c", "gw", &[&one; 21]));
         assert_eq!(many["text"].as_str().unwrap().lines().count(), 21);
         assert_eq!(many["notifications"][20]["state"], "found");

@@ -89,6 +89,7 @@ impl Tracker {
             present.entry(key_of(problem, &open)).or_insert(problem);
         }
         self.count_misses(round, &open, &present);
+
         let mut confirmed = Vec::new();
         for (key, problem) in &present {
             let is_old = round.now_ms.saturating_sub(problem.since_ms) >= SEEN_AGE_MS;
@@ -99,10 +100,12 @@ impl Tracker {
                 ));
             }
         }
+
         self.seen = present.into_keys().collect();
         self.is_taking_over = false;
         self.unsent
             .retain(|id, _| subscribers.iter().any(|sink| sink.id == *id));
+
         let mut due: Vec<Vec<Record>> = subscribers
             .iter()
             .map(|sink| self.collect_due(sink, round, &confirmed, ledger))
@@ -128,6 +131,7 @@ impl Tracker {
                 .entry(record.notification.key.clone())
                 .or_insert_with(watch);
         }
+
         for (key, watch) in &mut self.watches {
             let has_finder = |nodes: &[NodeId]| watch.finders.iter().any(|id| nodes.contains(id));
             // A silent finder may still have the problem.
@@ -178,6 +182,7 @@ impl Tracker {
                 && !is_delivered
                 && round.now_ms.saturating_sub(waiting.counter) < RETENTION_MS
         });
+
         let mut due: Vec<Record> = unsent
             .values()
             .map(|waiting| record(waiting.notification.clone(), waiting.finders.clone()))

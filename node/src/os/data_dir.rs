@@ -55,6 +55,7 @@ fn restrict_to_owner(folder: &Path) -> io::Result<()> {
     if mode & NON_OWNER_BITS == 0 {
         return Ok(());
     }
+
     let is_shared = mode & STICKY != 0 || fs::canonicalize(folder)?.parent().is_none();
     let closed = match is_shared {
         true => Err(io::Error::other("all users of this machine need it")),
@@ -74,6 +75,7 @@ fn restrict_to_owner(folder: &Path) -> io::Result<()> {
              0700"
         ),
     }
+
     // Restrict the files too, because another process may already have the directory open, or
     // restricting the directory may have failed.
     for name in SECRET_FILES {
@@ -99,6 +101,7 @@ fn close(path: &Path) {
     {
         tracing::warn!(path = %path.display(), %error, "other users may be able to read this");
     }
+
     if found.is_dir() {
         fs::read_dir(path)
             .into_iter()

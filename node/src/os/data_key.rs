@@ -297,6 +297,7 @@ mod tests {
                 .is_inside(data.path())
         );
         assert!(key_file(data.path(), &key).unwrap().is_inside(data.path()));
+
         std::os::unix::fs::symlink(data.path().join("key"), dir.path().join("link")).unwrap();
         assert!(
             DataKey::read(dir.path().join("link"))
@@ -323,11 +324,13 @@ mod tests {
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, "a secret").unwrap();
         }
+
         // The copy of this file can't be created.
         fs::create_dir(data.join("log/1.encrypting")).unwrap();
         assert!(!encrypt(data, Some(&key)).unwrap_err().is::<Locked>());
         assert!(!unlock(data, Some(&key)).unwrap());
         assert!(unlock(data, None).unwrap_err().is::<Locked>());
+
         fs::remove_dir(data.join("log/1.encrypting")).unwrap();
         encrypt(data, Some(&key)).unwrap();
         assert!(unlock(data, Some(&key)).unwrap());
@@ -344,6 +347,7 @@ mod tests {
                 .to_string()
                 .contains("is damaged")
         );
+
         fs::remove_file(data.join(FILE)).unwrap();
         for key in [None, Some(&key)] {
             assert!(

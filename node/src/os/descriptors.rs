@@ -43,6 +43,7 @@ impl Descriptors {
         if soft >= hard {
             return Self::divide(soft);
         }
+
         let all = Rlimit {
             current: Some(hard),
             maximum: Some(hard),
@@ -132,6 +133,7 @@ mod tests {
             }
         );
         assert_eq!(Descriptors::divide(10_000).proxy_end, 9_032);
+
         let unlimited = Descriptors::divide(u64::MAX);
         assert_eq!(
             (unlimited.proxy_end, unlimited.clamp_connections_max(65_536)),

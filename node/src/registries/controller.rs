@@ -140,6 +140,7 @@ impl Cluster for Leader {
         if is_frozen || consensus.unconfirmed().is_some() {
             return Err(Rejection::Unavailable);
         }
+
         let edit = controller_edit(registry, ops, base, message);
         let author = edit.author.clone();
         match Box::pin(consensus.change(edit, CHANGE_TIMEOUT)).await {

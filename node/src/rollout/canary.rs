@@ -177,6 +177,7 @@ fn judge(progress: &CanaryProgress, trial: &Trial, is_due: bool, now_s: u64) -> 
     if is_due && canary.sum().requests() >= REQUESTS_MIN {
         harms.extend(trial.judge_canary(at == 100, None));
     }
+
     let next = end_step(progress, trial);
     let is_own = |doubt: &Doubt| matches!(doubt, Doubt::OneClient(_));
     let worst = harms
@@ -199,6 +200,7 @@ fn judge(progress: &CanaryProgress, trial: &Trial, is_due: bool, now_s: u64) -> 
                     format!("has failed at {at} %: {comparison}"),
                 );
             };
+
             let note = format!(
                 "{comparison}, but {}",
                 explain(doubt, "the stable version does")
@@ -224,6 +226,7 @@ fn judge(progress: &CanaryProgress, trial: &Trial, is_due: bool, now_s: u64) -> 
         );
         return Decision::Hold(note.or(Some(waits)));
     }
+
     // An outage of both versions says nothing good about the canary. The last slice shows an outage
     // that is too new for the judge.
     if [1, 27]
@@ -235,6 +238,7 @@ fn judge(progress: &CanaryProgress, trial: &Trial, is_due: bool, now_s: u64) -> 
     if !is_due {
         return Decision::Hold(note);
     }
+
     let next = CanaryProgress {
         step: next.step + 1,
         ..next

@@ -163,6 +163,7 @@ impl PhaseWatch {
                 }
             }
         }
+
         let left_ms = clock::millis(duration.saturating_sub(self.began.elapsed()));
         Finding {
             left_ms,
@@ -246,6 +247,7 @@ impl PhaseWatch {
                 });
             }
         }
+
         found.sort_by(|one, other| other.harm.share.total_cmp(&one.harm.share));
         found.sort_by_key(|one| (one.meaning, one.harm.consumer.is_some(), one.harm.symptom));
         found
@@ -326,6 +328,7 @@ impl PhaseWatch {
             return (is_over && serves(&first.node) && !is_held)
                 .then_some(Decision::ServeOnAllNodes);
         }
+
         let undecided = |why: &str| Some(Decision::End(Verdict::Undecided, None, why.to_owned()));
         let is_complete = reports.nodes.keys().all(serves)
             && (!reports.has_silent_nodes || self.began.elapsed() >= IDLE_WAIT);
@@ -337,6 +340,7 @@ impl PhaseWatch {
         if rows.is_some() && own_rows.peek().is_none() && is_complete {
             return undecided("its routes have had no requests");
         }
+
         let is_tested = own_rows.any(|(index, (_, trial))| {
             let own_harms = harms
                 .iter()
@@ -464,6 +468,7 @@ fn list(rows: &Rows, worse: &[usize]) -> Vec<GuardRow> {
             Reverse(trial.before.sum().requests() + trial.after.sum().requests()),
         )
     });
+
     let rows = listed
         .into_iter()
         .take(LISTED_MAX)

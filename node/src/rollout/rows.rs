@@ -40,6 +40,7 @@ pub(super) fn find(
             Dependencies::affected(Kind::Route, changed, [&before, &past.config], catalog);
         touched.extend(affected.iter().map(Name::to_string));
     }
+
     let loaded =
         Change::new(past, revision).map(|change| change.loaded_upstreams(&past.config, catalog));
     let loaded = loaded.unwrap_or_default();

@@ -35,6 +35,7 @@ pub(crate) async fn serve(rollouts: Arc<Rollouts>, node: Arc<Node>) {
         });
         let Ok(config) = preparing.await else { return };
         rollouts.served.send_replace(Arc::new(config));
+
         let failure = async {
             let Some((revision, _)) = first else {
                 return std::future::pending().await;

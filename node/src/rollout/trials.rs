@@ -77,6 +77,7 @@ impl LocalTrials {
         if self.guard.as_ref().map(|(known, _)| *known) == phase {
             return;
         }
+
         let ended = self.guard.take();
         if let Some((phase, rows)) = &ended {
             let report = past
@@ -89,6 +90,7 @@ impl LocalTrials {
                 .history()
                 .end_trials(Watcher::Guard, routes(rows), is_undone);
         }
+
         let Some((phase, (revision, guard))) = phase.zip(open) else {
             return;
         };
@@ -107,6 +109,7 @@ impl LocalTrials {
             return;
         }
         self.followed = (config.routes.clone(), config.canaries.clone());
+
         let running = canary::running(config)
             .map(|(route, progress)| (route.clone(), progress))
             .collect();
@@ -115,6 +118,7 @@ impl LocalTrials {
         if old == *new {
             return;
         }
+
         let mut history = node.traffic.history();
         let ended = old.keys().filter(|route| !new.contains_key(*route));
         history.end_trials(Watcher::Canary, ended.map(Name::as_str), false);
@@ -181,6 +185,7 @@ pub(super) async fn respond(
         let local = rollouts.local.lock();
         let mut history = traffic.history();
         history.flush();
+
         let read_step = |(route, progress): (&Name, &CanaryProgress)| {
             (
                 route.clone(),
@@ -255,6 +260,7 @@ impl Reports {
         for (_, trial) in trials.clone() {
             sum.merge(trial);
         }
+
         // A node that restarts begins later, and must not delay the verdict of the others.
         Trial {
             from_s: trials

@@ -34,6 +34,7 @@ pub(super) fn must_be_first_init(settings: &Settings) -> anyhow::Result<()> {
     {
         return Ok(());
     }
+
     let files = [&settings.join_token_file, &settings.admin_token_file]
         .into_iter()
         .flatten();
@@ -66,6 +67,7 @@ impl Runner {
                 .tasks
                 .spawn(async move { runner.rejoin_if_removed(true).await });
         }
+
         let runner = self.clone();
         self.node
             .tasks
@@ -230,6 +232,7 @@ impl Runner {
                     }
                 }
             }
+
             // Only form a cluster if a majority, including this node, is in no cluster. So a
             // single node that has lost its data forms no second cluster, even if it is
             // partitioned. A member without a leader can't admit nodes, but has the config from

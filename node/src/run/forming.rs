@@ -60,6 +60,7 @@ impl Formation for Runner {
         forming
             .await
             .map_err(|error| unfinished(error.to_string()))??;
+
         let formed = self.formed.lock().await.take();
         formed
             .ok_or_else(|| unfinished("another call has formed a cluster of this node".to_owned()))
@@ -83,6 +84,7 @@ impl Formation for Runner {
                     ..join_result(&member.identity, false)
                 });
             }
+
             let same = tokens::Join::parse(token).is_ok_and(|token| {
                 member
                     .identity
@@ -103,10 +105,12 @@ impl Formation for Runner {
                 );
                 return Err(Error::refused(Code::Conflict, reason));
             }
+
             if same {
                 // Most likely a retry of a join that worked.
                 return Ok(join_result(&member.identity, true));
             }
+
             let reason = "this node is in another cluster. To move it: run `gwctl cluster leave` \
                           if that cluster has other members, stop gwnode, empty its data \
                           directory and start it again";
@@ -158,6 +162,7 @@ impl Runner {
             );
             return Err(Error::refused(Code::Conflict, reason));
         }
+
         let info = self.info(advertise)?;
         if self.member_parts.lock().await.is_none() {
             return Err(Error::refused(
@@ -165,6 +170,7 @@ impl Runner {
                 "this node is forming or joining a cluster already",
             ));
         }
+
         // Bind before writing anything, because the port may be in use.
         let admin = self.admin_listener().await.map_err(unavailable)?;
         let founded = identity::found(&self.node.settings.data, &info)?;
@@ -178,6 +184,7 @@ impl Runner {
             write_secret(file, &founded.admin_token)?;
         }
         founded.identity.store()?;
+
         let advertise = Some(info.advertise.clone());
         let becoming = self.become_member(
             founded.identity.clone(),
@@ -187,6 +194,7 @@ impl Runner {
         );
         becoming.await.map_err(unavailable)?;
         identity::remove_file(&self.forming_file())?;
+
         let join_token = self.first_join_token(&founded.identity).await?;
         Ok(NewCluster {
             cluster_id: founded.identity.cluster_id.clone(),
@@ -271,6 +279,7 @@ impl Runner {
             .await?
         };
         let joined = join_result(&identity, false);
+
         // A half-started node could neither serve as a member nor join again.
         let becoming = Box::pin(self.become_member(identity, None, admin, Some(info.advertise)));
         panics::abort_on_panic(becoming)

@@ -84,6 +84,7 @@ impl Runner {
         );
         node.advertised
             .get_or_init(|| advertise.unwrap_or_default());
+
         // Boxed, because the future is large.
         let member = Box::pin(start_member(node, parts, identity, form))
             .await
@@ -98,10 +99,12 @@ impl Runner {
             cluster = %member.identity.cluster_id,
             "in the cluster"
         );
+
         let member = Arc::new(member);
         node.member.replace(Some(member.clone()));
         self.spawn_essential_tasks(&member);
         self.spawn_restarted_tasks(&member);
+
         let tls = match settings.admin_certificate.clone() {
             Some(name) => admin::with_public_certificate(&tls, name, member.consensus.config()),
             None => tls,
@@ -167,6 +170,7 @@ impl Runner {
             ));
             tasks.spawn(join::keep_invitation(member.clone(), secret));
         }
+
         if let Some(size) = node.settings.cluster_size {
             tasks.spawn(join::remove_surplus(
                 member.clone(),
@@ -186,6 +190,7 @@ impl Runner {
         let doctor = self.doctor.clone();
         let notifier = self.notifier.clone();
         tasks.spawn(restarted(member, certificates::watch));
+
         let shared = (rollouts, doctor.clone());
         tasks.spawn(restarted(both, move |(node, member)| {
             rollout::lead(shared.clone(), node, member)
@@ -229,6 +234,7 @@ impl Runner {
         tasks.spawn(restarted(both, |(node, member)| {
             rotation::rotate_periodically(member, node.catalog.clone(), node.clocks.subscribe())
         }));
+
         let handles = acme::Handles {
             consensus: member.consensus.clone(),
             cluster: self.node.clone(),
@@ -304,6 +310,7 @@ async fn start_member(
     let roles = consensus.clone();
     let members = consensus.clone();
     counters.begin(move || Roles::read(&roles));
+
     let starting = Gossip::start(
         identity.node_id,
         &identity.cluster_id,
@@ -316,6 +323,7 @@ async fn start_member(
         (counters, health, node.floating.clone()),
         &node.registry,
     );
+
     // Boxed, because the future is large.
     let gossip = Box::pin(starting).await.context("start gossip")?;
     tracing::info!(address = %gossip.address(), "gossiping");

@@ -40,6 +40,7 @@ pub(super) async fn serve_last_config(
         "the disk accepts no writes. Clients are served from the last config. The node rejoins \
          the other members when the disk has space again"
     );
+
     let (_config, configs) = watch::channel(Arc::new(config));
     let mut proxy = settings.data_plane(&descriptors);
     proxy.source_answers = sources::load(&settings.data);
@@ -70,6 +71,7 @@ pub(super) async fn serve_last_config(
         // A full file system may have no room for the socket either.
         Err(error) => tracing::warn!("the local socket is missing: {error:#}"),
     }
+
     let next = tokio::select! {
         () = shutdown_signal() => ControlFlow::Break(()),
         () = disk::until_writable(settings.data.clone(), identity.node_id) => ControlFlow::Continue(()),
@@ -77,6 +79,7 @@ pub(super) async fn serve_last_config(
     gateway.drain(settings.grace).await;
     stop.cancel();
     while serving.join_next().await.is_some() {}
+
     // The next start would take a remaining socket for a crash.
     let _ = std::fs::remove_file(settings.data.join(SOCKET_FILE));
     Ok(next)

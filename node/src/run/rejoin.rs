@@ -55,6 +55,7 @@ impl Runner {
         if !has_resumed || self.node.lease.age().is_some() {
             wait_until_evicted(&member).await;
         }
+
         let cluster = member.consensus.cluster().borrow().clone();
         let reason =
             match mark_removed(&self.node.settings.data, &cluster, member.identity.node_id) {
@@ -119,6 +120,7 @@ pub(super) fn restart_if_removed(data: &Path) -> anyhow::Result<()> {
         return Ok(());
     }
     base::stderr::flush();
+
     // After an upgrade has replaced the file, only the link leads to the running binary. The path
     // comes first, because the link changes the name of the process to `exe`.
     let binary = env::current_exe()
@@ -219,6 +221,7 @@ mod tests {
                 },
             );
         }
+
         mark_removed(dir.path(), &cluster, NodeId(2)).unwrap();
         set_old_data_aside(dir.path(), "gw").unwrap();
         assert!(has_old_data(dir.path()));
@@ -233,6 +236,7 @@ mod tests {
         fs::create_dir_all(data.join("traffic/copies")).unwrap();
         identity::write_file(&data.join(MARKER_FILE), &NodeId(7)).unwrap();
         assert!(!has_old_data(data));
+
         set_old_data_aside(data, "gw").unwrap();
         assert!(has_old_data(data));
         let folders = [

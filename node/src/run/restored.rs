@@ -54,6 +54,7 @@ impl Runner {
         let Some(advertise) = advertise.or(listed) else {
             return Ok(false);
         };
+
         let other =
             match join::dry_run(address, token, &self.node.info(advertise.clone()), own).await {
                 Ok(other) if other.cluster_id == own.cluster_id && other.epoch > own.epoch => other,
@@ -82,6 +83,7 @@ impl Runner {
             );
             return Err(Error::refused(Code::Conflict, reason));
         }
+
         let pending = Move {
             address: address.to_owned(),
             token: Secret(token.to_owned()),

@@ -57,6 +57,7 @@ pub(super) async fn open_storage(
         Some(_) => Storage::check_log_exists(&settings.data)?,
         None => bootstrap::must_be_first_init(settings)?,
     }
+
     let storage = match (Storage::open(&settings.data), identity) {
         (Err(error @ raft::Error::Io { .. }), Some(identity)) => {
             if outage::serve_last_config(settings, catalog, descriptors, identity, &error)
@@ -103,11 +104,13 @@ pub(super) async fn start(
     let floating =
         Arc::new(floating_ips::Outputs::new(&registry).context("metrics of floating IPs")?);
     proxy.handovers = settings.announcer.is_some().then(|| floating.handovers());
+
     let lease = proxy.lease.clone();
     let counters = share_rate_limits(&mut proxy, &settings, &storage, &registry)?;
     let challenges = proxy.challenges.clone();
     let audit_log = watch::Sender::new(gateway_proxy::AuditLog::default());
     proxy.audit_log = audit_log.subscribe();
+
     let audit_delivered = proxy.audit_delivered.clone();
     let clocks = watch::Sender::new(Clocks::default());
     let traffic = Traffic::open(
@@ -120,6 +123,7 @@ pub(super) async fn start(
     let (sender, from_workers) = std::sync::mpsc::sync_channel(traffic::WAITING_MAX);
     proxy.traffic = Some(sender);
     proxy.samples = traffic.samples.clone();
+
     let source_answers = sources::load(&settings.data);
     proxy.source_answers.clone_from(&source_answers);
     let health = HealthGossip::new(proxy.checks.clone(), &registry).context("metrics of checks")?;
@@ -170,6 +174,7 @@ pub(super) async fn start(
         if let Some(sso) = control.sso {
             node.logins.sso.get_or_init(|| sso);
         }
+
         let mut responders = control.responders;
         policy_tasks = control.tasks;
         purge_listeners = control.purge_listeners;
@@ -187,6 +192,7 @@ pub(super) async fn start(
             &challenges,
             node.settings.options.connector(),
         );
+
         let parts = MemberParts {
             storage,
             port,
@@ -218,11 +224,13 @@ pub(super) async fn start(
     tasks.spawn(restarted(node, move |node| {
         rollout::serve(rollouts.clone(), node)
     }));
+
     // A clean shutdown removes the socket.
     let has_crashed = node.socket_path().exists();
     if has_crashed {
         runner.doctor.recovered_ms.get_or_init(base::clock::unix_ms);
     }
+
     let socket = data_dir::listen(&node.socket_path())?;
     tasks.spawn_graceful(admin::serve_socket(
         node.clone(),

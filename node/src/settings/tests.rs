@@ -134,6 +134,7 @@ fn bootstrap_needs_the_settings_of_its_mode() {
         &["bootstrap: join needs"],
     );
     assert_errors(flags("--join a:1"), &["join: only works with"]);
+
     let settings = flags("--bootstrap join --join 127.0.0.1:1 --join-token-file t")
         .check()
         .unwrap();
@@ -154,6 +155,7 @@ fn the_access_log_is_off_by_default() {
         (access_log(""), access_log("--access-log off")),
         (None, None)
     );
+
     for (text, to) in [
         ("stdout", Destination::Stdout),
         ("stderr", Destination::Stderr),
@@ -273,17 +275,20 @@ fn http2_limits_are_checked() {
         (usual.frame_bytes_max, usual.ping_interval),
         (16 << 10, None)
     );
+
     let set = http2(
         "--http2-stream-window 2MiB --http2-frame-max 64KiB
          --http2-ping-interval 30s --http2-ping-timeout 5s",
     );
     assert_eq!(set.stream_window_bytes, 2 << 20);
+
     let times = (Some(Duration::from_secs(30)), Duration::from_secs(5));
     assert_eq!(
         (set.frame_bytes_max, (set.ping_interval, set.ping_timeout)),
         (64 << 10, times)
     );
     assert_eq!(http2("--http2-ping-interval 0s").ping_interval, None);
+
     let invalid = flags(
         "--http2-stream-window 17MiB --http2-frame-max 1000
          --http2-ping-interval 100ms --http2-ping-timeout soon",
@@ -309,6 +314,7 @@ fn errors_of_proxy_settings_have_no_password_and_name_the_new_setting() {
         error.contains("no_proxy: \"a:1\" is not a domain"),
         "{error}"
     );
+
     let expected = ["acme_proxy: was replaced: write http_proxy instead"];
     assert_errors(flags("--acme-proxy http://proxy.example"), &expected);
     assert_errors(
@@ -334,6 +340,7 @@ fn backups_need_a_directory_and_a_public_key() {
             "backup_keep: 0 is not",
         ],
     );
+
     let error = flags("--backup-dir b --backup-encrypt-to AGE-SECRET-KEY-1HUSH")
         .check()
         .unwrap_err()

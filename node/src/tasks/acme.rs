@@ -75,6 +75,7 @@ pub(crate) async fn order_and_renew(handles: Handles) {
         {
             caught_up_in = term;
         }
+
         // In this order, the config has each certificate that an order names.
         let state = states.borrow_and_update().clone();
         let config = configs.borrow_and_update().clone();
@@ -89,6 +90,7 @@ pub(crate) async fn order_and_renew(handles: Handles) {
                 continue;
             }
         }
+
         // The config is not kept while waiting, because it may be large.
         let certificates = config.certificates.clone();
         drop(config);

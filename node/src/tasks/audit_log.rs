@@ -32,6 +32,7 @@ pub(crate) async fn publish(
             own.retain(|name, _| positions.contains_key(name));
             false
         });
+
         let oldest = positions.values().min().copied().unwrap_or(u64::MAX);
         let waiting = || {
             history

@@ -69,6 +69,7 @@ impl Expiries {
                 times_s: times_s.collect(),
             };
         }
+
         let days = |end_s: u64| {
             let left_s =
                 i64::try_from(end_s).unwrap_or(i64::MAX) - i64::try_from(now_s).unwrap_or(i64::MAX);
@@ -106,6 +107,7 @@ mod tests {
             base: config.revision,
             ops: vec![op],
         });
+
         let end_s = CertificateInfo::from_chain(&made.cert.pem())
             .unwrap()
             .not_after_s;
@@ -116,6 +118,7 @@ mod tests {
             [(name.clone(), 1)]
         );
         assert_eq!(expiries.expiring(&config, end_s + 1), [(name.clone(), -1)]);
+
         config.apply(&Change {
             base: config.revision,
             ops: vec![Op::Delete {

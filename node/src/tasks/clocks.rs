@@ -85,6 +85,7 @@ pub(crate) async fn keep_time(member: Arc<Member>, clocks: watch::Sender<Clocks>
                 .set(*ahead_ms as f64 / 1000.0);
         }
         report(&compared.offsets, &mut reported);
+
         let is_sure = source == Source::System && compared.is_confirmed;
         clocks.send_replace(compared);
         let interval = if is_sure { INTERVAL } else { INTERVAL_IN_DOUBT };
@@ -104,6 +105,7 @@ async fn read_clocks(member: &Member) -> Readings {
         // Data is deleted by its age only if a second clock confirms the time.
         members.extend(others(&member.consensus.cluster().borrow(), me).first());
     }
+
     let read = |node: NodeId| async move {
         let asked_ms = clock::unix_ms();
         let answer = member.ask_one(node, &GetClock, ANSWER_TIMEOUT).await.ok()?;

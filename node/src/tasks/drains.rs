@@ -87,6 +87,7 @@ async fn end_if_missing_everywhere(
     if question.ask_all(member).await.targets > 0 {
         return Ok(());
     }
+
     let request = format!("POST /v1/upstreams/{upstream}/undrain");
     let action = Action::of_cluster(
         &request,

@@ -56,6 +56,7 @@ async fn remove_keys(consensus: &Consensus, now_s: u64) {
     if ops.is_empty() {
         return;
     }
+
     let count = ops.len();
     let edit = Edit {
         author: AUTHOR.to_owned(),
@@ -160,6 +161,7 @@ mod tests {
                 ops: vec![op],
             });
         }
+
         let doc = r#"{"issuer":"i","tokens":"all","issued_before_s":1,"ends_at_s":2000}"#;
         let op = Op::Put {
             kind: Kind::Revocation,
@@ -171,6 +173,7 @@ mod tests {
             ops: vec![op],
         });
         assert_eq!(removals(&config, 2_000).len(), 1);
+
         config.remove(Kind::Revocation, &Name::new("r").unwrap());
         let removed: Vec<String> = removals(&config, 1_000 + RETENTION_S)
             .iter()

@@ -31,6 +31,7 @@ pub(crate) async fn renew_periodically(
         if confirmed {
             lease.confirm(sent);
         }
+
         let is_isolated = lease.age().is_some_and(|age| age > ISOLATED_AFTER);
         match (was_isolated, is_isolated) {
             (false, true) => tracing::warn!(

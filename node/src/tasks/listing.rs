@@ -60,6 +60,7 @@ impl Listing {
                 .get(&self.member.identity.node_id)
                 .cloned();
             let mut wait = Duration::MAX;
+
             // This is checked once at every start, before the node changes its address, because a
             // copy of the node may have the same settings.
             if let Some(listed) = &listed
@@ -70,6 +71,7 @@ impl Listing {
                 }
                 is_first = false;
             }
+
             if let Some(listed) = listed
                 && let entry = self
                     .info

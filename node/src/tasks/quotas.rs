@@ -135,6 +135,7 @@ mod tests {
         for used in [of_day(1, 19), of_day(2, 1), of_day(3, 20)] {
             usage.insert(used);
         }
+
         let unknown = Clocks::default();
         let now_s = 20 * DAY_S + 3_600;
         let confirmed = Clocks {
@@ -147,6 +148,7 @@ mod tests {
         };
         assert!(deletions(&usage, &confirmed, now_s).is_empty());
         assert_eq!(deletions(&usage, &settled, now_s), [2]);
+
         for key in 4..=KEYS_MAX as u64 {
             usage.insert(of_day(key, 20));
         }

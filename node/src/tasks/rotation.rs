@@ -71,6 +71,7 @@ async fn rotate_due(
         due.create.retain(|(policy, ..)| !has_key(policy));
         due.delete.clear();
     }
+
     // The revert of an open change needs the keys of deleted policies, and so do the nodes that
     // don't serve the change yet.
     if consensus.unconfirmed().is_some() {
@@ -79,6 +80,7 @@ async fn rotate_due(
     if due == Due::default() {
         return;
     }
+
     let count = due.create.len();
     let ops = panics::spawn_blocking(move || operations(due))
         .await
@@ -190,6 +192,7 @@ pub(crate) fn rotate(
         };
         due.create.push((name.clone(), algorithm, first_use_s));
     }
+
     if now {
         let old = config
             .rotating_keys
@@ -266,6 +269,7 @@ mod tests {
             base: config.revision,
             ops: vec![op],
         });
+
         let rotate_all = |config: &mut Config, now| {
             let ops = rotate(&policies_standard::standard(), config, |_| true, now);
             config.apply(&Change {

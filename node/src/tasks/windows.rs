@@ -56,6 +56,7 @@ pub(crate) async fn catch_up(
                 .copied()
                 .collect();
             members.retain(|node| *node != member.identity.node_id);
+
             // An answer lacks the counts of the other running nodes, so the first one is not
             // enough.
             let answers = join_all(members.iter().map(|node| ask(&member, *node))).await;
@@ -63,6 +64,7 @@ pub(crate) async fn catch_up(
                 .limits
                 .has_caught_up
                 .fetch_or(members.is_empty() || answers.contains(&true), Relaxed);
+
             let rounds = members.into_iter().zip(answers);
             join_all(rounds.map(|(node, has_answered)| learn_twice(&member, node, has_answered)))
                 .await;

@@ -113,6 +113,7 @@ pub(crate) async fn export(
             .await??,
     );
     tokio::time::sleep(BATCH_DELAY.min(wait_max)).await;
+
     let local =
         traffic.run_blocking(move |traffic| [traffic.own_days(me), traffic.copies.days()].concat());
     let mut lists = vec![(me, local.await?)];
@@ -126,6 +127,7 @@ pub(crate) async fn export(
             }
         }
     }
+
     let mut sources = BTreeMap::<(u64, NodeId), Vec<(Day, NodeId)>>::new();
     for (holder, days) in lists {
         for day in days {
@@ -135,6 +137,7 @@ pub(crate) async fn export(
                 .push((day, holder));
         }
     }
+
     for mut sources in sources.into_values() {
         // The sort is stable, so this node's copy is preferred to equal ones.
         sources.sort_by_key(|(day, _)| Reverse(day.requests));
@@ -157,6 +160,7 @@ pub(crate) async fn export(
             }
         }
     }
+
     Ok(traffic
         .run_blocking(move |_| export.finish(clock::unix_s()))
         .await??)
@@ -267,6 +271,7 @@ fn read_frame(input: &mut impl Read, number: u64) -> anyhow::Result<Option<Frame
     let mut record = Vec::new();
     input.read_exact(&mut length)?;
     let length = u64::from(u32::from_le_bytes(length));
+
     // The buffer only grows with the input, so a wrong length allocates nothing.
     let received = input.take(length).read_to_end(&mut record)? as u64;
     ensure!(received == length, "the file ends too early");
@@ -274,6 +279,7 @@ fn read_frame(input: &mut impl Read, number: u64) -> anyhow::Result<Option<Frame
     if payload.is_empty() {
         return Ok(None);
     }
+
     let time = read_number(&mut payload)?;
     let node = NodeId(read_number(&mut payload)?);
     if payload.is_empty() {
@@ -282,6 +288,7 @@ fn read_frame(input: &mut impl Read, number: u64) -> anyhow::Result<Option<Frame
             time_s: time,
         }));
     }
+
     let day = Day {
         number: time,
         node,
@@ -358,6 +365,7 @@ mod tests {
             .add(day, b"summary")
             .unwrap();
         export.silent.insert(NodeId(3));
+
         let frames = vec![
             Frame::Day(day, b"summary".to_vec()),
             Frame::Silent {
@@ -369,6 +377,7 @@ mod tests {
         let mut bytes = Vec::new();
         file.rewind().unwrap();
         file.read_to_end(&mut bytes).unwrap();
+
         let read = |bytes: Vec<u8>| Days::read(Box::new(Cursor::new(bytes)));
         for (before, expected) in [(&bytes[..], frames), (&bytes[..0], Vec::new())] {
             let (days, rest) = read([before, &b"the snapshot"[..]].concat()).unwrap();

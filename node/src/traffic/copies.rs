@@ -90,6 +90,7 @@ impl Copies {
             bytes_max,
             index: Mutex::default(),
         };
+
         // The folder is missing until the first copy is stored.
         for entry in fs::read_dir(&copies.folder).into_iter().flatten().flatten() {
             let day = entry.file_name().to_str().and_then(Day::from_file_name);
@@ -272,10 +273,12 @@ mod tests {
                 .unwrap();
         }
         fs::write(folder.path().join(".tmp-half-written"), "x").unwrap();
+
         let copies = open();
         assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);
         assert_eq!(copies.load(day(0, 9)).unwrap(), b"9");
         assert!(copies.lacks(day(0, 10), NOW_S) && !copies.lacks(day(0, 9), NOW_S));
+
         fs::write(folder.path().join(day(0, 9).file_name()), "damaged").unwrap();
         assert_eq!(copies.load(day(0, 9)), None);
         assert!(copies.lacks(day(0, 9), NOW_S));
@@ -316,6 +319,7 @@ mod tests {
             [TODAY + 1, TODAY + 2, u64::MAX].map(is_wanted),
             [true, false, false]
         );
+
         for id in 0..NODES_MAX as u64 {
             copies.insert(
                 Day {

@@ -94,6 +94,7 @@ mod tests {
                 )
                 .unwrap();
         }
+
         record_gap(&copies, node, &Node::default(), 12 * DAY_S + 5).unwrap();
         let mut days = Vec::new();
         copies.read(node, &(0..20 * DAY_S), Parts::ALL, &mut |day| {
@@ -110,6 +111,7 @@ mod tests {
             .store
             .add_minute(&first_minute(number));
         copy_own_days(folder.path(), NodeId(7), "gw").unwrap();
+
         let days = Traffic::for_tests(folder.path()).copies.days();
         assert_eq!(
             days,

@@ -194,6 +194,7 @@ impl Steps {
                 }
             },
         );
+
         let summary = |(from_s, counts): (u64, Counts)| {
             counts.summary(from_s, from_s.saturating_add(length_s), parts)
         };
@@ -250,12 +251,14 @@ impl Traffic {
                 None => silent.push(id),
             }
         }
+
         silent.sort_unstable();
         let mut absent: BTreeSet<NodeId> = question
             .times()
             .flat_map(|times_s| self.copies.nodes(times_s))
             .collect();
         absent.retain(|id| !read.contains_key(id));
+
         let mut bytes = 0;
         for id in absent {
             let received = match bytes < UNPACKED_BYTES_MAX {
@@ -274,6 +277,7 @@ impl Traffic {
                 .sum::<usize>();
             read.insert(id, received);
         }
+
         Answers {
             answers: read,
             silent,
@@ -300,10 +304,12 @@ impl Traffic {
                         received.name.clone_from(&day.node_name);
                     }
                 });
+
             received.is_partial |= is_partial && received.sums.is_empty();
             let sum = first_s.map(|from_s| counts.summary(from_s, asked.times_s.end, asked.parts));
             received.sums.push(sum);
         }
+
         if let Some(steps) = question
             .steps
             .as_ref()
@@ -412,6 +418,7 @@ fn receive(answer: &TrafficAnswer) -> Option<Received> {
     if answer.sums.len() > SUMS_MAX {
         return None;
     }
+
     let sums = answer.sums.iter().map(|sum| match sum {
         Some(text) => decode(text).map(Some),
         None => Some(None),
@@ -468,6 +475,7 @@ mod tests {
                 )
                 .unwrap();
         }
+
         let since =
             |start_s: u64| Span::new(first * DAY_S + start_s..clock::unix_s(), Parts::ROUTES);
         let answer = |span: Span| {

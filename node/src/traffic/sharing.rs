@@ -226,6 +226,7 @@ impl Sharing<'_> {
                 delay = RETRY_INTERVAL;
             }
         }
+
         // The member keeps the sender alive, so only a change or the timeout ends this wait.
         let _ = tokio::time::timeout(
             delay,
@@ -248,6 +249,7 @@ pub(super) async fn list_days(
         .run_blocking(move |traffic| traffic.own_days(me))
         .await
         .map_err(|error| error.to_string())?;
+
     // Skip the copies of current members: they serve their own summaries, which are never older.
     let members = Sharing {
         traffic: &traffic,

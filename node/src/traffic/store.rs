@@ -60,6 +60,7 @@ impl Store {
                 days: Mutex::default(),
             };
         }
+
         let opened = Archive::open(Arc::new(SystemFiles), folder, &SERIES, bytes_max);
         let archive = opened.inspect_err(|error| {
             tracing::warn!(
@@ -164,6 +165,7 @@ impl Store {
                 counts.add(summary);
             },
         );
+
         let Some(from_s) = from_s else { return };
         let parts = if series == DAYS {
             DAY_PARTS
@@ -263,6 +265,7 @@ impl Store {
                         rest = rest.max(time_s + length_s);
                     });
                 }
+
                 if rest < gap.end {
                     next.push(rest..gap.end);
                 }
@@ -323,6 +326,7 @@ mod tests {
         let days = 3 * 24 * 60;
         add(&store, 0..days + 90);
         assert_eq!(requests(&store, 0..days), (days / 10, 3));
+
         // Two days, an hour, and half an hour on both sides.
         assert_eq!(
             requests(&store, 24 * 60 - 30..days + 90),
@@ -330,10 +334,12 @@ mod tests {
         );
         assert_eq!(requests(&store, 20..21), (1, 1));
         assert_eq!(requests(&store, days + 90..days + 100), (0, 0));
+
         store.read(DAY_S, u64::MAX - 9..u64::MAX, Parts::ALL, &mut |_| {
             panic!("this time has no numbers")
         });
         assert_eq!(store.days(), [(20_000, 144), (20_001, 144), (20_002, 144)]);
+
         // Only hours and minutes have addresses.
         let mut hours = Counts::default();
         let mut days = Counts::default();

@@ -90,6 +90,7 @@ impl PolicyType for AnyOf {
                 Err(problem) => violations.add(format!("policies[{at}]"), problem),
             }
         }
+
         violations.into_result()?;
         let declared: Vec<&Declaration> =
             policies.iter().map(|policy| policy.declaration()).collect();
@@ -170,6 +171,7 @@ fn find(name: &Name, context: BuildContext<'_>) -> Result<Arc<CompiledPolicy>, S
             "{name} has `shadow: true`, so any credential for it would open the route"
         ));
     }
+
     // Nested lists could form a cycle, and can always be written as one list.
     let policy = if kind == AnyOf::NAME {
         None
@@ -279,6 +281,7 @@ impl AnyOf {
             exchange.remove_headers(&self.declaration.identity_headers);
             return Ok(Verdict::Pass);
         }
+
         let mut challenges: Vec<HeaderValue> = Vec::new();
         for challenge in self
             .members
@@ -291,6 +294,7 @@ impl AnyOf {
                     .filter(|challenge| !challenges.contains(challenge)),
             );
         }
+
         // A 401 needs a challenge (RFC 9110, section 15.5.2). There is none for certificates.
         let code = if challenges.is_empty() {
             Code::Denied

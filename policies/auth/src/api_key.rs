@@ -238,6 +238,7 @@ pub(super) fn explain(exchange: &Exchange<'_>, credential: &str, reason: Reason)
         };
         return Some(text.to_owned());
     };
+
     let name = key.id();
     let consumer = key.consumer.as_str();
     Some(match (reason, key.expires_at_s()) {

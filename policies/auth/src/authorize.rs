@@ -99,6 +99,7 @@ impl PolicyType for Authorize {
         if spec.deny.is_empty() && spec.allow.is_none() {
             violations.add("", "needs allow or deny, or both".to_owned());
         }
+
         let scope = context.scope_with_secrets(body_scope());
         let mut compile = |rules: Vec<RuleSpec>, field: &str| -> Box<[Rule]> {
             let rules = rules.into_iter().enumerate();
@@ -111,6 +112,7 @@ impl PolicyType for Authorize {
         let deny = compile(spec.deny, "deny");
         let allow = spec.allow.map(|rules| compile(rules, "allow"));
         violations.into_result()?;
+
         let reads_method = deny
             .iter()
             .chain(allow.iter().flatten())
@@ -202,6 +204,7 @@ impl RuleSpec {
                 "matches every request: add a condition".to_owned(),
             );
         }
+
         let addresses = self.addresses.map(|texts| {
             violations.parse_each(&format!("{path}.addresses"), &texts, str::parse::<Cidr>)
         });
@@ -319,6 +322,7 @@ impl Rule {
         {
             return Some(Mismatch::Methods);
         }
+
         let is_member =
             |groups: &BTreeSet<Name>| exchange.groups().iter().any(|group| groups.contains(group));
         if self
@@ -328,6 +332,7 @@ impl Rule {
         {
             return Some(Mismatch::Groups);
         }
+
         let is_named = |consumers: &BTreeSet<Name>| {
             consumer.is_some_and(|consumer| consumers.contains(consumer))
         };
@@ -338,6 +343,7 @@ impl Rule {
         {
             return Some(Mismatch::Consumers);
         }
+
         let is_within = |ranges: &[Cidr]| match exchange.client.exact() {
             Some(client) => ranges.iter().any(|range| range.contains(client)),
             None => doubt == IfUndecidable::Matches,
@@ -444,14 +450,17 @@ impl Authorize {
         if !self.reads_method {
             return Ok(find(sent));
         }
+
         let methods = reading::methods(sent, exchange.query.as_deref(), exchange.headers);
         if methods.len() > METHODS_MAX {
             return Err(TooManyMethods);
         }
+
         let named = methods
             .iter()
             .flatten()
             .filter_map(|method| str::from_utf8(method).ok());
+
         // Targets usually handle HEAD with their GET handler (RFC 9110, section 9.3.2).
         Ok(named
             .chain((sent == "HEAD").then_some("GET"))
@@ -466,6 +475,7 @@ fn refuse(exchange: &mut Exchange<'_>, denial: &Denial<'_>) -> Refusal {
         .hooks
         .notes
         .insert(RefusalCause(denial.to_string()));
+
     let mut refusal = identity::denied(match denial {
         Denial::Deny(_, Some(Mismatch::Failed(_))) => reasons::RULE_FAILED,
         Denial::Scopes(..) => Reason::ScopeMissing,

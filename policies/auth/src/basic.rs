@@ -78,6 +78,7 @@ impl PolicyType for Basic {
             (Some(allow), None) => allow.check(&mut violations),
             (None, _) => {}
         }
+
         let users = spec
             .users
             .map(|users| Arc::new(users.compile(&identity, context.config, &mut violations)));

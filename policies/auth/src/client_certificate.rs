@@ -100,6 +100,7 @@ impl PolicyType for ClientCertificatePolicy {
                 .filter_map(|text| distinguished_name::canonical(text))
                 .collect();
         }
+
         violations.into_result()?;
         Ok(Arc::new(ClientCertificatePolicy {
             name: context.name.clone(),
@@ -127,6 +128,7 @@ fn check(allow: &Allow, violations: &mut Violations) {
         );
         violations.add("allow.subjects", message);
     }
+
     for text in &allow.names {
         if !matches!(text.split_once(':'), Some(("dns" | "uri" | "email", rest)) if !rest.is_empty())
         {
@@ -136,6 +138,7 @@ fn check(allow: &Allow, violations: &mut Violations) {
             );
         }
     }
+
     for text in &allow.fingerprints {
         if text.len() != 64 || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             violations.add(
@@ -212,6 +215,7 @@ impl Policy for ClientCertificatePolicy {
             return Err(refuse(reasons::CERTIFICATE_NOT_ALLOWED));
         }
         csrf::check(&SOURCES, exchange)?;
+
         let Some(by) = self.consumer else {
             return Ok(Verdict::Pass);
         };
@@ -224,6 +228,7 @@ impl Policy for ClientCertificatePolicy {
             ConsumerBy::Fingerprint => Some(&*certificate.info.fingerprint),
         };
         let directory = exchange.directory;
+
         // Common names often contain upper-case letters.
         let found = text.and_then(|text| {
             directory
@@ -232,6 +237,7 @@ impl Policy for ClientCertificatePolicy {
         });
         let (name, consumer) = found.ok_or_else(|| refuse(reasons::CONSUMER_UNKNOWN))?;
         exchange.verified_consumer = Some(name);
+
         let mut caller = exchange.caller.clone().unwrap_or_default();
         caller.identify(name, consumer).map_err(refuse)?;
         exchange.set_caller(caller, &self.name);
@@ -351,6 +357,7 @@ mod tests {
             });
             assert!(ran.is_ok(), "{subject}");
         }
+
         let violations = policy("CN=Acme, Inc.").unwrap_err();
         assert!(
             violations[0]

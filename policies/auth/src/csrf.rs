@@ -29,6 +29,7 @@ pub(crate) fn check(sources: &[CredentialSource], exchange: &Exchange<'_>) -> Re
     if !sources.iter().any(is_forged) {
         return Ok(());
     }
+
     let text = "A page of another origin has sent this request, and the route does not allow that \
                 origin to use credentials (CORS).";
     Err(Refusal::new(Code::Denied, Reason::OriginDenied, text))

@@ -140,6 +140,7 @@ impl Policy for ForwardAuthPolicy {
         {
             return policy.accept(exchange, &known);
         }
+
         let mut calls = Vec::new();
         for (method, path) in readings {
             let mut request = policy.service.auth_request(exchange, &method, path)?;
@@ -153,6 +154,7 @@ impl Policy for ForwardAuthPolicy {
             }
             calls.push(exchange.outbound.send(&policy.service.upstream, request));
         }
+
         Ok(Verdict::wait(async move {
             let answered =
                 tokio::time::timeout(policy.service.timeout, call_sequentially(calls)).await;

@@ -114,6 +114,7 @@ impl Identity {
         if directory.is_revoked(&found.token) {
             return Err(reasons::TOKEN_REVOKED);
         }
+
         let mut caller = exchange.caller.clone().unwrap_or_default();
         match &found.consumer {
             None => {}
@@ -124,6 +125,7 @@ impl Identity {
                 caller.identify(name, consumer)?;
             }
         }
+
         caller.add_groups(found.groups.iter().filter_map(|text| directory.group(text)));
         caller.token.get_or_insert_with(|| found.token.clone());
         self.admit(exchange, caller, sources);

@@ -174,12 +174,14 @@ impl Introspect {
             CacheLookup::Stale(answer) => Some(answer),
             CacheLookup::Nothing => None,
         };
+
         // Some providers introspect a refresh token like an access token; only its own claims
         // differ.
         let own_claims = Token::read(&token).and_then(|mut token| token.claims());
         if own_claims.is_ok_and(|claims| token::is_refresh_or_event(&claims.0)) {
             return Err(token::refusal(reasons::TOKEN_UNSUPPORTED));
         }
+
         let Some(request) = self.introspection_request(&token) else {
             return self.finish_without_provider(exchange, last.as_deref());
         };
@@ -195,6 +197,7 @@ impl Introspect {
             if let Ok(answer) = &answer {
                 policy.answers.insert(key, answer.clone());
             }
+
             // Use a stale answer only if the provider is down. Otherwise, clients could extend a
             // token's life by overloading the gateway.
             let last = last.filter(|_| matches!(answer, Err(ProviderFailure::Unreachable)));
@@ -264,6 +267,7 @@ impl Introspect {
                 status => ProviderFailure::Refused(status.as_u16()),
             });
         };
+
         let expires_s = claims.member("exp").and_then(|value| value.as_double());
         #[expect(
             clippy::cast_possible_truncation,
@@ -301,6 +305,7 @@ impl Introspect {
         if self.audience.is_empty() {
             return None;
         }
+
         let audience = claims.member("aud").or_else(|| claims.member("client_id"));
         let values = audience.map(|value| value.elements().unwrap_or_else(|| vec![value]));
         let is_accepted = |value: &Value| self.audience.iter().any(|accepted| is(value, accepted));

@@ -213,6 +213,7 @@ impl Jwt {
             },
             Err(problem) => problem,
         };
+
         // `too_soon` is the refusal reason if a refetch is rate-limited, `failed` if it fails.
         let (provider, seen, too_soon, failed) = match (problem, &self.rules.keys) {
             (Problem::UnknownKey(seen), Keys::Provider(provider)) => {
@@ -291,6 +292,7 @@ impl Jwt {
                 .identity
                 .accept(exchange, &checked.identity, &self.rules.sources);
         };
+
         // A token of the cluster is only valid as long as the API key that it was issued for.
         if !has_valid_key(exchange, name) {
             return Err(reasons::TOKEN_REVOKED);

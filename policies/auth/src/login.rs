@@ -230,6 +230,7 @@ impl Policy for LoginPolicy {
                 _ => login.log_out_by_provider(exchange),
             };
         }
+
         login.identity.check_request(exchange, &login.sources)?;
         match login.session(exchange) {
             Ok(open) if open.session.needs_refresh(exchange.now_s()) => {
@@ -310,6 +311,7 @@ impl Login {
         if session.left_s(&self.rules, now_s) == 0 || !is_usable {
             return Err(SessionProblem::Ended);
         }
+
         let caller = session.caller(&self.expected.issuer, &self.client_id);
         let caller = caller.ok_or(SessionProblem::Unreadable)?;
         if exchange.directory.is_revoked(&caller) {
@@ -337,6 +339,7 @@ impl Login {
         self.identity
             .accept(exchange, &found, &[])
             .map_err(identity::denied)?;
+
         let tokens = session
             .tokens
             .as_ref()

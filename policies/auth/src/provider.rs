@@ -267,6 +267,7 @@ impl Provider {
         if self.keys.load().as_ref().map(|keys| keys.version()) != seen {
             return Refresh::Changed;
         }
+
         let interval = if seen.is_some() && !state.has_failed {
             INTERVAL_MIN.0
         } else {
@@ -284,6 +285,7 @@ impl Provider {
                 Refresh::TooSoon
             };
         }
+
         let Some(permit) = waiting.try_acquire(client, 1) else {
             return Refresh::Unavailable;
         };

@@ -47,6 +47,7 @@ pub(crate) fn document(host: &str, paths: &[String], document: &Value) -> Policy
         .matches
         .iter_mut()
         .for_each(|one| one.methods = vec!["GET".into(), "HEAD".into(), "OPTIONS".into()]);
+
     let headers = [
         ("content-type", "application/json"),
         ("cache-control", "public, max-age=300"),

@@ -96,6 +96,7 @@ impl<'t> Token<'t> {
         let decode = |part: &str| URL_SAFE_NO_PAD.decode(part).map_err(|_| malformed);
         let head: JoseHeader = serde_json::from_slice(&decode(head)?).map_err(|_| malformed)?;
         let algorithm = parse_algorithm(&head.alg).ok_or(reasons::TOKEN_UNSUPPORTED)?;
+
         // Keys in the token itself prove nothing, and unknown extensions must not be ignored (RFC
         // 8725, section 3.10; RFC 7515, section 4.1.11).
         if head.has_extensions || head.has_key || head.has_key_set_url || head.has_certificate_url {
@@ -156,6 +157,7 @@ impl Claims {
         if !self.is_for(expected) {
             return Err(reasons::TOKEN_AUDIENCE);
         }
+
         let expires_s = self.time("exp")?.ok_or(reasons::TOKEN_EXPIRED)?;
         if is_expired(expires_s, now_s) {
             return Err(reasons::TOKEN_EXPIRED);

@@ -202,6 +202,7 @@ impl TokenIssuer {
             }
             _ => return Err(TokenError::GrantType),
         }
+
         let terms = self.terms(
             exchange
                 .directory
@@ -212,6 +213,7 @@ impl TokenIssuer {
             .scope(&credentials::field(form, "scope")?)
             .ok_or(TokenError::Scope)?;
         let now_s = exchange.now_s();
+
         // Fall back to the first key, because the clock of the node that created it may be ahead.
         let signer = self
             .keys
@@ -227,6 +229,7 @@ impl TokenIssuer {
                 text,
             )));
         };
+
         let claims = Claims {
             iss: &self.issuer,
             aud: &self.audience,
@@ -246,6 +249,7 @@ impl TokenIssuer {
         if !signer.is_slow() {
             return Ok(Ok(Verdict::respond(grant.response(signer.sign(&message)))));
         }
+
         let signer = signer.clone();
         Ok(Ok(Verdict::wait(async move {
             let token = helper::run(move || signer.sign(&message)).await.flatten();

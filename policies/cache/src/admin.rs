@@ -115,6 +115,7 @@ fn read(request: &PurgeRequest) -> Result<Vec<Purge>, String> {
             ));
         }
     }
+
     let mut marks = Vec::new();
     for tag in tags {
         if tag.is_empty() || tag.len() > TAG_BYTES_MAX || tag.contains([' ', ',']) {
@@ -124,6 +125,7 @@ fn read(request: &PurgeRequest) -> Result<Vec<Purge>, String> {
         }
         marks.push(Mark::tag(tag));
     }
+
     for url in urls {
         if let Some(folder) = url.strip_suffix('*').filter(|folder| folder.ends_with('/')) {
             return Err(format!(
@@ -132,6 +134,7 @@ fn read(request: &PurgeRequest) -> Result<Vec<Purge>, String> {
         }
         marks.extend(PageAddress::parse(url)?.page());
     }
+
     for prefix in prefixes {
         marks.extend(PageAddress::parse(prefix)?.prefix_marks()?);
     }
@@ -157,6 +160,7 @@ async fn usage(call: Call<GetCacheReport>) -> Result<CacheReport, Failure> {
             format!("there is no policy {name}"),
         ));
     }
+
     let Answers { answers, silent } = call.cluster.ask_all(&GetCacheUsage { policy }).await;
     Ok(CacheReport {
         nodes: answers,
@@ -225,6 +229,7 @@ mod tests {
                 .contains("1001 names are too many")
         );
         assert!(read(&tags(&["a b"])).unwrap_err().contains("no space"));
+
         let request = PurgeRequest {
             urls: vec!["a.example/b/*".into()],
             ..tags(&[])
@@ -234,6 +239,7 @@ mod tests {
                 .unwrap_err()
                 .contains("purge the prefix a.example/b/ ")
         );
+
         let request = PurgeRequest {
             prefixes: vec!["a.example/b".into()],
             soft: true,
@@ -244,6 +250,7 @@ mod tests {
                 .unwrap_err()
                 .contains("must end with a slash")
         );
+
         let request = PurgeRequest {
             prefixes: vec!["a.example/b/".into()],
             ..request

@@ -67,6 +67,7 @@ pub(crate) fn key(exchange: &Exchange<'_>, version: u64, owners: &[Owner]) -> Op
     key.extend_from_slice(&version.to_le_bytes());
     write(exchange.route.as_str().as_bytes(), &mut key);
     key.push(exchange.arrival.scheme(headers) as u8);
+
     // With the port, because some targets put it into links.
     write_lines(headers, header::HOST.as_str(), &mut key);
     write(exchange.path.as_bytes(), &mut key);
@@ -76,12 +77,14 @@ pub(crate) fn key(exchange: &Exchange<'_>, version: u64, owners: &[Owner]) -> Op
         exchange.query.as_deref().unwrap_or_default().as_bytes(),
         &mut key,
     );
+
     let is_keyed = |name: &str| is_original_url_header(name) || SHAPING_HEADERS.contains(&name);
     write_headers(headers, |name| is_keyed(name.as_str()), &mut key);
     write_forwarded(headers, &mut key);
     for name in exchange.remaining.chosen_headers() {
         write_headers(headers, |sent| is_same_for_some(sent, name), &mut key);
     }
+
     let changes = exchange.hooks.notes.get::<PersonalChanges>();
     let is_removed = |name: &HeaderName| {
         changes.is_some_and(|changes| changes.headers.contains(name))
@@ -147,6 +150,7 @@ pub(crate) fn write_identity(
         _ => names.contains(name) || identifies_client(name),
     };
     write_headers(exchange.headers, identifies, key);
+
     let certificate = exchange.certificate.filter(|_| names_member);
     write(
         certificate.map_or(&[], |certificate| certificate.info.fingerprint.as_bytes()),
@@ -216,6 +220,7 @@ impl<'k> KeyUrl<'k> {
         };
         let route = part(&mut rest)?;
         let is_https = byte(&mut rest)? == Scheme::Https as u8;
+
         // An HTTP/1.0 request can have no host.
         let (hosts, after) = rest.split_first_chunk::<2>()?;
         rest = after;

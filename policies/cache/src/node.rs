@@ -141,6 +141,7 @@ impl NodeCache {
                     || (is_same && now_ms + UNSTORABLE_TTL_MS / 2 < until_ms)
             }
         };
+
         // Most calls change nothing, so avoid the write lock.
         if !self.is_on() || self.store.get(key).is_some_and(|page| is_kept(&page)) {
             return;

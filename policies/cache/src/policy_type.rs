@@ -85,6 +85,7 @@ impl Policy for CachePolicy {
                 Owner::Header(name) => varies_by.push(name.clone()),
             }
         }
+
         Declaration {
             needs,
             reads: varies_by.clone(),

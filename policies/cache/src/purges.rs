@@ -164,6 +164,7 @@ impl Purges {
         if since < known.floor {
             return Purged::Hard;
         }
+
         let mut found = Purged::No;
         for [hard, soft] in marks.iter().filter_map(|mark| known.by_mark.get(mark)) {
             if *hard > since {

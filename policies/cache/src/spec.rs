@@ -216,6 +216,7 @@ impl Spec {
         {
             review.refuse("by", "`*` is not a wildcard here: list each header");
         }
+
         if self.overrides && self.heuristic > 0.0 {
             review.refuse(
                 "heuristic",

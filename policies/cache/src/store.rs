@@ -120,6 +120,7 @@ impl Store {
             }
             None => drop(current.is_some().then(|| self.pages.remove(key))),
         }
+
         drop(changing);
         // The replaced page is in the list too.
         let others = evicted.iter().filter(|(other, _)| **other != *key).count();
@@ -176,6 +177,7 @@ mod tests {
             None
         });
         assert_eq!((store.len(), store.bytes(), store.evictions()), (0, 0, 0));
+
         for number in 0_u32..1000 {
             store.update(&number.to_le_bytes(), |_| page());
             assert!(store.bytes() <= 100_000, "{} bytes", store.bytes());
@@ -206,6 +208,7 @@ mod tests {
                 });
             }
         });
+
         let count = store.get(b"a").map(|page| match *page {
             Page::Unstorable { until_ms, .. } => until_ms,
             Page::Variants(_) => 0,

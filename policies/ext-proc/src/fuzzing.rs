@@ -29,6 +29,7 @@ fn read(stream: &[u8], chunk_bytes: usize, answers: &mut Vec<HeaderMap>) -> Resu
         conversation.headers(direction, std::iter::empty(), false);
         conversation.body(direction, Bytes::new(), true);
     }
+
     let mut decoder = Decoder::new(1 << 20);
     let budget = Budget {
         memory: Memory::new(1 << 20),

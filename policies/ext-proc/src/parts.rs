@@ -68,6 +68,7 @@ impl BodyFilter for PartFilter {
                 .send_body(self.direction, part.clone(), self.has_sent_end);
             self.unanswered.push_back((part, permit));
         }
+
         if self.unanswered.is_empty() {
             return Poll::Ready(Ok(None));
         }

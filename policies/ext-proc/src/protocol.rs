@@ -154,6 +154,7 @@ impl Conversation {
         if let Some(immediate) = message.immediate_response {
             return Immediate::read(immediate).map(Some);
         }
+
         let answers = [
             (Direction::Request, Phase::Headers, message.request_headers),
             (
@@ -171,6 +172,7 @@ impl Conversation {
         if self.unanswered[direction as usize].pop_front() != Some(phase) {
             return Err(WRONG_ANSWER);
         }
+
         let changes = Changes::read(answer.response.unwrap_or_default(), phase)?;
         if let (Phase::Headers, Some(modes)) = (phase, message.mode_override) {
             self.override_modes(direction, &modes)?;
@@ -195,12 +197,14 @@ impl Conversation {
         if [new.request_trailer_mode, new.response_trailer_mode].contains(&messages::HEADERS_SEND) {
             return Err(UNSUPPORTED_MODE);
         }
+
         let request = with_body(new.request_body_mode)?;
         let response = with_body(new.response_body_mode)?;
         if direction == Direction::Response {
             self.set_mode(direction, response);
             return Ok(());
         }
+
         let was_skipped = self.mode(Direction::Response) == Mode::None;
         let response = match (new.response_header_mode, response) {
             (messages::HEADERS_SKIP, Mode::Headers) => Mode::None,

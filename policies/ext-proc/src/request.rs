@@ -149,17 +149,20 @@ fn change_head(exchange: &mut Exchange<'_>, mut changes: Changes) {
     if changes.set.is_empty() && changes.removed.is_empty() {
         return;
     }
+
     let mut protected = Vec::new();
     exchange
         .remaining
         .for_each_declaration(&mut |declaration: &Declaration| {
             protected.extend_from_slice(&declaration.identity_headers)
         });
+
     let is_allowed = |name: &HeaderName| {
         !is_reserved(name.as_str()) && !protected.iter().any(|own| is_same_for_some(name, own))
     };
     changes.removed.retain(is_allowed);
     changes.set.retain(|line| is_allowed(&line.name));
+
     // The client may have sent these headers in another spelling, or as trailers.
     let replaced = changes
         .set

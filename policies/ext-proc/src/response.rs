@@ -48,6 +48,7 @@ pub(crate) fn add_hooks(session: &Session, exchange: &mut Exchange<'_>) {
         exchange.headers.remove(header::ACCEPT_ENCODING);
         remove_byte_range(exchange.headers);
     }
+
     session.processor.version.restore_tags(exchange.headers);
     // Hooks run in reverse order.
     for phase in [Phase::Body, Phase::Headers] {
@@ -86,6 +87,7 @@ impl ProcessResponse {
                 .version
                 .mark_unchanged(response.headers_mut());
         }
+
         let is_personal = is_personal(&changes, self.session.mode(Direction::Response));
         // The response that opens a tunnel keeps its status.
         if !response.status().is_informational() {
@@ -100,6 +102,7 @@ impl ProcessResponse {
                 replace_body(response, body);
             }
         }
+
         let is_body_next =
             self.phase == Phase::Headers && !changes.is_final && self.has_body(response);
         if self.is_head && !changes.is_final && self.needs_whole_body(None) {

@@ -127,6 +127,7 @@ impl Session {
         );
         head.headers_mut()
             .insert(header::TE, HeaderValue::from_static("trailers"));
+
         let state = State {
             conversation: Conversation::new(processor.modes),
             decoder: Decoder::new(processor.bytes_max + ANSWER_EXTRA_BYTES),
@@ -304,6 +305,7 @@ impl State {
             }
             return Poll::Ready(Ok(()));
         }
+
         let Some(stream) = &mut self.stream else {
             return Poll::Ready(Ok(()));
         };

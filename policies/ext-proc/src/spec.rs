@@ -106,6 +106,7 @@ impl Spec {
                 message: message.to_owned(),
             }]);
         }
+
         let name = context.name.clone();
         let stats = context.stats.clone();
         let is_shadow = context.is_shadow;

@@ -97,11 +97,13 @@ impl PolicyType for Compress {
                 );
             }
         }
+
         let types = match &spec.types {
             Some(types) => Types::compile(types, "types", &mut violations),
             None => Types::default_types(),
         };
         violations.into_result()?;
+
         let Spec {
             encodings,
             levels,
@@ -209,10 +211,12 @@ impl ResponseHook for CompressResponse {
             }
             return;
         }
+
         if !self.settings.should_compress(response, self.is_head) {
             return;
         }
         vary::add(response.headers_mut(), &header::ACCEPT_ENCODING);
+
         let encoding = match self.settings.budgets.0.get(facts.worker) {
             // HEAD gets the headers of GET (RFC 9110, section 9.3.2).
             _ if self.is_head => self
@@ -226,12 +230,14 @@ impl ResponseHook for CompressResponse {
             _ => None,
         };
         let Some(encoding) = encoding else { return };
+
         let headers = response.headers_mut();
         headers.insert(
             header::CONTENT_ENCODING,
             HeaderValue::from_static(encoding.name()),
         );
         headers.remove(header::CONTENT_LENGTH);
+
         // Ranges would refer to the uncompressed body.
         headers.remove(header::ACCEPT_RANGES);
         DIGEST_HEADERS
@@ -256,6 +262,7 @@ impl CompressResponse {
                 *body = found;
                 return Some(encoding);
             }
+
             let Some(reservation) = encoders.take(encoding.memory_bytes(levels)) else {
                 continue;
             };
@@ -266,6 +273,7 @@ impl CompressResponse {
             }
             return Some(encoding);
         }
+
         if !self.accepted.is_empty() {
             encoders.counts.skipped.add(1);
         }
@@ -283,6 +291,7 @@ fn weaken_etag(headers: &mut HeaderMap) {
     let Some(start) = tag.map(|tag| tag.strip_suffix(b"\"").unwrap_or(tag)) else {
         return;
     };
+
     let weak = [b"W/", start, ETAG_END.as_bytes()].concat();
     match HeaderValue::from_maybe_shared(bytes::Bytes::from(weak)) {
         Ok(weak) => {

@@ -155,6 +155,7 @@ impl PolicyType for Cors {
                            origins that may use credentials";
             violations.add("credentials", message.to_owned());
         }
+
         let is_method = |text: &str| Method::from_bytes(text.as_bytes()).is_ok();
         let is_header = |text: &str| HeaderName::from_bytes(text.as_bytes()).is_ok();
         let mut names =
@@ -285,6 +286,7 @@ impl Policy for Cors {
                     false => OriginAccess::WithoutCredentials,
                 });
         }
+
         let asks = origin.is_some() && *exchange.method == Method::OPTIONS;
         let preflight = asks.then(|| Preflight::read(exchange)).flatten();
         let is_preflight = preflight.is_some();
@@ -294,6 +296,7 @@ impl Policy for Cors {
                 written.extend_from_slice(&policy.response_headers)
             });
         }
+
         let hook = AddCorsHeaders {
             settings: self.settings.clone(),
             origin: allowed,
@@ -359,6 +362,7 @@ impl ResponseHook for AddCorsHeaders {
         for name in CORS_HEADERS {
             headers.remove(name);
         }
+
         let Self {
             settings,
             origin,
@@ -374,6 +378,7 @@ impl ResponseHook for AddCorsHeaders {
             let Some(origin) = origin else { return };
             headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
         }
+
         if settings.credentials {
             headers.insert(header::ACCESS_CONTROL_ALLOW_CREDENTIALS, TRUE);
         }
@@ -431,6 +436,7 @@ impl CorsSettings {
                 }
             }
         }
+
         if !matches!(self.headers, Allowed::Requested) {
             // `*` does not include `Authorization` (Fetch standard, section 3.2.3).
             extend_list(
@@ -458,6 +464,7 @@ fn extend_list(response: &mut HeaderMap, list: HeaderName, more: &[HeaderName]) 
             names.push(name.as_str());
         }
     }
+
     if let Ok(names) = HeaderValue::try_from(names.join(", "))
         && !names.is_empty()
     {

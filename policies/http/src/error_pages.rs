@@ -104,6 +104,7 @@ impl PolicyType for ErrorPages {
                 ),
             }
         }
+
         violations.into_result()?;
         Ok(Arc::new(ErrorPages {
             pages: Arc::new(pages),
@@ -162,12 +163,14 @@ impl ResponseHook for ReplaceError {
             return;
         }
         vary::add(response.headers_mut(), &header::ACCEPT);
+
         // The gateway's own problem document counts as a JSON page.
         let have =
             |format| page.has(format) || (format == page::Format::Json && facts.problem.is_some());
         let Some(format) = accept::choose(&self.accept, have) else {
             return;
         };
+
         let facts = PlaceholderValues {
             status: response.status(),
             code: facts.problem.unwrap_or(UPSTREAM_CODE),

@@ -167,6 +167,7 @@ impl PolicyType for FaultInjection {
         if spec.delay.is_none() && spec.abort.is_none() && spec.panic.is_none() {
             violations.add("", "needs delay, abort or panic".to_owned());
         }
+
         let abort = spec
             .abort
             .and_then(|abort| abort.compile("abort", &mut violations));
@@ -260,6 +261,7 @@ impl Policy for FaultInjection {
         {
             return Ok(panic.trigger(exchange));
         }
+
         let abort = self
             .abort
             .as_ref()
@@ -330,6 +332,7 @@ mod tests {
             );
             assert_eq!(run(&with("0"), |_| ()), Ok(()));
         }
+
         let half = with("50.0");
         let stopped = (0..1_000).filter(|_| run(&half, |_| ()).is_err()).count();
         assert!((350..650).contains(&stopped), "{stopped}");

@@ -89,6 +89,7 @@ impl Policy for GrpcWeb {
         let Some(kind) = kind.and_then(|kind| ContentType::parse(kind.to_str().ok()?)) else {
             return Ok(Verdict::Pass);
         };
+
         let is_text = accepts_text(exchange.headers).unwrap_or(kind.is_text);
         if let Ok(grpc) = HeaderValue::try_from(format!("{GRPC}{}", kind.rest)) {
             exchange.headers.insert(header::CONTENT_TYPE, grpc);
@@ -99,6 +100,7 @@ impl Policy for GrpcWeb {
                 body.filter(Base64Decoder::default());
             }
         }
+
         // gRPC servers require this header.
         exchange
             .headers
@@ -166,6 +168,7 @@ impl ResponseHook for ToGrpcWeb {
             .headers()
             .get(header::CONTENT_TYPE)
             .and_then(|kind| kind.to_str().ok());
+
         // Gateway errors and non-gRPC responses stay unchanged.
         let Some(rest) = kind.and_then(|kind| kind.strip_prefix(GRPC)) else {
             return;
@@ -173,12 +176,14 @@ impl ResponseHook for ToGrpcWeb {
         if !(rest.is_empty() || rest.starts_with(['+', ';'])) {
             return;
         }
+
         let kind =
             HeaderValue::try_from(format!("{}{rest}", if self.is_text { TEXT } else { WEB }));
         let headers = response.headers_mut();
         if let Ok(kind) = kind {
             headers.insert(header::CONTENT_TYPE, kind);
         }
+
         let is_trailers_only = headers.contains_key(GRPC_STATUS) && response.body().is_end_stream();
         if !is_trailers_only {
             if !self.reads_compressed(response.headers()) {

@@ -95,6 +95,7 @@ impl Policy for RequestId {
                 .0
                 .push(accepted.clone());
         }
+
         let id = accepted.unwrap_or_else(|| exchange.id.clone());
         if self.response {
             exchange.hooks.on_response(AddRequestId {

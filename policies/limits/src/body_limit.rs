@@ -94,6 +94,7 @@ mod tests {
             })
         };
         assert_eq!(of("1024"), Ok(()));
+
         let refusal = of("1025").unwrap_err();
         assert_eq!(
             refusal.form.unwrap().status,

@@ -12,6 +12,7 @@ pub fn read_usage(body: &[u8], is_stream: bool, chunk_bytes: usize) -> Option<Ve
     for path in ["usage", "message.usage", "usageMetadata"] {
         sources.add(path).ok()?;
     }
+
     let memory = Memory::new(usize::MAX);
     let format = if is_stream {
         Format::Events

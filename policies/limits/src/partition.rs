@@ -187,6 +187,7 @@ impl Property {
                 if let Some(body) = &*exchange.body {
                     body.withhold_trailers(slice::from_ref(name));
                 }
+
                 // Only the last word counts, because a scheme such as `Bearer` has many spellings.
                 let hidden = || {
                     let line = exchange.caller.as_ref()?.hidden.header(name.as_str())?;
@@ -277,6 +278,7 @@ impl Partition {
                 ),
             }
         }
+
         let digest = SipHasher13::new_with_keys(one, other).hash(&bytes);
         Ok(Self {
             counter: digest.h1,

@@ -264,6 +264,7 @@ impl RateLimit {
                     .filter_map(|(name, value)| Some((name, value?))),
             );
         }
+
         let form = refusal.form.insert(Box::default());
         form.problem = Some(fields::QUOTA_EXCEEDED);
         form.members

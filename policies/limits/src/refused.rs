@@ -79,11 +79,13 @@ impl RefusalSpec {
         if self.content_type.is_some() && self.body.is_none() {
             error("content_type", "needs a body");
         }
+
         let kind =
             HeaderValue::from_str(self.content_type.as_deref().unwrap_or(DEFAULT_CONTENT_TYPE));
         if kind.is_err() {
             error("content_type", "is not a valid header value");
         }
+
         let body = kind.ok().zip(self.body.map(Bytes::from));
         let mut headers = Vec::with_capacity(self.headers.len());
         for (name, value) in &self.headers {
@@ -98,6 +100,7 @@ impl RefusalSpec {
                 one => headers.extend(one),
             }
         }
+
         let form = Form {
             status,
             body,

@@ -250,6 +250,7 @@ impl UsageReader {
             self.read_pending_event();
             chunk = &chunk[end..];
         }
+
         let (whole, rest) = chunk.split_at(events::last_end(chunk));
         self.read_events(whole);
         self.keep(events::skip_line_ends(rest));
@@ -314,6 +315,7 @@ impl UsageReader {
                 .merge(events::data(event).into(), &self.sources, &self.memory);
             text = &text[end..];
         }
+
         self.usage.last_event = if self.usage.is_partial {
             LastEvent::Other
         } else {

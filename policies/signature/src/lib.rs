@@ -73,6 +73,7 @@ impl PolicyType for Signature {
                 "has no effect, because GitHub signs no timestamp: remove it".to_owned(),
             );
         }
+
         let mut keys = Vec::new();
         for (at, secret) in secrets.iter().enumerate() {
             match load_key(format, secret, context) {
@@ -120,10 +121,12 @@ impl Policy for Signature {
         if let Some(wait) = exchange.load_body(BodyUse::Raw)? {
             return Ok(wait);
         }
+
         let body = exchange.raw_body().ok_or_else(|| refusal(reasons::WRONG))?;
         if body.len() * self.keys.len() <= helper::DOCUMENT_BYTES_MAX {
             return decide(signatures.is_valid(&self.keys, &body));
         }
+
         let keys = self.keys.clone();
         Ok(Verdict::wait(async move {
             let is_valid = helper::run(move || signatures.is_valid(&keys, &body)).await;

@@ -110,6 +110,7 @@ fn a_signature_is_valid_only_for_its_body_and_its_secret() {
             "signature_wrong",
             "{format}"
         );
+
         for at in 0..headers.len() {
             let mut missing = headers.clone();
             let mut repeated = headers.clone();
@@ -204,6 +205,7 @@ fn the_timestamp_must_be_within_the_tolerance_in_both_directions() {
         results,
         ["signature_expired", "ok", "ok", "signature_expired"]
     );
+
     let strict =
         compile(json!({"format": "standard-webhooks", "secrets": ["hook"], "tolerance": "1s"}))
             .unwrap();
@@ -219,6 +221,7 @@ fn the_timestamp_and_the_id_are_signed_and_unambiguous() {
     let check = |time: &str| send(&policy, &stripe(time, STRIPE), BODY);
     assert_eq!(check("1700000001"), "signature_wrong");
     assert_eq!(check("18446744073709551615"), "signature_expired");
+
     for time in [
         "",
         "-1",
@@ -229,6 +232,7 @@ fn the_timestamp_and_the_id_are_signed_and_unambiguous() {
     ] {
         assert_eq!(check(time), "signature_malformed", "{time}");
     }
+
     let policy = build("standard-webhooks", &["hook"]);
     assert_eq!(
         send(&policy, &standard("msg_2", STANDARD), BODY),

@@ -47,6 +47,7 @@ pub(crate) fn check(
     };
     // The gateway reports a damaged set.
     let Ok(files) = unpack(&set.spec) else { return };
+
     let path = format!("schemas.{name}");
     match compile(&files) {
         Err(problems) => {

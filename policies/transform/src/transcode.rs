@@ -128,6 +128,7 @@ impl PolicyType for Transcode {
                 "must begin with a slash, and not end with one".to_owned(),
             );
         }
+
         let style = Style {
             has_defaults: spec.defaults,
             has_proto_names: spec.proto_names,
@@ -196,6 +197,7 @@ impl Policy for Transcode {
             exchange.new_path = Some(exchange.path.to_owned());
             return Ok(Verdict::Pass);
         }
+
         let call = self.find(exchange.method, exchange.path)?;
         let body = match exchange.body_content(self.bytes_max) {
             Content::Unread => return Ok(Verdict::ReadBody(self.bytes_max)),
@@ -211,6 +213,7 @@ impl Policy for Transcode {
                 converted => return self.finish(exchange, call, converted),
             }
         }
+
         // Clone the policy, because the conversion may outlive the Plan.
         let policy = self.clone();
         let converting = helper::run_for(move |waiter| convert(Some(waiter)));
@@ -333,6 +336,7 @@ impl Transcode {
         correct_request(exchange.headers, messages.len());
         exchange.headers.remove(header::ACCEPT);
         exchange.headers.remove(header::ACCEPT_ENCODING);
+
         // The gateway sends no compressed messages, and asks for none.
         exchange.headers.remove(GRPC_ENCODING);
         exchange.headers.remove(GRPC_ACCEPT_ENCODING);
@@ -340,6 +344,7 @@ impl Transcode {
             header::CONTENT_TYPE,
             HeaderValue::from_static("application/grpc"),
         );
+
         // gRPC servers require this header.
         exchange
             .headers

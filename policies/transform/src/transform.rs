@@ -90,6 +90,7 @@ pub(super) fn compile(
     if spec.request.is_none() && spec.response.is_none() {
         violations.add("", "needs request, response or both".to_owned());
     }
+
     let secrets = context
         .config
         .map(|config| config.secrets.clone())
@@ -116,6 +117,7 @@ pub(super) fn compile(
         )
     });
     violations.into_result()?;
+
     let description = context.fields_json();
     let versions = ["", "json", "xml", "form"]
         .map(|format| ChangeVersion::new(&[&*description, format.as_bytes()].concat()));
@@ -144,10 +146,12 @@ impl Policy for Transform {
             }
             None => return self.finish(exchange, Ok(mapping.removals())),
         }
+
         let format = mapping.formats.readable(exchange.headers);
         if exchange.body.is_some() && mapping.refuses(format) {
             return self.finish(exchange, Err(MappingError::Type));
         }
+
         let is_read = mapping.reads_body && format.is_some();
         let body = match is_read.then(|| exchange.body_content(mapping.bytes_max)) {
             None => None,
@@ -173,6 +177,7 @@ impl Policy for Transform {
                 return self.finish(exchange, outcome);
             }
         }
+
         let (mapping, copy) = (
             mapping.clone(),
             RequestCopy::new(&exchange.view(), mapping.facts),
@@ -181,6 +186,7 @@ impl Policy for Transform {
         let running = helper::run_for(move |waiter| {
             mapping.run_on_helper(&input, MessageFacts::head(copy.view()), memory, waiter)
         });
+
         // Clone the policy, because the future may outlive the Plan.
         let rest = self.clone();
         Ok(Verdict::wait(async move {
@@ -267,6 +273,7 @@ impl Transform {
                 None => *exchange.body = Some(Upload::from_bytes(body.into())),
             }
         }
+
         if let Some(mapping) = &self.request {
             mapping.record_secrets(&mut exchange.hooks.secrets);
         }
@@ -309,6 +316,7 @@ impl Transform {
             // omits the body.
             exchange.new_method.get_or_insert(Method::GET);
         }
+
         let method = exchange
             .new_method
             .as_ref()

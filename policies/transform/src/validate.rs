@@ -157,12 +157,14 @@ impl Policy for Validate {
                 )),
             );
         }
+
         if let Err(ambiguous) = self.check_readings(exchange, &operation) {
             return self.finish(exchange, None, Err(ambiguous.refusal()));
         }
         if !self.is_shadow {
             remove_lookalikes(exchange, &operation);
         }
+
         let query = exchange
             .received
             .map_or(exchange.query.as_deref(), |received| {
@@ -175,12 +177,14 @@ impl Policy for Validate {
         if let Some(outcome) = budget::try_here(exchange.memory, check) {
             return self.after_head(exchange, operation, outcome);
         }
+
         let checked = operation.clone();
         let query = query.map(str::to_owned);
         let headers = headers.into_owned();
         let checking = budget::run_on_helper(exchange.memory.clone(), move |budget| {
             reject_if_violated(&checked.check_head(query.as_deref(), &headers, budget))
         });
+
         // Clone the policy, because the check may outlive the Plan.
         let policy = self.clone();
         Ok(Verdict::wait(async move {
@@ -225,6 +229,7 @@ fn headers_as_sent<'e>(exchange: &'e Exchange<'_>, operation: &Operation) -> Cow
     let Some(received) = exchange.received else {
         return headers;
     };
+
     let cookies: Vec<&str> = operation.cookie_names().collect();
     let names = operation
         .header_names()
@@ -334,6 +339,7 @@ impl Validate {
                 outcome.unwrap_or_else(overloaded),
             );
         }
+
         let policy = self.clone();
         let checking = budget::run_on_helper(exchange.memory.clone(), check);
         Ok(Verdict::wait(async move {

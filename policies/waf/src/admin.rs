@@ -74,6 +74,7 @@ async fn explain(call: Call<ExplainAttack>) -> Result<AttackReports, Failure> {
         }
         return Err(Failure::new(Code::NotFound, detail));
     }
+
     if !call.caller.role().may_see_values() {
         let findings = answers
             .values_mut()
@@ -108,6 +109,7 @@ async fn exceptions(call: Call<ListWafExceptions>) -> Result<SuggestedExceptions
             ));
         }
     }
+
     let question = SuggestExceptions { policy };
     let Answers {
         mut answers,
@@ -170,6 +172,7 @@ fn merge_suggestions(
             }
         }
     }
+
     let mut items: Vec<SuggestedException> = by_target.into_values().collect();
     items.sort_by_key(|one| std::cmp::Reverse(one.requests));
     items

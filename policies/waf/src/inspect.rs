@@ -56,6 +56,7 @@ impl Policy for Waf {
             while !inspection.advance(self, Turn::first()) {}
         };
         run(&mut inspection, Part::Head);
+
         let body = exchange
             .raw_body()
             .filter(|body| !body.is_empty() && inspection.obstacle.is_none());
@@ -69,6 +70,7 @@ impl Policy for Waf {
             None => Part::Rest,
         };
         run(&mut inspection, part);
+
         let (_, findings) = inspection.findings();
         let found = findings.iter().map(|finding| match &*finding.target {
             "" => finding.rule.to_string(),
@@ -102,6 +104,7 @@ impl Waf {
                 return next(self, exchange, inspection);
             }
         }
+
         // Cloned, because the inspection may outlive the Plan that owns the policy.
         let rest = Arc::new(self.clone());
         Ok(Verdict::wait(async move {
@@ -137,6 +140,7 @@ impl Waf {
             grpc::check_body(self, exchange);
             return self.inspect(exchange, inspection, Part::Rest, Self::finish);
         }
+
         // If an exception covers a `Content-Type` that is not valid, the syntax is guessed.
         if let Err(unclear) = inspection.request.body_syntax() {
             inspection.fail(self, unclear);
@@ -175,6 +179,7 @@ impl Waf {
             self.prepare_response(exchange);
             return Ok(Verdict::Pass);
         }
+
         let policy = self.clone();
         Ok(Verdict::read_body(bytes_max, move |exchange| {
             policy.read_body(exchange, inspection, need)
@@ -203,6 +208,7 @@ impl Waf {
                 return policy.attacks.count_uninspected();
             };
             policy.attacks.add_time(took);
+
             let (score, findings) = inspection.findings();
             let record = |outcome| log::Inspection {
                 outcome,
@@ -346,6 +352,7 @@ fn copy_head(exchange: &Exchange<'_>) -> Request {
         .headers
         .iter()
         .map(|(name, value)| (name.as_str(), value.as_bytes()));
+
     // The gateway has removed `Transfer-Encoding`, but rules expect it.
     let is_chunked =
         exchange.body.is_some() && !exchange.headers.contains_key(header::CONTENT_LENGTH);

@@ -209,6 +209,7 @@ impl AttackLog {
             seconds.set_counter(total);
             vec![seconds]
         })?;
+
         add(SEARCHES, &[], |log| {
             vec![counter(&[], log.searches.load(Relaxed))]
         })?;

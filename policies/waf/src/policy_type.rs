@@ -35,6 +35,7 @@ impl PolicyType for Waf {
         if !violations.is_empty() {
             return Err(violations.into_vec());
         }
+
         let engine = match &spec.rules {
             None => Engine::BuiltIn,
             Some(rules) => {
@@ -45,6 +46,7 @@ impl PolicyType for Waf {
                 let Some(set) = set else {
                     return Err(Vec::new());
                 };
+
                 let usage = RuleSetOptions {
                     paranoia: spec.paranoia.unwrap_or(1),
                     has_responses: spec.responses,

@@ -47,6 +47,7 @@ pub(super) fn program(
     if let Some(program) = same.find_map(|known| known.program.upgrade()) {
         return Ok(program);
     }
+
     let program = Arc::new(compile(set, usage)?);
     programs.push(CachedProgram {
         set: set.clone(),
@@ -74,6 +75,7 @@ fn compile(set: &FileSet, usage: RuleSetOptions) -> Result<Program, Vec<String>>
     for (name, text) in unpacked {
         files.insert(name, text);
     }
+
     let last_phase = if usage.has_responses {
         Phase::ResponseBody
     } else {

@@ -123,6 +123,7 @@ impl Spec {
                 violations.add(field, message.to_owned());
             }
         }
+
         let mut exceptions = Vec::new();
         for (index, spec) in self.except.iter().enumerate() {
             match spec.compile(self.rules.is_some()) {

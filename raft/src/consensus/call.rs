@@ -43,6 +43,7 @@ impl Consensus {
                     .await;
             };
             self.check_leader(leader, |admission| edit.feature_level(admission))?;
+
             let config = self.config().borrow().clone();
             let is_valid = *prechecked
                 .get_or_try_init(|| self.proposer().precheck(config, edit))

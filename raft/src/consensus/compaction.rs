@@ -92,6 +92,7 @@ pub(super) async fn run(consensus: Consensus, cutoff: Cutoff) -> Option<()> {
         }
         state = consensus.state().bytes();
         state_peak = state_peak.max(state);
+
         let journal = inner.log.journal().clone();
         let kept_bytes = inner.settings.log_kept_bytes;
         let snapshot_bytes = inner.snapshots.bytes();
@@ -112,6 +113,7 @@ pub(super) async fn run(consensus: Consensus, cutoff: Cutoff) -> Option<()> {
             requested_purge = excess;
             inner.raft.trigger().purge_log(upto).await.ok()?;
         }
+
         // Only after the request for the purge, without which openraft would try the same entries.
         cutoff.0.fetch_max(first_sent, Ordering::Relaxed);
         let sizes = Sizes {

@@ -51,6 +51,7 @@ impl Consensus {
                 transfer: self.inner.inbox.in_progress(),
             });
         }
+
         let sent = Instant::now();
         let limit = PING_TIMEOUT + self.distance_allowance();
         let reply = timeout(limit, self.probe(node, ProbeDetail::None, None))

@@ -132,6 +132,7 @@ async fn replace_if_lost(consensus: &Consensus, contact: Contact) {
         }
         sleep(overdue_after).await;
     }
+
     consensus.inner.contact.send_if_modified(|current| {
         if let Some(current) = current.as_mut().filter(|current| current.at == contact.at) {
             current.is_lost = true;
@@ -148,6 +149,7 @@ async fn stand_if_best(consensus: &Consensus, contact: &Contact) {
     let Ok(Some(candidate)) = timeout(election_max, poll_voters(consensus, contact)).await else {
         return;
     };
+
     let raft = &consensus.inner.raft;
     if candidate == consensus.identity().node_id && raft.runtime_config().is_elect_enabled() {
         tracing::info!(
@@ -228,6 +230,7 @@ async fn poll_voters(consensus: &Consensus, contact: &Contact) -> Option<NodeId>
     while !status.has_majority(|voter| logs.contains_key(&voter)) {
         logs.extend([answers.next().await?]);
     }
+
     // Voters that are a little slower may be better candidates, and would stand too.
     let mut late = std::pin::pin!(answers.take_until(sleep(began.elapsed() + BACKOFF * 2)));
     while let Some((voter, last)) = late.next().await {
@@ -274,6 +277,7 @@ impl Consensus {
             let _ = sender.send((*state.vote_ref(), state.log_ids.last().copied()));
         });
         reading.await.map_err(stopped)?;
+
         let (vote, last) = state.await.map_err(stopped)?;
         // A node whose disk has a fault reports no log, so that it is the last choice as a
         // candidate.

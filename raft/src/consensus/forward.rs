@@ -145,6 +145,7 @@ impl LeaderClient {
             let data = Bytes::from(std::mem::take(&mut content).encode_to_vec());
             content.upload = Some(Box::pin(self.upload(data)).await?);
         }
+
         let request = proto::ChangeRequest {
             header: self.header,
             base: edit.base.map(|revision| revision.0),

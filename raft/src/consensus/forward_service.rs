@@ -79,6 +79,7 @@ impl Forward for Service {
                 "a member may only change its own entry",
             ));
         }
+
         // Only the leader may propose this. Otherwise a compromised node could choose the new
         // secrets.
         if matches!(change, ClusterChange::Release { .. }) {
@@ -86,6 +87,7 @@ impl Forward for Service {
                 "only the leader may complete a removal",
             ));
         }
+
         // A former leader has missed the renewals that the new leader got.
         if matches!(change, ClusterChange::ExpireLeases { .. }) {
             return Err(Status::permission_denied("only the leader expires leases"));
@@ -96,6 +98,7 @@ impl Forward for Service {
                 "only the leader sends the audit log",
             ));
         }
+
         let request = crate::state::types::Request {
             idempotency_key: Some(message.idempotency_key).filter(|key| !key.is_empty()),
             action: convert::action(&message.action).map_err(convert_error)?,
@@ -120,6 +123,7 @@ impl Forward for Service {
                 "a report of usage may have at most 1,000 items",
             ));
         }
+
         let request = usage_request(report);
         let conditions = Conditions::forwarded_by(caller);
         Ok(outcome(

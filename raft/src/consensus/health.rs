@@ -206,6 +206,7 @@ impl Consensus {
                 metrics.last_applied,
             )
         };
+
         // The index is published last, so the config is at least as new.
         let applied = *self.inner.state_machine.applied().borrow();
         let revision = self.config().borrow().revision;
@@ -227,6 +228,7 @@ impl Consensus {
         let newest = newest_served(&known, &status);
         known.backlog.update(installed, newest);
         known.start = known.start.advance(position);
+
         let missing = known.backlog.missing();
         let overdue = known.backlog.overdue();
         let fault = match fatal.or(disk.failure) {
@@ -353,6 +355,7 @@ fn newest_served(known: &Known, status: &super::Status) -> Revision {
         .collect();
     let mut revisions: Vec<Revision> = members.into_iter().filter_map(served).collect();
     revisions.sort_unstable();
+
     let confirmed = revisions.into_iter().nth_back(usize::from(status.quorum));
     confirmed
         .max(status.leader.and_then(served))

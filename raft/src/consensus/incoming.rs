@@ -62,12 +62,14 @@ impl Incoming {
         if received < upload.bytes {
             return Ok(Received::Partly(received));
         }
+
         let snapshot = inbox.take_snapshot(from, &upload.key)?;
         let file = snapshot.open().map_err(|error| not_stored(&error))?;
         let synced = blocking::run(move || file.sync()).await;
         synced
             .map_err(|error| internal(&error))?
             .map_err(|error| not_stored(&error))?;
+
         // Verify the snapshot first, because openraft treats a corrupt one as fatal.
         let checked =
             blocking::run(move || snapshot.check().map(|_| Received::Whole(snapshot))).await;

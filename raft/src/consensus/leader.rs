@@ -59,6 +59,7 @@ impl Consensus {
                     leader_by = until.min(Instant::now() + LEADER_WAIT_MAX);
                 }
             }
+
             if self.transferred_bytes() > transferred && self.status().quorum {
                 until = Instant::now() + timeout;
                 transferred = self.transferred_bytes();
@@ -74,6 +75,7 @@ impl Consensus {
             {
                 break ended_error();
             }
+
             // The node that was called is not the leader, can't commit yet, or is unreachable.
             tokio::time::sleep(
                 RETRY_BACKOFF.min(leader_by.saturating_duration_since(Instant::now())),
@@ -137,6 +139,7 @@ impl Consensus {
                 {
                     return Ok(leader);
                 }
+
                 // openraft doesn't notify us when messages of the leader arrive again.
                 let changed = WatchReceiver::changed(&mut metrics);
                 if let Ok(Err(_)) =

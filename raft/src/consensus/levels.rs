@@ -68,6 +68,7 @@ impl Levels {
                 None => silent.push(format!("node {}", cluster.name_of(*id))),
             }
         }
+
         // The Raft group may still need the votes of removed nodes, so they must be able to read
         // its log.
         let leaving = cluster
@@ -94,6 +95,7 @@ impl Levels {
         if steps.is_empty() {
             return Ok(());
         }
+
         let reason = format!(
             "this change needs version {} on every node: {}",
             needed.version,
@@ -154,6 +156,7 @@ mod tests {
             "this change needs version 7.2.0 on every node: upgrade node n2; start or remove node \
              n3, whose version is not known"
         );
+
         levels.set(NodeId(2), 2);
         levels.set(NodeId(3), 2);
         assert_eq!(refusal(&levels, &cluster), "");

@@ -73,6 +73,7 @@ pub(crate) async fn repeat(consensus: Consensus) {
         is_in_doubt = result.is_outdated
             || result.refusals > 0
             || (is_in_doubt && result.answered.is_empty());
+
         let is_removed = consensus.inner.directory.is_removed_itself();
         if is_removed && !was_removed {
             tracing::error!(
@@ -81,6 +82,7 @@ pub(crate) async fn repeat(consensus: Consensus) {
             );
         }
         was_removed = is_removed;
+
         // Members that came back at new addresses may be needed to elect a leader.
         sleep(if consensus.status().quorum {
             INTERVAL
@@ -148,6 +150,7 @@ async fn ask_these(consensus: &Consensus, mut asked: Vec<NodeId>) -> ProbeResult
     let own = consensus.own_lists();
     let (cluster, known) = (consensus.cluster().borrow().clone(), known_ids(consensus));
     asked.retain(|id| *id != me.node_id);
+
     let detail = ProbeDetail::Members.into();
     let members_digest = digest_of(&own).into();
     let request = &ProbeRequest {
@@ -195,12 +198,14 @@ async fn ask_these(consensus: &Consensus, mut asked: Vec<NodeId>) -> ProbeResult
                         .addresses
                         .set_relayed(NodeId(member.node_id), &member.address);
                 }
+
                 let lists = if is_same {
                     own.clone()
                 } else {
                     (public_keys(members), public_keys(leaving))
                 };
                 is_outdated |= Some(applied) > status.applied_index && lists != own;
+
                 let (members, leaving) = lists;
                 answered.push(from);
                 answers.push(MemberReport {
@@ -215,6 +220,7 @@ async fn ask_these(consensus: &Consensus, mut asked: Vec<NodeId>) -> ProbeResult
             Ok(None) | Err(_) => {}
         }
     }
+
     consensus.set_longest_round_trip(round_trip);
     // A silent member can't be at the address of a member that still answers there.
     let has_left = |id: &NodeId, address: &String| {
@@ -237,6 +243,7 @@ async fn ask_these(consensus: &Consensus, mut asked: Vec<NodeId>) -> ProbeResult
         .inner
         .addresses
         .retain(|node| known.contains(&node));
+
     let is_known = |node| cluster.nodes.contains_key(&node) || cluster.leaving.contains_key(&node);
     consensus.inner.levels.retain(is_known);
     consensus.inner.directory.update(&answers, refusals);

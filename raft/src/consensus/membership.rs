@@ -61,6 +61,7 @@ pub(crate) async fn reconcile(consensus: Consensus) {
             changed = cluster.changed() => if changed.is_err() { return },
             () = tokio::time::sleep(INTERVAL) => {}
         }
+
         let Some(step) = next_step(&consensus, &mut tracker) else {
             continue;
         };
@@ -82,6 +83,7 @@ pub(crate) async fn reconcile(consensus: Consensus) {
                 continue;
             }
         }
+
         tracing::info!(?step, "changing the Raft membership");
         let running = tokio::time::timeout(STEP_TIMEOUT, Box::pin(run_step(&consensus, step)));
         if let Err(error) = running.await.unwrap_or_else(|_| Err("timed out".into())) {
@@ -108,6 +110,7 @@ fn next_step(consensus: &Consensus, tracker: &mut Tracker) -> Option<Step> {
     if leads {
         tracker.update(&metrics);
     }
+
     // Raft allows one membership change at a time, so the last one must be committed first.
     if leads && metrics.membership_config == metrics.committed_membership_config {
         let fitness = |id: NodeId| {
@@ -129,6 +132,7 @@ fn next_step(consensus: &Consensus, tracker: &mut Tracker) -> Option<Step> {
                 .collect();
         }
     }
+
     consensus
         .inner
         .dismissed
@@ -162,6 +166,7 @@ fn decide(
             Some(_) => {}
         }
     }
+
     let sets = membership.get_joint_config();
     let voters: BTreeSet<NodeId> = sets.last()?.iter().copied().map(NodeId).collect();
     let mut chosen = voters::choose(cluster, &voters, Some(me), fitness);
@@ -178,6 +183,7 @@ fn decide(
         if let Some(successor) = successor.filter(|_| !chosen.contains(&me)) {
             return Some(Step::TransferLeadership(successor));
         }
+
         // The leader keeps its vote until there is a voter that can follow it. As an additional
         // voter, it could give its zone half of the votes.
         let postponed = voters::stand_in_for(cluster, &voters, &chosen, me);
@@ -187,6 +193,7 @@ fn decide(
             return Some(Step::SetVoters(chosen));
         }
     }
+
     membership
         .non_write_voter_ids()
         .find(|id| !cluster.nodes.contains_key(&NodeId(*id)))
@@ -254,6 +261,7 @@ pub(crate) async fn transfer(
     if metrics.current_leader != Some(me.0) {
         return Err(ForwardError::NotReady);
     }
+
     let voters: BTreeSet<u64> = metrics.membership_config.voter_ids().collect();
     let presence = |id: u64| {
         consensus

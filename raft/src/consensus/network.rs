@@ -181,6 +181,7 @@ impl RaftNetworkV2<Types> for Link {
                 "the snapshot is smaller than the missing entries",
             )));
         }
+
         self.pause.wait(self.to).await.map_err(unreachable)?;
         // The log limits the bytes of one batch.
         let entries: Vec<_> = rpc.entries.iter().map(wire::entry).collect();
@@ -212,6 +213,7 @@ impl RaftNetworkV2<Types> for Link {
                     .map_err(|status| network(&status))?,
             );
         }
+
         // Entries are acknowledged after they are on the disk. With a short timeout, a slow disk
         // would receive the same entries again and again, and never acknowledge them.
         let timeout = if rpc.entries.is_empty() {

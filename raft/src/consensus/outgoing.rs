@@ -44,6 +44,7 @@ pub(super) async fn send_entries(
     );
     let to = NodeId(uploader.header.to);
     peers.set_uploading(to, true);
+
     // After a failure, the member still waits for the entries.
     let upload = uploader.send(UploadKind::Changes, key, data).await?;
     peers.set_uploading(to, false);

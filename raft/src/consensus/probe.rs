@@ -86,10 +86,12 @@ impl Consensus {
             let health = request.health.unwrap_or_default().into();
             self.receive_report(from, health, request.lost.map(wire::read_log_id))?;
         }
+
         let is_stopped = self.cluster().borrow().is_stopped(from);
         stopped::record_call(&self.inner.callers, from, is_stopped);
         self.inner.addresses.set_own(from, &request.address);
         self.inner.levels.set(from, request.feature_level);
+
         let leader_state = if detail == ProbeDetail::LeaderState {
             Some(self.leader_state(from).await?)
         } else {
@@ -120,6 +122,7 @@ impl Consensus {
         if leader == self.identity().node_id {
             return self.own_followers();
         }
+
         let probing = timeout(
             limit + self.distance_allowance(),
             self.probe(leader, ProbeDetail::None, None),

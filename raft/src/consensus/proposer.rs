@@ -265,6 +265,7 @@ impl Worker {
             }
             return Vec::new();
         }
+
         let state_machine = self.state_machine.clone();
         let admission = self.admission.clone();
         let levels = self.levels.clone();
@@ -277,6 +278,7 @@ impl Worker {
         else {
             return Vec::new();
         };
+
         let (retry, all_applied) = self.commit(admitted).await;
         if !refused.is_empty() {
             let is_confirmed = all_applied && self.confirm_revision(revision).await;
@@ -335,6 +337,7 @@ impl Worker {
                 drop(job.answer.send(answer));
             }
         };
+
         // Each caller has its own deadline. Dropping a job's reply channel signals to the caller
         // that the outcome is unknown.
         if tokio::time::timeout_at(until, committing).await.is_err() {

@@ -63,6 +63,7 @@ impl Consensus {
                 outcome => return outcome,
             }
         }
+
         let confirmed = async {
             if is_itself {
                 self.wait_until_refused().await
@@ -120,6 +121,7 @@ impl Attendance {
         if others.iter().any(|id| self.voters.contains(id)) {
             others.retain(|id| self.voters.contains(id));
         }
+
         let silent: Vec<NodeId> = others
             .iter()
             .copied()
@@ -180,6 +182,7 @@ async fn wait_for_majority_without(
         if metrics.current_leader != Some(metrics.id) {
             return Err(ForwardError::NotReady);
         }
+
         let has_answered = |id: &NodeId| {
             let at = metrics
                 .heartbeat
@@ -196,6 +199,7 @@ async fn wait_for_majority_without(
         let Err(silent) = attendance.check_removal(&members, node) else {
             return Ok(attendance);
         };
+
         // A timeout of only a few heartbeats is too short to conclude that a node is down.
         let is_too_short = timeout < consensus.inner.settings.election_min;
         if start.elapsed() >= timeout && (is_too_short || !consensus.status().quorum) {
@@ -216,6 +220,7 @@ async fn wait_for_majority_without(
             }
             .into());
         }
+
         if let Ok(changed) =
             tokio::time::timeout_at(start + timeout, WatchReceiver::changed(&mut watched)).await
         {

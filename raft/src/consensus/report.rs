@@ -49,12 +49,14 @@ fn report_silent(consensus: &Consensus, watched: &mut BTreeMap<NodeId, Watched>)
             since: Instant::now(),
             is_reported: false,
         });
+
         // If a member has never answered this leader, count from when the leader began to watch it.
         let is_silent = silence.unwrap_or_else(|| watched.since.elapsed()) > SILENCE_MAX;
         if is_silent == watched.is_reported {
             continue;
         }
         watched.is_reported = is_silent;
+
         let name = cluster.nodes.get(&node).map_or("", |node| &node.name);
         let address = cluster.nodes.get(&node).map_or("", |node| &node.address);
         match is_silent {

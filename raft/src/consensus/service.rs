@@ -214,6 +214,7 @@ impl RaftService for Service {
         };
         message_validation::check_entries(rpc.prev_log_id.as_ref(), &rpc.entries, &vote)?;
         message_validation::check_log_id(rpc.leader_commit.as_ref(), &vote)?;
+
         let reply = self
             .consensus
             .inner
@@ -227,6 +228,7 @@ impl RaftService for Service {
         if let (Ok(_), Some(upload)) = (&reply, &message.upload) {
             self.consensus.inner.inbox.remove(from, &upload.key);
         }
+
         let outcome = match reply {
             Ok(_) => Outcome::Success(true),
             Err(AppendError::Conflict { hint, .. }) => {
@@ -274,6 +276,7 @@ impl RaftService for Service {
                 "only the leader may send a snapshot",
             ));
         }
+
         // openraft checks the vote too, but only once the whole snapshot is on the disk.
         let current = self.consensus.inner.raft.metrics().borrow_watched().vote;
         let is_current = vote >= current;
@@ -283,6 +286,7 @@ impl RaftService for Service {
                 received: None,
             }));
         }
+
         let membership = head.membership.ok_or_else(|| missing("membership"))?;
         let meta = SnapshotMeta {
             last_log_id: head.last.map(wire::read_log_id),
@@ -297,6 +301,7 @@ impl RaftService for Service {
             .last_applied;
         message_validation::check_snapshot(meta.last_log_id.as_ref(), applied.as_ref(), &vote)?;
         message_validation::check_log_id(meta.last_membership.log_id().as_ref(), &vote)?;
+
         let inner = &self.consensus.inner;
         let upload = head.upload.ok_or_else(|| missing("upload"))?;
         let snapshot = match self
@@ -367,6 +372,7 @@ impl RaftService for Service {
         let vote = self.read_vote(message.from, from)?;
         let last = message.last.map(wire::read_log_id);
         message_validation::check_log_id(last.as_ref(), &vote)?;
+
         let rpc = TransferLeaderRequest::new(vote, message.to, last);
         let reply = self
             .consensus

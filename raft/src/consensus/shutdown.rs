@@ -32,6 +32,7 @@ impl Consensus {
         let Some(listed) = self.cluster().borrow().nodes.get(&node_id).cloned() else {
             return Ok(());
         };
+
         let change = ClusterChange::Update {
             node_id,
             node: Node { presence, ..listed },
@@ -57,6 +58,7 @@ impl Consensus {
             }
         }
         self.inner.stop.cancel();
+
         let stopping = async {
             self.inner
                 .raft
@@ -130,6 +132,7 @@ impl Consensus {
             }
             Some(())
         };
+
         // The caller asks again, and the next leader continues the handover.
         timeout(limit, waiting)
             .await

@@ -109,10 +109,12 @@ impl Consensus {
         let mut voters: Vec<_> = membership.voter_ids().map(NodeId).collect();
         voters.sort_unstable();
         voters.dedup();
+
         let set = |voters: &BTreeSet<u64>| voters.iter().copied().map(NodeId).collect();
         let heard = self.leader_silent_for();
         let acked = metrics.last_quorum_acked.map(|at| at.elapsed());
         let is_recent = |ago: Duration| ago <= self.inner.settings.election_max;
+
         // A leader whose disk hangs can't record its successor.
         let is_deposed =
             || voters != [me] && !acked.is_some_and(is_recent) && self.inner.health.is_stalled();

@@ -234,6 +234,7 @@ async fn watch_deadline<F: Future<Output = Option<String>>>(
             },
             () = expiry => {}
         }
+
         let Some(PendingConfirmation { change, .. }) = now else {
             continue;
         };
@@ -347,6 +348,7 @@ mod tests {
             base: config.revision,
             ops,
         });
+
         let waiting = PendingConfirmation::from_now(Unconfirmed {
             revision: config.revision,
             author: "ana".into(),
@@ -393,12 +395,14 @@ mod tests {
                 ops: vec![put(Kind::Consumer, consumer, &json!({}))],
             });
         }
+
         let revision = config.revision;
         let within_ms = Some(60_000);
         config.apply(&Change {
             base: revision,
             ops: vec![certificate("old")],
         });
+
         let change = Unconfirmed {
             revision,
             author: "ana".into(),
@@ -444,6 +448,7 @@ mod tests {
             issue("old"),
             certificate("new")
         ]));
+
         for op in [
             disable("new"),
             issue("new"),
@@ -456,18 +461,21 @@ mod tests {
         ] {
             assert!(!is_possible(vec![delete(Kind::Key), op]));
         }
+
         let revert = |revision| Edit {
             ops: vec![empty(Kind::Route)],
             reverts_unconfirmed: Some(Revision(revision)),
             ..Edit::default()
         };
         assert!(check(revert(2)).is_ok());
+
         let guard = Some(model::rollout::Guard {
             duration_ms: 10_000,
             first_node: None,
             moves: Vec::new(),
         });
         assert!(check(Edit { guard, ..revert(2) }).is_err());
+
         let refused = check(revert(3)).unwrap_err().to_string();
         assert!(
             refused.contains("revision 2 by ana") && refused.contains("gwctl confirm"),

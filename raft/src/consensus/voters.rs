@@ -74,6 +74,7 @@ pub(super) fn choose(
     if fittest.is_empty() || fittest == *voters {
         return voters.clone();
     }
+
     // The number of further failures that a set tolerates. `None` if it has no quorum.
     let margin = |set: &BTreeSet<NodeId>| {
         let healthy = candidates
@@ -85,6 +86,7 @@ pub(super) fn choose(
     let spread = (3..=size).step_by(2).filter_map(|size| {
         Some(pick(&candidates, leader, size, size / 2)).filter(|set| set.len() == size)
     });
+
     // Of equal sets, `max_by_key` returns the last, which is the largest.
     spread
         .filter(|set| margin(set) >= Some(required))
@@ -156,6 +158,7 @@ fn count(candidates: &[Candidate<'_>], voters: usize, voters_max: usize) -> usiz
     };
     let healthy = candidates.len() - ranked(Fitness::Lost);
     let proven = candidates.len() - ranked(Fitness::Current);
+
     // Two voters tolerate no failure, so even a third one that flaps is better than none.
     let at_once = if voters == 2 { 3 } else { voters };
     let possible = candidates.len().min(at_once.max(proven)).min(voters_max);

@@ -95,6 +95,7 @@ impl Addresses {
         if tries_all {
             heard.tried_all_at = Some(Instant::now());
         }
+
         let listed = listed.iter().filter(|_| tries_all);
         let mut addresses = vec![replicated.to_owned()];
         for address in heard
@@ -135,6 +136,7 @@ mod tests {
             ["a:1", "b:1", "c:1"]
         );
         assert_eq!(addresses.candidates(NodeId(2), "b:1"), ["b:1", "c:1"]);
+
         for bad in [
             "",
             "b",
@@ -147,11 +149,13 @@ mod tests {
             addresses.set_own(NodeId(2), bad);
         }
         assert_eq!(addresses.own(NodeId(2)).as_deref(), Some("b:1"));
+
         addresses.suggest(vec!["d:1".to_owned()]);
         assert_eq!(addresses.candidates(NodeId(3), "a:1"), ["a:1", "d:1"]);
         addresses.suggest(Vec::new());
         addresses.retain(|node| node != NodeId(2));
         assert_eq!(addresses.candidates(NodeId(2), "a:1"), ["a:1"]);
+
         addresses.set_listed(vec!["a:1".to_owned(), "e:1".to_owned()]);
         assert_eq!(addresses.candidates(NodeId(4), "a:1"), ["a:1", "e:1"]);
         assert_eq!(

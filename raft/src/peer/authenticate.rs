@@ -29,6 +29,7 @@ impl Authenticator {
         if status != PeerStatus::Unknown {
             return status;
         }
+
         let mut probed_at = self.probed_at.clone().lock_owned().await;
         // Another call may have probed the members in the meantime.
         let status = self.directory.status(certificate);
@@ -37,6 +38,7 @@ impl Authenticator {
         {
             return status;
         }
+
         // The probe runs in its own task. Otherwise a caller could cancel each probe and start the
         // next one at once.
         let probe = (self.probe)();
@@ -44,6 +46,7 @@ impl Authenticator {
             probe.await;
             *probed_at = Some(Instant::now());
         });
+
         // The task only fails if the node stops.
         let _ = probing.await;
         self.directory.status(certificate)

@@ -117,6 +117,7 @@ where
                         preauth_limit.lift();
                     }
                     request.extensions_mut().insert(peer);
+
                     let reserved = Reserved::default();
                     let budget = budgets.budget_of(peer.0);
                     let check = move || match caller
@@ -227,12 +228,14 @@ async fn authorize(
     if service == join_server::SERVICE_NAME {
         return Ok(Access::Join);
     }
+
     let certificate =
         certificate.ok_or_else(|| Status::unauthenticated("only members may make this call"))?;
     // The handler of a probe does this wait itself, because a request for the members must skip it.
     if path != PROBE_PATH {
         authenticator.directory.first_probe().await;
     }
+
     let caller = Caller {
         certificate: certificate.clone(),
         calls_raft: service == raft_server::SERVICE_NAME,

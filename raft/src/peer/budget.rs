@@ -134,16 +134,19 @@ impl<B> Budgeted<B> {
                         header.push(self.pending[self.passed]);
                         self.passed += 1;
                     }
+
                     let Some(length) = header
                         .get(1..)
                         .and_then(|length| <[u8; 4]>::try_from(length).ok())
                     else {
                         continue;
                     };
+
                     let length = u32::from_be_bytes(length) as usize;
                     // The previous message has been handled. tonic refuses a message that is too
                     // long.
                     self.reserved.set(None);
+
                     let permit = ready!(self.budget.poll_acquire_many(cx, units(length)));
                     self.reserved.set(permit);
                     self.position = if length == 0 {

@@ -86,6 +86,7 @@ impl TlsDial {
         self.directory
             .ips
             .record(to, Direction::Outgoing, tcp.peer_addr()?.ip());
+
         let stream = self.tls.connect(name, tcp).await?;
         let certificate = stream
             .get_ref()
@@ -98,6 +99,7 @@ impl TlsDial {
         if known.is_some() && shown.map(|shown| shown.public_key) == known {
             return Ok(stream);
         }
+
         let reason =
             format!("the server does not have the public key that the cluster knows of node {to}");
         Err(io::Error::new(io::ErrorKind::PermissionDenied, reason))

@@ -68,6 +68,7 @@ impl PeerCertificate {
                 GeneralName::DNSName(name) => peers::node_of(name, cluster_id),
                 _ => None,
             })?;
+
         // The key is read with the parser of rustls, not with x509-parser, because the TLS
         // handshake has verified exactly this key.
         let public_key = ParsedCertificate::try_from(der)
@@ -352,6 +353,7 @@ impl Directory {
         };
         let removed = missing_from(|answer, node| answer.members.contains_key(&node));
         let gone = missing_from(|answer, node| answer.public_key(node).is_some());
+
         // Ignore the reports of removed nodes, which could announce an invented successor.
         let trusted: Vec<&MemberReport> = answers
             .iter()
@@ -363,17 +365,20 @@ impl Directory {
         let unknown = named.filter(|(node, _)| {
             !cluster.nodes.contains_key(node) && !cluster.leaving.contains_key(node)
         });
+
         // Most answers name the same nodes, and each check reads all answers.
         let unknown: BTreeSet<_> = unknown.collect();
         let new: BTreeMap<_, _> = unknown
             .into_iter()
             .filter_map(|(node, key)| Some((*node, announced_by_most(&trusted, *node, key)?)))
             .collect();
+
         // In a cluster that scales, all members may be new to a node that was down.
         let new = new.into_iter().take(NODES_MAX).collect();
         let mut reports = self.reports.lock();
         reports.removed = removed;
         reports.gone = gone;
+
         // Without an answer, nothing new is known.
         if answers.len() + refusals > 0 {
             reports.is_removed_itself = refusals > answers.len();
@@ -474,6 +479,7 @@ mod tests {
             directory.status(&certificate(3, "three")),
             PeerStatus::RaftOnly
         );
+
         for (node, key) in [
             (1, "new"),
             (1, "three"),
@@ -515,10 +521,12 @@ mod tests {
             0,
         );
         assert!(!is_member());
+
         directory.update(&[answer(4, 20, &without), answer(5, 20, &with)], 0);
         assert!(is_member(), "one member alone can't exclude another");
         directory.update(&[answer(1, 20, &with), answer(4, 20, &without)], 0);
         assert!(!is_member(), "answers of a node about itself don't count");
+
         directory.update(&[answer(4, 0, &without)], 0);
         assert!(
             is_member(),
@@ -533,6 +541,7 @@ mod tests {
             directory.status(&certificate(11, "eleven")),
             PeerStatus::Unknown
         );
+
         directory.update(&[answer(1, 11, &[(11, "eleven"), (2, "two")])], 0);
         assert_eq!(
             directory.status(&certificate(11, "eleven")),
@@ -542,6 +551,7 @@ mod tests {
             directory.status(&certificate(11, "new")),
             PeerStatus::Impostor(_)
         ));
+
         // The applied state knows better about a node that was admitted before it.
         assert!(matches!(
             directory.status(&certificate(2, "two")),
@@ -579,6 +589,7 @@ mod tests {
             directory.status(&certificate(11, "eleven")),
             PeerStatus::RaftOnly
         );
+
         directory.update(&[answer(4, 20, &[])], 0);
         assert!(matches!(
             directory.status(&certificate(1, "one")),
@@ -638,6 +649,7 @@ mod tests {
             );
             directory.update(&[], 0);
             assert_eq!(directory.status(&invented), PeerStatus::RaftOnly);
+
             let mut removal = Box::pin(directory.wait_for_removal(&invented));
             assert_eq!((&mut removal).now_or_never(), None);
             if inventor == 3 {

@@ -142,6 +142,7 @@ pub(crate) async fn serve(
             },
         }
     }
+
     drop(handshakes);
     let finished = async { while connections.join_next().await.is_some() {} };
     // Calls that have not finished by then are aborted.
@@ -219,6 +220,7 @@ async fn serve_connection(accepted: Accepted, services: Authorized, shutdown: Ca
         .timer(TokioTimer::new())
         .keep_alive_interval(Duration::from_secs(10))
         .keep_alive_timeout(Duration::from_secs(10));
+
     let limit = if member.is_some() {
         preauth_limit.lift();
         server

@@ -203,6 +203,7 @@ impl State {
                 )?;
             }
         }
+
         for (index, outcome) in self.outcomes.iter() {
             each(
                 OUTCOME,

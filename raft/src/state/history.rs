@@ -164,6 +164,7 @@ impl History {
                 changed.insert((kind, name), old);
             }
         }
+
         let objects = changed.iter().take(OBJECTS_MAX).map(|((kind, name), old)| {
             let verb = match (old, after.get(*kind, name)) {
                 (None, _) => Verb::Create,
@@ -178,6 +179,7 @@ impl History {
         let objects: Vec<Subject> = objects.collect();
         let objects_total = changed.len();
         changed.retain(|(kind, _), _| kind.is_in_documents());
+
         // Skip internal changes, such as the deletion of expired keys.
         if applied.action.is_none() && changed.is_empty() {
             return;

@@ -124,6 +124,7 @@ pub(crate) fn fingerprint_of_ops(ops: &[Op]) -> u32 {
         } else {
             &[]
         };
+
         // No part contains a zero byte, so different parts can't result in the same input.
         for part in [kind.plural().as_bytes(), name.as_str().as_bytes(), doc] {
             hasher.update(part);

@@ -82,6 +82,7 @@ impl State {
                 "the canary of route {route} has just changed: see `gwctl rollout status`"
             ));
         }
+
         // The other nodes still serve the route's old canary, and need its progress.
         if let Some((revision, old)) = self.history.held_back_route(route)
             && old.canary.is_some_and(|old| *old != progress.spec)
@@ -91,6 +92,7 @@ impl State {
                  first. First run `gwctl revert {revision}` or `gwctl confirm`"
             ));
         }
+
         let obstacle = match (&self.cluster.freeze, self.history.unconfirmed()) {
             _ if progress.failure.is_some() => return Ok(()),
             (Some(freeze), _) => format!("the config is frozen by {}", freeze.by),

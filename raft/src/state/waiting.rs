@@ -86,6 +86,7 @@ mod tests {
             (left_s(now_ms() + hour_ms), left_s(now_ms() - hour_ms)),
             (60.0, 0.0)
         );
+
         // A running process does not use that clock.
         let waiting = PendingConfirmation::from_now(change(now_ms() - hour_ms));
         tokio::time::advance(Duration::from_secs(20)).await;

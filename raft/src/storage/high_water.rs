@@ -69,6 +69,7 @@ impl HighWater {
         if !exists {
             create(files, path).map_err(io)?;
         }
+
         // An earlier process may have been killed before it synced the file.
         files.sync_folder(folder(path)).map_err(io)?;
         let file = files.open(path).map_err(io)?;
@@ -82,6 +83,7 @@ impl HighWater {
                 "the file is too short",
             ));
         }
+
         let slots = bytes.chunks(SLOT_BYTES).map(read_slot).enumerate();
         let marks = slots.filter_map(|(slot, mark)| Some((slot, mark?)));
         // A crash during a write can leave one slot incomplete, but never both.
@@ -202,6 +204,7 @@ mod tests {
                 .last,
             mark(5).last
         );
+
         let next = (1 - file.durable) * SLOT_BYTES;
         file.file
             .write_at(
@@ -230,6 +233,7 @@ mod tests {
                 .unwrap()
                 .write(mark(index))
                 .unwrap();
+
             let good = std::fs::read(&path).unwrap();
             for at in [9, SLOT_BYTES + 9] {
                 let mut bytes = good.clone();
@@ -256,6 +260,7 @@ mod tests {
             .unwrap()
             .write(mark(1))
             .unwrap();
+
         let good = std::fs::read(&path).unwrap();
         for bad in [Vec::new(), good[..700].to_vec(), vec![7; good.len()]] {
             std::fs::write(&path, bad).unwrap();

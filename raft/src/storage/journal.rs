@@ -70,6 +70,7 @@ impl Journal {
                 "they are missing. Was a segment file deleted?",
             ));
         }
+
         Ok(Self {
             folder,
             bytes: AtomicU64::new(chain.bytes()),

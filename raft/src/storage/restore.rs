@@ -138,6 +138,7 @@ impl RestoreSource {
             term,
         } = self;
         state.applied = Some(types::log_id(term, index));
+
         let peer = BTreeMap::from([(
             me,
             PeerNode {
@@ -147,10 +148,12 @@ impl RestoreSource {
         let membership = Membership::new(vec![BTreeSet::from([me])], peer);
         let membership = membership.map_err(|error| Error::Fatal(error.to_string()))?;
         state.membership = StoredMembership::new(state.applied, membership);
+
         let restored_revision = state.config.revision.0;
         state.config.revision = Revision(restored_revision + EPOCH_STRIDE);
         // End all sessions, because the backup may predate logouts.
         rotation::end_sessions(&mut state.config);
+
         let cluster = Arc::make_mut(&mut state.cluster);
         if let Some(founding) = &mut cluster.founding {
             founding.epoch += 1;
@@ -160,16 +163,19 @@ impl RestoreSource {
         cluster.leaving.clear();
         cluster.evicted.clear();
         cluster.join_tokens.clear();
+
         // The backup may predate a logout, or the deletion of an `sso`.
         cluster.logins.retain(|_| false);
         // The freeze was meant for the old cluster, for example while this backup was made.
         cluster.freeze = None;
         cluster.gossip_keys = vec![gossip_key];
+
         let files = encryption::layer(Arc::new(SystemFiles), Cipher::for_path(dir));
         Snapshots::open(files, dir.join("snapshots"))?.write(&state)?;
         // The storage reads its own copy of the state.
         let revision = state.config.revision;
         drop(state);
+
         let mut storage = Storage::open(dir)?;
         // The term continues from the old cluster, because the terms in a log never decrease.
         let voted = storage.log.save_vote(&Vote::new(term, me)).await;

@@ -149,6 +149,7 @@ impl Snapshots {
                     .map_err(|error| Error::io(&file, &error))?;
             }
         }
+
         // Sync the directory: an earlier process may have been killed between a rename and its
         // sync.
         files
@@ -284,6 +285,7 @@ fn read_frames(
             "this is not a snapshot, or its format is unknown to this version",
         ));
     }
+
     let first = read_frame(input, *frames, frame_bytes_max)?;
     let mut state = State::begin(record::decode(&first)?)?;
     loop {
@@ -296,6 +298,7 @@ fn read_frames(
                 BadRecord::payload("the trailer does not match the rest of the file")
             });
         }
+
         let (space, frame) = frame.split_first().ok_or(journal::BadRecord::Short)?;
         let (length, frame) = frame
             .split_first_chunk::<2>()

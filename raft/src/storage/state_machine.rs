@@ -260,6 +260,7 @@ impl RaftStateMachine<Types> for StateMachine {
             let (batch, responders): (Vec<_>, Vec<_>) = chunk.into_iter().unzip();
             let state = self.state();
             let store = self.store.clone();
+
             // On a blocking thread, because a large change takes seconds.
             let (state, responses, steps) =
                 blocking::run(move || apply_entries(state, batch, &store)).await??;
@@ -269,6 +270,7 @@ impl RaftStateMachine<Types> for StateMachine {
                     responder.send(response);
                 }
             }
+
             // Clients don't wait for the store, which is only a copy.
             let store = self.store.clone();
             blocking::run(move || store.write(steps, &state)).await??;

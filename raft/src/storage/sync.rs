@@ -196,6 +196,7 @@ impl Worker {
             self.count(started);
             return (first.1)(result);
         }
+
         let mut mark = self.high_water.mark().clone();
         let mut done = Vec::new();
         let mut next = Some(first);
@@ -208,6 +209,7 @@ impl Worker {
                 None
             };
         }
+
         let result = match &self.failed {
             Some(error) => Err(error.clone()),
             None => self.make_durable(mark, started),
@@ -242,10 +244,12 @@ impl Worker {
         self.journal.barrier()?;
         self.check_paths()?;
         self.is_slow = self.count(started);
+
         let term = mark.vote.as_ref().map_or(0, |vote| vote.term);
         if self.is_slow && mark.vote_reserved_to < term.saturating_add(RESERVED_TERMS / 2) {
             mark.vote_reserved_to = term.saturating_add(RESERVED_TERMS);
         }
+
         let vote_reserved_to = mark.vote_reserved_to;
         self.high_water.write(mark)?;
         self.shared
@@ -376,6 +380,7 @@ mod tests {
         disk.failing.store(true, Ordering::SeqCst);
         purged(2).unwrap();
         assert!(syncer.wait(MarkUpdate::Last(last(2))).await.is_err());
+
         // The disk works again, but any earlier write may be lost.
         assert!(syncer.wait(MarkUpdate::Last(last(3))).await.is_err());
         assert!(purged(3).is_err());

@@ -229,6 +229,7 @@ async fn acknowledged_writes_survive_a_crash() {
     let crashed = tempfile::tempdir().unwrap();
     let mut storage = Storage::open(dir.path()).unwrap();
     write(&mut storage, history()).await;
+
     // Copies the files as a crash at this moment leaves them, because nothing is closed.
     copy(dir.path(), crashed.path());
     let mut after = reopen(crashed.path()).await.unwrap();
@@ -252,6 +253,7 @@ async fn acknowledged_writes_survive_a_crash() {
             after.log.try_get_log_entries(1..10).await.unwrap(),
             history()
         );
+
         let outcome = Response::Change(Outcome::Applied(Revision(1)));
         let orders = outcomes::fingerprint_of_ops(&[put("orders", DOC)]);
         assert_eq!(
@@ -265,6 +267,7 @@ async fn acknowledged_writes_survive_a_crash() {
                 .unwrap()
                 .is_err()
         );
+
         if again {
             // The result is the same after a regular shutdown.
             drop((after, storage));
@@ -321,6 +324,7 @@ fn schema(bytes: Option<usize>) -> Op {
     let Some(bytes) = bytes else {
         return Op::Delete { kind, name };
     };
+
     // Not all parts are alike.
     let packed: String = (0..bytes)
         .map(|at| char::from(b"0123456789abc"[at / 1_000 % 13]))
@@ -349,10 +353,12 @@ async fn large_objects_survive_restarts_and_snapshots() {
             .map(|(index, bytes)| change(index, index - 2, None, schema(bytes)));
         let entries: Vec<Entry> = history().into_iter().chain(changes).collect();
         write(&mut storage, entries.clone()).await;
+
         let expected = expected(&entries);
         assert_eq!(expected.config.revision, Revision(entries.len() as u64 - 1));
         same(&storage, &expected);
         drop(storage);
+
         let mut storage = reopen(dir.path()).await.unwrap();
         same(&storage, &expected);
         let built = storage.state_machine.build_snapshot().await.unwrap();
@@ -374,6 +380,7 @@ async fn quota_usage_and_purges_survive_restarts_and_snapshots() {
     ];
     let entries = [history(), more].concat();
     write(&mut storage, entries.clone()).await;
+
     let expected = expected(&entries);
     assert_eq!(
         (
@@ -382,10 +389,12 @@ async fn quota_usage_and_purges_survive_restarts_and_snapshots() {
         ),
         (30, 2)
     );
+
     same(&storage, &expected);
     drop(storage);
     let mut storage = reopen(dir.path()).await.unwrap();
     same(&storage, &expected);
+
     let built = storage.state_machine.build_snapshot().await.unwrap();
     let read = built.snapshot.read().unwrap();
     assert!(read.usage.iter().eq(expected.usage.iter()));
@@ -408,10 +417,12 @@ async fn truncated_and_purged_logs_do_not_count_as_damaged() {
         .await
         .unwrap();
     drop(storage);
+
     let mut storage = reopen(dir.path()).await.unwrap();
     assert_eq!(storage.log.last(), Some(log_id(1, 3)));
     storage.log.purge(log_id(1, 3)).await.unwrap();
     drop(storage);
+
     let mut storage = reopen(dir.path()).await.unwrap();
     let state = storage.log.get_log_state().await.unwrap();
     assert_eq!(
@@ -433,6 +444,7 @@ async fn uncommitted_entries_are_salvaged_into_a_new_epoch() {
         .await
         .unwrap();
     drop(storage);
+
     let contents = || -> Vec<_> {
         let files = files(dir.path()).into_iter();
         files.map(|file| (fs::read(&file).unwrap(), file)).collect()
@@ -441,6 +453,7 @@ async fn uncommitted_entries_are_salvaged_into_a_new_epoch() {
     let remains = crate::RestoreSource::from_data_dir(dir.path()).unwrap();
     assert!(contents() == before);
     assert_eq!((remains.revision(), remains.objects()), (Revision(3), 3));
+
     let id = remains.node_id();
     let node = remains.cluster().nodes[&NodeId(1)].clone();
     let key = GossipKey {
@@ -452,6 +465,7 @@ async fn uncommitted_entries_are_salvaged_into_a_new_epoch() {
         Revision(3 + crate::EPOCH_STRIDE)
     );
     assert_eq!(id, NodeId(4 + crate::EPOCH_STRIDE));
+
     let mut restored = reopen(new.path()).await.unwrap();
     assert!(
         restored
@@ -460,6 +474,7 @@ async fn uncommitted_entries_are_salvaged_into_a_new_epoch() {
             .get(Kind::Upstream, &Name::new("late").unwrap())
             .is_some()
     );
+
     let cluster = restored.cluster().borrow().clone();
     assert_eq!(cluster.founding.as_ref().unwrap().epoch, 2);
     assert_eq!(cluster.nodes.keys().copied().collect::<Vec<_>>(), [id]);
@@ -505,6 +520,7 @@ async fn a_restore_keeps_admin_tokens_but_no_logins() {
     )
     .await;
     drop(storage);
+
     let remains = crate::RestoreSource::from_data_dir(dir.path()).unwrap();
     assert!(remains.cluster().logins.get("b").is_some());
     let node = remains.cluster().nodes[&NodeId(1)].clone();
@@ -513,6 +529,7 @@ async fn a_restore_keeps_admin_tokens_but_no_logins() {
         secret: Secret("cd".repeat(32)),
     };
     remains.found(new.path(), node, key).await.unwrap();
+
     let restored = reopen(new.path()).await.unwrap();
     let cluster = restored.cluster().borrow().clone();
     assert!(cluster.admin_tokens.contains_key("a") && cluster.logins.get("b").is_none());
@@ -549,6 +566,7 @@ async fn an_entry_of_many_parts_is_read_back() {
         storage.log.try_get_log_entries(1..=2).await.unwrap(),
         entries
     );
+
     storage.log.truncate_after(None).await.unwrap();
     assert!(
         storage
@@ -584,6 +602,7 @@ async fn damage_each_file(cipher: Option<Cipher>) {
     storage.state_machine.build_snapshot().await.unwrap();
     drop(storage);
     drop(reopen(dir.path()).await.unwrap());
+
     let as_before = expected(&history());
     let mut refused = 0;
     for file in files(dir.path()) {
@@ -652,6 +671,7 @@ async fn a_missing_or_outdated_log_is_rejected() {
     drop(storage);
     drop(reopen(dir.path()).await.unwrap());
     copy(dir.path(), older.path());
+
     let mut storage = reopen(dir.path()).await.unwrap();
     storage
         .log
@@ -665,6 +685,7 @@ async fn a_missing_or_outdated_log_is_rejected() {
         older.path().join("high-water"),
     )
     .unwrap();
+
     let refused = reopen(older.path())
         .await
         .err()
@@ -674,6 +695,7 @@ async fn a_missing_or_outdated_log_is_rejected() {
         refused.contains("log/0") && refused.contains("ended at 3"),
         "{refused}"
     );
+
     fs::remove_dir_all(older.path().join("log")).unwrap();
     assert!(matches!(
         reopen(older.path()).await,
@@ -702,6 +724,7 @@ async fn an_outdated_damaged_or_missing_store_is_rebuilt() {
         for _ in 0..2 {
             same(&reopen(dir.path()).await.unwrap(), &expected(&history()));
         }
+
         // A damaged store under the same boot.
         fs::write(dir.path().join("store/db"), vec![0x5a; 100_000]).unwrap();
         same(&reopen(dir.path()).await.unwrap(), &expected(&history()));
@@ -735,6 +758,7 @@ async fn a_snapshot_contains_the_whole_state_and_damage_is_detected() {
     let to = tempfile::tempdir().unwrap();
     let mut sender = Storage::open(from.path()).unwrap();
     write(&mut sender, history()).await;
+
     let snapshot = sender.state_machine.build_snapshot().await.unwrap();
     let bytes = fs::read(snapshot.snapshot.path()).unwrap();
     let mut receiver = Storage::open(to.path()).unwrap();
@@ -760,6 +784,7 @@ async fn a_snapshot_contains_the_whole_state_and_damage_is_detected() {
         }
     }
     assert!(receiver.config().borrow().upstreams.contains_key("old"));
+
     let incoming = receiver.snapshots.temporary();
     fs::write(incoming.path(), &bytes).unwrap();
     receiver
@@ -796,12 +821,14 @@ fn an_idempotency_key_returns_the_same_outcome_until_it_is_evicted() {
         state.apply(&change(2, 1, Some("k"), put("a", DOC)), &mut Vec::new()),
         first
     );
+
     // The same key with a different request returns no outcome and changes nothing.
     assert_eq!(
         state.apply(&change(2, 1, Some("k"), put("b", DOC)), &mut Vec::new()),
         Response::None
     );
     assert!(!state.config.upstreams.contains_key("b"));
+
     // A conflict is not stored, because the edit is proposed again under the same key.
     let stale = state.apply(&change(3, 0, Some("stale"), put("a", DOC)), &mut Vec::new());
     assert!(
@@ -809,6 +836,7 @@ fn an_idempotency_key_returns_the_same_outcome_until_it_is_evicted() {
         "{stale:?}"
     );
     assert!(state.outcome("stale", 0).is_none());
+
     for n in 0..OUTCOMES_MAX as u64 {
         let command = Command::Change(Change {
             base: state.config.revision,
@@ -841,6 +869,7 @@ fn a_change_applies_only_after_the_change_it_was_checked_against() {
         )
     };
     let applied = |revision| Response::Change(Outcome::Applied(Revision(revision)));
+
     // The leader checked the second and third change together, and then the first one was committed
     // in between.
     assert_eq!(apply(1, 0, 1, 0, "a"), applied(1));

@@ -270,6 +270,7 @@ fn the_event_of_a_guarded_change_keeps_its_verdict() {
             (machine.open(), machine.verdict(first)),
             (Some(first), None)
         );
+
         let stays = expected.verdict != Verdict::Reverted;
         assert!(if stays {
             machine.confirm(first, verdict)
@@ -278,6 +279,7 @@ fn the_event_of_a_guarded_change_keeps_its_verdict() {
         });
         assert!(!machine.confirm(first, Some(Verdict::Passed)));
         assert_eq!(machine.verdict(first).as_ref(), Some(&expected));
+
         machine.restart();
         assert_eq!(
             (machine.open(), machine.verdict(first)),
@@ -310,6 +312,7 @@ fn only_the_first_node_serves_a_change_until_its_first_phase_ends() {
     assert_eq!(serving(&machine), [true, false, false]);
     assert!(machine.accepts(ClusterChange::ServeOnAllNodes { revision }, None));
     assert!(!machine.accepts(ClusterChange::ServeOnAllNodes { revision }, None));
+
     machine.restart();
     assert_eq!(serving(&machine), [true; 3]);
     assert_eq!(
@@ -340,6 +343,7 @@ fn an_undecided_change_still_waits_for_its_confirmation() {
             (None, Some(report(Verdict::Undecided)))
         );
     }
+
     let revision = machine.guard(canary_to("v4"), None, Some(60_000));
     assert!(machine.confirm(revision, Some(Verdict::Passed)));
     assert_eq!(machine.open(), None);
@@ -361,6 +365,7 @@ fn the_open_change_stays_revertible_behind_many_changes() {
     assert!(machine.revert(revision, Some(Verdict::Reverted)));
     assert_eq!(machine.progress().spec.upstream, name("v2"));
     assert_eq!(machine.verdict(revision), Some(report(Verdict::Reverted)));
+
     machine.change(canary_to("v4"));
     assert_eq!(
         machine
@@ -408,6 +413,7 @@ fn a_canary_can_only_fail_during_a_freeze_or_an_open_change() {
         },
         None
     ));
+
     open.guard(put(Kind::Consumer, "acme", &json!({})), None, None);
     for mut machine in [frozen, open] {
         let next = machine.next_step();

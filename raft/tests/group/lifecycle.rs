@@ -40,6 +40,7 @@ async fn three_nodes_form_write_anywhere_and_survive_their_leader() {
         matches!(&invalid, Err(Error::Invalid(violations)) if violations.len() == 1),
         "{invalid:?}"
     );
+
     let expect = vec![Expect {
         kind: Kind::Upstream,
         name: Name::new("orders").unwrap(),
@@ -78,6 +79,7 @@ async fn three_nodes_form_write_anywhere_and_survive_their_leader() {
     revisions.sort_unstable();
     revisions.dedup();
     assert_eq!(revisions.len(), 64);
+
     let newest = *revisions.last().unwrap();
     for node in [&first, &second, &third] {
         node.until_revision(newest).await;
@@ -122,6 +124,7 @@ async fn without_a_majority_nothing_is_proposed_and_the_config_stays() {
     let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let first = Running::start(&ca, 1, dirs[0].path(), None, settings()).await;
     form(&first).await;
+
     let second = join(&ca, &first, dirs[1].path()).await;
     let revision = applied(first.consensus.change(edit("orders"), LONG).await);
     second.stop().await;
@@ -143,6 +146,7 @@ async fn without_a_majority_nothing_is_proposed_and_the_config_stays() {
         )
         .await;
     assert!(matches!(conflict, Err(Error::NoQuorum)), "{conflict:?}");
+
     first
         .until("the majority is lost", |status| !status.quorum)
         .await;
@@ -151,6 +155,7 @@ async fn without_a_majority_nothing_is_proposed_and_the_config_stays() {
         .change(edit("more"), Duration::from_secs(2))
         .await;
     assert!(matches!(refused, Err(Error::NoQuorum)), "{refused:?}");
+
     // The outcome is also known if the time ends while the proposer looks at the change.
     for micros in 1..1_000 {
         let refused = first
@@ -160,6 +165,7 @@ async fn without_a_majority_nothing_is_proposed_and_the_config_stays() {
         assert!(matches!(refused, Err(Error::NoQuorum)), "{refused:?}");
     }
     assert_eq!(first.consensus.config().borrow().revision, revision);
+
     first.stop().await;
     // The config on the disk is available before the node uses the network.
     let opening = async {
@@ -211,6 +217,7 @@ async fn a_failed_leadership_transfer_leaves_the_old_leader() {
             })
             .await;
     }
+
     first
         .consensus
         .transfer(Some(id), Duration::from_millis(100))
@@ -234,6 +241,7 @@ async fn a_new_node_receives_a_snapshot() {
     };
     let first = Running::start(&ca, 1, dirs[0].path(), None, settings).await;
     form(&first).await;
+
     // The snapshot has more than one chunk, and there are more entries than the log keeps after a
     // snapshot.
     let ops = (0..5_000).map(|n| put(&format!("bulk-{n}"))).collect();
@@ -249,10 +257,12 @@ async fn a_new_node_receives_a_snapshot() {
             )
             .await,
     );
+
     for n in 0..1_200 {
         applied(first.consensus.change(edit(&format!("u{n}")), LONG).await);
     }
     first.consensus.read_barrier(LONG).await.unwrap();
+
     let second = join(&ca, &first, dirs[1].path()).await;
     let revision = first.consensus.config().borrow().revision;
     second.until_revision(revision).await;
@@ -279,6 +289,7 @@ async fn a_few_large_changes_are_compacted() {
     };
     let first = Running::start(&ca, 1, dirs[0].path(), None, settings).await;
     form(&first).await;
+
     // Files have no old versions, so the state stays small. The log gets a second segment.
     for letter in ["a", "b", "c", "d", "e", "f"] {
         let doc = format!(r#"{{"packed":"{}"}}"#, letter.repeat(3 << 20));
@@ -299,17 +310,20 @@ async fn a_few_large_changes_are_compacted() {
                 )
                 .await,
         );
+
         // Otherwise it would depend on timing which entries a snapshot covers.
         let has_snapshot = |_: &raft::Status| first.consensus.disk_usage().snapshot_bytes > 3 << 20;
         if letter == "c" {
             first.until("it has a snapshot", has_snapshot).await;
         }
     }
+
     first
         .until("its log is small", |_| {
             first.consensus.disk_usage().log_bytes < 8 << 20
         })
         .await;
+
     let second = join(&ca, &first, dirs[1].path()).await;
     let revision = first.consensus.config().borrow().revision;
     second.until_revision(revision).await;
@@ -364,10 +378,12 @@ async fn a_feature_is_used_once_every_member_supports_it() {
     };
     let second = Running::start(&ca, id, dirs[1].path(), address, older).await;
     second.until("it follows", |status| status.quorum).await;
+
     let is_known = |_: &raft::Status| first.consensus.feature_level(NodeId(id)) == Some(0);
     first
         .until("the older node says what it supports", is_known)
         .await;
+
     let freeze = ClusterChange::Freeze {
         reason: "too early".into(),
         by: "test".into(),
@@ -388,6 +404,7 @@ async fn a_feature_is_used_once_every_member_supports_it() {
             reason.contains(&format!("upgrade node {}", second.address)),
             "{reason}"
         );
+
         let refused = through.consensus.change(edit("new-field"), LONG).await;
         assert!(
             matches!(&refused, Err(Error::Refused { reason, .. }) if reason.contains("upgrade node"))
@@ -420,6 +437,7 @@ async fn a_change_without_an_effect_does_not_wait_for_a_confirmation() {
     let dir = tempfile::tempdir().unwrap();
     let node = Running::start(&ca, 1, dir.path(), None, settings()).await;
     form(&node).await;
+
     let ops = vec![
         put("brief"),
         Op::Delete {

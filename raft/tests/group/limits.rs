@@ -40,6 +40,7 @@ async fn a_flood_from_many_addresses_does_not_displace_the_handshake_of_a_member
     let dir = tempfile::tempdir().unwrap();
     let node = Running::start(&ca, 1, dir.path(), None, settings()).await;
     form(&node).await;
+
     let tls = ca.tls(1, &node.key);
     let last_seen = [127, 0, 0, 2];
     let dialled = [127, 0, 0, 3];
@@ -76,6 +77,7 @@ async fn a_flood_from_many_addresses_does_not_displace_the_handshake_of_a_member
         handshake(flood.remove(0), &tls, &node).await.is_err(),
         "the oldest unauthenticated connection is displaced"
     );
+
     for member in members {
         handshake(member, &tls, &node).await.unwrap();
     }
@@ -151,10 +153,12 @@ async fn an_unauthenticated_caller_cannot_send_many_headers() {
     let dir = tempfile::tempdir().unwrap();
     let node = Running::start(&ca, 1, dir.path(), None, settings()).await;
     form(&node).await;
+
     let mut request = tonic::Request::new(ClusterChangeRequest::default());
     for _ in 0..100 {
         request.metadata_mut().append("a", "".parse().unwrap());
     }
+
     let refused = ForwardClient::new(dial(&ca, &node, None))
         .cluster_change(request)
         .await
@@ -173,6 +177,7 @@ async fn the_limit_of_a_connection_ends_when_its_caller_becomes_a_member() {
     let dir = tempfile::tempdir().unwrap();
     let node = Running::start(&ca, 1, dir.path(), None, settings()).await;
     form(&node).await;
+
     // The id of a node is the index of its log entry, and the leader may write other entries first.
     let other_dir = tempfile::tempdir().unwrap();
     let mut early = HashMap::new();
@@ -192,6 +197,7 @@ async fn the_limit_of_a_connection_ends_when_its_caller_becomes_a_member() {
         );
         early.insert(id, client);
     }
+
     let second = join(&ca, &node, other_dir.path()).await;
     let refused = early
         .get_mut(&second.id)
@@ -212,6 +218,7 @@ async fn new_unauthenticated_connections_displace_old_ones_but_not_those_of_memb
     let dir = tempfile::tempdir().unwrap();
     let node = Running::start(&ca, 1, dir.path(), None, settings()).await;
     form(&node).await;
+
     let member = ca.tls(1, &node.key);
     let attacker = ca.tls(1, &KeyPair::generate().unwrap());
     let mut streams = Vec::new();
@@ -243,6 +250,7 @@ async fn a_handshake_with_a_false_certificate_is_reported_without_a_call() {
     let dir = tempfile::tempdir().unwrap();
     let node = Running::start(&ca, 1, dir.path(), None, settings()).await;
     form(&node).await;
+
     let forged = KeyPair::generate().unwrap();
     for (who, tls, refused) in [
         ("a member", ca.tls(1, &node.key), 0),

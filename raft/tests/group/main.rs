@@ -84,6 +84,7 @@ impl Ca {
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let mut roots = rustls::RootCertStore::empty();
         roots.add(self.certificate.clone()).unwrap();
+
         let roots = Arc::new(roots);
         let verifier = rustls::server::WebPkiClientVerifier::builder_with_provider(
             roots.clone(),
@@ -338,6 +339,7 @@ async fn form(founder: &Running) {
         .form(&founder.address.to_string(), change)
         .await
         .unwrap();
+
     let token = JoinToken {
         digest: "d".into(),
         expires_at_ms: u64::MAX,
@@ -375,6 +377,7 @@ async fn admit(through: &Running, address: SocketAddr, key: &KeyPair) -> NodeId 
     let ClusterOutcome::Admitted(id) = outcome else {
         panic!("{outcome:?}")
     };
+
     // A retry returns the same id.
     assert_eq!(
         through
@@ -397,6 +400,7 @@ async fn join(ca: &Ca, through: &Running, dir: &Path) -> Running {
         .map(|member| (NodeId(member.node_id), member.public_key))
         .collect();
     let running = Running::start_new(ca, id.0, dir, Some(address), members, settings()).await;
+
     // Each node updates its status by itself, so the leader's status can be the older one.
     for node in [&running, through] {
         let is_settled = |status: &raft::Status| {

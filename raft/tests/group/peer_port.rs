@@ -26,6 +26,7 @@ pub(super) fn dial(
         }
     };
     tls.alpn_protocols = vec![b"h2".to_vec()];
+
     let tls = tokio_rustls::TlsConnector::from(Arc::new(tls));
     let address = to.address;
     let name = rustls_pki_types::ServerName::try_from(server_name(NodeId(to.id), CLUSTER)).unwrap();
@@ -116,6 +117,7 @@ async fn a_snapshot_that_the_leader_did_not_send_is_rejected_by_its_header() {
     let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let first = Running::start(&ca, 1, dirs[0].path(), None, settings()).await;
     form(&first).await;
+
     let second = join(&ca, &first, dirs[1].path()).await;
     let id = second.id;
     let term = first.consensus.status().term;
@@ -216,6 +218,7 @@ async fn a_certificate_of_the_ca_gives_no_power_without_a_members_key() {
             assert_eq!(refused.code(), code, "{who}: {refused}");
         }
     }
+
     // The caller does not know the CA of the server's certificate, so there is no connection.
     let foreign = dial(&another, &first, Some(&another.tls(1, &forged)));
     assert_eq!(
@@ -266,6 +269,7 @@ async fn a_certificate_of_the_ca_gives_no_power_without_a_members_key() {
             .code(),
         tonic::Code::PermissionDenied
     );
+
     first
         .consensus
         .cluster_change(change, "test", None, LONG)
@@ -302,6 +306,7 @@ async fn a_certificate_of_the_ca_gives_no_power_without_a_members_key() {
         .await
         .unwrap();
     second.stop().await;
+
     let counted = first.refused.load(Ordering::SeqCst);
     for refused in refusals(
         dial(&ca, &first, Some(&removed)),
@@ -339,6 +344,7 @@ async fn a_node_sends_nothing_to_a_server_with_a_members_id_and_another_key() {
     let dir = tempfile::tempdir().unwrap();
     let node = Running::start(&ca, 1, dir.path(), None, settings()).await;
     form(&node).await;
+
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let [real, forged] = [(); 2].map(|()| KeyPair::generate().unwrap());
     let id = admit(&node, listener.local_addr().unwrap(), &real).await;
@@ -350,6 +356,7 @@ async fn a_node_sends_nothing_to_a_server_with_a_members_id_and_another_key() {
     for _ in 0..3 {
         assert!(is_called(&forged).await.is_err());
     }
+
     let called = async { while is_called(&real).await.is_err() {} };
     tokio::time::timeout(LONG, called)
         .await
@@ -363,12 +370,14 @@ async fn a_node_that_was_off_does_not_follow_a_node_that_was_removed_meanwhile()
     let dirs = [(); 4].map(|()| tempfile::tempdir().unwrap());
     let first = Running::start(&ca, 1, dirs[0].path(), None, settings()).await;
     form(&first).await;
+
     let second = join(&ca, &first, dirs[1].path()).await;
     let third = join(&ca, &first, dirs[2].path()).await;
     let fourth = join(&ca, &first, dirs[3].path()).await;
     let second_id = second.id;
     let address = second.address;
     second.stop().await;
+
     let change = ClusterChange::Remove {
         node_id: NodeId(fourth.id),
     };
@@ -398,6 +407,7 @@ async fn a_node_that_was_off_does_not_follow_a_node_that_was_removed_meanwhile()
         cluster_proto::raft::raft_client::RaftClient::new(dial(&ca, &second, Some(&removed)));
     let refused = client.append(append).await.unwrap_err();
     assert_eq!(refused.code(), tonic::Code::PermissionDenied, "{refused}");
+
     let revision = applied(second.consensus.change(edit("after"), LONG).await);
     first.until_revision(revision).await;
     assert!(first.consensus.status().term < 1_000);

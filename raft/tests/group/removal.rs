@@ -8,6 +8,7 @@ async fn a_removed_leader_transfers_the_leadership() {
     let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
     let first = Running::start(&ca, 1, dirs[0].path(), None, settings()).await;
     form(&first).await;
+
     let second = join(&ca, &first, dirs[1].path()).await;
     let third = join(&ca, &first, dirs[2].path()).await;
     assert_eq!(
@@ -18,6 +19,7 @@ async fn a_removed_leader_transfers_the_leadership() {
             .unwrap(),
         NodeId(1)
     );
+
     let removed = second
         .consensus
         .cluster_change(
@@ -28,6 +30,7 @@ async fn a_removed_leader_transfers_the_leadership() {
         )
         .await;
     assert_eq!(removed.unwrap(), ClusterOutcome::Done);
+
     for node in [&second, &third] {
         node.until("two voters are left", |status| {
             status.voters.len() == 2 && status.leader.is_some()
@@ -47,12 +50,14 @@ async fn a_removal_that_would_lose_the_quorum_is_refused() {
     let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
     let first = Running::start(&ca, 1, dirs[0].path(), None, settings()).await;
     form(&first).await;
+
     let second = join(&ca, &first, dirs[1].path()).await;
     let third = join(&ca, &first, dirs[2].path()).await;
     let running = NodeId(second.id);
     let stopped = NodeId(third.id);
     let address = third.address;
     third.stop().await;
+
     let remove = |node_id| {
         first
             .consensus
@@ -65,6 +70,7 @@ async fn a_removal_that_would_lose_the_quorum_is_refused() {
             .ends_with(&format!("can't store changes: {address}")),
         "{refused}"
     );
+
     for node_id in [stopped, running] {
         assert_eq!(remove(node_id).await.unwrap(), ClusterOutcome::Done);
     }
@@ -78,6 +84,7 @@ async fn one_node_stays_if_the_last_two_are_removed_at_once() {
     let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let first = Running::start(&ca, 1, dirs[0].path(), None, settings()).await;
     form(&first).await;
+
     let second = join(&ca, &first, dirs[1].path()).await;
     let remove = |id| {
         first.consensus.cluster_change(
@@ -111,6 +118,7 @@ async fn a_node_may_stop_as_soon_as_its_removal_is_acknowledged() {
     let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let first = Running::start(&ca, 1, dirs[0].path(), None, settings()).await;
     form(&first).await;
+
     let second = join(&ca, &first, dirs[1].path()).await;
     let change = ClusterChange::Remove {
         node_id: NodeId(second.id),
@@ -120,6 +128,7 @@ async fn a_node_may_stop_as_soon_as_its_removal_is_acknowledged() {
         .cluster_change(change, "test", None, LONG)
         .await;
     assert_eq!(removed.unwrap(), ClusterOutcome::Done);
+
     // With two voters, both are needed for a majority. So the removed node must leave the voters
     // before it may stop.
     assert_eq!(first.consensus.status().voters, [NodeId(1)]);
@@ -134,6 +143,7 @@ async fn a_leader_may_stop_as_soon_as_it_has_removed_itself() {
     let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let first = Running::start(&ca, 1, dirs[0].path(), None, settings()).await;
     form(&first).await;
+
     let second = join(&ca, &first, dirs[1].path()).await;
     for _ in 0..2 {
         let removed = first
@@ -143,6 +153,7 @@ async fn a_leader_may_stop_as_soon_as_it_has_removed_itself() {
         assert_eq!(removed.unwrap(), ClusterOutcome::Done);
         assert!(second.consensus.cluster().borrow().leaving.is_empty());
     }
+
     first.stop().await;
     applied(second.consensus.change(edit("after"), LONG).await);
     second.stop().await;
@@ -154,11 +165,13 @@ async fn concurrent_removals_keep_the_quorum() {
     let dirs = [(); 5].map(|()| tempfile::tempdir().unwrap());
     let first = Running::start(&ca, 1, dirs[0].path(), None, settings()).await;
     form(&first).await;
+
     let mut others = Vec::new();
     for dir in &dirs[1..] {
         others.push(join(&ca, &first, dir.path()).await);
     }
     others.pop().unwrap().stop().await;
+
     // The last removal is refused, unless the silent node has lost its vote by then.
     let remove = |node: &Running| {
         first
@@ -178,6 +191,7 @@ async fn concurrent_removals_keep_the_quorum() {
         }
     }
     assert!(staying.len() <= 1);
+
     applied(first.consensus.change(edit("after"), LONG).await);
     for node in staying.into_iter().chain([first]) {
         node.stop().await;
@@ -190,10 +204,12 @@ async fn two_nodes_that_return_together_accept_a_leader_that_they_do_not_know() 
     let dirs = [(); 7].map(|()| tempfile::tempdir().unwrap());
     let first = Running::start(&ca, 1, dirs[0].path(), None, settings()).await;
     form(&first).await;
+
     let mut old = Vec::new();
     for dir in &dirs[1..5] {
         old.push(join(&ca, &first, dir.path()).await);
     }
+
     let mut absent = Vec::new();
     for (node, dir) in old.drain(..2).zip(&dirs[1..]) {
         absent.push((node.id, dir.path(), node.address));
@@ -203,6 +219,7 @@ async fn two_nodes_that_return_together_accept_a_leader_that_they_do_not_know() 
             .unwrap();
         node.stop().await;
     }
+
     // Of the members that the absent nodes know, only the first one stays.
     let new = [
         join(&ca, &first, dirs[5].path()).await,
@@ -216,6 +233,7 @@ async fn two_nodes_that_return_together_accept_a_leader_that_they_do_not_know() 
             .unwrap();
         node.stop().await;
     }
+
     first
         .until("the new node has a vote", |status| {
             status.voters.contains(&NodeId(new[0].id))

@@ -110,6 +110,7 @@ impl Compose {
                 join,
             );
         }
+
         project.create();
         let links = (options.network == NetworkMode::Relayed).then(|| Links::new(options.seed));
         let network = options.network;

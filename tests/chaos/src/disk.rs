@@ -108,6 +108,7 @@ impl Disk {
             MountOption::AutoUnmount,
             MountOption::DefaultPermissions,
         ];
+
         let session =
             fuser::spawn_mount(Server(shared.clone()), &at, &config).map_err(|error| {
                 io::Error::new(

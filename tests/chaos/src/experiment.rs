@@ -96,6 +96,7 @@ impl Experiment {
         let targets = Targets::start(2, nodes.host());
         route_to_breakable(nodes.admin(0), &targets);
         Keys::create_route(nodes.admin(0));
+
         let recording = Recording::start(&nodes.members(), PREFIX, seed, &PACE);
         let began = Instant::now() - recording.elapsed();
         let keys = Keys::start(&nodes.members(), began, seed);

@@ -239,6 +239,7 @@ fn matrix(names: &[String], cluster: ClusterOptions, runs: u64, first: u64, keep
             }),
         }
     }
+
     // Each fault runs once per round, so that all have results if the program is stopped early.
     for seed in first..first + runs {
         for row in &mut rows {
@@ -264,6 +265,7 @@ fn matrix(names: &[String], cluster: ClusterOptions, runs: u64, first: u64, keep
         }
         println!("\n{}", matrix::table(&rows, &not_run));
     }
+
     rows.iter()
         .flat_map(|row| &row.runs)
         .all(|run| run.problems.is_empty())
@@ -289,6 +291,7 @@ fn soak(cluster: ClusterOptions, minutes: usize, seed: u64) -> bool {
             passed &= !grows;
         }
     }
+
     println!(
         "\n{minutes} minutes: {} requests failed; {} operations",
         result.failed, result.operations
@@ -361,6 +364,7 @@ fn record(cluster: ClusterOptions, operations: usize, seed: u64, keep: &Path) ->
         operations,
     );
     recording.wait_for_writes(20);
+
     let history = recording.stop();
     println!(
         "seed {seed}: recorded in {:.0} s",
@@ -403,6 +407,7 @@ fn up(nodes: u8, image: Option<String>, direct: bool) -> ! {
     if direct {
         options.network = NetworkMode::Direct;
     }
+
     let compose = Compose::up(nodes.into(), options);
     compose.route_to_origins();
     for (index, member) in compose.members().iter().enumerate() {
@@ -414,6 +419,7 @@ fn up(nodes: u8, image: Option<String>, direct: bool) -> ! {
             socket.display()
         );
     }
+
     println!("Press Ctrl-C to stop the cluster and remove everything.");
     loop {
         std::thread::park();

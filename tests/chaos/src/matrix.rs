@@ -70,6 +70,7 @@ pub fn run(fault: &'static Fault, platform: Platform, nodes: usize, seed: u64, k
         }
     };
     problems.extend(ended.violations.iter().map(ToString::to_string));
+
     let value = |metric| {
         ended
             .metrics
@@ -94,6 +95,7 @@ pub fn run(fault: &'static Fault, platform: Platform, nodes: usize, seed: u64, k
             Err(error) => eprintln!("saving {} failed: {error}", folder.display()),
         }
     }
+
     Run {
         metrics: ended.metrics,
         problems,
@@ -120,6 +122,7 @@ fn save_run(ended: &RunResult, problems: &[String], folder: &Path) -> io::Result
         folder.join("impairments"),
         format!("{:#?}", ended.observed.impaired_periods),
     )?;
+
     let samples: Vec<String> = ended
         .observed
         .reports

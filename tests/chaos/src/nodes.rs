@@ -43,6 +43,7 @@ impl Platform {
                     ..NodeOptions::default()
                 };
                 let on_disks = folders.into_iter().map(with_data);
+
                 // The same settings as for processes, so that results can be compared.
                 let environment = [
                     ("PHALANX_PROMOTE_AFTER", "200ms"),

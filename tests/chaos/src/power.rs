@@ -69,6 +69,7 @@ pub fn lose_all(
             nodes.start_all(&nodes.indexes());
             recording.wait_for_writes(5);
         }
+
         let loss_seed = seed.wrapping_mul(1_000).wrapping_add(number);
         let loss = match (disk_mode, number % 2) {
             (DiskMode::LosesUnsynced | DiskMode::IgnoresSyncs, _) => Loss::All,
@@ -76,6 +77,7 @@ pub fn lose_all(
             (DiskMode::KeepsSomeUnsynced, _) => Loss::Tail(loss_seed),
         };
         disks.lose_power(&mut *nodes, loss);
+
         let began = Instant::now();
         nodes.start_all(&nodes.indexes());
         for proxy in nodes.proxies() {
@@ -89,6 +91,7 @@ pub fn lose_all(
         recording.wait_for_writes(1);
         outages.writing.push(began.elapsed());
     }
+
     recording.wait_for_writes(WRITES);
     outages.history = recording.stop();
     Ok(outages)

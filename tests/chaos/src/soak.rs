@@ -60,6 +60,7 @@ pub fn soak(platform: Platform, nodes: usize, minutes: usize, seed: u64) -> Soak
         .members()
         .iter()
         .for_each(|member| traffic.add(member));
+
     let direct = traffic.add_address("origin", origin.address);
     let mut rng = Rng::new(seed, u64::MAX);
     let mut result = SoakResult {
@@ -79,6 +80,7 @@ pub fn soak(platform: Platform, nodes: usize, minutes: usize, seed: u64) -> Soak
             inject_fault(&*nodes, &mut rng);
         }
         recording.wait_for_writes(10);
+
         let history = recording.stop();
         result.operations += history.operations.len();
         result.violations.extend(
@@ -101,6 +103,7 @@ pub fn soak(platform: Platform, nodes: usize, minutes: usize, seed: u64) -> Soak
                 percent,
             ));
         }
+
         let last: Vec<_> = result
             .usage
             .iter()

@@ -111,6 +111,7 @@ fn serve(stream: TcpStream, requests: &Mutex<Requests>, current_mode: &Mutex<Tar
                 Ok(_) => {}
             }
         }
+
         let length = head.to_ascii_lowercase();
         let length = length
             .lines()
@@ -121,10 +122,12 @@ fn serve(stream: TcpStream, requests: &Mutex<Requests>, current_mode: &Mutex<Tar
         {
             return;
         }
+
         let mut words = head.split(' ');
         if let (Some("POST"), Some(path)) = (words.next(), words.next()) {
             *lock(requests).posts.entry(path.to_owned()).or_default() += 1;
         }
+
         let mode = *lock(current_mode);
         if mode != TargetMode::Serves {
             lock(requests).last_broken = Some(Instant::now());

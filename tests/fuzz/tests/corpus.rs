@@ -58,6 +58,7 @@ fn replay(name: &str) {
         !list(&corpus.join(name)).is_empty(),
         "corpus/{name} has no input"
     );
+
     let mut files: Vec<_> = list(corpus)
         .iter()
         .flat_map(|folder| list(folder))

@@ -83,6 +83,7 @@ impl Client {
                     Some(self.number())
                 };
                 let known = self.known.get(&route).map(|(value, _)| *value);
+
                 // A conditional delete of a missing route would be indistinguishable from an
                 // unconditional one.
                 let known =
@@ -182,6 +183,7 @@ impl Client {
             let key = format!("{}{}-{}", self.prefix, self.number, self.number());
             request.headers.push(("idempotency-key", key));
         }
+
         let mut member = self.member();
         let called_us = self.now_us();
         let mut outcome = self.send(member, &action, &request)?;
@@ -197,12 +199,14 @@ impl Client {
                 Some(again) => again,
             };
         }
+
         if self.fault == ClientFault::LostAcknowledgement
             && matches!(outcome, Outcome::Unknown(_) | Outcome::Rejected(_))
         {
             outcome = Outcome::Committed(self.newest + 1);
         }
         self.learn(&action, &outcome);
+
         let returned_us = self.now_us();
         let node = self.members[member].name.clone();
         Some(Operation {

@@ -53,6 +53,7 @@ fn gaps(history: &History, commits: &Commits<'_>, problems: &mut Vec<String>) {
     else {
         return;
     };
+
     // The revisions that a restore skips are no gap.
     let revisions = (last - first) % EPOCH_STRIDE + 1;
     let gaps = revisions.saturating_sub(commits.len() as u64);
@@ -78,6 +79,7 @@ fn real_time(history: &History, problems: &mut Vec<String>) {
         .filter(|operation| operation.revision().is_some())
         .collect();
     ended.sort_by_key(|operation| operation.returned_us);
+
     let mut ended = ended.into_iter().peekable();
     let mut newest = None::<&Operation>;
     let mut calls: Vec<&Operation> = history.operations.iter().collect();
@@ -88,6 +90,7 @@ fn real_time(history: &History, problems: &mut Vec<String>) {
                 newest = Some(before);
             }
         }
+
         let (Some(newest), Some(revision)) = (newest, operation.revision()) else {
             continue;
         };

@@ -84,6 +84,7 @@ pub(super) fn events(operations: &[Operation], route: &str, until_us: u64) -> Ve
                 _ => return None,
             };
         }
+
         if matches!(step, Step::MayHaveWritten(..)) {
             // The write may be committed after all other operations.
             returned_us = u64::MAX;

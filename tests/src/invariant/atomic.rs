@@ -35,6 +35,7 @@ mod tests {
             .views
             .push(read("node2", 60, 3, &[("a", 3), ("b", 4)]));
         assert_eq!(check(&observed), Vec::<String>::new());
+
         observed
             .reports
             .views

@@ -48,6 +48,7 @@ mod tests {
             to_us: 30,
         }];
         assert_eq!(check(&observed).len(), 1);
+
         let why = "status 503".to_owned();
         observed.failures = vec![Failure {
             node: "node1".into(),

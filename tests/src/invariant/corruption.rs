@@ -47,6 +47,7 @@ pub(super) fn check(observed: &Observed) -> Vec<String> {
                 damaged.log
             ));
         }
+
         if !damaged.changed.is_empty() {
             problems.push(format!("{what}: the start changed {:?}", damaged.changed));
         }

@@ -34,6 +34,7 @@ pub(super) fn check(observed: &Observed) -> Vec<String> {
             newest = newest.max(revision);
         }
     }
+
     let mut lost = Vec::new();
     for read in &observed.final_reads {
         let Outcome::Returned(seen, Some(revision)) = &read.outcome else {

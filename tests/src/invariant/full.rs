@@ -44,6 +44,7 @@ mod tests {
             to_us: 30,
         }];
         assert_eq!(check(&observed), Vec::<String>::new());
+
         let why = "status 503".to_owned();
         observed.failures = vec![Failure {
             node: "node2".into(),

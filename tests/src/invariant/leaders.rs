@@ -29,15 +29,18 @@ pub(super) fn check(observed: &Observed) -> Vec<String> {
                 ));
             }
         }
+
         let holder = *holders.entry(sample.id).or_insert(node);
         if holder != node {
             problems.push(format!("{holder} and {node} have the id {}", sample.id));
         }
+
         let id = ids.entry(node).or_insert(sample.id);
         if sample.id < *id {
             problems.push(format!("{node} has the id {} after {id}", sample.id));
         }
         *id = sample.id.max(*id);
+
         // The members known to one node never go back in time.
         let (members, removed) = known.entry((node, sample.id)).or_default();
         removed.extend(members.difference(&sample.members));
@@ -48,6 +51,7 @@ pub(super) fn check(observed: &Observed) -> Vec<String> {
             ));
         }
     }
+
     problems.sort();
     problems.dedup();
     problems

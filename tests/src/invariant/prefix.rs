@@ -24,6 +24,7 @@ pub(super) fn check(observed: &Observed) -> Vec<String> {
         }
         *before = sample.revision.max(*before);
     }
+
     let mut contents = BTreeMap::<u64, (&str, &Values)>::new();
     for view in observed.reports.views.iter().chain(&observed.final_reads) {
         let Outcome::Returned(values, Some(revision)) = &view.outcome else {

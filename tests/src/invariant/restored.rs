@@ -73,6 +73,7 @@ impl Restored {
                 after.status["cluster_id"]
             ));
         }
+
         let epoch = before.number("epoch").map(|epoch| epoch + 1);
         if epoch.is_none() || after.number("epoch") != epoch {
             problems.push(format!(

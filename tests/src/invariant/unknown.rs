@@ -39,6 +39,7 @@ pub(super) fn check(observed: &Observed) -> Vec<String> {
             }
         }
     }
+
     // The current value of each route, and all its earlier values.
     let mut past = BTreeMap::<&str, (Option<u64>, BTreeSet<u64>)>::new();
     let routes: BTreeSet<&str> = by_revision

@@ -168,6 +168,7 @@ impl Cluster {
             cluster.start_gateway(index);
             cluster.schedule_first_report(index);
         }
+
         for index in cluster.indexes() {
             cluster.detect(index);
         }

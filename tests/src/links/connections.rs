@@ -42,15 +42,18 @@ fn forward(shared: &Arc<Shared>, stream: TcpStream, index: usize) -> Option<()> 
     let client = connecting_node(&nodes, &stream)?;
     let request_link = [client, index];
     let response_link = [index, client];
+
     // A TCP handshake needs packets in both directions.
     wait_until(Instant::now() + shared.delay(request_link) + shared.delay(response_link));
     if !shared.wait_until_open(&[request_link, response_link], Some(CONNECT_PATIENCE)) {
         return None;
     }
+
     let to = TcpStream::connect(nodes[index].address).ok()?;
     for stream in [&stream, &to] {
         stream.set_nodelay(true).ok()?;
     }
+
     let server = to.try_clone().ok()?;
     let client = stream.try_clone().ok()?;
     copy(shared, server, client, response_link).ok()?;

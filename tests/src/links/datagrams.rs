@@ -44,6 +44,7 @@ fn receive(shared: &Shared, socket: &UdpSocket, index: usize, queue: &SyncSender
         if state.closed {
             break;
         }
+
         // An error is a timeout, or an ICMP response because the node is stopped.
         let Ok((length, from)) = received else {
             continue;
@@ -51,11 +52,13 @@ fn receive(shared: &Shared, socket: &UdpSocket, index: usize, queue: &SyncSender
         let Some(sender) = state.nodes.iter().position(|end| end.address == from) else {
             continue;
         };
+
         let link = [sender, index];
         let to = state.nodes[index].address;
         if state.cut.contains(&(Protocol::Udp, link)) {
             continue;
         }
+
         let quality = state.quality(Protocol::Udp, link);
         let delay = quality.datagram_delay(&mut state.rng);
         let passed = state.enqueue(link, length);

@@ -185,6 +185,7 @@ fn a_stream_keeps_its_order_on_a_bad_link() {
         loss_percent: 20,
         delay_ms: 0..20,
     });
+
     let (client, server) = nodes.connect();
     for number in 10..30 {
         send(&client, &number.to_string());

@@ -76,6 +76,7 @@ fn read(name: &str, stream: &mut BufReader<TcpStream>) -> io::Result<Option<Requ
     if stream.read_line(&mut line)? == 0 {
         return Ok(None);
     }
+
     let mut words = line.split_whitespace().map(str::to_owned);
     let mut request = Request {
         origin: name.to_owned(),
@@ -94,6 +95,7 @@ fn read(name: &str, stream: &mut BufReader<TcpStream>) -> io::Result<Option<Requ
             .headers
             .push((name.to_ascii_lowercase(), value.trim().to_owned()));
     }
+
     let length = request
         .headers
         .iter()

@@ -23,6 +23,7 @@ pub(super) fn answer(expect: &Expect, answer: &Answer, secret: &[String]) -> Vec
         &answer.headers,
         &mut differences,
     );
+
     let body = answer.decoded().unwrap_or_else(|error| {
         differences.push(format!("decoding the body failed: {error}"));
         Vec::new()
@@ -68,6 +69,7 @@ fn problem(code: &str, answer: &Answer, differences: &mut Vec<String>) {
             ));
         }
     }
+
     if document["title"].as_str().is_none_or(str::is_empty) {
         differences.push("the problem has no title".to_owned());
     }

@@ -67,6 +67,7 @@ impl ScenarioRunner {
             values.push((format!("<key.{name}>"), text("key")));
             keys.push(text("id"));
         }
+
         let mut differences = Vec::new();
         for (at, step) in scenario.with_values(&values)?.steps.iter().enumerate() {
             let (what, found) = match (&step.send, &step.apply) {
@@ -121,6 +122,7 @@ impl ScenarioRunner {
                     .map(|value| (name.as_str(), value.as_str())),
             );
         }
+
         let mut differences = Vec::new();
         let mut seen = Vec::new();
         for _ in 0..step.times {
@@ -137,6 +139,7 @@ impl ScenarioRunner {
             }
             seen.extend(requests);
         }
+
         if let Some(wanted) = &step.expect.shares {
             differences.extend(check::shares(wanted, &seen));
         }

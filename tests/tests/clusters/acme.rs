@@ -57,6 +57,7 @@ impl Authority {
         let address = free_port();
         let dns = Dns::start();
         dns.set("a.example", &[Record::Address([127, 0, 0, 1].into())]);
+
         let ca = write_certificate(dir.path());
         let file = |name: &str| dir.path().join(name).display().to_string();
         let config = json!({"pebble": {
@@ -71,6 +72,7 @@ impl Authority {
             "externalAccountMACKeys": Value::from_iter(keys.iter().copied()),
         }});
         std::fs::write(dir.path().join("config.json"), config.to_string()).unwrap();
+
         let child = Command::new("pebble")
             .args([
                 "-config",
@@ -189,6 +191,7 @@ fn certificates_are_issued_through_any_node_and_renewed_after_the_loss_of_the_le
             .contains("check of b.example has failed")
             .then_some(())
     });
+
     staging.order(&cluster, &["a.example"]);
     let first = next_certificate(&cluster, other, &Value::Null);
     assert_eq!(first["leaf"]["hosts"], json!(["a.example"]));
@@ -226,6 +229,7 @@ fn an_authority_for_customers_issues_a_certificate_only_with_their_key() {
             &format!("/v1/secrets/{secret}"),
             &json!({"value": value}),
         );
+
         let account = json!({"key_id": "k1", "secret": secret});
         let acme = json!({
             "directory": authority.directory,
@@ -251,12 +255,14 @@ fn an_authority_for_customers_issues_a_certificate_only_with_their_key() {
                 .find(reason)
         });
     }
+
     order("right", &key.replace('-', "+").replace('_', "/"));
     next_certificate(&cluster, 0, &Value::Null);
     assert!(
         rotate_secrets(&cluster).contains("ACME accounts"),
         "the account of a customer stays"
     );
+
     let refused = cluster
         .admin(0)
         .ask("DELETE", "/v1/secrets/right", &Value::Null)

@@ -73,6 +73,7 @@ fn a_backup_lists_its_secrets_and_only_its_owner_can_read_it() {
     assert!(done && text.contains("NOT encrypted"), "{text}");
     let (is_valid, checked) = check(node, &file, &[]);
     assert!(is_valid, "{checked}");
+
     for secret in [
         "CA key: 1",
         "pepper of API keys: 1",
@@ -85,6 +86,7 @@ fn a_backup_lists_its_secrets_and_only_its_owner_can_read_it() {
             "{secret} in {text}{checked}"
         );
     }
+
     let credential = "credentials in the config: 1 (route orders)";
     assert!(
         text.contains(credential) && checked.contains(credential),
@@ -148,6 +150,7 @@ fn only_its_key_opens_an_encrypted_backup() {
             0o600
         );
     }
+
     for (file, options, expected) in [
         (&to_first, &["--identity", &first[..]][..], None),
         (
@@ -242,10 +245,12 @@ fn a_node_does_not_start_after_an_interrupted_restore() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("backup");
     assert!(backup(&cluster.nodes[0], &file, &[]).0);
+
     let node = &mut cluster.nodes[0];
     node.stop();
     fs::remove_dir_all(&node.data).unwrap();
     assert!(node.restore(&file).status.success());
+
     // A restore writes this file last.
     fs::remove_file(node.data.join("identity.json")).unwrap();
     assert!(node.try_start().is_err());
@@ -330,6 +335,7 @@ fn the_last_node_writes_backups_that_restore_the_cluster() {
     until("the node is ready again", || {
         cluster.admin(0).is_ready().then_some(())
     });
+
     // `None` if no node has answered in time.
     let has_failed = |cluster: &Cluster| {
         let report = cluster.admin(0).must("GET", "/v1/problems", &Value::Null);
@@ -375,6 +381,7 @@ fn a_change_without_a_revision_is_backed_up_and_a_new_cluster_keeps_the_old_back
     let key = dir.path().join("key");
     fs::write(&key, KEYS[0].1).unwrap();
     assert_eq!(old.admin(0).put_route("orders", "10s").status, 200);
+
     schedule(&mut old.nodes[0], folder, "1s");
     until("the node is ready again", || {
         old.admin(0).is_ready().then_some(())
@@ -434,6 +441,7 @@ fn neither_a_restart_nor_a_removed_node_adds_a_backup() {
             .find_map(|line| line.strip_prefix("phalanx_backup_last_success_timestamp_seconds "))?;
         (time != "0").then_some(())
     });
+
     // With the long interval, a backup would take longer than two of the other node.
     for _ in 0..2 {
         wait_for_two_backups(&cluster, folder, second);
@@ -447,6 +455,7 @@ fn neither_a_restart_nor_a_removed_node_adds_a_backup() {
             .ask("POST", "/v1/cluster/leave", &json!({}));
         (cluster.admin(1).status()["removed"] == true).then_some(())
     });
+
     let newest_time = |prefix: &str| {
         let file = until("there is a backup", || list_backups(folder, prefix).pop());
         file.to_str()
@@ -457,6 +466,7 @@ fn neither_a_restart_nor_a_removed_node_adds_a_backup() {
             .to_owned()
     };
     wait_for_two_backups(&cluster, folder, first);
+
     let after_removal = newest_time(first);
     wait_for_two_backups(&cluster, folder, first);
     assert!(newest_time(second) <= after_removal);

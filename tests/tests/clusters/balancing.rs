@@ -116,6 +116,7 @@ fn srv_records_set_hosts_ports_and_weights() {
         host: host.to_owned(),
     };
     dns.set_addresses("pod.test", &["127.0.0.1"]);
+
     // A host with only an AAAA record. Many containers have no `::1`, so the address is
     // IPv4-mapped.
     dns.set_addresses("six.test", &["::ffff:127.0.0.1"]);
@@ -204,12 +205,14 @@ fn sticky_cookies_and_hashing_select_the_same_target_on_all_nodes() {
         );
     };
     apply(2, &origins);
+
     // Enough users for each target to get some, with any secret of the hash function.
     let users: Vec<String> = (0..48).map(|user| format!("user-{user}")).collect();
     let target_of =
         |index, user: &str| send(&cluster, index, &origins, "/carts", &[("x-user", user)]).0;
     let expected: Vec<usize> = users.iter().map(|user| target_of(0, user)).collect();
     assert!((0..3).all(|at| expected.contains(&at)), "{expected:?}");
+
     let mut cookies: [Option<String>; 3] = [None, None, None];
     until("each target has set a cookie", || {
         let (at, cookie) = send(&cluster, 0, &origins, "/shop", &[]);
@@ -229,6 +232,7 @@ fn sticky_cookies_and_hashing_select_the_same_target_on_all_nodes() {
             }
         }
     }
+
     apply(2, &origins[..2]);
     let (at, cookie) = send(&cluster, 1, &origins, "/shop", &[("cookie", &cookies[2])]);
     assert!(

@@ -36,6 +36,7 @@ fn only_admitted_requests_are_billed_and_each_failure_has_its_part() {
         "/v1/apply?wait=all",
         &json!({"document": document.to_string()}),
     );
+
     let issued: Value =
         serde_json::from_str(&gwctl.must("key create --consumer acme --wait all -o json")).unwrap();
     let headers = [("x-api-key", issued["key"].as_str().unwrap())];
@@ -44,6 +45,7 @@ fn only_admitted_requests_are_billed_and_each_failure_has_its_part() {
     ] {
         http::get(cluster.nodes[0].proxy, path, &headers).unwrap();
     }
+
     // The target responds, but not with JSON, so the response hook fails.
     assert_eq!(
         http::get(cluster.nodes[0].proxy, "/text", &headers)
@@ -51,6 +53,7 @@ fn only_admitted_requests_are_billed_and_each_failure_has_its_part() {
             .status,
         502
     );
+
     let ask = |path: &str| {
         cluster
             .admin(0)
@@ -69,6 +72,7 @@ fn only_admitted_requests_are_billed_and_each_failure_has_its_part() {
     });
     let idle = json!({"consumer": "idle", "admitted": 0, "refused": 0, "failed": 0});
     assert_eq!(ask("/admitted?since=1h")["items"], json!([acme, idle]));
+
     gwctl.fails(
         "usage --month 2001-01 -o csv",
         8,
@@ -96,6 +100,7 @@ fn only_admitted_requests_are_billed_and_each_failure_has_its_part() {
         );
         assert!(!printed.contains(",,,,"), "{options}: {printed}");
     }
+
     for (filter, requests) in [
         ("consumer=acme", 7),
         ("upstream=up", 3),

@@ -183,6 +183,7 @@ fn assert_bursts_within_budget(io_uring: &str) {
         records.push(client.count_records() - before);
         mark_trace();
     }
+
     records.sort_unstable();
     let records = records[BURSTS / 2];
     let calls = find_median_calls(dir.path(), &node, BURSTS);
@@ -211,6 +212,7 @@ fn an_empty_node_needs_little_memory() {
     let mut node = Node::new(&gwnode(), dir.path().join("node"), None);
     node.workers = 2;
     form_cluster(&mut node);
+
     let status = fs::read_to_string(format!("/proc/{}/status", node.pid().unwrap())).unwrap();
     let line = status
         .lines()

@@ -10,6 +10,7 @@ fn resolve(options: &str) -> BTreeSet<String> {
     tree.args([
         "tree", "--locked", "--color", "never", "--prefix", "none", "--format", "{p} {f}",
     ]);
+
     let output = tree
         .args(options.split(' '))
         .current_dir(ROOT)
@@ -20,6 +21,7 @@ fn resolve(options: &str) -> BTreeSet<String> {
         "{}",
         String::from_utf8_lossy(&output.stderr)
     );
+
     // The mark is on a crate that was listed before.
     let lines = String::from_utf8(output.stdout)
         .unwrap()

@@ -67,6 +67,7 @@ impl State {
                     return;
                 }
             }
+
             let version = self.version.load(Ordering::SeqCst).to_string();
             if head.starts_with("GET /slow ") {
                 let mut is_waiting = self.is_waiting.lock().unwrap();
@@ -76,6 +77,7 @@ impl State {
                     is_waiting = self.changed.wait(is_waiting).unwrap();
                 }
             }
+
             let response = format!(
                 "HTTP/1.1 200 OK\r\ncache-control: public, max-age=3600\r\n\
                  surrogate-key: all page\r\ncontent-length: {}\r\n\r\n{version}",
@@ -163,12 +165,14 @@ fn a_response_that_was_under_way_during_a_purge_does_not_come_back() {
             "/v1/cache/purge?wait=all",
             &json!({"tags": ["all"]}),
         );
+
         let release = || {
             *pages.state.is_waiting.lock().unwrap() = false;
             pages.state.changed.notify_all();
         };
         release();
         assert_eq!(first.join().unwrap(), old);
+
         let second = scope.spawn(|| page(proxy, "/slow"));
         // The page is asked for again, although the response arrived after the purge.
         until("the server gets the second request", || {
@@ -188,6 +192,7 @@ fn a_node_that_was_cut_off_drops_what_was_purged_meanwhile() {
     let others = cluster.proxies(&[0, 1, 2]);
     let old = pages.change();
     assert!(others.iter().all(|proxy| page(*proxy, "/") == old));
+
     let new = pages.change();
     cluster.isolate(lost);
     let asked = cluster.others(lost)[0];
@@ -197,6 +202,7 @@ fn a_node_that_was_cut_off_drops_what_was_purged_meanwhile() {
         .admin(asked)
         .must("POST", "/v1/cache/purge?wait=all&timeout=1s", &purge);
     assert_eq!(purged["lagging"], json!([lost_id]));
+
     // It can't know of the purge, and can't purge anything itself.
     assert_eq!(page(others[lost], "/"), old);
     let refused = cluster
@@ -204,6 +210,7 @@ fn a_node_that_was_cut_off_drops_what_was_purged_meanwhile() {
         .ask("POST", "/v1/cache/purge?timeout=1s", &purge)
         .unwrap();
     assert!(matches!(refused.status, 503 | 504), "{refused:?}");
+
     cluster.heal();
     until("the node hears of the purge", || {
         (page(others[lost], "/") == new).then_some(())
@@ -218,6 +225,7 @@ fn a_change_by_a_client_removes_the_page_from_all_nodes() {
     let old = pages.change();
     let proxies = cluster.proxies(&[0, 1]);
     assert!(proxies.iter().all(|proxy| page(*proxy, "/p") == old));
+
     let new = pages.change();
     assert!(proxies.iter().all(|proxy| page(*proxy, "/p") == old));
     let mut stream = http::connect(proxies[0]).unwrap();
@@ -228,6 +236,7 @@ fn a_change_by_a_client_removes_the_page_from_all_nodes() {
         200
     );
     assert_eq!(page(proxies[0], "/p"), new);
+
     until("the other node hears of the change", || {
         (page(proxies[1], "/p") == new).then_some(())
     });
@@ -239,15 +248,18 @@ fn gwctl_shows_what_is_stored_and_why_not() {
     let (cluster, gwctl) = phalanx_tests::gwctl::formed(dir.path());
     let pages = Pages::start();
     apply(&cluster, &pages);
+
     let proxy = cluster.nodes[0].proxy;
     let explain = "cache explain https://www.example/a?b=1";
     assert!(gwctl.must(explain).contains("nothing is stored"));
     page(proxy, "/a?c=2");
+
     let stored = gwctl.must(explain);
     assert!(
         stored.contains("www.example/a?c=2") && stored.contains("all, page"),
         "{stored}"
     );
+
     let stats = gwctl.json("cache stats");
     assert_eq!(
         stats["nodes"].as_object().unwrap().values().next().unwrap()["pages"],
@@ -256,6 +268,7 @@ fn gwctl_shows_what_is_stored_and_why_not() {
     );
     assert_eq!(gwctl.must("cache purge --tag page --wait all"), "purged\n");
     assert!(!gwctl.must(explain).contains("max-age"));
+
     gwctl.fails(
         "cache purge --route nothing",
         3,

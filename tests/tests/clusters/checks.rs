@@ -89,6 +89,7 @@ fn another_node_checks_a_target_if_its_checker_dies() {
     let origin = Origin::start();
     let all = [0, 1, 2];
     route_to(&cluster, &origin.address.to_string(), 1);
+
     let only = until(
         "one node checks the target, and all nodes know the result",
         || {
@@ -105,6 +106,7 @@ fn another_node_checks_a_target_if_its_checker_dies() {
         target_health(&cluster, others[0]),
         ("in_use".to_owned(), vec![(cluster.admin(only).id(), true)])
     );
+
     let before: Vec<f64> = others
         .iter()
         .map(|index| checks(&cluster, *index))
@@ -114,6 +116,7 @@ fn another_node_checks_a_target_if_its_checker_dies() {
     until("the target is checked 30 times more", || {
         (origin.served() >= served + 30).then_some(())
     });
+
     // The other nodes have sent few checks or none. On a busy machine, results may sometimes arrive
     // too late for them.
     let after = others
@@ -126,6 +129,7 @@ fn another_node_checks_a_target_if_its_checker_dies() {
         by_checker >= 20.0 && by_others <= by_checker / 2.0,
         "{by_others} checks by the others, {by_checker} by the checker"
     );
+
     let output = cluster.gwctl(&[
         "--socket",
         &cluster.admin(others[0]).socket().display().to_string(),
@@ -153,6 +157,7 @@ fn another_node_checks_a_target_if_its_checker_dies() {
             200
         );
     }
+
     cluster.nodes[only].start();
     until("one of three nodes checks the target again", || {
         (checkers(&cluster, &all).len() == 1).then_some(())
@@ -171,6 +176,7 @@ fn isolated_nodes_check_targets_themselves_and_trust_their_own_results() {
         Some(AtomicU32::new(u32::MAX).into()),
     );
     route_to(&cluster, &relay.to_string(), 1);
+
     let only = until("one node checks", || match checkers(&cluster, &all)[..] {
         [only] => Some(only),
         _ => None,
@@ -182,6 +188,7 @@ fn isolated_nodes_check_targets_themselves_and_trust_their_own_results() {
         "the node without a link to the target does not use it",
         || (target_health(&cluster, only).0 == "unhealthy").then_some(()),
     );
+
     let id = cluster.admin(only).id();
     until(
         "the others know of the failure, and check the target themselves",
@@ -190,6 +197,7 @@ fn isolated_nodes_check_targets_themselves_and_trust_their_own_results() {
             (others.iter().all(knows) && checkers(&cluster, &all).len() == 3).then_some(())
         },
     );
+
     let before: Vec<f64> = others
         .iter()
         .map(|index| checks(&cluster, *index))
@@ -211,6 +219,7 @@ fn isolated_nodes_check_targets_themselves_and_trust_their_own_results() {
             200
         );
     }
+
     cluster.links().restore(only, 3);
     until("one node checks the target for all again", || {
         let in_use = all
@@ -246,6 +255,7 @@ fn no_node_uses_a_target_that_does_not_respond() {
         let pid = AtomicU32::new(node.pid().expect("the node runs"));
         links.add_relay((Ipv4Addr::LOCALHOST, 0).into(), node.peer, Some(pid.into()));
     }
+
     let relay = links.add_relay(
         (Ipv4Addr::LOCALHOST, 0).into(),
         origin.address,

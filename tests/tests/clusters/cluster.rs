@@ -36,6 +36,7 @@ fn a_key_is_valid_on_all_nodes_until_it_is_revoked() {
         "/v1/apply?wait=all",
         &json!({"document": document.to_string()}),
     );
+
     let issued = cluster
         .admin(1)
         .must("POST", "/v1/keys?wait=all", &json!({"consumer": "acme"}));
@@ -56,10 +57,12 @@ fn a_key_is_valid_on_all_nodes_until_it_is_revoked() {
             401
         );
     }
+
     let shown = cluster
         .admin(2)
         .must("GET", &format!("/v1/keys/{id}"), &Value::Null);
     assert!(!shown.to_string().contains("digest"), "{shown}");
+
     cluster
         .admin(2)
         .must("DELETE", &format!("/v1/keys/{id}?wait=all"), &Value::Null);
@@ -83,6 +86,7 @@ fn a_wiped_node_can_only_join_as_a_new_member() {
             .status,
         503
     );
+
     let body = json!({"address": cluster.nodes[1].peer.to_string(), "token": cluster.token()});
     let refused = cluster
         .admin(2)
@@ -97,6 +101,7 @@ fn a_wiped_node_can_only_join_as_a_new_member() {
         "{}",
         refused.json()
     );
+
     // Removing a member twice is the same as removing it once.
     for _ in 0..2 {
         cluster.admin(0).must(
@@ -105,11 +110,13 @@ fn a_wiped_node_can_only_join_as_a_new_member() {
             &Value::Null,
         );
     }
+
     let joined = cluster.admin(2).must("POST", "/v1/cluster/join", &body);
     assert!(
         joined["node_id"].as_u64().unwrap() > old_id,
         "{joined} has no id above {old_id}"
     );
+
     until("the cluster tolerates a failure again", || {
         (cluster.admin(0).status()["tolerates"] == 1).then_some(())
     });
@@ -124,6 +131,7 @@ fn a_leader_can_leave_without_failed_requests() {
     cluster
         .admin((first + 1) % 3)
         .must("POST", "/v1/cluster/transfer", &json!({}));
+
     let leader = until("another node is the leader", || {
         Some(cluster.leader()).filter(|leader| *leader != first)
     });
@@ -133,6 +141,7 @@ fn a_leader_can_leave_without_failed_requests() {
             .admin(leader)
             .must("POST", "/v1/cluster/leave", &json!({}));
     }
+
     let others = cluster.others(leader);
     cluster.leader_among(&others);
     until("the cluster has two members", || {
@@ -150,6 +159,7 @@ fn a_leader_can_leave_without_failed_requests() {
         cluster.admin(others[0]).put_route("after", "10s").status,
         200
     );
+
     until("the node is not ready for load balancers", || {
         (!cluster.admin(leader).is_ready()).then_some(())
     });
@@ -163,6 +173,7 @@ fn a_join_token_works_for_one_node() {
     let token = cluster.token();
     let address = cluster.nodes[0].peer.to_string();
     cluster.add();
+
     let join = |cluster: &Cluster, index: usize, token: &str| {
         cluster
             .admin(index)
@@ -175,6 +186,7 @@ fn a_join_token_works_for_one_node() {
     };
     assert_eq!(join(&cluster, 1, "gwj1.nonsense").status, 400);
     assert_eq!(join(&cluster, 1, &token).status, 201);
+
     // The same node may retry.
     assert_eq!(join(&cluster, 1, &token).status, 201);
     cluster.add();
@@ -186,6 +198,7 @@ fn a_join_token_works_for_one_node() {
             .unwrap()
             .contains("used up")
     );
+
     let short = cluster
         .admin(0)
         .must("POST", "/v1/cluster/tokens", &json!({"ttl": "1ms"}));
@@ -217,6 +230,7 @@ fn a_failed_join_changes_nothing() {
     let other_program = Origin::start().address.to_string();
     let unused = "127.0.0.1:1";
     cluster.add();
+
     let join = |body: Value| {
         cluster
             .admin(1)
@@ -278,6 +292,7 @@ fn a_failed_join_changes_nothing() {
         other.admin(0).status()["members"].as_array().unwrap().len(),
         1
     );
+
     // The node can still join, and the token is still valid.
     assert_eq!(
         join(json!({"address": address, "token": token})).status,
@@ -297,6 +312,7 @@ fn conflicting_edits_fail_and_retried_edits_are_applied_once() {
     };
     assert_eq!(put(&[("if-none-match", "*")], 200).status, 200);
     assert_eq!(put(&[("if-none-match", "*")], 201).status, 412);
+
     let etag = node
         .admin
         .ask("GET", "/v1/routes/a", &Value::Null)
@@ -306,11 +322,13 @@ fn conflicting_edits_fail_and_retried_edits_are_applied_once() {
         .to_owned();
     assert_eq!(put(&[("if-match", &etag)], 202).status, 200);
     assert_eq!(put(&[("if-match", &etag)], 203).status, 412);
+
     let first = put(&[("idempotency-key", "k")], 204).json();
     // Another change comes in between. Without the idempotency key, the retry would overwrite it.
     assert_eq!(put(&[], 205).status, 200);
     let second = put(&[("idempotency-key", "k")], 204).json();
     assert_eq!(first["revision"], second["revision"]);
+
     let reused = put(&[("idempotency-key", "k")], 206);
     assert_eq!(
         (reused.status, &reused.json()["code"]),
@@ -320,6 +338,7 @@ fn conflicting_edits_fail_and_retried_edits_are_applied_once() {
         node.admin.must("GET", "/v1/routes/a", &Value::Null)["spec"]["respond"]["status"],
         205
     );
+
     let invalid = node
         .admin
         .ask(
@@ -332,6 +351,7 @@ fn conflicting_edits_fail_and_retried_edits_are_applied_once() {
         (invalid.status, &invalid.json()["code"]),
         (422, &json!("invalid"))
     );
+
     let unknown = node.admin.ask("GET", "/v1/routes/b", &Value::Null).unwrap();
     assert_eq!(
         (unknown.status, unknown.header("content-type")),

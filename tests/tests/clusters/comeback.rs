@@ -107,6 +107,7 @@ fn one_command_reconnects_a_cluster_whose_nodes_all_moved() {
         node.change_ports();
         node.start();
     }
+
     let socket = cluster.admin(0).socket().display().to_string();
     let addresses = [1, 2].map(|index| cluster.nodes[index].peer.to_string());
     let output = cluster.gwctl(&[
@@ -140,6 +141,7 @@ fn a_cluster_works_again_after_a_month_and_with_wrong_clocks() {
         }
         wait_until_whole(&cluster);
         assert_writable(&cluster, &format!("round-{round}"));
+
         until("certificates are valid for the clocks", || {
             let now_ms = std::time::SystemTime::now()
                 .duration_since(std::time::UNIX_EPOCH)
@@ -171,6 +173,7 @@ fn a_leader_is_elected_and_writes_work_while_every_sync_takes_a_second() {
         preload.load(node, 0);
         node.start();
     }
+
     let leader = cluster.leader();
     preload.set_sync_time(Duration::from_secs(1));
     cluster.nodes[leader].kill();
@@ -202,6 +205,7 @@ fn a_node_removed_while_it_was_off_reports_that() {
         },
     );
     assert_eq!(cluster.admin(2).status()["removed"], true);
+
     until("the log says what to do", || {
         cluster.nodes[2].log_text().find("empty its data directory")
     });
@@ -235,6 +239,7 @@ fn a_copy_of_a_member_stops_and_the_original_stays_healthy() {
         "{}",
         copy.log_text()
     );
+
     until("the original knows of the copy", || {
         cluster.nodes[1]
             .log_text()
@@ -268,6 +273,7 @@ fn a_founder_that_lost_its_disk_forms_no_second_cluster() {
         founder.admin.is_ready().then_some(())
     });
     founder.kill();
+
     let token = std::fs::read(&admin).unwrap();
     std::fs::remove_dir_all(&founder.data).unwrap();
     assert!(!founder.run_until_exit().success());
@@ -292,6 +298,7 @@ fn forming_a_cluster_on_a_slow_disk_shows_the_admin_token_to_the_next_call() {
     preload.load(&mut node, 0);
     node.start();
     preload.set_sync_time(Duration::from_millis(600));
+
     let init = |timeout| {
         node.admin
             .within(timeout)
@@ -301,6 +308,7 @@ fn forming_a_cluster_on_a_slow_disk_shows_the_admin_token_to_the_next_call() {
         init(Duration::from_millis(300)).is_err(),
         "the disk is not slow"
     );
+
     let formed = until("the cluster is formed", || {
         init(Duration::from_secs(60)).ok()
     })
@@ -320,15 +328,18 @@ fn a_node_that_starts_with_a_full_disk_serves_clients_and_recovers() {
     let preload = Preload::build(dir.path());
     let mut cluster = Cluster::form(3);
     assert_writable(&cluster, "before");
+
     cluster.nodes[1].kill();
     preload.load(&mut cluster.nodes[1], 0);
     preload.set_full(true);
     cluster.nodes[1].start_in_background();
+
     let proxy = cluster.nodes[1].proxy;
     let is_served = || http::get(proxy, "/before", &[]).is_ok_and(|answer| answer.status == 200);
     until("clients are served from the last config", || {
         is_served().then_some(())
     });
+
     let admin = cluster.admin(1).clone();
     let ask = |path| admin.ask("GET", path, &Value::Null).ok();
     let ready = until("load balancers can ask the node", || ask("/readyz"));
@@ -337,11 +348,13 @@ fn a_node_that_starts_with_a_full_disk_serves_clients_and_recovers() {
         std::net::TcpStream::connect(cluster.nodes[1].admin_tls).is_ok(),
         "the admin port is closed"
     );
+
     let refused = ask("/v1/routes").unwrap();
     assert_eq!(
         (refused.status, refused.json()["code"].as_str()),
         (503, Some("disk"))
     );
+
     preload.set_full(false);
     wait_until_whole(&cluster);
     assert_writable(&cluster, "after");

@@ -47,6 +47,7 @@ tcp_routes:
         "tcp_routes.t.upstream: there is no upstream none",
     ];
     assert_eq!(refused.code, 1, "{}", refused.err);
+
     for cause in causes {
         assert!(
             refused.err.contains(cause),
@@ -54,6 +55,7 @@ tcp_routes:
             refused.err
         );
     }
+
     // One line for each error, besides the cluster and the error itself.
     assert_eq!(
         refused.err.lines().count(),
@@ -70,6 +72,7 @@ tcp_routes:
         "{}",
         refused.err
     );
+
     let missing = "{host: [a.example], match: [{path: {prefix: a}}], respond: {status: 200}}";
     let refused = gwctl.feed("route set a -f -", missing);
     assert!(
@@ -77,6 +80,7 @@ tcp_routes:
         "{}",
         refused.err
     );
+
     let answer = cluster
         .admin(0)
         .ask("PUT", "/v1/routes/a", &json!({"respond": 7}))
@@ -99,6 +103,7 @@ fn mistyped_names_are_errors_with_a_suggestion() {
     ] {
         gwctl.must(line);
     }
+
     for (line, message) in [
         ("key revoke --consumer acmee", "did you mean acme?"),
         ("key create --consumer acmee", "did you mean acme?"),
@@ -125,6 +130,7 @@ fn mistyped_names_are_errors_with_a_suggestion() {
     ] {
         gwctl.fails(line, 3, message);
     }
+
     gwctl.fails("route set live --upstream shpo", 1, "did you mean shop?");
     gwctl.fails(
         "consumer delete acme",
@@ -167,6 +173,7 @@ fn a_backup_can_be_written_to_a_pipe() {
         "{errors}"
     );
     assert!(!dir.path().join("-").exists());
+
     let restored = Cluster::restored(&file);
     until("the restored node is the leader", || {
         restored.admin(0).is_ready().then_some(())
@@ -180,12 +187,14 @@ fn keys_can_be_imported_and_expired_keys_do_not_block_deletion() {
     let origin = Origin::start();
     let proxy = cluster.nodes[0].proxy;
     gwctl.must("consumer add acme");
+
     let issued = gwctl.run("key create --consumer acme");
     assert!(
         issued.err.contains("no route asks for keys"),
         "{}",
         issued.err
     );
+
     gwctl.must("policy add keys --type api-key");
     gwctl.must(&format!(
         "route add all --path / --policy keys --to http://{}",
@@ -215,6 +224,7 @@ fn keys_can_be_imported_and_expired_keys_do_not_block_deletion() {
             .status,
         401
     );
+
     let count = || gwctl.json("key list")["items"].as_array().map(Vec::len);
     let before = count();
     let again = gwctl.feed("key import - --consumer acme", "kong-key-1");
@@ -223,6 +233,7 @@ fn keys_can_be_imported_and_expired_keys_do_not_block_deletion() {
         "an import can be repeated: {}",
         again.err
     );
+
     gwctl.must("consumer add other");
     let other = gwctl.feed("key import - --consumer other", "kong-key-1");
     assert!(
@@ -270,6 +281,7 @@ fn errors_name_a_wrong_port_and_give_only_useful_hints() {
             "this is not an admin port",
         );
     }
+
     let token = cluster.token();
     let data = cluster.add().data.display().to_string();
     for port in [proxy, admin] {
@@ -285,6 +297,7 @@ fn errors_name_a_wrong_port_and_give_only_useful_hints() {
         );
         assert!(!refused.err.contains("hint:"), "{}", refused.err);
     }
+
     gwctl.fails(
         &format!("--socket {data}/admin.sock cluster status"),
         5,
@@ -320,6 +333,7 @@ fn empty_variables_count_as_not_set_and_lost_output_changes_nothing() {
         .status()
         .unwrap();
     assert_eq!(failed.code(), Some(3));
+
     let node = &cluster.nodes[0];
     let health = || {
         let mut command = Command::new(&node.program);
@@ -327,6 +341,7 @@ fn empty_variables_count_as_not_set_and_lost_output_changes_nothing() {
         command
     };
     assert_eq!(health().stdout(full()).status().unwrap().code(), Some(0));
+
     let nowhere = health()
         .env("PHALANX_DATA", dir.path())
         .stderr(full())

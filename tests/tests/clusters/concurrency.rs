@@ -42,6 +42,7 @@ fn apply_limits(cluster: &Cluster, origin: &Origin) {
         "/v1/apply?wait=all",
         &json!({"document": document.to_string()}),
     );
+
     // Until then, a node does not count the requests at the others.
     let limits = |index: usize| cluster.admin(index).ask("GET", "/v1/limits", &Value::Null);
     for index in 0..3 {
@@ -86,6 +87,7 @@ fn three_nodes_share_a_limit_of_concurrent_requests() {
             (status(&cluster, index) == 429).then_some(())
         });
     }
+
     let charged = || {
         let report = limits(1).expect("the node responds").json();
         let nodes = report["items"][0]["nodes"]
@@ -103,6 +105,7 @@ fn three_nodes_share_a_limit_of_concurrent_requests() {
         (429, Some("1"))
     );
     assert_eq!(answer.json()["violated-policies"], json!(["few"]));
+
     // A refusal refunds the rate limit, also if the node has asked the others first.
     assert_eq!(charged(), charged_before);
     // The limit with the scope `node` allows one more request on each node.
@@ -112,6 +115,7 @@ fn three_nodes_share_a_limit_of_concurrent_requests() {
             .status,
         200
     );
+
     let shown = until("the node reports the name of the policy", || {
         let shown = limits(1).ok()?.json();
         (shown["in_flight"][0]["policy"] == "few").then_some(shown)

@@ -54,6 +54,7 @@ impl Console {
         BufReader::new(child.stdout.take().unwrap())
             .read_line(&mut line)
             .unwrap();
+
         let place = line
             .trim()
             .strip_prefix("http://")
@@ -109,12 +110,14 @@ pub(crate) fn connect_with_tls(
     roots
         .add(CertificateDer::from_pem_slice(ca.as_bytes()).unwrap())
         .unwrap();
+
     let builder = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()));
     let builder = builder.with_safe_default_protocol_versions().unwrap();
     let mut config = builder.with_root_certificates(roots).with_no_client_auth();
     if is_browser {
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     }
+
     let session = ClientConnection::new(
         Arc::new(config),
         ServerName::try_from(host.to_owned()).unwrap(),
@@ -155,6 +158,7 @@ fn gwctl_serves_only_its_own_page_and_with_read_only_the_rights_of_a_viewer() {
         403
     );
     assert_eq!(console.ask("POST", "/v1/session", own, &nothing), 403);
+
     // A web page that lets its own name point to this machine, or that guesses the path.
     let page = format!("{}/console/", console.prefix);
     let host = console.address.to_string();
@@ -213,6 +217,7 @@ fn a_session_is_valid_on_every_node_until_its_token_is_deleted() {
         )
         .unwrap()
     };
+
     // The node does not wait for the body of an unauthenticated client.
     assert_eq!(
         send(
@@ -223,6 +228,7 @@ fn a_session_is_valid_on_every_node_until_its_token_is_deleted() {
         .status,
         204
     );
+
     let token = cluster.admin(0).must(
         "POST",
         "/v1/tokens",
@@ -246,6 +252,7 @@ fn a_session_is_valid_on_every_node_until_its_token_is_deleted() {
         attributes,
         "Max-Age=28800; Path=/; Secure; HttpOnly; SameSite=Strict"
     );
+
     let key = (
         "x-phalanx-session-key",
         login.header("x-phalanx-session-key").unwrap(),
@@ -268,6 +275,7 @@ fn a_session_is_valid_on_every_node_until_its_token_is_deleted() {
         [401, 401]
     );
     assert_eq!(status(0, ("GET", "/v1/tokens"), own), 403);
+
     // The target of a route for the same host gets the cookie, too.
     assert_eq!(
         send(0, read, &[("cookie", cookie), ("sec-fetch-site", own)]).status,
@@ -278,6 +286,7 @@ fn a_session_is_valid_on_every_node_until_its_token_is_deleted() {
         401,
         "a cookie renews itself"
     );
+
     let limited = [
         ("authorization", bearer.as_str()),
         ("x-phalanx-role", "viewer"),
@@ -299,6 +308,7 @@ fn a_session_is_valid_on_every_node_until_its_token_is_deleted() {
             "/v1/certificates/public?wait=all",
             &json!({"chain": chain, "key": key}),
         );
+
         let page = |is_browser| {
             over_tls(
                 (ports[1], "gw.example", &chain),
@@ -361,6 +371,7 @@ fn top_and_lists_show_the_traffic() {
     cluster
         .admin(0)
         .must("POST", "/v1/apply?wait=all", &json!({"document": document}));
+
     let socket = cluster.admin(0).socket().to_str().unwrap();
     let gwctl = |line: &str| {
         cluster.gwctl(
@@ -386,6 +397,7 @@ fn top_and_lists_show_the_traffic() {
         "{top}"
     );
     assert!(gwctl("top nodes --once").contains("leader"));
+
     let names = |line: &str| {
         let text = gwctl(line);
         text.lines()

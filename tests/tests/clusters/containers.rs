@@ -203,6 +203,7 @@ fn an_isolated_node_serves_clients_rejects_writes_and_catches_up() {
             containers.disconnect(cut);
             writer.wait_for_writes(3);
             containers.leader_among(&others);
+
             // The first write may have been sent on a connection that still worked, so its outcome
             // is unknown.
             until("the isolated node reports that it has no quorum", || {
@@ -211,6 +212,7 @@ fn an_isolated_node_serves_clients_rejects_writes_and_catches_up() {
                 (output.code == 5 && output.err.contains("no quorum")).then_some(())
             });
             assert!(serves(proxy, &first));
+
             containers.reconnect(cut);
             containers.wait_until_whole();
             writer.wait_for_writes(1);

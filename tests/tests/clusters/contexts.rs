@@ -180,6 +180,7 @@ fn a_second_administrator_needs_one_line() {
     );
     let token = cluster.formed["admin_token"].as_str().expect("a token");
     assert_eq!(other.feed(&parts, token).code, 0);
+
     other.must("--context parts consumer add acme");
     other.fails(
         &format!("context add more --ca {}", ca.display()),
@@ -206,12 +207,14 @@ fn the_printed_join_command_works_as_printed() {
         under_sudo.contains(" | sudo gwctl cluster join "),
         "{under_sudo}"
     );
+
     let printed = gwctl.must("cluster token create");
     let command = printed
         .lines()
         .find(|line| line.starts_with("echo "))
         .expect("a command")
         .to_owned();
+
     // Only the data directory differs, because both nodes are on this machine.
     let old = cluster.nodes[0].data.display().to_string();
     let data = cluster.add().data.display().to_string();
@@ -228,6 +231,7 @@ fn the_printed_join_command_works_as_printed() {
         2,
         "the context learns the new node"
     );
+
     let again = gwctl.feed(&join.replace(&old, &data), token);
     assert!(
         again.code == 0 && again.out.contains("was already a member"),
@@ -250,6 +254,7 @@ fn a_token_is_cleaned_and_checked_wherever_it_comes_from() {
             .unwrap()
     };
     assert!(with_variable(format!("{token}\n")).status.success());
+
     let refused = with_variable(format!("Bearer {token}"));
     let error = String::from_utf8(refused.stderr).unwrap();
     assert_eq!(refused.status.code(), Some(2), "{error}");

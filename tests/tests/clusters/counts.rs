@@ -103,6 +103,7 @@ fn assert_left(cluster: &Cluster, client: (&str, &str), expected: u64) -> u64 {
         refused = if now == 0 { refused + 1 } else { 0 };
         (refused >= 10).then_some(())
     });
+
     // Each node may admit the last request at the same time.
     assert!(
         admitted.abs_diff(expected) <= 3,
@@ -156,6 +157,7 @@ fn no_wrong_clock_changes_the_usage_and_the_next_period_shows_it() {
         node.start();
     }
     wait_until_ready(&cluster);
+
     let [key, _] = apply_limits(&cluster, "UTC");
     let clients = PATHS.map(|path| (path, key.as_str()));
     let leader = cluster.leader();
@@ -215,6 +217,7 @@ fn a_single_node_keeps_its_counts_through_a_wrong_clock() {
     preload.load(&mut cluster.nodes[0], 0);
     cluster.nodes[0].start();
     wait_until_ready(&cluster);
+
     let [key, _] = apply_limits(&cluster, zone_far_from_midnight());
     let clients = PATHS.map(|path| (path, key.as_str()));
     clients
@@ -320,20 +323,24 @@ fn a_reset_applies_to_one_consumer_on_all_nodes_and_is_not_undone() {
             printed.contains("consumer acme") && printed.ends_with("reset 1 key\n"),
             "{printed}"
         );
+
         for index in 0..3 {
             use_up(&cluster, index, (path, &acme), 4);
         }
     }
+
     until("only the new requests are committed", || {
         (usage(&cluster)["replicated"] == 12).then_some(())
     });
     assert!(cluster.nodes[2].stop().success());
+
     cluster.nodes[2].start();
     wait_until_ready(&cluster);
     for path in PATHS {
         assert_left(&cluster, (path, &acme), LIMIT - 12);
         assert_left(&cluster, (path, &shop), 0);
     }
+
     let audit = cluster
         .admin(0)
         .must("GET", "/v1/audit", &Value::Null)
@@ -342,6 +349,7 @@ fn a_reset_applies_to_one_consumer_on_all_nodes_and_is_not_undone() {
         audit.contains("quota (consumer acme)") && audit.contains("ticket"),
         "{audit}"
     );
+
     for (body, status) in [
         (json!({"policy": "quota"}), 400),
         (json!({"consumer": "nobody"}), 404),

@@ -41,6 +41,7 @@ fn the_demo_feeds_its_canary_and_reverts_the_guarded_change_that_it_prints() {
         .arg(gwnode())
         .env("PHALANX_CONTEXT", &contexts)
         .stdout(File::create(&printed).unwrap());
+
     let mut demo = Demo(start.spawn().unwrap());
     let text = until("the demo prints its commands", || {
         assert_eq!(demo.0.try_wait().unwrap(), None, "the demo has ended");

@@ -46,6 +46,7 @@ fn a_leader_whose_disk_hangs_is_replaced_and_named_and_not_ready() {
     until("a change is accepted", || {
         (other.put_route("new", "10s").status == 200).then_some(())
     });
+
     let refusal = until("the node is not ready", || {
         hung.ask("GET", "/readyz", &Value::Null)
             .ok()
@@ -56,6 +57,7 @@ fn a_leader_whose_disk_hangs_is_replaced_and_named_and_not_ready() {
         "{}",
         refusal.json()
     );
+
     until("the status names the disk", || {
         let status = other.status();
         let member = status["members"]
@@ -66,6 +68,7 @@ fn a_leader_whose_disk_hangs_is_replaced_and_named_and_not_ready() {
             member["health"] == "faulty" && member["problem"].as_str()?.contains("a sync of");
         (is_named && status["quorum"] == true && status["tolerates"] == 0).then_some(())
     });
+
     until("the doctor names the disk", || {
         let report = other.must("GET", "/v1/problems", &Value::Null);
         report["problems"]
@@ -75,6 +78,7 @@ fn a_leader_whose_disk_hangs_is_replaced_and_named_and_not_ready() {
             .map(drop)
     });
     assert!(other.is_ready());
+
     let refused = hung
         .within(Duration::from_secs(60))
         .put_route("refused", "1s");
@@ -157,6 +161,7 @@ fn a_node_whose_data_directory_is_rolled_back_says_so_and_catches_up() {
     copy_tree(&data, &copy);
     cluster.nodes[follower].start();
     assert_eq!(cluster.admin(leader).put_route("lost", "10s").status, 200);
+
     wait_until_whole(&cluster, "lost");
     // Once the follower has this change, the leader has its acknowledgement of the one before.
     assert_eq!(cluster.admin(leader).put_route("last", "10s").status, 200);

@@ -66,6 +66,7 @@ fn a_failed_health_check_causes_a_lookup() {
     let origin = Origin::start();
     let old = Origin::start_on(SocketAddr::from(([127, 0, 0, 2], origin.address.port())));
     dns.set_addresses("web.test", &["127.0.0.2"]);
+
     let active = json!({"http": {"statuses": ["4xx"]}, "interval": "1s", "timeout": "500ms"});
     route_to_name(
         &cluster,
@@ -93,6 +94,7 @@ fn a_request_does_not_wait_for_a_host_that_is_gone() {
         address.port(),
         json!({"timeout": {"response": "1h"}}),
     );
+
     let proxy = cluster.nodes[0].proxy;
     let _open = thread::scope(|scope| {
         let first = scope.spawn(|| {
@@ -105,12 +107,14 @@ fn a_request_does_not_wait_for_a_host_that_is_gone() {
         });
         let (mut stream, _) = old.accept().unwrap();
         assert!(stream.read(&mut [0; 4_096]).unwrap() > 0);
+
         stream
             .write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n")
             .unwrap();
         first.join().unwrap();
         stream
     });
+
     // With a full backlog, the listener drops the packets of new connections.
     rustix::net::listen(&old, 0).unwrap();
     let connect = || TcpStream::connect_timeout(&address, Duration::from_millis(200)).ok();
@@ -206,6 +210,7 @@ fn no_name_is_resolved_by_the_c_library() {
         "PHALANX_TOKEN",
         cluster.formed["admin_token"].as_str().unwrap(),
     );
+
     let output = gwctl.args(["route", "list"]).output().unwrap();
     assert!(
         output.status.success(),

@@ -44,6 +44,7 @@ impl Reader {
             "write-out = \"status %{http_code}\"\n",
         )
         .unwrap();
+
         let mut reader = Self {
             replacements: Vec::new(),
             serve: None,
@@ -51,6 +52,7 @@ impl Reader {
             dir,
         };
         fs::create_dir(reader.second_dir()).unwrap();
+
         // This one comes first, because other replacements can begin with the same text.
         reader.replace("127.0.0.1:3000", &free_port().to_string());
         for host in ["10.0.0.1", "10.0.0.2"] {
@@ -58,6 +60,7 @@ impl Reader {
                 reader.replace(&format!("{host}:{port}"), &free_port().to_string());
             }
         }
+
         let proxy = reader.translate("10.0.0.1:8080");
         let tls_port = free_port().port();
         reader.replace("127.0.0.1:8080", &proxy);

@@ -98,6 +98,7 @@ fn check(gwctl: &Gwctl, block: &Block<'_>) -> Option<Result<(), String>> {
         "group",
         "consumer",
     ];
+
     const KINDS: [&str; 5] = [
         "upstreams:",
         "policies:",
@@ -105,12 +106,14 @@ fn check(gwctl: &Gwctl, block: &Block<'_>) -> Option<Result<(), String>> {
         "routes:",
         "tcp_routes:",
     ];
+
     let text = block.text.as_str();
     let first = text
         .lines()
         .find(|line| !line.is_empty() && !line.starts_with('#'))
         .unwrap_or_default();
     let has_version = first.starts_with("version: 1");
+
     // Alerts of Prometheus are in groups, too. A text with an ellipsis is shortened, and one with
     // `!value` needs other files.
     let is_config = !["\n  - name:", "…", "!value "]

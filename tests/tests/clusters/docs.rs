@@ -85,6 +85,7 @@ fn problem(page: &Path, link: &str) -> Option<String> {
                 .to_owned(),
         );
     }
+
     let full = Path::new(ROOT).join(&target);
     if !full.exists() {
         return Some(format!("{} does not exist", target.display()));
@@ -92,6 +93,7 @@ fn problem(page: &Path, link: &str) -> Option<String> {
     if fragment.is_empty() {
         return None;
     }
+
     let text = fs::read_to_string(full).unwrap_or_default();
     let mut headings = prose(&text).filter(|line| line.starts_with('#'));
     let has_heading = headings.any(|line| anchor(line.trim_start_matches('#')) == fragment);
@@ -151,6 +153,7 @@ fn source_files_that_the_docs_name_exist() {
     let mut pages = BTreeSet::new();
     find_files(Path::new("docs/inside"), ".md", &mut pages).unwrap();
     pages.insert("CONTRIBUTING.md".into());
+
     let mut missing = Vec::new();
     for page in &pages {
         let text = fs::read_to_string(Path::new(ROOT).join(page)).unwrap();
@@ -180,6 +183,7 @@ fn every_decision_has_a_status_and_is_in_the_index() {
             links(&index).contains(&name),
             "docs/adr/README.md lacks {name}"
         );
+
         let text = read(&page);
         let status = text
             .split("\n\n")
@@ -215,6 +219,7 @@ fn release_files_and_image_tags_have_the_version_of_the_workspace() {
     let mut files = BTreeSet::from([PathBuf::from("README.md")]);
     find_files(Path::new("docs"), ".md", &mut files).unwrap();
     find_files(Path::new("deploy"), "", &mut files).unwrap();
+
     let mut outdated = Vec::new();
     // Decisions are history.
     for file in files.iter().filter(|file| !file.starts_with("docs/adr")) {

@@ -15,6 +15,7 @@ fn problems(cluster: &Cluster) -> (Vec<String>, Value) {
         .as_array_mut()
         .unwrap()
         .retain(|found| !of_machine(found));
+
     // A crash stays in the report after it has ended.
     let found = report["problems"]
         .as_array()
@@ -72,6 +73,7 @@ fn problems_are_found_and_gone_after_the_cure() {
             .ends_with(&format!("gwctl revert {revision}")),
         "{report}"
     );
+
     cluster
         .admin(0)
         .must("POST", "/v1/revert", &json!({"revision": revision}));
@@ -84,10 +86,12 @@ fn problems_are_found_and_gone_after_the_cure() {
     ];
     let node = &mut cluster.nodes[1];
     assert!(node.stop().success());
+
     node.environment = settings
         .map(|(name, value)| (name.to_owned(), value.to_owned()))
         .into();
     node.start();
+
     let report = until_found(&cluster, &["FewFiles", "SettingsDiffer"]);
     let id = cluster.admin(1).id();
     assert_eq!(report["problems"][0]["nodes"], json!([id]), "{report}");
@@ -98,6 +102,7 @@ fn problems_are_found_and_gone_after_the_cure() {
             .contains("headers_max"),
         "{report}"
     );
+
     let node = &mut cluster.nodes[1];
     assert!(node.stop().success());
     node.environment = usual.into();
@@ -122,6 +127,7 @@ fn a_start_after_a_kill_is_reported_and_a_start_after_a_stop_is_not() {
         problems(cluster).1.to_string().contains("NodeCrashed")
     };
     assert!(!has_crashed(&cluster));
+
     // A start that fails at its last port neither hides a crash nor counts as one.
     let start_after_failure = |node: &mut phalanx_tests::Node| {
         let taken = std::net::TcpListener::bind(node.admin_tls).unwrap();
@@ -188,11 +194,13 @@ fn a_certificate_that_ends_a_wrong_clock_and_a_lost_majority_are_found() {
     let dir = tempfile::tempdir().unwrap();
     let mut params = rcgen::CertificateParams::new(["a.example".to_owned()]).unwrap();
     params.not_after = (SystemTime::now() + Duration::from_secs(7 * 86_400)).into();
+
     let key = rcgen::KeyPair::generate().unwrap();
     let [chain_file, key_file] =
         ["chain", "key"].map(|name| dir.path().join(name).display().to_string());
     std::fs::write(&chain_file, params.self_signed(&key).unwrap().pem()).unwrap();
     std::fs::write(&key_file, key.serialize_pem()).unwrap();
+
     let socket = cluster.admin(0).socket().display().to_string();
     cluster.gwctl(&[
         "--socket",
@@ -205,10 +213,12 @@ fn a_certificate_that_ends_a_wrong_clock_and_a_lost_majority_are_found() {
         "--key",
         &key_file,
     ]);
+
     until_found(&cluster, &["CertificateEnds", "FewVoters"]);
     cluster
         .admin(0)
         .must("DELETE", "/v1/certificates/shop", &Value::Null);
+
     let report = until_found(&cluster, &["FewVoters"]);
     let mut all = report["problems"].as_array().unwrap().iter();
     assert!(
@@ -239,6 +249,7 @@ fn a_certificate_that_ends_a_wrong_clock_and_a_lost_majority_are_found() {
             (dead["role"] == "voter" && dead["phase"] == "").then_some(())
         },
     );
+
     cluster.nodes[1].environment = usual.into();
     cluster.nodes[1].start();
     until_found(&cluster, &["FewVoters"]);
@@ -258,6 +269,7 @@ fn a_slow_disk_a_lost_node_and_blocked_datagrams_are_found() {
     until("the node is ready", || {
         cluster.admin(0).is_ready().then_some(())
     });
+
     let lost = cluster.admin(2).id().to_string();
     cluster.nodes[2].kill();
     cluster.links().cut_protocol(Protocol::Udp, 1, 0);

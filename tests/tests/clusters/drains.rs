@@ -69,17 +69,20 @@ fn a_drain_waits_for_all_nodes_and_survives_changes_restarts_and_backups() {
     cluster
         .admin(0)
         .must("PUT", "/v1/cluster/freeze", &json!({"reason": "test"}));
+
     let drain = format!("upstream drain u {}", old.address);
     gwctl.fails(
         &line(&cluster, &format!("{drain} --timeout 3s")),
         6,
         "is not idle",
     );
+
     let drained = row(&cluster, old.address);
     assert_eq!(
         (&drained["state"], &drained["open_requests"]),
         (&json!("drained"), &json!(1))
     );
+
     old.release();
     assert_eq!(request.join().unwrap(), 200);
     gwctl.must(&line(&cluster, &drain));
@@ -134,6 +137,7 @@ fn a_target_that_one_node_has_ejected_is_shown_with_that_node() {
     let origin = Origin::start();
     let dead = free_port();
     route_to(&cluster, &[origin.address, dead], 1);
+
     let ejected = until("the third node ejects the target", || {
         http::get(cluster.nodes[2].proxy, "/", &[]).unwrap();
         Some(row(&cluster, dead)).filter(|row| row["state"] == "ejected")

@@ -42,6 +42,7 @@ fn revealing(node: &Node) -> Vec<PathBuf> {
         );
         needles.extend((0..3).map(|skip| STANDARD.encode(&text[skip..skip + 15])));
     }
+
     let has_needle = |bytes: &[u8]| {
         let text = String::from_utf8_lossy(bytes);
         needles.iter().any(|needle| text.contains(needle.as_str()))
@@ -130,12 +131,14 @@ fn a_data_key_hides_all_secrets_and_a_wrong_one_changes_nothing() {
     let key = keys.path().join("key");
     put_secret(&first.nodes[0], "first");
     assert!(first.nodes[0].stop().success());
+
     // A restored node has a snapshot, and sends it to each node that joins.
     let mut cluster = Cluster::restored(&first.nodes[0].data);
     until("the restored node leads", || {
         cluster.admin(0).is_ready().then_some(())
     });
     put_secret(&cluster.nodes[0], "second");
+
     let plain = revealing(&cluster.nodes[0]);
     for name in ["identity.json", "snapshots", "log"] {
         assert!(

@@ -43,6 +43,7 @@ fn extreme_numbers_and_durations_cause_no_internal_error() {
         {
             continue;
         }
+
         let parameters = methods["get"]["parameters"].as_array().unwrap();
         let takes = |pair: &&str| {
             parameters
@@ -68,6 +69,7 @@ fn extreme_numbers_and_durations_cause_no_internal_error() {
             }
         }
     }
+
     let key = admin.must("POST", "/v1/keys", &json!({"consumer": "a"}));
     let rotation = format!("/v1/keys/{}/rotate", key["id"].as_str().unwrap());
     for duration in DURATIONS {
@@ -95,6 +97,7 @@ fn extreme_numbers_and_durations_cause_no_internal_error() {
             );
         }
     }
+
     for revision in [0, u64::MAX] {
         for target in ["/v1/revert", "/v1/rollback", "/v1/confirm"] {
             status(admin, "POST", target, &json!({"revision": revision}));
@@ -118,6 +121,7 @@ fn huge_and_deep_objects_are_refused_or_installed() {
         ),
         422
     );
+
     let lists = json!({"hosts": vec!["a"; 500], "match": vec![json!({}); 15_000]});
     assert_eq!(put("routes/a", lists), 422);
     // The deepest regular expression that is allowed, a deeper one, and both in a deep expression.
@@ -133,6 +137,7 @@ fn huge_and_deep_objects_are_refused_or_installed() {
             ),
             want
         );
+
         let when = format!(
             "{}request.path.matches('{regex}'){}",
             "string(".repeat(58),
@@ -143,6 +148,7 @@ fn huge_and_deep_objects_are_refused_or_installed() {
             put("policies/b", json!({"type": "authorize", "deny": deny})),
             want
         );
+
         let matches = [json!({"query": {"a": {"regex": regex}}})];
         let route = json!({"match": matches, "policies": ["a", "b"], "respond": {"status": 200}});
         assert_eq!(put("routes/a", route), want);

@@ -19,11 +19,13 @@ fn killing_the_leader_fails_no_requests_and_neither_loses_nor_repeats_writes() {
     ]);
     writers.wait_for_writes(20);
     cluster.nodes[leader].kill();
+
     let new = cluster.leader_among(&others);
     writers.wait_for_writes(40);
     load.wait_for_requests(1_000);
     load.stop_without_failure();
     writers.stop_and_check(cluster.admin(new));
+
     // The killed node catches up.
     assert_eq!(cluster.admin(new).put_route("after", "10s").status, 200);
     cluster.nodes[leader].start();
@@ -41,6 +43,7 @@ fn a_paused_leader_returns_no_stale_reads_and_follows_the_new_leader() {
     let others = cluster.others(leader);
     let load = Load::start(&cluster.proxies(&others), 2, 500, "/load");
     cluster.nodes[leader].pause();
+
     let new = cluster.leader_among(&others);
     assert_eq!(cluster.admin(new).put_route("newer", "10s").status, 200);
     // The request is sent while the node is paused, so before the node can hear of the new leader.
@@ -66,6 +69,7 @@ fn a_paused_leader_returns_no_stale_reads_and_follows_the_new_leader() {
         response.status,
         response.json()
     );
+
     until("the node follows the new leader", || {
         (read().status == 200).then_some(())
     });
@@ -87,6 +91,7 @@ fn a_single_restarted_node_serves_clients_and_rejects_writes() {
             "match": [{"path": {"exact": "/last"}}], "respond": {"status": 418},
         }),
     );
+
     let mut written = Written::default();
     for n in 0..9 {
         assert!(written.write(cluster.admin(n % 3), format!("before-{n}"), "10s"));
@@ -103,6 +108,7 @@ fn a_single_restarted_node_serves_clients_and_rejects_writes() {
             .status,
         418
     );
+
     until("the node has loaded its cluster state", || {
         cluster.admin(1).status()["node_id"].as_u64()
     });
@@ -111,6 +117,7 @@ fn a_single_restarted_node_serves_clients_and_rejects_writes() {
         (refused.status, &refused.json()["code"]),
         (503, &json!("no_quorum"))
     );
+
     written.unchanged.push("new".to_owned());
     cluster.nodes[0].start();
     cluster.leader_among(&[0, 1]);
@@ -125,6 +132,7 @@ fn a_node_serves_requests_during_the_shutdown_delay() {
     cluster.route_to(&origin, 0);
     let node = &mut cluster.nodes[0];
     assert!(node.stop().success());
+
     // The delay is too long to wait for, so a second SIGTERM ends it.
     node.environment
         .insert("PHALANX_SHUTDOWN_DELAY".to_owned(), "10m".to_owned());
@@ -163,6 +171,7 @@ fn a_rolling_restart_behind_a_load_balancer_fails_no_requests() {
         origin.release();
         assert_eq!(in_flight.join().unwrap().unwrap().status, 200);
         assert!(cluster.nodes[index].wait_for_exit().success());
+
         let other = (index + 1) % 3;
         let name = format!("while-{index}-is-away");
         assert_eq!(cluster.admin(other).put_route(&name, "10s").status, 200);
@@ -188,16 +197,19 @@ fn a_node_with_a_damaged_log_does_not_start_and_explains_how_to_rejoin() {
             200
         );
     }
+
     let id = cluster.admin(2).id();
     cluster.nodes[2].kill();
     let file = cluster.nodes[2].data.join("log/00000000000000000000.log");
     flip_the_middle(&file);
     assert_eq!(cluster.nodes[2].run_until_exit().code(), Some(78));
+
     let log = cluster.nodes[2].log_text();
     assert!(
         log.contains(file.to_str().unwrap()),
         "the log does not name the file: {log}"
     );
+
     for step in [
         "gwctl cluster remove ID",
         "move the data directory away",
@@ -208,6 +220,7 @@ fn a_node_with_a_damaged_log_does_not_start_and_explains_how_to_rejoin() {
             "the log does not contain the step {step:?}: {log}"
         );
     }
+
     // Follow these steps.
     let healthy = cluster.nodes[0].data.join("admin.sock");
     let data = cluster.nodes[2].data.clone();
@@ -216,15 +229,18 @@ fn a_node_with_a_damaged_log_does_not_start_and_explains_how_to_rejoin() {
     cluster.gwctl(&["--socket", healthy, "cluster", "remove", &id.to_string()]);
     std::fs::rename(&data, data.with_extension("damaged")).unwrap();
     cluster.nodes[2].start();
+
     let address = cluster.nodes[1].peer.to_string();
     let token = cluster.token();
     cluster.gwctl(&[
         "cluster", "join", &address, "--token", &token, "--data", here,
     ]);
+
     let status = cluster.admin(2).status();
     assert!(status["node_id"].as_u64().unwrap() > id, "{status}");
     assert_eq!(status["members"].as_array().unwrap().len(), 3);
     assert_eq!(cluster.admin(2).routes().1.len(), 20);
+
     until("the cluster tolerates a failure again", || {
         (cluster.admin(0).status()["tolerates"] == 1).then_some(())
     });

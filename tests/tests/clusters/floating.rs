@@ -72,6 +72,7 @@ fn check_ends_of_announcers(site: &mut Site, ip: IpAddr) {
     until("the kernel removes the address", || {
         site.holders(ip).is_empty().then_some(())
     });
+
     // Its socket is stale.
     site.machines[0].start_announcer();
     assert_eq!(site.wait_for_holder(ip), 0);

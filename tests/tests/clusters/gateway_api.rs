@@ -49,6 +49,7 @@ fn check_controller_waits_during_a_freeze(world: &World) {
         .must("PUT", "/v1/cluster/freeze", &json!({"reason": "test"}));
     let revision = site.revision();
     world.put_plain_route("frozen");
+
     // Targets still change. That also gives the controller the time to see the route.
     world.api.put_slice(
         "shop/late",
@@ -59,6 +60,7 @@ fn check_controller_waits_during_a_freeze(world: &World) {
     site.wait_for_status("late.example", 503);
     site.assert_status("frozen.example", 404);
     assert_eq!(site.revision(), revision);
+
     site.admin()
         .must("DELETE", "/v1/cluster/freeze", &Value::Null);
     world.wait_for_condition("HTTPRoute shop/frozen", "Programmed=True");
@@ -71,6 +73,7 @@ fn check_new_leader_catches_up(world: &mut World) {
     let revision = world.site.revision();
     let leader = world.site.cluster.leader();
     world.relay.reset(Mode::Cut);
+
     let writes = world.api.status_writes("HTTPRoute");
     world.api.delete("HTTPRoute shop/deleted");
     world.site.cluster.nodes[leader].kill();
@@ -79,6 +82,7 @@ fn check_new_leader_catches_up(world: &mut World) {
         .cluster
         .leader_among(&world.site.cluster.others(leader));
     world.site.cluster.nodes[leader].start();
+
     // Neither the new leader nor the restarted node needs the API server.
     wait_for(
         "the node is ready",
@@ -130,6 +134,7 @@ fn check_removal(world: &World) {
             "{result}"
         );
     }
+
     for kind in ["route", "upstream", "certificate"] {
         let list = || site.must(&format!("{kind} list"));
         wait_for(&format!("no generated {kind} is left"), list, |listed| {

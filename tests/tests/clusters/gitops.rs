@@ -38,6 +38,7 @@ fn environments_share_files_and_errors_name_their_lines() {
         "{}",
         applied.err
     );
+
     gwctl.must(&format!("plan {staging} --prune --exit-code"));
     let plan = gwctl.run(&format!("plan {production} --prune --exit-code"));
     assert!(

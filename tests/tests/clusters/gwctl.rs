@@ -15,6 +15,7 @@ fn routes_and_keys_work_as_added() {
     ));
     assert_eq!(http::get(proxy, "/orders/7", &[]).unwrap().status, 200);
     assert_eq!(http::get(proxy, "/other", &[]).unwrap().status, 404);
+
     let output = gwctl.must("route explain GET http://api.example/orders/7");
     assert!(output.contains("orders -> forward to orders"), "{output}");
     gwctl.fails("route explain GET /orders/7", 2, "not a URL with a host");
@@ -27,11 +28,13 @@ fn routes_and_keys_work_as_added() {
     gwctl.must("consumer add acme");
     gwctl.must("route add private --path /private --policy keys --upstream orders --wait all");
     assert_eq!(http::get(proxy, "/private", &[]).unwrap().status, 401);
+
     let output = gwctl.must("route explain GET http://api.example/private");
     assert!(
         output.contains("private -> refused by the policy keys with 401 (key_missing)"),
         "{output}"
     );
+
     let issued = gwctl.json("key create --consumer acme --ttl 1h --wait all");
     let id = issued["id"].as_str().unwrap();
     let key = issued["key"].as_str().unwrap();
@@ -42,6 +45,7 @@ fn routes_and_keys_work_as_added() {
         200
     );
     assert!(!gwctl.must("key list").contains(key));
+
     gwctl.must(&format!("key delete {id} --wait all"));
     assert_eq!(
         http::get(proxy, "/private", &[("x-api-key", key)])
@@ -91,6 +95,7 @@ fn documents_can_be_planned_applied_pruned_and_exported() {
             again.err
         );
     }
+
     let wrong = gwctl.feed("apply -f -", "version: 1\nroutes: {b: {upstream: none}}\n");
     assert!(
         wrong.code == 1 && wrong.err.contains("routes.b.upstream"),
@@ -112,6 +117,7 @@ fn documents_can_be_planned_applied_pruned_and_exported() {
         "{}",
         working.err
     );
+
     for command in ["plan -f -", "apply -f -"] {
         let output = gwctl.feed(command, &upstream("http1"));
         assert!(
@@ -142,6 +148,7 @@ fn nodes_can_join_and_be_removed_and_errors_have_exit_codes() {
     gwctl.must(&format!(
         "cluster join {address} --token {token} --data {data}"
     ));
+
     let status = gwctl.json("cluster status");
     assert_eq!(status["members"].as_array().unwrap().len(), 2, "{status}");
     let id = cluster.nodes[1].admin.id();
@@ -186,6 +193,7 @@ fn a_timer_can_copy_a_secret_from_a_vault() {
     };
     let (code, first) = copy("sk-1");
     assert_eq!(code, 0);
+
     // The list has the revision of the last change. A failed `vault` prints nothing.
     for (value, code) in [("sk-1", 0), ("sk-1\n", 0), ("", 2), ("\n", 2)] {
         assert_eq!(copy(value), (code, first.clone()), "{value:?}");

@@ -18,11 +18,13 @@ fn operations_are_linearizable_while_leaders_are_killed_and_paused() {
     recording.wait_for_writes(100);
     cluster.nodes[killed].start();
     recording.wait_for_writes(100);
+
     let paused = cluster.leader();
     cluster.nodes[paused].pause();
     recording.wait_for_writes(100);
     cluster.nodes[paused].resume();
     recording.wait_for_operations(OPERATIONS);
+
     let history = recording.stop();
     let violations = history::judge(&history);
     assert!(

@@ -35,6 +35,7 @@ fn a_change_can_be_found_and_undone_with_gwctl() {
     let (cluster, gwctl) = formed(dir.path());
     let admin = cluster.admin(0);
     gwctl.must("upstream add orders --to 10.0.1.11:8080 --to 10.0.1.12:8080");
+
     let first = admin.status()["revision"].as_u64().unwrap();
     let file = dir.path().join("new.yaml");
     let targets = "{targets: [{address: '10.0.1.11:8080'}, {address: '10.0.1.13:8080'}]}";
@@ -43,6 +44,7 @@ fn a_change_can_be_found_and_undone_with_gwctl() {
         format!("version: 1\nupstreams:\n  orders: {targets}\n"),
     )
     .unwrap();
+
     let file = file.display();
     assert_eq!(gwctl.run(&format!("plan -f {file} --exit-code")).code, 8);
     let applied = gwctl.must(&format!("apply -f {file} -m new-target"));
@@ -66,6 +68,7 @@ fn a_change_can_be_found_and_undone_with_gwctl() {
             .all(|line| line.chars().count() <= 100 && !line.contains("acme")),
         "{history}"
     );
+
     let event = &gwctl.json("history")["items"][1];
     assert_eq!(
         (&event["tool"], &event["role"]),
@@ -76,11 +79,13 @@ fn a_change_can_be_found_and_undone_with_gwctl() {
         event["address"] == "127.0.0.1" && event["request"] == "POST /v1/apply",
         "{event}"
     );
+
     let changed = gwctl.must(&format!("history {}", first + 1));
     assert!(
         changed.contains("new-target") && changed.contains("10.0.1.13:8080"),
         "{changed}"
     );
+
     let diff = gwctl.must(&format!("diff {first} {}", first + 1));
     assert!(
         diff.starts_with("update upstream orders\n  ~ targets[1].address: "),
@@ -93,11 +98,13 @@ fn a_change_can_be_found_and_undone_with_gwctl() {
         4,
         "(upstream orders); revision",
     );
+
     // Without a terminal, gwctl can't ask for confirmation.
     gwctl.fails(&format!("revert {}", first + 1), 2, "add --yes");
     gwctl.must(&format!("revert {} --yes", first + 1));
     let orders = gwctl.json("upstream get orders");
     assert_eq!(orders["spec"]["targets"][1]["address"], "10.0.1.12:8080");
+
     gwctl.must("consumer get acme");
     gwctl.fails(
         &format!("revert {} --yes", first + 1),
@@ -111,11 +118,13 @@ fn a_change_can_be_found_and_undone_with_gwctl() {
     gwctl.must("key delete --consumer acme");
     gwctl.must(&format!("rollback {first} --yes -m back"));
     gwctl.fails("consumer get acme", 3, "there is no consumer acme");
+
     let exported = gwctl.must(&format!("export --revision {last}"));
     assert!(
         exported.contains("acme") && exported.contains("10.0.1.13:8080"),
         "{exported}"
     );
+
     gwctl.fails("rollback 999 --yes", 3, "there is no revision 999");
     let refused = admin
         .ask("PUT", "/v1/consumers/a?message=a%0Ab", &json!({}))
@@ -142,6 +151,7 @@ fn an_unconfirmed_change_is_reverted_although_the_leader_is_killed() {
     apply(cluster.admin(0), "?wait=all", &[("a", 201)]);
     let consumer = json!({"document": "{\"version\": 1, \"consumers\": {\"acme\": {}}}"});
     cluster.admin(0).must("POST", "/v1/apply", &consumer);
+
     let key = cluster
         .admin(0)
         .must("POST", "/v1/keys", &json!({"consumer": "acme"}));
@@ -161,6 +171,7 @@ fn an_unconfirmed_change_is_reverted_although_the_leader_is_killed() {
             (status_of(admin, "a") == 201 && status_of(admin, "b") == Value::Null).then_some(())
         });
     }
+
     let history = cluster.admin(one).must("GET", "/v1/history", &Value::Null);
     let event = &history["items"][0];
     assert!(
@@ -217,6 +228,7 @@ fn new_nodes_and_restored_clusters_know_the_history() {
     let body = json!({"document": "{\"version\": 1}", "prune": true});
     cluster.admin(0).must("POST", "/v1/apply", &body);
     apply(cluster.admin(0), "", &[("a", 202)]);
+
     let history = |admin: &Admin| admin.must("GET", "/v1/history", &Value::Null);
     cluster.join();
     let seen = until("the new node has the newest change", || {
@@ -254,6 +266,7 @@ fn of_two_equally_specific_routes_the_older_one_is_the_older_one_again() {
         admin.must("PUT", &format!("/v1/routes/{name}?wait=all"), &spec)["revision"].clone()
     };
     put("first", "x-one", 201);
+
     let both = put("second", "x-two", 202);
     let winner = || {
         http::get(proxy, "/", &[("x-one", "1"), ("x-two", "1")])
@@ -261,6 +274,7 @@ fn of_two_equally_specific_routes_the_older_one_is_the_older_one_again() {
             .status
     };
     assert_eq!(winner(), 201);
+
     admin.must("DELETE", "/v1/routes/first", &Value::Null);
     put("first", "x-one", 201);
     assert_eq!(winner(), 202);
@@ -279,6 +293,7 @@ fn the_audit_log_has_actions_and_refused_attempts_of_all_nodes() {
         "cluster backup {}",
         dir.path().join("backup").display()
     ));
+
     let events = gwctl.json("audit");
     let requests: Vec<&str> = events["items"]
         .as_array()
@@ -294,6 +309,7 @@ fn the_audit_log_has_actions_and_refused_attempts_of_all_nodes() {
             "POST /v1/apply"
         ]
     );
+
     let numbers = events["items"]
         .as_array()
         .unwrap()

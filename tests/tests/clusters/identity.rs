@@ -23,6 +23,7 @@ fn secrets_appear_nowhere() {
         .ask("PUT", "/v1/secrets/idp", &json!(PLANTED))
         .unwrap();
     assert_eq!(refused.status, 400);
+
     let stored = admin.must("PUT", "/v1/secrets/idp", &json!({"value": PLANTED}));
     let client = json!({"id": "gw", "secret": "idp"});
     // Nobody answers at this address, so the log has errors.
@@ -40,6 +41,7 @@ fn secrets_appear_nowhere() {
         "routes": {"r": {"policies": ["opaque"], "upstream": "u"}},
     });
     apply(&cluster, &document);
+
     let answer = http::get(
         cluster.nodes[0].proxy,
         "/",
@@ -47,6 +49,7 @@ fn secrets_appear_nowhere() {
     )
     .unwrap();
     assert_eq!(answer.status, 503);
+
     let mut shown = vec![
         stored.to_string(),
         String::from_utf8(refused.body).unwrap(),
@@ -72,6 +75,7 @@ fn secrets_appear_nowhere() {
         assert_eq!(answer.status, 200, "{path}");
         shown.push(String::from_utf8(answer.body).unwrap());
     }
+
     let node = &cluster.nodes[0];
     let folder = tempfile::tempdir().unwrap();
     let backup = folder.path().join("backup");
@@ -81,6 +85,7 @@ fn secrets_appear_nowhere() {
         .arg(node.data.join("admin.sock"))
         .args(["cluster", "backup"])
         .arg(&backup);
+
     let mut check = Command::new(&node.program);
     check.args(["restore", "--check"]).arg(&backup);
     for mut command in [write, check] {
@@ -108,6 +113,7 @@ fn tokens_end_on_all_nodes_with_their_key_and_when_the_secrets_are_replaced() {
         "routes": {"r": {"policies": ["machines"], "respond": {"status": 200}}},
     });
     apply(&cluster, &document);
+
     let issue = || {
         let issued =
             cluster
@@ -116,6 +122,7 @@ fn tokens_end_on_all_nodes_with_their_key_and_when_the_secrets_are_replaced() {
         let id = issued["id"].as_str().unwrap();
         let key = issued["key"].as_str().unwrap();
         let form = format!("grant_type=client_credentials&client_id=acme&client_secret={key}");
+
         // The cluster creates the first signing key right after the policy.
         let token = phalanx_tests::until("the issuer has a key", || {
             let mut stream = http::connect(cluster.nodes[2].proxy).unwrap();
@@ -146,6 +153,7 @@ fn tokens_end_on_all_nodes_with_their_key_and_when_the_secrets_are_replaced() {
         (statuses(&revoked), statuses(&kept)),
         (vec![200; 3], vec![200; 3])
     );
+
     cluster
         .admin(0)
         .must("DELETE", &format!("/v1/keys/{id}?wait=all"), &Value::Null);
@@ -175,6 +183,7 @@ fn a_revocation_needs_an_issuer_that_a_policy_has() {
         &cluster,
         &json!({"version": 1, "policies": {"staff": policy}}),
     );
+
     let admin = cluster.admin(0);
     let revoke = |issuer: &str| {
         let request = json!({"issuer": issuer, "tokens": {"subject": "7f"}});
@@ -191,6 +200,7 @@ fn a_revocation_needs_an_issuer_that_a_policy_has() {
             .ends_with(&format!("one of these: {issuer}"))
     );
     assert_eq!((revoke(issuer).status, revoke("staff").status), (201, 201));
+
     let listed = admin.must("GET", "/v1/revocations", &Value::Null);
     let issuers: Vec<_> = listed["items"]
         .as_array()
@@ -211,6 +221,7 @@ fn every_node_knows_when_a_key_was_last_used() {
         "routes": {"r": {"policies": ["keys"], "respond": {"status": 200}}},
     });
     apply(&cluster, &document);
+
     let issue = || {
         cluster
             .admin(0)
@@ -223,6 +234,7 @@ fn every_node_knows_when_a_key_was_last_used() {
         http::get(cluster.nodes[1].proxy, "/", &key).unwrap().status,
         200
     );
+
     let list = |cluster: &Cluster| {
         cluster
             .admin(0)
@@ -238,6 +250,7 @@ fn every_node_knows_when_a_key_was_last_used() {
         );
     }
     assert!(listed.get("silent").is_none(), "{listed}");
+
     let killed = cluster.admin(1).id();
     cluster.nodes[1].kill();
     assert_eq!(list(&cluster)["silent"], json!([killed]));

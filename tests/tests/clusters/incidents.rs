@@ -55,6 +55,7 @@ fn problem_of(cluster: &Cluster, route: &str, is_wanted: impl Fn(&Value) -> bool
             println!("waiting for {route}: {}", texts.join("\n  "));
             printed = texts;
         }
+
         let names_route =
             |found: &&Value| found["impact"].is_object() && found["routes"] == json!([route]);
         let is_slow = |found: &Value| found["what"].to_string().contains("slow responses");
@@ -81,6 +82,7 @@ fn simultaneous_incidents_each_have_their_own_cause() {
             respond(&broken, "500 Internal Server Error");
         }
     });
+
     let route = |path: &str, upstream: &str| {
         json!({
             "match": [{"path": {"prefix": path}}],
@@ -110,10 +112,12 @@ fn simultaneous_incidents_each_have_their_own_cause() {
         "/v1/apply?wait=all",
         &json!({"document": document.to_string()}),
     );
+
     let _traffic = send_traffic(
         cluster.proxies(&[0, 1]),
         &["/shop", "/old", "/pay", "/half", "/wp-login.php"],
     );
+
     // These requests are the baseline.
     for _ in 0..150 {
         respond(&payments, "200 OK");
@@ -137,17 +141,20 @@ fn simultaneous_incidents_each_have_their_own_cause() {
         (&lockout["revision"], &lockout["severity"]),
         (&locked, &json!("critical"))
     );
+
     let lost = problem_of(&cluster, "old", |_| true);
     assert_eq!(lost["revision"], moved);
     assert!(
         lost["impact"]["usual"].as_f64() < Some(0.1),
         "the scanner is not part of the route: {lost}"
     );
+
     let outage = problem_of(&cluster, "pay", |found| found["problem"] == "TargetsOut");
     assert_eq!(
         (&outage["subject"], &outage["revision"]),
         (&json!("payments"), &Value::Null)
     );
+
     let outlier = format!("they come from target {broken_address} of upstream pair");
     problem_of(&cluster, "half", |found| {
         found["what"].as_str().unwrap().contains(&outlier)

@@ -106,6 +106,7 @@ fn a_surplus_member_is_removed_when_it_is_silent_and_joins_again_by_itself() {
         node.environment
             .extend(settings.map(|(name, value)| (format!("PHALANX_{name}"), value.to_owned())));
     }
+
     installed.nodes[2]
         .environment
         .insert("PHALANX_MAY_VOTE".to_owned(), "off".to_owned());
@@ -115,6 +116,7 @@ fn a_surplus_member_is_removed_when_it_is_silent_and_joins_again_by_itself() {
         .arg(&binary)
         .status();
     assert!(copied.unwrap().success());
+
     installed.nodes[2].program.clone_from(&binary);
     installed
         .nodes
@@ -123,6 +125,7 @@ fn a_surplus_member_is_removed_when_it_is_silent_and_joins_again_by_itself() {
     until("all nodes are in one cluster", || {
         (0..3).all(|at| installed.voters(at) == 2).then_some(())
     });
+
     let removed = installed.nodes[2].admin.id();
     installed.nodes[2].kill();
     until("the leader has removed the node", || {
@@ -171,6 +174,7 @@ fn new_nodes_form_no_cluster_beside_a_member_that_has_lost_its_majority() {
         (0..3).all(|at| installed.voters(at) == 3).then_some(())
     });
     installed.nodes[..2].iter_mut().for_each(Node::kill);
+
     let before = installed.nodes[0]
         .log_text()
         .matches("is in no cluster yet")
@@ -191,6 +195,7 @@ fn new_nodes_form_no_cluster_beside_a_member_that_has_lost_its_majority() {
         },
     );
     assert!(!installed.nodes[0].admin.is_ready());
+
     // Only a node that has the config knows that no route matches.
     assert_eq!(
         http::get(installed.nodes[0].proxy, "/", &[])
@@ -214,6 +219,7 @@ fn new_nodes_at_the_addresses_in_join_find_a_cluster_that_has_moved() {
     until("both nodes vote", || {
         (0..2).all(|at| installed.voters(at) == 2).then_some(())
     });
+
     let target = format!("/v1/cluster/members/{}", installed.nodes[0].admin.id());
     installed.nodes[1]
         .admin

@@ -42,6 +42,7 @@ fn apply_config(cluster: &Cluster, origin: &Origin) -> (String, String) {
         "/v1/apply?wait=all",
         &json!({"document": document.to_string()}),
     );
+
     let key = cluster
         .admin(0)
         .must("POST", "/v1/keys?wait=all", &json!({"consumer": "ann"}));
@@ -70,6 +71,7 @@ fn an_isolated_node_rejects_requests_only_where_configured() {
     let others = cluster.others(isolated);
     let proxy = cluster.nodes[isolated].proxy;
     assert_eq!(status(proxy, "/closed", &key), 200);
+
     cluster.isolate(isolated);
     cluster.leader_among(&others);
     revoke(&cluster, others[0], &id);
@@ -81,11 +83,13 @@ fn an_isolated_node_rejects_requests_only_where_configured() {
     until("the lease of the isolated node has expired", || {
         (status(proxy, "/closed", &key) == 503).then_some(())
     });
+
     // Other routes still work, as promise 5 demands.
     assert_eq!(
         [status(proxy, "/open", &key), status(proxy, "/other", "")],
         [200, 200]
     );
+
     let report = cluster.admin(isolated).status();
     assert!(
         report["confirmed_ms"]
@@ -102,11 +106,13 @@ fn an_isolated_node_rejects_requests_only_where_configured() {
         [status(proxy, "/closed", &key), status(proxy, "/open", &key)],
         [503, 200]
     );
+
     // A load balancer may send requests for the other routes, even while the node is isolated.
     until("the node is ready", || {
         cluster.admin(isolated).is_ready().then_some(())
     });
     cluster.heal();
+
     let first = until("the node has a lease again", || {
         Some(status(proxy, "/closed", &key)).filter(|status| *status != 503)
     });
@@ -125,12 +131,14 @@ fn a_paused_node_checks_its_lease_before_it_responds() {
     let paused = (cluster.leader() + 1) % 3;
     let proxy = cluster.nodes[paused].proxy;
     assert_eq!(status(proxy, "/closed", &key), 200);
+
     cluster.nodes[paused].pause();
     let since = Instant::now();
     revoke(&cluster, cluster.others(paused)[0], &id);
     until("the lease has expired", || {
         (since.elapsed() > LEASE).then_some(())
     });
+
     // The request waits in the socket buffer when the process resumes, so the node reads it before
     // any message of the others.
     let request = thread::spawn(move || status(proxy, "/closed", &key));

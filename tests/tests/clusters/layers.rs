@@ -333,6 +333,7 @@ fn violations(uses: &Uses) -> Vec<String> {
                     "{krate} uses {other}, which is not in a layer below"
                 ));
             }
+
             let owners = OWNED
                 .iter()
                 .find(|(name, _)| name == other)

@@ -46,6 +46,7 @@ fn a_registrar_adds_and_removes_targets_of_its_upstream_and_can_do_nothing_else(
     cluster
         .admin(0)
         .must("PUT", "/v1/cluster/freeze", &json!({"reason": "test"}));
+
     let host = registrar(&cluster, &dir);
     gwctl.fails(&format!("{host} route list"), 7, "registrar");
     gwctl.fails(
@@ -70,6 +71,7 @@ fn a_registrar_adds_and_removes_targets_of_its_upstream_and_can_do_nothing_else(
     until("the target gets requests", || {
         (http::get(proxy, "/", &[]).unwrap().status == 200).then_some(())
     });
+
     let request = std::thread::spawn(move || http::get(proxy, HELD, &[]).unwrap().status);
     until("the request has arrived", || {
         (origin.held() == 1).then_some(())
@@ -84,6 +86,7 @@ fn a_registrar_adds_and_removes_targets_of_its_upstream_and_can_do_nothing_else(
         "not idle",
     );
     assert!(running.try_wait().unwrap().is_none());
+
     origin.release();
     assert_eq!(request.join().unwrap(), 200);
     assert!(running.wait().unwrap().success());
@@ -107,17 +110,20 @@ fn a_registrar_adds_and_removes_targets_of_its_upstream_and_can_do_nothing_else(
     });
     cluster.nodes[2].kill();
     cluster.nodes[2].start();
+
     let proxy = cluster.nodes[2].proxy;
     until("the node has the target", || {
         (http::get(proxy, "/", &[]).ok()?.status == 200).then_some(())
     });
     cluster.leader();
+
     let backup = dir.path().join("backup");
     gwctl.must(&format!(
         "--socket {} cluster backup {}",
         cluster.admin(0).socket().display(),
         backup.display()
     ));
+
     let restored = Cluster::restored(&backup);
     until("the restored node leads", || {
         restored.admin(0).is_ready().then_some(())
@@ -137,6 +143,7 @@ fn register_does_not_try_to_deregister_if_it_has_reached_no_node() {
         .stderr(Stdio::piped())
         .spawn()
         .unwrap();
+
     // Its first error shows that it handles signals.
     running
         .stderr

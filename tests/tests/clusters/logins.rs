@@ -72,12 +72,14 @@ impl Provider {
                 }
                 return;
             }
+
             let length = head
                 .to_lowercase()
                 .split_once("content-length: ")
                 .map_or(0, |(_, rest)| rest.lines().next().unwrap().parse().unwrap());
             let mut form = vec![0; length];
             stream.read_exact(&mut form).unwrap();
+
             let body = self
                 .answer(&head, std::str::from_utf8(&form).unwrap())
                 .to_string();
@@ -99,12 +101,14 @@ impl Provider {
                 "token_endpoint": format!("{issuer}/token"),
             });
         }
+
         if head.starts_with("GET /keys ") {
             let (x, y) = self.key.public_key().as_ref()[1..].split_at(32);
             return json!({
                 "keys": [{"kty": "EC", "crv": "P-256", "kid": "k", "x": encode(x), "y": encode(y)}],
             });
         }
+
         let now_s = SystemTime::now()
             .duration_since(UNIX_EPOCH)
             .unwrap()
@@ -117,6 +121,7 @@ impl Provider {
             "iat": now_s,
             "exp": now_s + 60,
         });
+
         // The first tokens must be refreshed at once.
         let (expires_in, number) = match parameter(form, "code") {
             Some(nonce) => {
@@ -183,6 +188,7 @@ impl Browser {
         };
         let answer = browser.send(node, "/", "navigate");
         assert_eq!(answer.status, 303);
+
         let to_provider = answer.header("location").unwrap().to_owned();
         let (nonce, state) = ["nonce", "state"]
             .map(|name| parameter(&to_provider, name).unwrap())
@@ -202,6 +208,7 @@ fn a_session_is_refreshed_once_for_all_nodes_and_ends_on_all_nodes() {
     let provider = Provider::start();
     let admin = cluster.admin(0);
     admin.must("PUT", "/v1/secrets/idp?wait=all", &json!({"value": "hush"}));
+
     let document = json!({
         "version": 1,
         "policies": {"shop": {
@@ -215,6 +222,7 @@ fn a_session_is_refreshed_once_for_all_nodes_and_ends_on_all_nodes() {
         "/v1/apply?wait=all",
         &json!({"document": document.to_string()}),
     );
+
     let nodes = cluster.proxies(&[0, 1, 2]);
     for node in &nodes {
         // `wait=all` includes the first key for sessions.

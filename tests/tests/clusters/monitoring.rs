@@ -42,6 +42,7 @@ impl Prometheus {
             dir.join("phalanx.rules.yml"),
         )
         .unwrap();
+
         let page = fs::read_to_string(format!("{ROOT}/docs/reference/monitoring.md")).unwrap();
         let example = page
             .split("```yaml,part\n")
@@ -60,6 +61,7 @@ impl Prometheus {
             );
         }
         fs::write(dir.join("prometheus.yml"), config).unwrap();
+
         let address = free_port();
         let child = Command::new("prometheus")
             .args([
@@ -154,6 +156,7 @@ fn find_queries(value: &Value, queries: &mut BTreeSet<String>) {
         // Only series that have the label.
         queries.insert(format!("{series} unless on ({label}) vector(1)"));
     }
+
     let members = value
         .as_object()
         .into_iter()
@@ -222,6 +225,7 @@ fn configure(cluster: &Cluster, origin: &Origin, dir: &Path) {
         "/v1/apply?wait=all",
         &json!({"document": document.to_string()}),
     );
+
     let made = rcgen::generate_simple_self_signed(["a.example".to_owned()]).unwrap();
     let chain = dir.join("chain.pem");
     let key = dir.join("key.pem");
@@ -243,6 +247,7 @@ fn cause_trouble(cluster: &Cluster, round: usize) {
     for path in ["/limited", "/watched", "/buggy", "/flaky", "/down", "/full"].repeat(3) {
         http::get(node.proxy, path, &[]).unwrap();
     }
+
     // The node may close the connection before the whole body was sent.
     let _ = http::exchange(
         &mut http::connect(node.proxy).unwrap(),
@@ -278,6 +283,7 @@ fn each_query_of_the_dashboards_and_alerts_finds_data() {
         cluster.admin(0).is_ready().then_some(())
     });
     cluster.leader();
+
     let prometheus = Prometheus::start(&cluster, dir.path());
     configure(&cluster, &origin, dir.path());
     let _tunnel = TcpStream::connect(tcp).unwrap();
@@ -299,6 +305,7 @@ fn each_query_of_the_dashboards_and_alerts_finds_data() {
             has_data.then_some(())
         });
     }
+
     let stopped = cluster.others(cluster.leader()).into_iter().max().unwrap();
     cluster.nodes[stopped].kill();
     until("the conditions of all alerts are met", || {

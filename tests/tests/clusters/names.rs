@@ -151,6 +151,7 @@ fn check_flags(binary: &Path, command: &str, errors: &mut Vec<String>) -> usize 
             heading = line;
             continue;
         };
+
         // Descriptions continue in lines with more indentation.
         let mut words = entry
             .split_whitespace()
@@ -212,6 +213,7 @@ fn synonyms_and_other_notations_are_found() {
     let mut errors = Vec::new();
     check_fields("", &schema, &mut errors);
     assert_eq!(errors.len(), 4, "{errors:#?}");
+
     for (flag, value) in [
         ("--top", "<N>"),
         ("--for", "<DURATION>"),

@@ -23,11 +23,13 @@ fn a_change_by_flags_keeps_every_field_that_they_do_not_name() {
     gwctl.must(
         "route add orders --host a.example --path /orders --to http://10.0.0.1:80 --protocol http2",
     );
+
     let output = gwctl.must("route set orders --policy keys --set timeout.request=5s");
     assert!(
         output.contains("  + policies: [keys]\n  + timeout.request: 5s\n"),
         "{output}"
     );
+
     let route = gwctl.json("route get orders");
     let want = json!({
         "hosts": ["a.example"], "match": [{"path": {"prefix": "/orders"}}], "policies": ["keys"],
@@ -65,6 +67,7 @@ fn a_change_by_flags_keeps_every_field_that_they_do_not_name() {
         let copy = gwctl.feed(&format!("route add {format} --path /{format} -f -"), &shown);
         assert_eq!(copy.code, 0, "{}{}", copy.out, copy.err);
     }
+
     let changed = route["changed"].to_string();
     gwctl.fails(
         &format!("route set orders --host b --if-match {changed}"),
@@ -76,6 +79,7 @@ fn a_change_by_flags_keeps_every_field_that_they_do_not_name() {
         2,
         "the last value of hosts",
     );
+
     let list = gwctl.must("route list");
     assert!(
         list.contains("orders  json.example") && list.contains("/orders"),
@@ -107,6 +111,7 @@ fn a_change_by_flags_keeps_every_field_that_they_do_not_name() {
         let warnings = gwctl.run(command).err;
         assert!(warnings.contains(request), "{command}: {warnings}");
     }
+
     let closed = gwctl.run("requirement set admin --for */admin");
     assert!(
         closed.code == 0 && !closed.err.contains("reaches"),
@@ -124,6 +129,7 @@ fn options_that_drop_a_protection_need_a_confirmation() {
     gwctl.must("route add all --respond 200");
     gwctl.must("route add books --host books.example --policy keys --respond 200");
     gwctl.must("requirement add staff --policy keys --for www.example/admin");
+
     let before = gwctl.json("export");
     for command in [
         "route set books --policy small",
@@ -138,6 +144,7 @@ fn options_that_drop_a_protection_need_a_confirmation() {
     ] {
         gwctl.fails(command, 2, "loses the policy keys");
     }
+
     gwctl.fails(
         "route add books --host books.example --respond 200",
         4,
@@ -177,6 +184,7 @@ fn a_mistyped_name_creates_nothing() {
             "did you mean contoso?",
         );
     }
+
     let before = gwctl.json("export");
     for (kind, options) in [
         ("route", "--to http://10.0.0.1:80"),
@@ -191,12 +199,14 @@ fn a_mistyped_name_creates_nothing() {
             &format!("gwctl {kind} add contosso"),
         );
     }
+
     gwctl.fails("key create --consumer contosso", 3, "did you mean contoso?");
     gwctl.fails(
         "consumer set contoso --group contosso",
         1,
         "did you mean contoso?",
     );
+
     let copy = gwctl.feed(
         "route set contosso -f -",
         &gwctl.must("route get contoso -o yaml"),
@@ -218,6 +228,7 @@ fn the_examples_in_help_texts_work_and_do_no_harm() {
     let pool = "{targets: [{address: '10.0.0.1:80'}]}";
     let limit = "{type: rate-limit, by: consumer, limit: {requests: 1, per: 1s}}";
     let auth = "{type: api-key}";
+
     // The objects to which the examples refer.
     for (kind, others) in [
         (
@@ -256,6 +267,7 @@ fn run_examples(gwctl: &Gwctl, command: &str) {
         .take_while(|line| !line.is_empty())
         .collect();
     assert!(!examples.is_empty(), "{help}");
+
     let program = gwctl.command("");
     let path = Path::new(program.get_program())
         .parent()
@@ -306,6 +318,7 @@ fn a_shell_completes_names_of_existing_objects() {
     for name in ["orders", "orders-v2", "shop"] {
         gwctl.must(&format!("upstream add {name} --to 10.0.0.1:80"));
     }
+
     let complete = |words: &[&str]| {
         let mut command = gwctl.command("-- gwctl");
         command.env("GWCTL_COMPLETE", "fish");
@@ -341,6 +354,7 @@ fn concurrent_changes_by_flags_all_survive() {
             });
         }
     });
+
     let shop = gwctl.json("upstream get shop");
     assert_eq!(
         shop["spec"]["targets"].as_array().unwrap().len(),
@@ -361,6 +375,7 @@ fn an_object_can_be_edited_and_invalid_text_is_saved() {
         edited.out,
         edited.err
     );
+
     let same = gwctl.edit("edit route a", &editor(dir.path(), "s/hello/bye/"));
     assert!(
         same.code == 0 && same.out.contains("Nothing was changed"),
@@ -378,6 +393,7 @@ fn an_object_can_be_edited_and_invalid_text_is_saved() {
         "{}",
         wrong.err
     );
+
     let (_, again) = wrong
         .err
         .split_once("run `gwctl ")
@@ -409,6 +425,7 @@ fn an_object_can_be_edited_and_invalid_text_is_saved() {
         late.out,
         late.err
     );
+
     let file = late
         .err
         .split_whitespace()

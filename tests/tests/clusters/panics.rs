@@ -48,6 +48,7 @@ fn panics_of_requests_cost_no_other_request_and_no_election() {
     let cluster = Cluster::form(3);
     let origin = Origin::start();
     cluster.route_to(&origin, 0);
+
     let document = json!({
         "version": 1,
         "policies": {"drill": {"type": "fault", "panic": {}}},
@@ -64,6 +65,7 @@ fn panics_of_requests_cost_no_other_request_and_no_election() {
         "/v1/apply?wait=all",
         &json!({"document": document.to_string()}),
     );
+
     let leader = cluster.leader();
     let term = cluster.term();
     let node = &cluster.nodes[leader];
@@ -76,6 +78,7 @@ fn panics_of_requests_cost_no_other_request_and_no_election() {
     load.stop_without_failure();
     assert_eq!(cluster.term(), term);
     assert_eq!(panic_count(&cluster, leader, "request"), PANICS);
+
     let log = until("a panic is logged", || {
         Some(node.log_text()).filter(|log| log.contains("panicked"))
     });
@@ -84,6 +87,7 @@ fn panics_of_requests_cost_no_other_request_and_no_election() {
         .filter(|line| line.contains("panicked"))
         .collect();
     assert!(lines.len() < PANICS / 2, "{log}");
+
     for part in [
         "route=buggy",
         "policy=drill",
@@ -106,6 +110,7 @@ fn a_panic_in_a_check_refuses_the_change_and_one_in_an_installation_keeps_the_co
             .ask("PUT", "/v1/policies/panic-in-check", &fault())
             .unwrap(),
     );
+
     let document = json!({"version": 1, "policies": {"panic-in-check": fault()}}).to_string();
     assert_internal(
         &admin
@@ -123,6 +128,7 @@ fn a_panic_in_a_check_refuses_the_change_and_one_in_an_installation_keeps_the_co
             .status,
         404
     );
+
     // An explanation compiles its document on another thread.
     let document = json!({"version": 1, "policies": {"panic-in-install": fault()}}).to_string();
     let request = json!({"method": "GET", "url": "http://a/", "document": document});
@@ -191,6 +197,7 @@ fn a_change_that_crashes_a_node_reaches_no_second_one() {
         json!({"version": 1, "policies": {"crash-in-check": fault()}}).to_string(),
     )
     .unwrap();
+
     let output = cluster
         .gwctl_command()
         .env(

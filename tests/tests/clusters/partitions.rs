@@ -43,6 +43,7 @@ fn test_partition(cluster: &Cluster, index: usize, cut: impl FnOnce()) {
     let others = cluster.others(index);
     let mut written = Written::default();
     assert!(written.write(cluster.admin(index), "before".to_owned(), "10s"));
+
     cut();
     let alone = cluster.admin(index).clone();
     let reading = thread::spawn(move || {
@@ -53,6 +54,7 @@ fn test_partition(cluster: &Cluster, index: usize, cut: impl FnOnce()) {
         )
     });
     assert_writes_fail(cluster, &mut written, index);
+
     cluster.leader_among(&others);
     for n in 0..5 {
         assert!(written.write(
@@ -62,6 +64,7 @@ fn test_partition(cluster: &Cluster, index: usize, cut: impl FnOnce()) {
         ));
     }
     assert!(!cluster.admin(index).has_route("meanwhile-4"));
+
     let read = reading
         .join()
         .expect("the thread does not panic")
@@ -71,6 +74,7 @@ fn test_partition(cluster: &Cluster, index: usize, cut: impl FnOnce()) {
         (503, &json!("no_quorum")),
         "a linearizable read needs a quorum"
     );
+
     load.wait_for_requests(300);
     cluster.heal();
     until("the reconnected node serves the newest route", || {
@@ -155,6 +159,7 @@ fn isolated_nodes_serve_clients_and_reject_writes() {
     for index in 0..3 {
         cluster.isolate(index);
     }
+
     let mut refused: [Written; 3] = Default::default();
     for (index, written) in refused.iter_mut().enumerate() {
         assert_writes_fail(&cluster, written, index);
@@ -174,6 +179,7 @@ fn isolated_nodes_serve_clients_and_reject_writes() {
             (0..3).map(is_isolated).collect::<Option<Vec<()>>>()
         },
     );
+
     load.wait_for_requests(300);
     cluster.heal();
     let leader = cluster.leader();

@@ -38,6 +38,7 @@ impl Peers {
         BufReader::new(services.stdout.take().unwrap())
             .read_line(&mut line)
             .unwrap();
+
         let addresses: Value =
             serde_json::from_str(&line).expect("the services print their addresses");
         let environment = [("PHALANX_HTTP2_PLAIN".to_owned(), "on".to_owned())].into();
@@ -49,6 +50,7 @@ impl Peers {
         cluster
             .admin(0)
             .must("PUT", "/v1/schemas/shop", &json!({"files": files}));
+
         let targets = |name: &str| json!([{"address": addresses[name]}]);
         let words = |version: &str| {
             json!({
@@ -132,6 +134,7 @@ fn grpcio_serves_json_clients_and_grpc_clients_on_one_route() {
     ] {
         peers.assert_get(target, status, text);
     }
+
     let events = peers.send(
         "GET",
         "/items?count=1",
@@ -145,6 +148,7 @@ fn grpcio_serves_json_clients_and_grpc_clients_on_one_route() {
             .json(),
         json!({"price": 5})
     );
+
     // A helper thread converts large messages.
     let large = json!({"text": "x".repeat(100_000)});
     assert!(
@@ -163,6 +167,7 @@ fn grpcio_serves_json_clients_and_grpc_clients_on_one_route() {
         "{}",
         String::from_utf8_lossy(&client.stderr)
     );
+
     let services = ["grpc.reflection.v1alpha.ServerReflection", "shop.Shop"];
     let found: Value = serde_json::from_slice(&client.stdout).unwrap();
     assert_eq!(
@@ -188,6 +193,7 @@ fn spyne_serves_json_clients_in_both_versions_of_soap() {
         peers.assert_get(&format!("{path}?number=77"), 502, "soap_fault");
         peers.assert_get(path, 400, "transform_failed");
     }
+
     let head = peers.send("HEAD", "/soap11?number=7", &[], "");
     assert_eq!(head.header("content-type"), Some("application/json"));
     // Clients can't call other operations with envelopes of their own.
@@ -234,6 +240,7 @@ fn steps_of_a_composition_call_grpc_and_soap_services() {
         (page.json(), page.header("incomplete-parts")),
         (expected, None)
     );
+
     // Errors count with their status, also at the end of a stream.
     peers.assert_get("/77", 404, r#""step":"item""#);
     peers.assert_get("/1", 403, r#""step":"list""#);

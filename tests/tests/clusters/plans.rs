@@ -20,6 +20,7 @@ fn shares_are_right_across_nodes() {
     cluster
         .admin(0)
         .must("POST", "/v1/apply?wait=all", &json!({"document": document}));
+
     // The nodes get different paths, one after the other.
     for (node, name, count) in [(0, "a", 1_000), (1, "a", 400), (1, "b", 500), (0, "c", 100)] {
         for number in 0..count {
@@ -28,6 +29,7 @@ fn shares_are_right_across_nodes() {
             assert_eq!(answer.status, 200);
         }
     }
+
     let file = dir.path().join("new.json");
     let routes = json!({"a": route("/a", &[]), "b": route("/b", &[]), "c": route("/c", &[])});
     std::fs::write(&file, json!({"version": 1, "routes": routes}).to_string()).unwrap();

@@ -17,12 +17,14 @@ fn a_customer_changes_tiers_without_losing_access() {
             .text
             .as_str()
     };
+
     // With limits per day, the count does not fall during the test.
     let tiers = example("customer-keys:").replace("per: 1m", "per: 1d");
     let route =
         "routes: {invoices: {policies: [customer-keys, per-customer], respond: {status: 200}}}";
     let applied = gwctl.feed("apply -f - --wait all", &format!("{tiers}{route}"));
     assert_eq!(applied.code, 0, "{}", applied.err);
+
     gwctl.must(
         example("gwctl consumer add")
             .lines()
@@ -30,6 +32,7 @@ fn a_customer_changes_tiers_without_losing_access() {
             .unwrap()
             .trim_start_matches("gwctl "),
     );
+
     let issued = gwctl.json("key create --consumer small-shop --wait all");
     let headers = [("x-api-key", issued["key"].as_str().unwrap())];
     let status = || {
@@ -48,11 +51,13 @@ fn a_customer_changes_tiers_without_losing_access() {
         ));
     };
     assert!(is_limited());
+
     run_next();
     until("the higher tier applies", || {
         (status() == 200).then_some(())
     });
     assert!((0..10).all(|_| status() == 200));
+
     run_next();
     assert!(is_limited());
     run_next();

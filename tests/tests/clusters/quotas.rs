@@ -81,6 +81,7 @@ fn usage_is_shared_and_survives_a_restart_of_all_nodes() {
         assert_eq!(admits(&cluster, index, "a", 10), 10);
     }
     assert_eq!(admits(&cluster, 1, "b", 5), 5);
+
     for index in 0..3 {
         wait_for_usage(&cluster, index, "a", 30);
     }
@@ -97,11 +98,13 @@ fn usage_is_shared_and_survives_a_restart_of_all_nodes() {
     wait_for_usage(&cluster, 2, "a", 30);
     wait_until_connected(&cluster, 2);
     assert_eq!(admits(&cluster, 2, "a", 10), 10);
+
     for index in 0..3 {
         wait_for_usage(&cluster, index, "a", 40);
     }
     // All nodes restart. One of them shuts down gracefully, and so reports its last requests.
     assert_eq!(admits(&cluster, 0, "b", 7), 7);
+
     cluster.nodes[0].stop();
     for index in 1..3 {
         wait_for_usage(&cluster, index, "b", 12);
@@ -116,6 +119,7 @@ fn usage_is_shared_and_survives_a_restart_of_all_nodes() {
     for index in 0..3 {
         wait_until_connected(&cluster, index);
     }
+
     let mut left = 0;
     let mut refused = 0;
     until("all nodes reject requests", || {
@@ -125,6 +129,7 @@ fn usage_is_shared_and_survives_a_restart_of_all_nodes() {
         (refused >= 20).then_some(())
     });
     assert!((18..=22).contains(&left), "{left}");
+
     let answer =
         http::get(cluster.nodes[1].proxy, "/", &[("x-tenant", "a")]).expect("the node responds");
     let after = answer
@@ -160,11 +165,13 @@ fn the_others_report_the_usage_of_a_dead_node() {
     for index in 0..3 {
         wait_until_connected(&cluster, index);
     }
+
     let admitted = admits(&cluster, 2, "a", 2 * QUOTA);
     until("another node knows that the quota is used up", || {
         (admits(&cluster, 0, "a", 1) == 0).then_some(())
     });
     cluster.nodes[2].kill();
+
     let is_committed = |cluster: &Cluster| {
         committed_usage(cluster, 0, "a")
             .filter(|usage| *usage >= admitted)

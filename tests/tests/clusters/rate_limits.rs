@@ -13,6 +13,7 @@ fn apply_limit(cluster: &Cluster, requests: u32, more: &Value) {
     for (field, value) in more.as_object().into_iter().flatten() {
         policy[field] = value.clone();
     }
+
     let document = json!({
         "version": 1,
         "policies": {"all": policy},
@@ -103,6 +104,7 @@ fn three_nodes_share_a_limit_and_report_its_usage() {
     wait_until_connected(&cluster);
     let admitted = use_up_limit(&cluster, &[0, 1, 2]);
     assert!(about(LIMIT).contains(&admitted), "{admitted}");
+
     let answer = http::get(cluster.nodes[1].proxy, "/", &[]).expect("the node responds");
     assert_eq!(
         answer.json()["type"],
@@ -124,6 +126,7 @@ fn three_nodes_share_a_limit_and_report_its_usage() {
         shown.contains("90 in 1d") && shown.contains("3 nodes share the limits"),
         "{shown}"
     );
+
     let used = cluster
         .admin(2)
         .must("GET", "/v1/limits?limit=1", &Value::Null);
@@ -133,6 +136,7 @@ fn three_nodes_share_a_limit_and_report_its_usage() {
         (&json!("all"), &json!(admitted))
     );
     assert_eq!(item["remaining"], json!(LIMIT.saturating_sub(admitted)));
+
     let by_node: Vec<u64> = (0..3)
         .filter_map(|at| item["nodes"][at]["admitted"].as_u64())
         .collect();
@@ -166,6 +170,7 @@ fn three_nodes_share_a_limit_and_report_its_usage() {
             .then_some(())
     });
     assert!(admits(&cluster, 0, 5) + admits(&cluster, 2, 5) <= 2);
+
     let metrics = cluster
         .admin(0)
         .ask("GET", "/metrics", &Value::Null)
@@ -197,12 +202,14 @@ fn each_side_of_a_partition_admits_the_whole_limit() {
         (connected_nodes(&cluster, 1) == (2, false)).then_some(())
     });
     assert_eq!(use_up_limit(&cluster, &[2]), LIMIT);
+
     let by_others = use_up_limit(&cluster, &[0, 1]);
     assert!(about(LIMIT).contains(&by_others), "{by_others}");
     cluster.heal();
     wait_until_connected(&cluster);
     wait_for_count(&cluster, LIMIT + by_others);
     assert!(use_up_limit(&cluster, &[0, 1, 2]) <= 2);
+
     // Routes without a limit are not affected.
     assert_eq!(
         http::get(cluster.nodes[2].proxy, "/free", &[])
@@ -220,6 +227,7 @@ fn nodes_without_gossip_each_admit_the_rest_of_the_limit() {
     for (from, to) in [(0, 1), (0, 2), (1, 0), (1, 2), (2, 0), (2, 1)] {
         cluster.links().cut_protocol(Protocol::Udp, from, to);
     }
+
     let mut admitted = Vec::new();
     for index in 0..3 {
         until("the node notices that it is isolated", || {
@@ -227,6 +235,7 @@ fn nodes_without_gossip_each_admit_the_rest_of_the_limit() {
         });
         admitted.push(use_up_limit(&cluster, &[index]));
     }
+
     // In its first seconds, a node also asks the others for their counts over TCP.
     assert!(
         admitted[0] == LIMIT && admitted.iter().all(|count| *count <= LIMIT),
@@ -260,6 +269,7 @@ fn the_last_of_three_nodes_serves_clients_within_their_limits() {
         document["routes"][name] =
             json!({"match": [{"path": path}], "policies": [name], "respond": {"status": 200}});
     }
+
     cluster.admin(0).must(
         "POST",
         "/v1/apply?wait=all",
@@ -336,17 +346,20 @@ fn an_isolated_node_rejects_requests_with_on_partition_deny() {
     apply_limit(&cluster, LIMIT, &json!({"on_partition": "deny"}));
     wait_until_connected(&cluster);
     assert_eq!(admits(&cluster, 0, 1), 1);
+
     // Two nodes are paused. The remaining one can't know whether they still serve clients.
     cluster.nodes[1].pause();
     cluster.nodes[2].pause();
     until("the node notices that it is isolated", || {
         (connected_nodes(&cluster, 0) == (1, true)).then_some(())
     });
+
     let answer = http::get(cluster.nodes[0].proxy, "/", &[]).expect("the node responds");
     assert_eq!(
         (answer.status, &answer.json()["code"]),
         (503, &json!("unavailable"))
     );
+
     cluster.nodes[1].resume();
     cluster.nodes[2].resume();
     wait_until_connected(&cluster);

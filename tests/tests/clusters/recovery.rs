@@ -121,6 +121,7 @@ fn a_lost_quorum_is_recovered_while_the_other_nodes_serve() {
     until("the node has the change", || {
         returned.has_route("old").then_some(())
     });
+
     let refused = returned
         .ask(
             "POST",

@@ -67,6 +67,7 @@ fn check_states_of_endpoints(site: &Site, api: &ApiServer) {
     api.put_slice("shop/orders", 0, 8080, &endpoints);
     site.wait_for_targets("orders", &states);
     site.assert_served_by("orders.example", &[&ready]);
+
     let listed: Value =
         serde_json::from_str(&site.must("targets --upstream orders -o json")).unwrap();
     for item in listed["items"].as_array().unwrap() {
@@ -181,6 +182,7 @@ fn check_tags_and_checks_of_consul(site: &Site, consul: &Consul) {
     consul.register("billing", passing.address, &["eu", "v2", "more"], "passing");
     consul.register("billing", warning.address, &["eu", "v2"], "warning");
     consul.register("billing", critical.address, &["eu", "v2"], "critical");
+
     let states = [
         (passing.address, "in_use"),
         (warning.address, "in_use"),
@@ -244,6 +246,7 @@ fn replace_pods(site: &Site, api: &ApiServer, consul: &Consul, old: &[Origin]) -
     for pod in old.iter() {
         consul.deregister(pod.address);
     }
+
     let states: Vec<_> = addresses
         .iter()
         .map(|address| (*address, "in_use"))
@@ -271,6 +274,7 @@ fn check_replacements(site: &Site, api: &ApiServer, consul: &Consul) -> Vec<Orig
         );
         pods = new;
     }
+
     load.stop_without_failure();
     assert_eq!(site.revision(), revision);
     pods
@@ -289,6 +293,7 @@ fn check_start_without_registries(site: &mut Site, pods: &[Origin]) {
             },
         );
     }
+
     for node in site.cluster.nodes.iter_mut() {
         node.kill();
     }

@@ -138,6 +138,7 @@ impl Recorded {
             (read("traffic --route orders --since 1d")["total"]["requests"] == *requests)
                 .then_some(())
         });
+
         let history = read("history");
         let changes = history["items"].as_array().unwrap();
         assert!(
@@ -179,6 +180,7 @@ impl Recorded {
                 "{path}"
             );
         }
+
         let ca = self.dir.path().join("ca.pem");
         fs::write(&ca, text("ca")).unwrap();
         let address = self.node.admin_tls;
@@ -209,6 +211,7 @@ fn a_node_starts_from_the_encrypted_data_directory_of_each_release() {
         !releases.is_empty(),
         "no release has an encrypted data directory"
     );
+
     for dir in releases {
         let key = dir.path().join("data-key").display().to_string();
         let mut recorded = Recorded::new(dir, "encrypted");

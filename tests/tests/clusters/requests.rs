@@ -48,6 +48,7 @@ fn failed_requests_are_found_by_their_ids_and_by_filters() {
             .status,
         200
     );
+
     for (target, expected) in [
         (
             "/guarded/7?key=hush",
@@ -81,6 +82,7 @@ fn failed_requests_are_found_by_their_ids_and_by_filters() {
             "{shown}"
         );
     }
+
     let tagged = |headers: &[(&str, &str)]| {
         let response = http::get(cluster.nodes[1].proxy, "/tagged", headers).unwrap();
         response.header("x-correlation-id").unwrap().to_owned()
@@ -103,6 +105,7 @@ fn failed_requests_are_found_by_their_ids_and_by_filters() {
             .len(),
         1
     );
+
     let errors = gwctl.json("requests --status 5xx --limit 1");
     assert!(
         errors["items"][0]["route"] == "broken" && errors["items"][0]["node_id"] == second,
@@ -115,6 +118,7 @@ fn failed_requests_are_found_by_their_ids_and_by_filters() {
             .count(),
         2
     );
+
     gwctl.fails("request 0123", 3, "keep only failed and refused requests");
     gwctl.fails("requests --route guraded", 3, "guraded");
     gwctl.fails("requests --reason key_mising", 1, "key_mising");
@@ -143,11 +147,13 @@ fn commands_explain_the_reasons_that_they_show() {
         "/v1/apply?wait=all",
         &json!({"document": document.to_string()}),
     );
+
     let problem = http::get(cluster.nodes[0].proxy, "/", &[]).unwrap().json();
     assert!(
         problem["code"] == "denied" && !problem.to_string().contains("tenant"),
         "{problem}"
     );
+
     let request = format!("request {}", problem["request_id"].as_str().unwrap());
     let is_explained =
         |text: &str| text.contains("rule_failed: The `when`") && text.contains("Next: ");
@@ -165,10 +171,12 @@ fn commands_explain_the_reasons_that_they_show() {
             "{shown}"
         );
     }
+
     until("traffic has a legend", || {
         is_explained(&gwctl.run("traffic --by reason").out).then_some(())
     });
     assert!(is_explained(&gwctl.run("requests").err));
+
     for format in ["json", "csv"] {
         assert!(
             !gwctl

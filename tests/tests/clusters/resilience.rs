@@ -120,6 +120,7 @@ fn a_dead_target_is_ejected_without_failed_requests_and_returns() {
         ),
     );
     gwctl(&cluster, "route add all --upstream u --wait all");
+
     let proxy = cluster.nodes[0].proxy;
     until("both targets respond", || {
         (responding_target(proxy) != responding_target(proxy)).then_some(())
@@ -137,6 +138,7 @@ fn a_dead_target_is_ejected_without_failed_requests_and_returns() {
     for _ in 0..10 {
         assert_eq!(responding_target(proxy), "staying");
     }
+
     // Requests in flight at the target were reset, and later ones could not connect.
     let retried = ["connect", "reset"].map(|reason| {
         metric(
@@ -208,6 +210,7 @@ fn requests_above_the_limit_of_an_upstream_fail_immediately() {
             "routes": {"all": {"upstream": "u"}},
         }),
     );
+
     let proxy = cluster.nodes[0].proxy;
     let held: Vec<_> = (0..2)
         .map(|_| thread::spawn(move || http::get(proxy, HELD, &[])))
@@ -215,6 +218,7 @@ fn requests_above_the_limit_of_an_upstream_fail_immediately() {
     until("two requests are in flight", || {
         (origin.held() == 2).then_some(())
     });
+
     let refused = http::get(proxy, "/", &[]).expect("the node responds");
     assert_eq!(
         (refused.status, &refused.json()["code"]),
@@ -224,6 +228,7 @@ fn requests_above_the_limit_of_an_upstream_fail_immediately() {
         metric(&cluster, "phalanx_upstream_overflows_total{upstream=\"u\"}"),
         1.0
     );
+
     origin.release();
     for held in held {
         assert_eq!(
@@ -234,6 +239,7 @@ fn requests_above_the_limit_of_an_upstream_fail_immediately() {
             200
         );
     }
+
     until("the upstream accepts requests again", || {
         (http::get(proxy, "/", &[])
             .expect("the node responds")
@@ -262,6 +268,7 @@ fn an_unreachable_mirror_does_not_affect_requests() {
             "routes": {"all": {"upstream": "u", "mirror": [{"upstream": "shadow"}]}},
         }),
     );
+
     let proxy = cluster.nodes[0].proxy;
     for _ in 0..10 {
         assert_eq!(
@@ -271,6 +278,7 @@ fn an_unreachable_mirror_does_not_affect_requests() {
             200
         );
     }
+
     until("sending copies has failed", || {
         (metric(
             &cluster,
@@ -278,6 +286,7 @@ fn an_unreachable_mirror_does_not_affect_requests() {
         ) >= 10.0)
             .then_some(())
     });
+
     let mirror = Origin::start_on(shadow);
     until("the mirror receives copies", || {
         assert_eq!(
@@ -306,12 +315,14 @@ fn slow_requests_are_hedged_only_if_they_can_be_repeated() {
     let slow = Origin::start();
     let fast = Origin::start();
     fast.hold_none();
+
     let to = format!("--to http://{} --to http://{}", slow.address, fast.address);
     gwctl(
         &cluster,
         &format!("upstream add u {to} --set hedge.after=20ms --set health.passive.failures=1"),
     );
     gwctl(&cluster, "route add all --upstream u --wait all");
+
     let proxy = cluster.nodes[0].proxy;
     let upstream_metric = |what: &str| {
         metric(
@@ -344,12 +355,14 @@ fn slow_requests_are_hedged_only_if_they_can_be_repeated() {
         0.0,
         "a lost hedge does not count as a failure"
     );
+
     let waiting = |all: &[thread::JoinHandle<u16>]| {
         all.iter().filter(|request| !request.is_finished()).count()
     };
     until("only POST requests still wait at the slow target", || {
         (slow.held() > 0 && slow.held() == waiting(&posts)).then_some(())
     });
+
     let finish = |all: Vec<thread::JoinHandle<u16>>| {
         until("all requests have a response", || {
             slow.release();
@@ -379,6 +392,7 @@ fn slow_requests_are_hedged_only_if_they_can_be_repeated() {
             "routes": {"all": {"upstream": "u"}},
         }),
     );
+
     let mut gets = Vec::new();
     until("a hedge is refused for lack of budget", || {
         gets.push(send_delayed(proxy, "GET"));

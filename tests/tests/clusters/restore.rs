@@ -54,6 +54,7 @@ fn a_backup_is_restored_exactly_with_a_new_epoch_and_a_higher_revision() {
         "/v1/apply?wait=all",
         &json!({"document": document.to_string()}),
     );
+
     let key = old
         .admin(0)
         .must("POST", "/v1/keys?wait=all", &json!({"consumer": "ann"}))["key"]
@@ -66,6 +67,7 @@ fn a_backup_is_restored_exactly_with_a_new_epoch_and_a_higher_revision() {
         fs::metadata(&file).unwrap().permissions().mode() & 0o777,
         0o600
     );
+
     // Changes after the backup are not in it.
     assert_eq!(old.admin(2).put_route("later", "10s").status, 200);
     // The restored revision must also be higher than the revision of this change.
@@ -132,6 +134,7 @@ fn a_cluster_without_a_majority_is_restored_from_one_member() {
             200
         );
     }
+
     until("the third node has all routes", || {
         old.admin(2).has_route("route-9").then_some(())
     });
@@ -168,6 +171,7 @@ fn a_cluster_without_a_majority_is_restored_from_one_member() {
         Vec::<String>::new()
     );
     assert_eq!(http::get(new.nodes[0].proxy, "/", &[]).unwrap().status, 200);
+
     new.join();
     new.join();
     assert_eq!(new.admin(1).put_route("after", "10s").status, 200);
@@ -180,16 +184,19 @@ fn a_node_that_has_run_without_a_cluster_accepts_a_restore() {
     assert_eq!(cluster.admin(0).put_route("a", "10s").status, 200);
     let file = dir.path().join("backup");
     backup(&cluster, 0, &file);
+
     let mut node = Node::new(&cluster.nodes[0].program, dir.path().join("data"), None);
     node.start();
     node.stop();
     let restored = node.restore(&file);
     assert!(restored.status.success(), "{restored:?}");
+
     let text = String::from_utf8_lossy(&restored.stdout);
     assert!(
         text.contains("Time of its last change: 2") && text.contains("backup_dir"),
         "{text}"
     );
+
     node.start();
     until("the restored node is the leader", || {
         node.admin.is_ready().then_some(())
@@ -204,6 +211,7 @@ fn invalid_backups_and_folders_in_use_are_rejected_without_changes() {
     assert_eq!(cluster.admin(0).put_route("a", "10s").status, 200);
     let file = dir.path().join("backup");
     backup(&cluster, 0, &file);
+
     let original = fs::read(&file).unwrap();
     let node = Node::new(&cluster.nodes[0].program, dir.path().join("data"), None);
     let refused = |source: &Path| {
@@ -226,10 +234,12 @@ fn invalid_backups_and_folders_in_use_are_rejected_without_changes() {
     }
     assert!(refused(&dir.path().join("none")).contains("No such file"));
     assert!(refused(dir.path()).contains("is not the data directory of a node"));
+
     fs::write(&file, &original).unwrap();
     fs::create_dir(&node.data).unwrap();
     fs::write(node.data.join("other"), "").unwrap();
     assert!(refused(&file).contains("is not empty (it contains other)"));
+
     fs::remove_file(node.data.join("other")).unwrap();
     assert!(node.restore(&file).status.success());
     // The restored data is not overwritten.
@@ -244,6 +254,7 @@ fn the_traffic_of_all_nodes_survives_restores_and_counts_once() {
     let origin = Origin::start();
     let dir = tempfile::tempdir().unwrap();
     old.route_to(&origin, 0);
+
     let send = |node: &Node| assert_eq!(http::get(node.proxy, "/", &[]).unwrap().status, 200);
     let until_counted = |cluster: &Cluster, index: usize, requests: u64| {
         until("each request counts once", || {
@@ -303,6 +314,7 @@ fn a_bill_names_the_members_whose_requests_a_restore_lacks() {
     backup(&old, leader, &dir.path().join("backup"));
     old.nodes[leader].kill();
     old.nodes[other].kill();
+
     let gaps = |source: &Path| {
         let new = Cluster::restored(source);
         wait_until_ready(&new);

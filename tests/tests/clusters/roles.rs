@@ -91,6 +91,7 @@ fn there_is_no_default_token_and_no_open_admin() {
             assert_eq!(status, 401, "{method} {target} with {token:?}");
         }
     }
+
     // The proxy port does not serve the admin API either.
     for target in ["/v1/cluster", "/v1/routes", "/metrics", "/healthz"] {
         let answer = http::get(node.proxy, target, &[]).expect("the node responds");
@@ -148,6 +149,7 @@ fn each_role_has_exactly_its_permissions_on_every_node() {
     ];
     let route = json!({"respond": {"status": 200}});
     let member = format!("/v1/cluster/members/{}", u64::MAX);
+
     // The requests, and the status that each client gets, in the order of `clients`.
     let table = [
         ("GET", "/healthz", Value::Null, [200, 200, 200, 200, 200]),
@@ -201,6 +203,7 @@ fn each_role_has_exactly_its_permissions_on_every_node() {
             assert_eq!(statuses, *expected, "{method} {target}");
         }
     }
+
     let refused = clients[0]
         .send(
             cluster.nodes[0].admin_tls,
@@ -214,6 +217,7 @@ fn each_role_has_exactly_its_permissions_on_every_node() {
         Some("Bearer realm=\"phalanx\"")
     );
     assert_eq!(refused.json()["code"], "unauthenticated");
+
     only_admins_change_audit_sinks(&cluster, &clients[3], &clients[4]);
     only_admins_change_the_admin_certificate(&cluster, &clients[3], &clients[4]);
     // A deleted token is no longer valid.
@@ -225,6 +229,7 @@ fn each_role_has_exactly_its_permissions_on_every_node() {
         &Value::Null,
     );
     assert_eq!(deleted, 204);
+
     for node in &cluster.nodes {
         until("the node rejects the token", || {
             (clients[2].status(node.admin_tls, "GET", "/v1/routes", &Value::Null) == 401)

@@ -25,6 +25,7 @@ fn all_voters_of_six_nodes_can_be_shut_down_at_once() {
     for index in &voters {
         assert!(cluster.nodes[*index].wait_for_exit().success());
     }
+
     let admin = cluster.admin(staying[0]);
     admin.must("PUT", "/v1/consumers/first", &json!({}));
     until(
@@ -41,11 +42,13 @@ fn all_voters_of_six_nodes_can_be_shut_down_at_once() {
             (stopped == 3 && has_all && admin.status()["tolerates"] == 1).then_some(())
         },
     );
+
     let written = admin.must("PUT", "/v1/consumers/after?wait=all", &json!({}));
     assert!(
         written["lagging"].as_array().is_none_or(Vec::is_empty),
         "{written}"
     );
+
     // All nodes have the name of this machine, so the id follows the name.
     let skipped = format!("#{} was shut down", roles[voters[0]]["id"]);
     assert!(
@@ -73,6 +76,7 @@ fn a_node_that_may_not_vote_replaces_no_voter() {
         let first = members(&cluster, 1).first()?.clone();
         (first["role"] == "non-voter" && first["zone"] == "west").then_some(())
     });
+
     let remove = |index: usize| {
         let target = format!("/v1/cluster/members/{}", cluster.admin(index).id());
         cluster
@@ -86,6 +90,7 @@ fn a_node_that_may_not_vote_replaces_no_voter() {
         [204, 409],
         "the last node that may vote stays"
     );
+
     cluster
         .admin(0)
         .must("PUT", "/v1/consumers/after?wait=all", &json!({}));
@@ -110,6 +115,7 @@ fn a_stopped_member_lags_unless_the_cluster_has_scaled_in() {
             (written["lagging"] == json!([stopped])).then_some(())
         });
     }
+
     cluster.nodes[2].start();
     let written = cluster
         .admin(0)

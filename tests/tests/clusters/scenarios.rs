@@ -15,6 +15,7 @@ fn every_scenario_has_the_expected_responses() {
         scenarios.retain(|(file, _)| file.contains(&name));
     }
     assert!(!scenarios.is_empty(), "no scenario in {}", folder.display());
+
     for (file, scenario) in scenarios {
         let found = scenario.map_or_else(|error| vec![error], |scenario| runner.run(&scenario));
         differences.extend(

@@ -21,6 +21,7 @@ fn run_script(script: &str, count: usize) {
             })
         })
         .collect();
+
     // The SDKs would use a proxy that the environment names.
     let status = python(script)
         .arg(nodes.to_string())

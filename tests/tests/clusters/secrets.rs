@@ -45,6 +45,7 @@ fn all_secrets_are_replaced_under_traffic_and_api_keys_stay_valid() {
         "/v1/apply?wait=all",
         &json!({"document": document.to_string()}),
     );
+
     let issue = |index: usize| {
         let issued =
             cluster
@@ -66,6 +67,7 @@ fn all_secrets_are_replaced_under_traffic_and_api_keys_stay_valid() {
         "every node has a certificate of the new CA"
     );
     assert_ne!(replaced["ca_certificate"], old_ca);
+
     for index in 0..3 {
         assert_eq!(ca(&cluster, index), replaced["ca_certificate"]);
     }
@@ -110,6 +112,7 @@ fn a_node_that_was_off_returns_after_the_secrets_were_replaced_twice() {
         );
         assert_eq!(replaced["waiting"], json!([off]));
     }
+
     cluster.nodes[2].start();
     wait_until_healthy(&cluster);
     assert_eq!(ca(&cluster, 2), ca(&cluster, 0));
@@ -142,12 +145,14 @@ fn secrets_can_be_replaced_during_a_freeze() {
     let old_ca = ca(&cluster, 0);
     let issuer = json!({"type": "token-issuer", "host": "api.example", "audience": ["shop"]});
     admin.must("PUT", "/v1/policies/tokens", &issuer);
+
     let route = json!({
         "response": {"headers": {"set": {"authorization": "hush"}}},
         "respond": {"status": 200},
     });
     admin.must("PUT", "/v1/routes/orders", &route);
     admin.must("PUT", "/v1/cluster/freeze", &json!({"reason": "incident"}));
+
     let replaced = admin.must("POST", "/v1/cluster/rotate-secrets", &Value::Null);
     assert_ne!(ca(&cluster, 0), old_ca);
     assert_eq!(replaced["ca_certificate"], ca(&cluster, 0));
@@ -155,6 +160,7 @@ fn secrets_can_be_replaced_during_a_freeze() {
         replaced["members"],
         json!({"1": cluster.nodes[0].peer.to_string()})
     );
+
     let remaining = replaced["remaining"].to_string();
     assert!(
         remaining.contains("route orders") && !remaining.contains("issuers"),

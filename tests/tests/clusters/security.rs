@@ -30,6 +30,7 @@ fn tls_arguments(cluster: &Cluster, dir: &Path, token: &str) -> Vec<String> {
     )
     .expect("write the CA");
     std::fs::write(&file, format!("{token}\n")).expect("write the token");
+
     let address = cluster.nodes[0].admin_tls.to_string();
     let [ca, file] = [ca, file].map(|path| path.display().to_string());
     ["--address", &address, "--ca", &ca, "--token-file", &file]
@@ -123,6 +124,7 @@ fn frames_of_a_stranger_do_not_fill_the_log() {
     stream
         .write_all(&[PREFACE, settings, &ack.repeat(100), ping].concat())
         .unwrap();
+
     let mut received = Vec::new();
     while !received.ends_with(b"the end.") {
         let mut byte = [0];
@@ -152,6 +154,7 @@ fn a_request_fails_if_its_token_is_deleted_before_its_body_arrives() {
         body.len()
     );
     stream.get_mut().write_all(head.as_bytes()).unwrap();
+
     let mut interim = [0; 25];
     stream.read_exact(&mut interim).unwrap();
     assert_eq!(&interim, b"HTTP/1.1 100 Continue\r\n\r\n");
@@ -225,6 +228,7 @@ fn clients_do_not_use_up_all_file_descriptors() {
     let dir = tempfile::tempdir().unwrap();
     let origin = Origin::start();
     cluster.route_to(&origin, 0);
+
     let node = &mut cluster.nodes[0];
     node.stop();
     let limited = dir.path().join("gwnode");
@@ -255,10 +259,12 @@ fn clients_do_not_use_up_all_file_descriptors() {
             200
         );
     }
+
     let open = std::fs::read_dir(format!("/proc/{}/fd", node.pid().unwrap()))
         .unwrap()
         .count();
     assert!(open < 256 - 50, "{open} descriptors are open");
+
     drop(idle);
     until("clients are served again", || {
         http::get(proxy, "/", &[])
@@ -275,12 +281,14 @@ fn an_existing_data_folder_is_closed_to_other_users() {
         .mode(0o755)
         .create(&data)
         .unwrap();
+
     let cluster = Cluster::form_linked_in(1, vec![data.clone()], 0);
     assert!(
         cluster.nodes[0]
             .log_text()
             .contains("closed the data directory")
     );
+
     let mut folders = vec![data];
     while let Some(folder) = folders.pop() {
         for path in std::fs::read_dir(&folder)
@@ -313,6 +321,7 @@ fn viewers_see_no_credentials_and_failed_logins_are_logged() {
         &json!({"targets": [{"address": "127.0.0.1:1"}]}),
     );
     admin.must("PUT", "/v1/routes/r?wait=all", &spec);
+
     let made = admin.must(
         "POST",
         "/v1/tokens",
@@ -340,11 +349,13 @@ fn viewers_see_no_credentials_and_failed_logins_are_logged() {
         .ask("POST", "/v1/apply", &json!({"document": exported}))
         .unwrap();
     assert_eq!(refused.status, 422);
+
     let text = String::from_utf8(refused.body).unwrap();
     assert!(
         text.contains("routes.r.request.headers.set.authorization"),
         "{text}"
     );
+
     let seen = admin.must("GET", "/v1/routes/r", &Value::Null);
     assert_eq!(
         seen["spec"]["request"]["headers"]["set"]["authorization"],
@@ -357,6 +368,7 @@ fn viewers_see_no_credentials_and_failed_logins_are_logged() {
         &format!("/v1/tokens/{}", made["id"].as_str().unwrap()),
         &Value::Null,
     );
+
     let program = cluster.nodes[0].program.with_file_name("gwctl");
     let ran = Command::new(program)
         .args(&viewer)
@@ -369,6 +381,7 @@ fn viewers_see_no_credentials_and_failed_logins_are_logged() {
         "{}",
         String::from_utf8_lossy(&ran.stderr)
     );
+
     let line = until("the log has the failed login", || {
         cluster.nodes[0]
             .log_text()
@@ -388,6 +401,7 @@ fn viewers_see_no_credentials_and_failed_logins_are_logged() {
         &format!("/v1/cluster/tokens/{}", made["id"].as_str().unwrap()),
         &Value::Null,
     );
+
     let join = json!({"address": made["address"], "token": made["token"]});
     assert_eq!(
         cluster
@@ -398,6 +412,7 @@ fn viewers_see_no_credentials_and_failed_logins_are_logged() {
             .status,
         401
     );
+
     let metrics = admin.ask("GET", "/metrics", &Value::Null).unwrap().body;
     let metrics = String::from_utf8(metrics).unwrap();
     for port in ["admin", "peer"] {
@@ -417,6 +432,7 @@ fn the_calls_and_the_gossip_of_a_removed_node_are_logged() {
         &format!("/v1/cluster/members/{removed}"),
         &Value::Null,
     );
+
     let is_counted = |cluster: &Cluster| {
         let metrics = cluster
             .admin(0)
@@ -428,6 +444,7 @@ fn the_calls_and_the_gossip_of_a_removed_node_are_logged() {
             .contains("phalanx_refused_logins_total{port=\"peer\"} 0")
     };
     assert!(!is_counted(&cluster));
+
     cluster.nodes[2].start();
     until("a refused call is logged", || {
         let log = cluster.nodes[0].log_text();
@@ -437,6 +454,7 @@ fn the_calls_and_the_gossip_of_a_removed_node_are_logged() {
             .then_some(())
     });
     assert!(is_counted(&cluster));
+
     until("the gossip is logged", || {
         let log = cluster.nodes[0].log_text();
         let node = format!("node={removed} ");

@@ -102,10 +102,12 @@ fn saves_are_applied_without_a_failed_request_and_keep_the_objects_of_gwctl() {
         200,
         "a ready node has applied its file"
     );
+
     let load = Load::start(&[served.node.proxy], 1, 100, "/a");
     let own = "{match: [{path: {exact: /own}}], respond: {status: 200}}";
     let added = served.gwctl.feed("route add own -f -", own);
     assert_eq!(added.code, 0, "{added:?}");
+
     served.refuses("route set b --set respond.status=202");
     served.refuses("rollback 0 --yes");
     assert_eq!(
@@ -192,6 +194,7 @@ fn a_broken_file_ends_only_the_first_start() {
         });
         assert_eq!(served.status("/a"), 200, "{problem}");
     }
+
     fs::write(&served.file, routes(&[("a", 200)])).unwrap();
     until("the problem ends", || {
         (!served.gwctl.run("doctor").out.contains("gateway.yaml")).then_some(())

@@ -41,6 +41,7 @@ fn rsyslog(dir: &Path, address: SocketAddr) -> Receiver {
     );
     let file = format!("{dir}/rsyslog.conf");
     fs::write(&file, config).unwrap();
+
     let started = Command::new("rsyslogd")
         .args(["-n", "-iNONE", "-f", &file])
         .spawn();
@@ -123,6 +124,7 @@ fn the_next_leader_sends_the_audit_records_of_an_outage_and_no_earlier_ones() {
         "sinks": {"siem": {"type": "syslog", "upstream": "siem", "audit": true, "spool": "8MiB"}},
     });
     apply(&cluster, 0, &document);
+
     let newest = |cluster: &Cluster, index| {
         cluster
             .admin(index)
@@ -140,10 +142,12 @@ fn the_next_leader_sends_the_audit_records_of_an_outage_and_no_earlier_ones() {
         change(&cluster, first, &format!("r{number}"));
     }
     cluster.nodes[first].kill();
+
     let second = cluster.leader_among(&cluster.others(first));
     let received = audit_receiver(address);
     let mut numbers = BTreeSet::new();
     change(&cluster, second, "second");
+
     let last = newest(&cluster, second);
     until("the receiver has all records", || {
         numbers.extend(received.try_iter());
@@ -183,6 +187,7 @@ fn rsyslog_gets_all_lines_and_the_whole_audit_log_although_the_leader_is_killed(
     )
     .unwrap();
     cluster.route_to(&origin, 0);
+
     let tls = json!({"ca": certified.cert.pem(), "sni": "siem.test"});
     let logs = json!({"headers": ["user-agent"]});
     let document = json!({
@@ -209,6 +214,7 @@ fn rsyslog_gets_all_lines_and_the_whole_audit_log_although_the_leader_is_killed(
         &[("user-agent", agent)],
     )
     .unwrap();
+
     let spool = cluster.nodes[leader]
         .data
         .join("gateway/spools/siem/00000000000000000001.log");
@@ -216,17 +222,20 @@ fn rsyslog_gets_all_lines_and_the_whole_audit_log_although_the_leader_is_killed(
         String::from_utf8_lossy(&fs::read(&spool).ok()?).find("/spooled")
     });
     cluster.nodes[leader].kill();
+
     let next = cluster.leader_among(&cluster.others(leader));
     let _rsyslog = rsyslog(dir.path(), address);
     until("a change is made", || {
         (cluster.admin(next).put_route("late", "10s").status < 300).then_some(())
     });
+
     let newest = cluster.admin(next).must("GET", "/v1/audit", &Value::Null)["items"][0].clone();
     let record = until_line(&syslog, "/line", newest.clone());
     assert!(
         record["id"] == "audit" && record["pri"] == "local0.notice",
         "{record}"
     );
+
     let numbers: BTreeSet<u64> = lines(&syslog)
         .iter()
         .filter_map(|line| line["line"]["number"].as_u64())
@@ -263,6 +272,7 @@ fn opentelemetry_reads_traces_and_logs_and_a_rotated_log_continues() {
     let (_receiver, address) = otlp_receiver(&received);
     let node = &cluster.nodes[0];
     cluster.route_to(&origin, 0);
+
     let logs = json!({"headers": ["user-agent"], "omit": ["client"]});
     let document = json!({
         "version": 1,
@@ -284,6 +294,7 @@ fn opentelemetry_reads_traces_and_logs_and_a_rotated_log_continues() {
     client
         .write_all(&[head.as_bytes(), b"User-Agent: \xff\xc3\r\n\r\n"].concat())
         .unwrap();
+
     let server = until_line(&received, "/kind", "SPAN_KIND_SERVER");
     let attributes = &server["attributes"];
     assert!(
@@ -301,11 +312,13 @@ fn opentelemetry_reads_traces_and_logs_and_a_rotated_log_continues() {
     assert!(
         server["service"]["service.name"] == "phalanx" && server["status"] == "STATUS_CODE_UNSET"
     );
+
     let attempt = until_line(&received, "/parent", server["span"].clone());
     assert!(
         attempt["trace"] == server["trace"]
             && attempt["attributes"]["server.port"] == origin.address.port()
     );
+
     let times = [
         &server["start"],
         &attempt["start"],
@@ -313,6 +326,7 @@ fn opentelemetry_reads_traces_and_logs_and_a_rotated_log_continues() {
         &server["end"],
     ];
     assert!(times.map(Value::as_u64).is_sorted(), "{times:?}");
+
     let record = until_line(&received, "/body", "PURGE /a 200");
     let attributes = &record["attributes"];
     assert!(
@@ -343,6 +357,7 @@ fn opentelemetry_reads_traces_and_logs_and_a_rotated_log_continues() {
         "upstreams": {"collector": {"targets": [{"address": node.proxy.to_string()}]}},
     });
     apply(&cluster, 0, &document);
+
     let found = until("the doctor reports the sink", || {
         let report = cluster.admin(0).must("GET", "/v1/problems", &Value::Null);
         let mut problems = report["problems"].as_array().unwrap().iter();

@@ -72,6 +72,7 @@ impl Login {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped());
+
         let mut process = command.spawn().unwrap();
         let mut errors = BufReader::new(process.stderr.take().unwrap());
         let mut printed = String::new();
@@ -145,6 +146,7 @@ fn people_log_in_and_keep_their_access_while_the_provider_is_down() {
     ana.fails("login", 2, "--address HOST:PORT --ca FILE");
     ana.fails(&format!("login {options}"), 3, "no single sign-on");
     assert_eq!(admin.feed("secret set idp-phalanx", "hush").code, 0);
+
     set_from_recipe(
         &admin,
         "corp",
@@ -156,6 +158,7 @@ fn people_log_in_and_keep_their_access_while_the_provider_is_down() {
         admin.json("sso get corp")["spec"]["client"]["id"],
         "phalanx"
     );
+
     provider.set_user(
         "a1",
         &json!({"email": "ana@corp.example", "groups": ["developers", "platform"]}),
@@ -170,12 +173,14 @@ fn people_log_in_and_keep_their_access_while_the_provider_is_down() {
     let callback = provider.submit(&login.url, "sub=a1");
     assert_eq!(visit(&callback.replace("state=", "state=x")), 400);
     assert_eq!(visit(&callback), 200);
+
     let ran = login.finish();
     assert!(
         ran.out
             .contains("corp:ana@corp.example with the role admin"),
         "{ran:?}"
     );
+
     ana.must("consumer add acme");
     for list in ["history", "audit --by corp:ana@corp.example", "token list"] {
         assert!(
@@ -207,10 +212,12 @@ fn people_log_in_and_keep_their_access_while_the_provider_is_down() {
         &provider.issuer,
     );
     bob.fails(&format!("login {options}"), 2, "corp, second");
+
     let mut login = Login::start(&bob, &format!("{options} --sso second"));
     let callback = provider.submit(&login.url, "sub=b2");
     login.paste("a typo");
     login.paste(&callback);
+
     let ran = login.finish();
     assert!(
         ran.out.contains("second:b2 with the role viewer"),
@@ -269,6 +276,7 @@ fn pipelines_log_in_with_their_jwt_and_log_out() {
         &github.issuer(),
     );
     set_from_recipe(&admin, "gitlab", "https://gitlab.com", &gitlab.issuer());
+
     let (runner, options) = newcomer(dir.path(), "runner", &cluster);
     let log_in = |jwt: &str| {
         runner.feed(
@@ -284,6 +292,7 @@ fn pipelines_log_in_with_their_jwt_and_log_out() {
     fs::write(&file, github.sign(&valid)).unwrap();
     let mut command = runner.command(&format!("login --jwt-file {}", file.display()));
     command.env("PHALANX_ADDRESS", cluster.nodes[0].admin_tls.to_string());
+
     let output = command
         .env(
             "PHALANX_CA",
@@ -292,6 +301,7 @@ fn pipelines_log_in_with_their_jwt_and_log_out() {
         .output()
         .unwrap();
     assert!(output.status.success(), "{output:?}");
+
     runner.must("consumer add acme");
     runner.fails("sso list", 7, "admin");
     for list in [
@@ -308,6 +318,7 @@ fn pipelines_log_in_with_their_jwt_and_log_out() {
             .unwrap()
             .contains("gwa1")
     );
+
     runner.fails("consumer list", 7, "gwctl login");
     // A permanent token may be the only one.
     admin.fails("logout", 1, "not from a login");
@@ -322,11 +333,13 @@ fn pipelines_log_in_with_their_jwt_and_log_out() {
             .contains("gitlab:project_path:corp/gateway:ref_type:branch:ref:main"),
         "{ran:?}"
     );
+
     admin.must("sso set github --set lifetime=1s");
     runner.must("consumer list");
     admin.must("sso set gitlab --set lifetime=5m");
     runner.fails("consumer list", 7, "gwctl login");
     assert_eq!(log_in(&github.sign(&valid)).code, 0);
+
     until("the token expires", || {
         (runner.run("consumer list").code == 7).then_some(())
     });

@@ -103,6 +103,7 @@ fn a_stolen_node_cannot_confirm_its_own_removal() {
     let stolen = cluster.join();
     let mut status = cluster.admin(0).status();
     status["members"][1]["admin"] = json!("");
+
     let (liar, ca) = start_liar(&status);
     let ca = ca + cluster.formed["ca_certificate"].as_str().unwrap();
     let addresses = format!("{liar},{}", cluster.nodes[0].admin_tls);
@@ -121,6 +122,7 @@ fn a_stolen_node_cannot_confirm_its_own_removal() {
             .len(),
         1
     );
+
     gwctl.fails(
         &format!("--context test cluster remove {stolen}"),
         3,

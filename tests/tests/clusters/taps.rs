@@ -38,6 +38,7 @@ fn a_tap_shows_all_nodes_and_is_limited_by_roles_and_numbers() {
     let (mut cluster, gwctl) = formed(dir.path());
     let second = cluster.join();
     cluster.route_to(&origin, 0);
+
     let post = |index: usize, path: &str| {
         let mut connection = http::connect(cluster.nodes[index].proxy).unwrap();
         http::exchange(
@@ -56,6 +57,7 @@ fn a_tap_shows_all_nodes_and_is_limited_by_roles_and_numbers() {
     stuck
         .write_all(b"GET /v1/tap?for=10m HTTP/1.1\r\nHost: a\r\n\r\n")
         .unwrap();
+
     let before = audit_log();
     let (rows, mut row_lines) = start(&gwctl, "", "path == '/wanted'");
     assert_eq!(audit_log(), before);
@@ -67,6 +69,7 @@ fn a_tap_shows_all_nodes_and_is_limited_by_roles_and_numbers() {
         record["message"],
         "headers and 4KiB of bodies for 1m when path == '/wanted'"
     );
+
     for (index, id) in [(1, second), (0, cluster.admin(0).id())] {
         post(index, "/other");
         post(index, "/wanted");
@@ -102,6 +105,7 @@ fn a_tap_shows_all_nodes_and_is_limited_by_roles_and_numbers() {
     gwctl.fails("tap --when stauts>1", 1, "the condition is invalid");
     gwctl.fails("tap --for 11m", 1, "at most 10m");
     gwctl.fails("tap --body 1MiB", 1, "at most 64KiB");
+
     let (last, _) = start(&gwctl, &viewer, "false");
     until("all places are taken", || {
         gwctl.run("tap --for 1ms").err.find("has 4 taps already")
@@ -110,6 +114,7 @@ fn a_tap_shows_all_nodes_and_is_limited_by_roles_and_numbers() {
         child.kill().unwrap();
         child.wait().unwrap();
     }
+
     let ended = until("a place is free", || {
         Some(gwctl.run("tap --for 1ms")).filter(|ran| ran.code == 0)
     });
@@ -146,6 +151,7 @@ fn a_node_that_has_missed_the_deletion_of_a_token_cannot_tap_the_others() {
     let [lagging, other] = cluster.others(leader)[..] else {
         panic!("there are two followers")
     };
+
     let made = cluster.admin(lagging).must(
         "POST",
         "/v1/tokens",

@@ -133,6 +133,7 @@ impl TestCluster {
             node.kill();
             node.start();
         }
+
         until("all nodes are ready", || {
             (0..count)
                 .all(|index| cluster.admin(index).is_ready())
@@ -176,6 +177,7 @@ fn all_nodes_use_a_tcp_route_and_still_terminate_tls_for_other_hosts() {
         output.contains("create tcp-route greet") && output.contains("create upstream greet"),
         "{output}"
     );
+
     served.gwctl(
         2,
         &format!("tcp-route add vault --host *.example --to {vault} --wait all"),
@@ -189,6 +191,7 @@ fn all_nodes_use_a_tcp_route_and_still_terminate_tls_for_other_hosts() {
             "vault.example"
         );
     }
+
     // A certificate for one host takes precedence over a TCP route with a wildcard, so the gateway
     // terminates TLS for that host.
     let own = rcgen::generate_simple_self_signed(["www.example".to_owned()]).unwrap();
@@ -199,11 +202,13 @@ fn all_nodes_use_a_tcp_route_and_still_terminate_tls_for_other_hosts() {
         0,
         &format!("certificate add www --chain {chain} --key {key} --wait all"),
     );
+
     let output = served.gwctl(1, "tcp-route explain www.example");
     assert!(
         output.contains("terminate TLS") && output.contains("more exactly"),
         "{output}"
     );
+
     let output = served.gwctl(1, "tcp-route explain vault.example");
     assert!(output.contains("vault -> forward to vault"), "{output}");
     let output = served.gwctl(1, "route explain GET https://vault.example/x");
@@ -221,6 +226,7 @@ fn all_nodes_use_a_tcp_route_and_still_terminate_tls_for_other_hosts() {
             .gwctl(1, "tcp-route explain --listener nowhere")
             .contains("does not have this listener")
     );
+
     for address in &served.tls {
         assert!(
             request_over_tls(*address, "www.example", own.cert.der())
@@ -232,6 +238,7 @@ fn all_nodes_use_a_tcp_route_and_still_terminate_tls_for_other_hosts() {
             "vault.example"
         );
     }
+
     let metrics = served
         .cluster
         .admin(0)
@@ -259,16 +266,19 @@ fn a_tcp_route_is_part_of_documents() {
     let plan = served.gwctl(0, &format!("plan -f {file}"));
     assert!(plan.contains("create tcp-route greet"), "{plan}");
     assert_eq!(greet(served.tcp[0], "hi"), "");
+
     served.gwctl(0, &format!("apply -f {file} --wait all"));
     assert_eq!(greet(served.tcp[0], "hi"), "hello\nhi");
     let exported = served.gwctl(0, "export");
     assert!(exported.contains("tcp_routes:"), "{exported}");
+
     let again = served.file("again.yaml", &exported);
     assert!(
         served
             .gwctl(0, &format!("apply -f {again} --prune"))
             .contains("Nothing to change")
     );
+
     // A second route for the same connections is rejected, and so is deleting an upstream that is
     // in use.
     let admin = served.cluster.admin(0);
@@ -278,6 +288,7 @@ fn a_tcp_route_is_part_of_documents() {
         (refused.status, &refused.json()["violations"][0]["path"]),
         (422, &json!("tcp_routes.other.hosts"))
     );
+
     let refused = admin
         .ask("DELETE", "/v1/upstreams/greet", &Value::Null)
         .unwrap();

@@ -106,6 +106,7 @@ impl TestCluster {
         let key = PrivateKeyDer::from_pem_slice(&read("key")).unwrap();
         let mut roots = RootCertStore::empty();
         roots.add(server.der.clone()).unwrap();
+
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let config = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&TLS13])
@@ -165,6 +166,7 @@ fn all_nodes_use_a_certificate_and_none_reveals_its_key() {
         output.contains("create certificate shop") || output.contains("certificate shop"),
         "{output}"
     );
+
     let mut connections: Vec<_> = served
         .tls
         .iter()
@@ -191,6 +193,7 @@ fn all_nodes_use_a_certificate_and_none_reveals_its_key() {
             "existing connections stay open"
         );
     }
+
     until(
         "doctor reports that clients refuse the new certificate",
         || {
@@ -205,6 +208,7 @@ fn all_nodes_use_a_certificate_and_none_reveals_its_key() {
                 .then_some(())
         },
     );
+
     // A user without the key can change a field, and send back the object that the API returned.
     let changed = served.gwctl(0, "certificate set shop --default --wait all");
     assert!(changed.contains("+ default: true"), "{changed}");
@@ -219,11 +223,13 @@ fn all_nodes_use_a_certificate_and_none_reveals_its_key() {
         200
     );
     assert_eq!(shown["spec"]["leaf"]["hosts"][0], "a.example");
+
     let expiry = served.gwctl(0, "certificate expiry");
     assert!(
         expiry.contains("shop") && expiry.contains("a.example"),
         "{expiry}"
     );
+
     let everything = [
         shown.to_string(),
         expiry,
@@ -254,6 +260,7 @@ fn all_nodes_use_a_certificate_and_none_reveals_its_key() {
             "{text}"
         );
     }
+
     let refused = admin.ask(
         "PUT",
         "/v1/certificates/bad",
@@ -268,6 +275,7 @@ fn all_nodes_use_a_certificate_and_none_reveals_its_key() {
         refused.json()["violations"][0]["path"],
         "certificates.bad.key"
     );
+
     served.gwctl(0, "certificate delete shop --wait all");
     assert!(
         served
@@ -298,6 +306,7 @@ fn sessions_are_resumed_at_other_nodes_and_after_a_restart() {
             assert_eq!(get(&mut stream).unwrap().status, 200);
             kinds.push(stream.get_ref().conn.handshake_kind());
         }
+
         let resumed: Vec<_> = kinds
             .iter()
             .map(|kind| *kind == Some(HandshakeKind::Resumed))
@@ -312,6 +321,7 @@ fn session_tickets_end_with_the_removal_of_a_node_and_the_replacement_of_secrets
     served.cluster.route_to(&Origin::start(), 0);
     let made = served.create_certificate("a");
     served.put(0, &made);
+
     let is_resumed = |config: &Arc<ClientConfig>| {
         let mut stream = connect(served.tls[0], config);
         assert_eq!(get(&mut stream).unwrap().status, 200);
@@ -343,6 +353,7 @@ fn a_revoked_client_certificate_fails_on_all_nodes() {
     served.cluster.route_to(&origin, 0);
     let (is_made, output) = served.shell(include_str!("revocation_lists.sh"));
     assert!(is_made, "{output}");
+
     let made = served.create_certificate("a");
     served.put(0, &made);
     let dir = served.dir.path().display().to_string();
@@ -375,11 +386,13 @@ fn a_revoked_client_certificate_fails_on_all_nodes() {
     };
     gwctl.must(&set(&format!("--client-ca {dir}/ca.pem")));
     session("-sess_out");
+
     let resumed = session("-sess_in");
     assert!(
         resumed.contains("Reused,") && resumed.contains("HTTP/1.1 200"),
         "{resumed}"
     );
+
     let mut open = [(0, "lost", 421), (1, "lost", 421), (1, "good", 200)]
         .map(|(index, name, status)| (served.connect_as(index, &made, name), status));
     assert!(
@@ -391,6 +404,7 @@ fn a_revoked_client_certificate_fails_on_all_nodes() {
     for (stream, status) in &mut open {
         assert_eq!(get(stream).unwrap().status, *status);
     }
+
     let refused = session("-sess_in");
     assert!(
         refused.contains("certificate revoked") && !refused.contains("HTTP/1.1 200"),
@@ -421,11 +435,13 @@ fn a_revoked_client_certificate_fails_on_all_nodes() {
             .all(|at| served.cluster.admin(at).is_ready())
             .then_some(())
     });
+
     let older = gwctl.run(&set(&format!("--client-crl {dir}/old.crl")));
     assert!(
         older.code != 0 && older.err.contains("would undo revocations"),
         "{older:?}"
     );
+
     gwctl.must(&set("--no-client-crl"));
     gwctl.must(&set(&format!("--client-crl {dir}/old.crl")));
     assert!(!passes(&served, 0, "lost") && passes(&served, 0, "good"));

@@ -95,10 +95,12 @@ impl Budget {
                 thread::spawn(move || serve(stream, &gate));
             }
         });
+
         let cluster = Cluster::form(3);
         let mut policy = fields.clone();
         policy["type"] = json!("quota");
         policy["by"] = json!({"header": "x-tenant"});
+
         let document = json!({
             "version": 1,
             "policies": {"tokens": policy},
@@ -107,6 +109,7 @@ impl Budget {
         });
         let apply = json!({"document": document.to_string()});
         cluster.admin(0).must("POST", "/v1/apply?wait=all", &apply);
+
         let budget = Self { cluster, gate };
         budget.wait_until_connected();
         budget

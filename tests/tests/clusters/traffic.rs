@@ -76,12 +76,14 @@ fn every_request_is_counted_once_and_any_node_knows_it() {
             404
         );
     }
+
     let ask = |index: usize, query: &str| complete(&cluster, index, query);
     for index in 0..3 {
         until("all requests are counted", || {
             (ask(index, "")["total"]["requests"] == 12).then_some(())
         });
     }
+
     let report = ask(1, "?since=1h");
     assert_eq!(
         rows(&report),
@@ -98,6 +100,7 @@ fn every_request_is_counted_once_and_any_node_knows_it() {
         rows(&ask(0, "?by=label:team")),
         pairs(&[("shop", 9), ("(none)", 3)])
     );
+
     let mistyped = cluster
         .admin(0)
         .ask("GET", "/v1/traffic?by=label:taem", &Value::Null)
@@ -127,10 +130,12 @@ fn every_request_is_counted_once_and_any_node_knows_it() {
         404
     );
     assert_eq!(ask(2, "/unused?since=1d")["routes"], json!(["idle"]));
+
     until("the samples are counted", || {
         (rows(&ask(1, "?by=address")) == pairs(&[("127.0.0.1", 12)])).then_some(())
     });
     assert_eq!(rows(&ask(1, "?by=path")), pairs(&[("/users/{id}", 3)]));
+
     let series = ask(0, "/series?since=5m");
     let points = series["points"].as_array().unwrap().iter();
     assert_eq!(series["step_s"], 10);
@@ -150,6 +155,7 @@ fn every_request_is_counted_once_and_any_node_knows_it() {
     });
     cluster.nodes[2].start();
     assert_eq!(complete(&cluster, 0, "?since=1h")["total"]["requests"], 12);
+
     let socket = cluster.admin(0).socket().display().to_string();
     let gwctl =
         |words: &[&str]| cluster.gwctl(&[&["--socket", &socket, "traffic"], words].concat());
@@ -157,6 +163,7 @@ fn every_request_is_counted_once_and_any_node_knows_it() {
         Some(gwctl(&["--since", "1h"])).filter(|printed| printed.contains(" 3 of 3 nodes)\n"))
     });
     assert!(printed.starts_with("12 requests ("), "{printed}");
+
     let revision = applied["revision"].to_string();
     let printed = gwctl(&["--compare", &revision]);
     assert!(
@@ -176,6 +183,7 @@ fn the_numbers_outlive_the_nodes_that_have_counted_them() {
             assert_eq!(http::get(proxy, "/", &[]).unwrap().status, 200);
         }
     }
+
     let expected: Vec<(String, u64)> = (0..3)
         .rev()
         .map(|at| (ids[at].to_string(), at as u64 + 1))
@@ -191,6 +199,7 @@ fn the_numbers_outlive_the_nodes_that_have_counted_them() {
         .must("POST", "/v1/cluster/leave", &json!({}));
     cluster.nodes[2].kill();
     assert_eq!(by_node(&cluster, 0), expected);
+
     let request = json!({"address": cluster.nodes[0].peer.to_string(), "token": cluster.token()});
     cluster
         .add()
@@ -224,6 +233,7 @@ fn the_numbers_outlive_the_nodes_that_have_counted_them() {
         complete(&cluster, 3, "/unused?since=1m")["routes"],
         json!([])
     );
+
     let addresses = complete(&cluster, 3, "?by=address&since=90d");
     assert_eq!(
         (rows(&addresses), &addresses["left"]),
@@ -245,6 +255,7 @@ fn a_plan_names_recent_requests_that_would_get_another_route() {
     cluster
         .admin(0)
         .must("POST", "/v1/apply?wait=all", &json!({"document": document}));
+
     // Only the other node gets requests, and no route has a condition for their header yet.
     for (path, beta) in [
         ("/orders/7", "1"),
@@ -254,6 +265,7 @@ fn a_plan_names_recent_requests_that_would_get_another_route() {
     ] {
         http::get(cluster.nodes[1].proxy, path, &[("x-beta", beta)]).unwrap();
     }
+
     let routes = json!({
         "orders": first["orders"],
         "beta": route(json!({"path": orders, "headers": {"X-Beta": {"exact": "1"}}})),
@@ -261,6 +273,7 @@ fn a_plan_names_recent_requests_that_would_get_another_route() {
     });
     let file = dir.path().join("new.json");
     std::fs::write(&file, json!({"version": 1, "routes": routes}).to_string()).unwrap();
+
     let planned = until("the plan knows all requests", || {
         Some(gwctl.must(&format!("plan -f {} --prune", file.display())))
             .filter(|text| text.matches(": 25.0 %, such as GET ").count() == 3)

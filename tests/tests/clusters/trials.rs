@@ -74,6 +74,7 @@ fn the_audit_log_has_a_trial_before_its_first_request_is_sent() {
             drop(server);
         });
     }
+
     let socket = admin.socket().display().to_string();
     assert!(
         cluster
@@ -88,6 +89,7 @@ fn during_a_freeze_and_without_a_quorum_only_trials_that_affect_no_secret_run() 
     let server = Origin::start();
     let admin = cluster.admin(0).clone();
     admin.must("PUT", "/v1/secrets/idp?wait=all", &json!({"value": "hush"}));
+
     let sign =
         json!({"type": "transform", "request": {"headers": {"set": {"x-pay": {"secret": "idp"}}}}});
     admin.must("PUT", "/v1/policies/sign?wait=all", &sign);
@@ -121,6 +123,7 @@ fn during_a_freeze_and_without_a_quorum_only_trials_that_affect_no_secret_run() 
             .status,
         503
     );
+
     admin.must("DELETE", "/v1/cluster/freeze", &Value::Null);
     cluster.nodes[1].kill();
     cluster.nodes[2].kill();

@@ -47,6 +47,7 @@ fn a_rollback_brings_back_the_config_and_the_choice_of_routes() {
             admin.ask("DELETE", &path, &Value::Null).unwrap();
             continue;
         }
+
         let spec = json!({
             "match": [{"headers": {header: {"exact": "1"}}}],
             "respond": {"status": 400 + number},
@@ -57,6 +58,7 @@ fn a_rollback_brings_back_the_config_and_the_choice_of_routes() {
         }
     }
     assert!(seen.len() > 10);
+
     // Rollbacks are changes too, so these go back and forth.
     for _ in 0..20 {
         let (revision, expected) = rng.choose(&seen);
@@ -113,6 +115,7 @@ fn every_change_has_its_event_and_every_event_its_change_although_leaders_are_ki
             cluster.nodes[leader].start();
         }
     });
+
     for admin in &admins {
         let read = |path: &str| {
             let target = format!("{path}?limit=10000&consistency=linearizable");
@@ -135,6 +138,7 @@ fn every_change_has_its_event_and_every_event_its_change_although_leaders_are_ki
             numbers.eq((1..=events.len() as u64).rev()),
             "the numbers of the events have gaps"
         );
+
         let changes = events.iter().rev().filter_map(|event| {
             let revision = event["revision"].as_u64()?;
             assert_eq!(event["objects"][0]["name"], event["message"], "{event}");

@@ -78,6 +78,7 @@ fn a_new_feature_waits_for_the_last_node_and_until_then_all_can_go_back() {
             load.wait_for_requests(100);
         }
     }
+
     let ids = [0, 1, 2].map(|index| cluster.admin(index).id());
     for index in 0..3 {
         replace(&mut cluster, index, Build::Newer);
@@ -89,6 +90,7 @@ fn a_new_feature_waits_for_the_last_node_and_until_then_all_can_go_back() {
                 .status,
             200
         );
+
         let older = &ids[index + 1..];
         if !older.is_empty() {
             until(
@@ -109,10 +111,12 @@ fn a_new_feature_waits_for_the_last_node_and_until_then_all_can_go_back() {
             );
         }
     }
+
     until(
         "the last node is upgraded, so the feature can be used",
         || freeze(&cluster, 1).is_none().then_some(()),
     );
+
     let refused = cluster.admin(2).put_route("frozen", "10s");
     assert_eq!(refused.status, 503);
     assert!(
@@ -123,6 +127,7 @@ fn a_new_feature_waits_for_the_last_node_and_until_then_all_can_go_back() {
         "{}",
         refused.json()
     );
+
     cluster
         .admin(0)
         .must("DELETE", "/v1/cluster/freeze", &Value::Null);
@@ -195,6 +200,7 @@ fn on_partition_local_on_a_quota_waits_for_the_last_node() {
         "on_partition": "local",
     });
     cluster.admin(0).must("PUT", "/v1/policies/rate", &rate);
+
     let quota =
         json!({"type": "quota", "limit": {"requests": 1, "per": "day"}, "on_partition": "local"});
     let refused = cluster

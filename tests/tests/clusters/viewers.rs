@@ -113,6 +113,7 @@ fn send_requests(cluster: &Cluster) -> String {
     for path in ["/cached", "/limited", "/limited", "/ruled", "/nowhere"] {
         http::get(proxy, &format!("{path}?q=hush"), &headers).unwrap();
     }
+
     let form = ("content-type", "application/x-www-form-urlencoded");
     headers.extend([("cookie", "a=hush"), ("authorization", "Bearer hush"), form]);
     http::get(proxy, "/guarded?q=hush", &headers).unwrap();
@@ -239,6 +240,7 @@ fn no_operation_shows_a_viewer_a_credential_or_the_content_of_a_client() {
             }
         }
     }
+
     for useful in [
         "ARGS:comment",
         "Cross-site scripting",

@@ -25,6 +25,7 @@ fn any_node_explains_the_refusals_of_all_nodes() {
             .is_ok_and(|answer| answer.status == 200)
             .then_some(())
     });
+
     let send = |node: usize, path: &str| http::get(cluster.nodes[node].proxy, path, &[]).unwrap();
     assert_eq!(send(0, "/?q=hello").status, 200);
     for node in [0, 1] {
@@ -41,12 +42,14 @@ fn any_node_explains_the_refusals_of_all_nodes() {
             "{explained}"
         );
     }
+
     let suggested = gwctl.json("waf tune --policy shield");
     assert_eq!(suggested["items"][0]["requests"], 2, "{suggested}");
     assert_eq!(
         suggested["items"][0]["descriptions"]["942100"], "SQL injection",
         "{suggested}"
     );
+
     gwctl.fails(
         "waf tune --policy sheild",
         3,
@@ -78,6 +81,7 @@ fn release(rules: &str) -> Vec<u8> {
         archive.extend(text.bytes());
         archive.resize(archive.len().next_multiple_of(512), 0);
     }
+
     archive.resize(archive.len() + 1024, 0);
     let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
     gzip.write_all(&archive).unwrap();
@@ -108,6 +112,7 @@ fn one_command_gives_rules_to_all_nodes() {
         1,
         "rules/REQUEST-901-OWN.conf:3: rule 8: the variable IP:a is not supported",
     );
+
     let document = json!({
         "version": 1,
         "policies": {"shield": {"type": "waf", "rules": "crs", "shadow": false}},
@@ -123,6 +128,7 @@ fn one_command_gives_rules_to_all_nodes() {
             .is_ok_and(|answer| answer.status == 200)
             .then_some(())
     });
+
     let send = |node: usize, path: &str| http::get(cluster.nodes[node].proxy, path, &[]).unwrap();
     for node in [0, 1] {
         assert_eq!(send(node, "/?q=other").status, 200);
@@ -136,6 +142,7 @@ fn one_command_gives_rules_to_all_nodes() {
             "{explained}"
         );
     }
+
     gwctl.fails(
         "rule-set delete crs",
         1,

@@ -58,6 +58,7 @@ fn respond(mut stream: &TcpStream, notifications: &Mutex<Vec<Value>>) -> io::Res
     else {
         return Ok(());
     };
+
     let mut body = vec![0; length.parse().unwrap()];
     reader.read_exact(&mut body)?;
     let is_busy = head.starts_with("POST /busy ");
@@ -102,6 +103,7 @@ fn each_problem_arrives_once_while_the_leader_and_the_quorum_are_lost() {
         let route = json!({"match": [{"path": {"prefix": format!("/{name}")}}], "upstream": name});
         put(&cluster, &format!("routes/{name}"), route);
     }
+
     put(
         &cluster,
         "upstreams/pager",
@@ -184,6 +186,7 @@ fn a_receiver_that_asks_for_a_pause_gets_one_request() {
         let sink = json!({"type": "webhook", "upstream": name, "path": format!("/{name}")});
         put(&cluster, &format!("sinks/{name}"), sink);
     }
+
     let revert = |name: &str| {
         let change = cluster.admin(0).must(
             "PUT",
@@ -195,6 +198,7 @@ fn a_receiver_that_asks_for_a_pause_gets_one_request() {
         key
     };
     revert("ana");
+
     let first = until("the busy receiver gets a request", || {
         busy.notifications.lock().unwrap().first().cloned()
     });
@@ -229,6 +233,7 @@ fn a_test_notification_is_relayed_uses_the_secret_path_and_reports_the_status() 
             .then_some(())
     });
     put(&cluster, "secrets/hook", json!({"value": "/alerts"}));
+
     let address = format!("pager.test:{}", receiver.address.port());
     put(
         &cluster,
@@ -245,6 +250,7 @@ fn a_test_notification_is_relayed_uses_the_secret_path_and_reports_the_status() 
         "sinks/wrong",
         json!({"type": "webhook", "upstream": "pager"}),
     );
+
     let test = |index: usize, sink: &str| {
         let socket = cluster.admin(index).socket().to_str().unwrap();
         cluster

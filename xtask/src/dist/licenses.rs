@@ -48,6 +48,7 @@ pub(super) fn write(sh: &Shell, folder: &Path) -> Result<()> {
         if package["source"].is_null() || !linked.contains(&id) {
             continue;
         }
+
         let mut texts = read_texts(
             sh,
             &Path::new(field("manifest_path")).with_file_name(""),
@@ -58,6 +59,7 @@ pub(super) fn write(sh: &Shell, folder: &Path) -> Result<()> {
                 "These crates have no license file. Their repositories have the terms.".to_owned(),
             );
         }
+
         let line = format!("{id} ({}) {}", field("license"), field("repository"));
         for text in texts {
             crates_by_text
@@ -66,6 +68,7 @@ pub(super) fn write(sh: &Shell, folder: &Path) -> Result<()> {
                 .insert(line.trim_end().to_owned());
         }
     }
+
     let mut sections = vec![INTRODUCTION.to_owned()];
     for (text, crates) in crates_by_text {
         sections.push(format!(

@@ -29,6 +29,7 @@ pub(super) fn build(sh: &Shell, folder: &Path, dist: &Path) -> Result<()> {
             .arg(&manual)
             .run()?;
     }
+
     let gwctl = staging.join("gwctl");
     for shell in ["bash", "zsh", "fish"] {
         let script = cmd!(sh, "{gwctl} completions {shell}").read()?;

@@ -88,6 +88,7 @@ fn compile(
         .chain(pgo_flag)
         .chain(inherited.split_whitespace())
         .collect();
+
     // With an explicit target, the flags don't apply to build scripts and procedural macros.
     let host = read_rustc_property(sh, "host")?;
     cmd!(sh, "cargo build --locked --profile dist")

@@ -113,6 +113,7 @@ fn convert(tree: &str) -> Result<Value> {
             "the crate {id} has no field `license`, which the SBOM needs"
         );
         ancestors.truncate(entry.depth);
+
         let parent = ancestors.last().map_or(ROOT, String::as_str);
         edges
             .entry(parent.to_owned())
@@ -122,6 +123,7 @@ fn convert(tree: &str) -> Result<Value> {
         components.insert(id.clone(), entry.component());
         ancestors.push(id);
     }
+
     let components: Vec<Value> = components.into_values().collect();
     let dependencies: Vec<Value> = edges
         .iter()
@@ -163,6 +165,7 @@ mod tests {
             components[2]["licenses"],
             json!([{"expression": "MIT OR Apache-2.0"}])
         );
+
         let expected = json!([
             {"ref": "ctl@0.1.0", "dependsOn": ["toml@1.0.0+spec"]},
             {"ref": "gwnode@0.1.0", "dependsOn": ["toml@1.0.0+spec"]},

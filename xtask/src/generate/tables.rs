@@ -49,6 +49,7 @@ pub(super) fn fill_pages(sh: &Shell, description: &Value) -> Result<Vec<Generate
             }
         }
     }
+
     tables.fields.check_complete()?;
     tables.check_complete()?;
     Ok(pages)
@@ -177,6 +178,7 @@ impl<'d> Tables<'d> {
             .filter(|setting| text(&setting["group"]) == group)
             .collect();
         ensure!(!settings.is_empty(), "no setting has the heading `{group}`");
+
         let mut table = header(&["in the file", "flag", "environment", "default", "meaning"]);
         for setting in settings {
             let [name, flag, variable, help] =

@@ -24,6 +24,7 @@ pub(super) fn types(openapi: &Value) -> String {
     writer.pending.extend(
         responses.filter_map(|one| reference(&one["content"]["application/json"]["schema"])),
     );
+
     let mut types = BTreeMap::new();
     while let Some(name) = writer.pending.pop() {
         types
@@ -58,6 +59,7 @@ impl<'a> Writer<'a> {
             self.pending.push(name);
             return name.to_owned();
         }
+
         // Next to a `type`, `anyOf` and `oneOf` only add constraints, such as required fields.
         let choices = schema["anyOf"].as_array().or(schema["oneOf"].as_array());
         let choices = choices.filter(|_| schema["type"].is_null());

@@ -30,6 +30,7 @@ pub(super) fn set_environment(sh: &Shell) -> Result<()> {
     sh.set_var("PHALANX_NGINX_MODULES", root.join("usr/lib/nginx/modules"));
     sh.set_var("LUA_PATH", root.join("usr/share/lua/5.1/?.lua;;"));
     sh.set_var("LUA_CPATH", libraries.join("lua/5.1/?.so;;"));
+
     let fonts = tools_dir().join("fonts.conf");
     let unpacked = root.join("usr/share/fonts");
     let cache = tools_dir().join("font-cache");
@@ -98,6 +99,7 @@ fn download(sh: &Shell, packages: &[&str], dependencies: &[&str]) -> Result<()> 
         " (with dependencies)"
     };
     announce(&(packages.join(", ") + more), "Debian");
+
     let root = root();
     let downloads = tools_dir().join("apt/downloads");
     sh.remove_path(&downloads)?;
@@ -127,6 +129,7 @@ fn apt<'a>(sh: &'a Shell, packages: &[&str]) -> Result<Cmd<'a>> {
         is_in_path(sh, "apt-get"),
         "it comes from the Debian packages {packages}, but there is no apt-get"
     );
+
     let state = tools_dir().join("apt");
     sh.create_dir(state.join("lists/partial"))?;
     let options = [
@@ -141,6 +144,7 @@ fn apt<'a>(sh: &'a Shell, packages: &[&str]) -> Result<Cmd<'a>> {
     ];
     let options: &Vec<&str> = &options.iter().flat_map(|option| ["-o", option]).collect();
     let apt = || cmd!(sh, "apt-get {options...}").env("LC_ALL", "C").quiet();
+
     // Ignore errors, which may concern an unrelated repository. A missing list fails later.
     UPDATE.call_once(|| drop(apt().args(["update", "-qq"]).run()));
     Ok(apt())

@@ -56,6 +56,7 @@ impl Manifests<'_> {
             self.output
                 .report(Effect::Breaking, &route.position, text, rule);
         }
+
         let of_gateways = gateways
             .iter()
             .filter_map(|gateway| gateway.at(&["spec", "tls", "frontend"]));
@@ -94,6 +95,7 @@ impl Manifests<'_> {
                 rule.close(&policy.position, text);
             }
         }
+
         if let Some(option) = node.get("sessionPersistence") {
             let text = "`sessionPersistence` is left out. Use `sticky` of the upstream";
             self.output

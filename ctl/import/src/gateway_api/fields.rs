@@ -44,6 +44,7 @@ pub(super) fn to_json(key: &str, node: &Node) -> Value {
             .filter(|_| numbers.split(' ').any(|name| name == key));
         return number.map_or_else(|| json!(text), Value::from);
     }
+
     let mut object = json!({});
     for (field, value) in fields(key)
         .split(' ')

@@ -64,6 +64,7 @@ fn addresses(gateway: &Node, listener: &Node) -> Vec<Listener> {
     let mut all: Vec<Listener> = ips
         .map(|ip| Listener::parse(&SocketAddr::new(ip, port).to_string()))
         .collect();
+
     // Most gateways get their address from a controller.
     if all.is_empty() {
         let mut any = Listener::parse(&port.to_string());
@@ -73,6 +74,7 @@ fn addresses(gateway: &Node, listener: &Node) -> Vec<Listener> {
         }
         all.push(any);
     }
+
     let is_tls = listener.text("protocol") == Some("HTTPS");
     all.into_iter()
         .map(|address| Listener { is_tls, ..address })
@@ -104,6 +106,7 @@ impl<'m> Manifests<'m> {
                 }
             }
         }
+
         let fitting = || attached.iter().filter(|(listener, _)| fits(listener));
         let own: Vec<Listener> = fitting().map(|(_, address)| address.clone()).collect();
         let mut kept: Vec<&'m Node> = Vec::new();
@@ -115,6 +118,7 @@ impl<'m> Manifests<'m> {
                 kept.push(*listener);
             }
         }
+
         kept.dedup_by(|one, other| std::ptr::eq(*one, *other));
         if !own.is_empty() && !kept.iter().copied().any(fits) {
             let text = format!(
@@ -124,6 +128,7 @@ impl<'m> Manifests<'m> {
             self.output.skip(&route.position, name(route), &text);
             return None;
         }
+
         self.output
             .report_reach(&own, &all, &Rule::new(name(route), &route.position));
         Some(kept)

@@ -63,6 +63,7 @@ impl References for Translator<'_> {
                 format!("the backend is a `{kind}`. Name its servers in `targets`"),
             );
         }
+
         let namespace = backend
             .namespace
             .as_deref()
@@ -79,6 +80,7 @@ impl References for Translator<'_> {
         );
         let mut upstream = settings.clone();
         upstream["targets"] = json!([{"address": address}]);
+
         let text = "targets have the names of services in the Kubernetes cluster. Nodes outside \
                     of it need other addresses";
         self.output.report_step(position, text);

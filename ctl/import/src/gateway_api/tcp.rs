@@ -20,6 +20,7 @@ impl<'m> Manifests<'m> {
                 .output
                 .skip(&route.position, name(route), NO_COMMON_HOST);
         };
+
         let backends = spec
             .list("rules")
             .iter()
@@ -40,6 +41,7 @@ impl<'m> Manifests<'m> {
             &json!({"backendRefs": backends}),
             &mut translator,
         );
+
         // A TCP route can't be closed.
         let mut object = match rule
             .problems
@@ -68,6 +70,7 @@ impl<'m> Manifests<'m> {
             let text = format!("each node needs this listener: gwnode run --tcp {ports}");
             self.output.report_step(&route.position, text);
         }
+
         if kind == "TCPRoute" && names.is_empty() {
             let listener = crate::text::name(name(route));
             let text =

@@ -43,6 +43,7 @@ impl Kong<'_> {
         if names.is_empty() {
             names.push("apikey".to_owned());
         }
+
         let hide = config.is_on("hide_credentials");
         let mut policies = Vec::new();
         for (from, field) in [("header", "key_in_header"), ("query", "key_in_query")] {
@@ -56,6 +57,7 @@ impl Kong<'_> {
                 ));
             }
         }
+
         if config.is_on("key_in_body") {
             let text = "API keys in bodies are not accepted (`key_in_body`)";
             self.output.report(Effect::Breaking, position, text, rule);
@@ -121,6 +123,7 @@ impl Kong<'_> {
                         and `authorize`";
             return rule.close(&position, text);
         };
+
         let optional = anonymous.len();
         if let ([kind], false, true) = (&keys[..], allows_anonymous, self.has_passwords_and_keys())
         {
@@ -128,6 +131,7 @@ impl Kong<'_> {
             self.output
                 .attach(rule, &format!("only-{kind}"), only, &position);
         }
+
         let policies = &mut rule.treatment.policies;
         // If all plugins allow anonymous access, one credential is enough. Otherwise, all are
         // needed.
@@ -160,6 +164,7 @@ impl Kong<'_> {
                 }
             }
         }
+
         let consumer = "{caller.consumer}".to_owned();
         rule.treatment
             .request
@@ -181,6 +186,7 @@ impl Kong<'_> {
                 (!groups.is_empty()).then(|| json!([{"groups": groups}])),
             );
         }
+
         self.output.attach(rule, "acl", policy, position);
         if !config.is_on("hide_groups_header") {
             let groups = "{caller.groups.join(', ')}".to_owned();
@@ -214,6 +220,7 @@ impl Kong<'_> {
                 self.output.findings.add(Effect::Breaking, position, text);
                 continue;
             };
+
             let config = plugin.config();
             let is_short = plugin.name == "rate-limiting"
                 && config.get("month").or(config.get("year")).is_none();
@@ -242,6 +249,7 @@ impl Kong<'_> {
                 });
                 continue;
             }
+
             self.output.edit(Kind::Consumer, &name, |consumer| {
                 consumer["disabled"] = json!(true)
             });

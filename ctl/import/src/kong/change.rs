@@ -35,6 +35,7 @@ fn change_headers(config: &Node, message: &str, headers: &mut Headers) -> BTreeS
     headers
         .remove
         .extend(removed.iter().map(|name| name.to_ascii_lowercase()));
+
     let mut unknown = BTreeSet::new();
     let mut values = |verb: &str| {
         let mut values = BTreeMap::new();
@@ -51,6 +52,7 @@ fn change_headers(config: &Node, message: &str, headers: &mut Headers) -> BTreeS
     let added = values("add");
     let replaced = values("replace");
     let appended = values("append");
+
     // Kong adds a header only if it is missing, and replaces it only if it is there.
     for name in added.keys().chain(replaced.keys()) {
         let all = format!("{message}.headers");
@@ -71,6 +73,7 @@ fn change_headers(config: &Node, message: &str, headers: &mut Headers) -> BTreeS
             .set
             .insert(name.clone(), format!("{{{expression}}}"));
     }
+
     headers.add.extend(
         appended
             .into_iter()
@@ -128,6 +131,7 @@ impl Kong<'_> {
                 self.output.report(Effect::Breaking, position, &text, rule);
             }
         }
+
         if changes_part(config, "body") {
             rule.close(
                 position,
@@ -162,6 +166,7 @@ impl Kong<'_> {
                 );
             }
         }
+
         match config.at(&["replace", "uri"]).and_then(Node::as_text) {
             Some(path) if path.contains("$(") => {
                 rule.close(
@@ -173,6 +178,7 @@ impl Kong<'_> {
             Some(path) => rule.treatment.rewrite = Rewrite::Full(path.to_owned()),
             None => {}
         }
+
         if config.get("http_method").is_some() {
             rule.close(
                 position,
@@ -200,12 +206,14 @@ impl Kong<'_> {
         if origins.is_empty() {
             origins.push("*".to_owned());
         }
+
         let is_regex = |text: &&String| *text == "*" || regex::Regex::new(text).is_ok();
         if let Some(wrong) = origins.iter().find(|text| !is_regex(text)) {
             let text =
                 format!("the origin `{wrong}` can't be read. Replace variables before the import");
             return rule.close(position, text);
         }
+
         let origins: Vec<Value> = origins
             .iter()
             .map(|text| translate_origin(text, credentials))
@@ -283,6 +291,7 @@ impl Kong<'_> {
             .map(|text| json!({"when": format!("{agent}.matches({}){allowed}", literal(&text))}));
         let policy = json!({"type": "authorize", "deny": deny.collect::<Vec<_>>()});
         self.output.attach(rule, "no-bots", policy, position);
+
         let text = "bots are recognised by the words bot, crawl, spider and slurp in \
                     `User-Agent`, and not by a list";
         self.output.report(Effect::Changed, position, text, rule);

@@ -37,6 +37,7 @@ impl<'k> Kong<'k> {
             else {
                 continue;
             };
+
             let name = self.output.add(
                 Kind::Consumer,
                 old,
@@ -44,6 +45,7 @@ impl<'k> Kong<'k> {
                 vec![consumer.position.to_string()],
             );
             self.consumers.insert(identity(consumer), name.clone());
+
             let mut groups = Vec::new();
             for group in self
                 .credentials(consumer, "acls")
@@ -55,6 +57,7 @@ impl<'k> Kong<'k> {
                     groups.push(group);
                 }
             }
+
             let logins = self.credentials(consumer, "basicauth_credentials");
             let keys = self.credentials(consumer, "keyauth_credentials");
             if self.has_passwords_and_keys() {
@@ -66,6 +69,7 @@ impl<'k> Kong<'k> {
                     groups.extend((!is_empty).then_some(group));
                 }
             }
+
             let users = logins.iter().filter_map(|login| login.text("username"));
             let mut aliases: Vec<&str> = users.filter(|user| *user != name).collect();
             aliases.dedup();
@@ -80,6 +84,7 @@ impl<'k> Kong<'k> {
                     .findings
                     .add(Effect::Breaking, &consumer.position, text);
             }
+
             self.output
                 .edit(Kind::Consumer, &name, |empty| *empty = object);
             let keys = keys.iter().filter_map(|key| Some((*key, key.text("key")?)));
@@ -110,6 +115,7 @@ impl<'k> Kong<'k> {
             );
             return self.output.report_step(&node.position, text);
         }
+
         if key.starts_with(['$', '{']) {
             let text = "replace the variables in the document and in the script with credentials";
             self.output.report_step(&node.position, text);
@@ -124,6 +130,7 @@ impl<'k> Kong<'k> {
             else {
                 continue;
             };
+
             let hosts: Vec<String> = certificate
                 .list("snis")
                 .iter()
@@ -141,6 +148,7 @@ impl<'k> Kong<'k> {
                 .output
                 .certificate_name(&name.unwrap_or_else(|| format!("certificate-{}", at + 1)));
             self.output.report_no_renewal(&certificate.position);
+
             // The chain needs a temporary file, because standard input carries the key.
             let file = "[ -n \"${chain:-}\" ] || { chain=$(mktemp); trap 'rm -f \"$chain\"' EXIT; \
                         }\ncat > \"$chain\"";

@@ -48,6 +48,7 @@ impl Kong<'_> {
                 "tokens are only recognised by their issuer (`iss`). Use the policy `jwt`",
             );
         }
+
         let mut policies = Vec::new();
         for (name, credential) in credentials {
             match self.credential_policy(&name, credential, config) {
@@ -77,11 +78,13 @@ impl Kong<'_> {
                         identity provider with `--issuer URL`";
             return rule.close(position, text);
         };
+
         let text = format!(
             "every valid token of {issuer} is accepted, and its caller has no consumer and no \
              groups"
         );
         self.output.report(Effect::Breaking, position, &text, rule);
+
         let policy = self.token_policy(&issuer, config, position);
         auth_plugins.add(
             vec![self.output.share(Kind::Policy, "jwt", policy, position)],
@@ -117,6 +120,7 @@ impl Kong<'_> {
                         "the secret for tokens needs at least {SECRET_BYTES_MIN} characters"
                     ));
                 }
+
                 let name = text::name(&format!("jwt-{consumer}-{issuer}"));
                 if !self.output.refers_to(Kind::Secret, &name) {
                     self.output.refer(Kind::Secret, &name);

@@ -41,6 +41,7 @@ impl Kong<'_> {
             rule.treatment.policies.extend(policies.iter().cloned());
             return;
         }
+
         let position = &plugin.node.position;
         let month = config
             .number("month")
@@ -55,6 +56,7 @@ impl Kong<'_> {
                 "limits need an integer for a second, minute, hour, day or month",
             );
         }
+
         let by = match config.text("limit_by").unwrap_or("consumer") {
             "consumer" => json!("consumer"),
             "credential" => json!("key"),

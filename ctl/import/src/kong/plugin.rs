@@ -110,6 +110,7 @@ pub(super) fn collect(root: &Node) -> Vec<Plugin<'_>> {
             ..plugin
         }));
     }
+
     for consumer in root
         .list("consumers")
         .iter()
@@ -147,6 +148,7 @@ impl<'k> Kong<'k> {
                 chosen.insert(plugin.name, *plugin);
             }
         }
+
         let mut auth_plugins = AuthPlugins::default();
         for plugin in chosen.into_values() {
             self.record_use(plugin.node, rule);

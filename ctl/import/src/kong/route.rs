@@ -76,6 +76,7 @@ impl<'k> Kong<'k> {
             .unwrap_or("route");
         let mut rule = Rule::new(name, &route.position);
         self.record_use(route, &rule);
+
         let protocols = route.texts("protocols");
         if protocols
             .iter()
@@ -85,12 +86,14 @@ impl<'k> Kong<'k> {
             self.output.skip(&route.position, name, text);
             return Vec::new();
         }
+
         if route.get("expression").is_some() {
             let text = "routes with an `expression` can't be read. Write its conditions as \
                         `match` of a route";
             self.output.skip(&route.position, name, text);
             return Vec::new();
         }
+
         let condition = self.condition(route, &mut rule);
         let has = |wanted: &str| protocols.iter().any(|protocol| protocol == wanted);
         // Kong also accepts HTTPS on routes for HTTP.
@@ -105,6 +108,7 @@ impl<'k> Kong<'k> {
                 rule.treatment.host = self.host_of(service);
             }
         }
+
         self.apply_plugins(route, service, &mut rule);
         if !rule.treatment.responds_directly() {
             rule.treatment.request.describe_client();
@@ -114,6 +118,7 @@ impl<'k> Kong<'k> {
             self.output
                 .report(Effect::Changed, &route.position, text, &rule);
         }
+
         if rule.treatment.action.is_empty() {
             rule.close(&route.position, "the route has no service in this file");
         }
@@ -128,6 +133,7 @@ impl<'k> Kong<'k> {
             .iter()
             .map(|method| method.to_ascii_uppercase())
             .collect();
+
         let hosts = route.texts("hosts");
         rule.hosts = hosts
             .iter()
@@ -192,6 +198,7 @@ impl<'k> Kong<'k> {
             }
             is_possible
         });
+
         let rules = paths.iter().enumerate().map(|(at, text)| {
             let mut rule = Rule {
                 is_synthetic: at > 0,
@@ -264,6 +271,7 @@ fn regex(found: &str, is_stripped: bool, base: &str, rule: &mut Rule) -> (Path, 
             pattern::without_look_around(found).and_then(|found| pattern::from_start(&found));
         return (wider.map_or(Path::ANY, Path::Regex), Rewrite::None);
     };
+
     // Kong strips the matched part, which is the whole path for such expressions.
     let covers_all = found.ends_with('$') || found.ends_with(".*") || found.ends_with(".+");
     let found = found.trim_start_matches('^');
@@ -319,6 +327,7 @@ routes:
                 true,
             ))
         });
+
         let names: Vec<&str> = routes
             .iter()
             .filter_map(|route| route.text("name"))

@@ -57,6 +57,7 @@ fn entry(operand: &str) -> Option<(String, String)> {
         Some(quoted) => unquote(quoted.strip_suffix(']')?)?,
         None => rest.strip_prefix('.').filter(is_name)?,
     };
+
     // Kong also finds a header by its name with underscores.
     let header = key.to_ascii_lowercase().replace('_', "-");
     let (map, key) = match table {

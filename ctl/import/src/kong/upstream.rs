@@ -47,12 +47,14 @@ impl<'k> Kong<'k> {
         if let Some(name) = self.upstreams.get(&identity(service)) {
             return name.clone();
         }
+
         let Some(address) = address(service) else {
             let text = "the address of the service can't be read. If it has variables: `envsubst \
                         < FILE | gwctl import kong -`";
             rule.close(&service.position, text);
             return "unknown".to_owned();
         };
+
         let verifies = address::is_tls(&address.scheme) && service.is_on("tls_verify");
         let mut upstream = address.upstream(verifies);
         if let Some(balanced) = self.find_upstream(&address.host) {
@@ -68,6 +70,7 @@ impl<'k> Kong<'k> {
                 .collect();
             put(tls, "ca", (!pem.is_empty()).then_some(pem));
         }
+
         let limit = |field| {
             milliseconds(
                 service
@@ -86,6 +89,7 @@ impl<'k> Kong<'k> {
                         add`, and name it in `tls.certificate` of the upstream";
             self.output.report_step(&service.position, text);
         }
+
         let name = service.text("name").unwrap_or(&address.host);
         let comments = vec![service.position.to_string()];
         let name = self.output.add(Kind::Upstream, name, upstream, comments);
@@ -146,6 +150,7 @@ impl<'k> Kong<'k> {
                 .filter_map(Value::as_object_mut)
                 .for_each(|target| drop(target.remove("weight")));
         }
+
         fields["targets"] = Value::Array(targets);
         let named = |field: &str| upstream.text(field).unwrap_or_default();
         let key = match named("hash_on") {
@@ -163,6 +168,7 @@ impl<'k> Kong<'k> {
             _ => None,
         };
         put(fields, "balance", balance);
+
         let mut health = json!({});
         put(
             &mut health,
@@ -171,6 +177,7 @@ impl<'k> Kong<'k> {
                 .at(&["healthchecks", "active"])
                 .and_then(active_check),
         );
+
         let failures = upstream.at(&["healthchecks", "passive", "unhealthy"]);
         let failures = failures.into_iter().flat_map(|unhealthy| {
             ["http_failures", "tcp_failures", "timeouts"]
@@ -196,6 +203,7 @@ fn active_check(active: &Node) -> Option<Value> {
     };
     let interval =
         seconds(&["healthy", "interval"]).or_else(|| seconds(&["unhealthy", "interval"]))?;
+
     // The cast saturates for negative and very large numbers.
     #[expect(
         clippy::cast_possible_truncation,

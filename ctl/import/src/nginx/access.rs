@@ -27,6 +27,7 @@ impl<'n> Nginx<'n> {
                 .clone();
             rule.close_without_fallback(&position, text);
         }
+
         if let Some(realm) = realm {
             let file = scope.text("auth_basic_user_file");
             let texts = (self.files)(file);
@@ -40,6 +41,7 @@ impl<'n> Nginx<'n> {
             self.output
                 .add_users(rule, file, &users, false, &realm.position);
         }
+
         if let Some(request) = scope
             .one("auth_request")
             .filter(|request| request.first() != "off")
@@ -65,6 +67,7 @@ impl<'n> Nginx<'n> {
                 );
                 continue;
             }
+
             let mut methods: Vec<String> = limit
                 .arguments
                 .iter()
@@ -91,6 +94,7 @@ impl<'n> Nginx<'n> {
         let Some(list) = lists.into_iter().find(|list| !list.is_empty()) else {
             return;
         };
+
         let mut allowed = Vec::new();
         let mut denied = Vec::new();
         let mut ends_with_deny = false;
@@ -111,6 +115,7 @@ impl<'n> Nginx<'n> {
                 _ => {}
             }
         }
+
         let position = &list[0].position;
         if ends_with_deny && allowed.is_empty() {
             rule.treatment.answer("respond", json!({"status": 403}));
@@ -152,6 +157,7 @@ impl<'n> Nginx<'n> {
                 format!("the location `{path}` for `auth_request` {fault}"),
             );
         };
+
         let url = inner.expand_constants(pass.first());
         let Some(address) = reply::address(url.split('$').next().unwrap_or_default()) else {
             return rule.close(
@@ -159,6 +165,7 @@ impl<'n> Nginx<'n> {
                 format!("the address `{url}` has variables. Use the policy `forward-auth`"),
             );
         };
+
         let upstream = self.upstream(&address, pass, rule, &inner);
         // Auth response headers to pass upstream: `auth_request_set $user $upstream_http_x_user`.
         let sets = scope.all("auth_request_set").into_iter().filter_map(|set| {
@@ -187,6 +194,7 @@ impl<'n> Nginx<'n> {
         } else {
             &address.path
         });
+
         let names = |sets: Vec<(&str, String)>| {
             sets.into_iter()
                 .map(|(_, header)| header)
@@ -196,6 +204,7 @@ impl<'n> Nginx<'n> {
         put(&mut policy, "client_headers", names(others));
         self.output
             .attach(rule, "forward-auth", policy, &request.position);
+
         let text = "the service for `auth_request` gets other headers: `X-Forwarded-Uri`, \
                     `X-Forwarded-Method` and the like. Its redirects reach clients, but \
                     `error_page 401` is left out";
@@ -224,6 +233,7 @@ impl<'n> Nginx<'n> {
             let name = format!("body-{}", text::name(&size));
             self.output.attach(rule, &name, policy, &position);
         }
+
         for limit in scope
             .all("limit_req")
             .into_iter()
@@ -286,6 +296,7 @@ impl<'n> Nginx<'n> {
             let text = format!("`{}` by `{}` now {difference}", limit.name, node.first());
             self.report(Effect::Changed, limit, &text, rule);
         }
+
         let status = scope
             .one(&format!("{}_status", limit.name))
             .map_or("503", Directive::first)
@@ -304,6 +315,7 @@ impl<'n> Nginx<'n> {
                     "`limit_req` without `nodelay` delays a burst. Here the target gets it at once";
                 self.report(Effect::Changed, limit, text, rule);
             }
+
             let requests = requests.parse::<u64>().ok()?;
             let per_ms = time(&format!("1{unit}"))?;
             let burst = text::burst(burst.saturating_add(1), requests, per_ms);
@@ -342,6 +354,7 @@ impl<'n> Nginx<'n> {
                 .for_each(|kind| "*/*".clone_into(kind));
             types.sort();
             types.dedup();
+
             let policy = json!({"type": "compress", "encodings": ["gzip"], "types": types});
             let position = scope
                 .one("gzip")
@@ -349,6 +362,7 @@ impl<'n> Nginx<'n> {
                 .clone();
             self.output.attach(rule, "compress", policy, &position);
         }
+
         let hidden = [
             scope.all("proxy_hide_header"),
             scope.all("more_clear_headers"),
@@ -369,6 +383,7 @@ impl<'n> Nginx<'n> {
                 let text = "`add_header` without `always` now applies to error responses too";
                 self.report(Effect::Changed, header, text, rule);
             }
+
             let pairs: Vec<(&str, &str)> = match &header.arguments[..] {
                 [name, value, ..] if is_added => vec![(name.as_str(), value.as_str())],
                 lines => lines
@@ -383,12 +398,14 @@ impl<'n> Nginx<'n> {
                 else {
                     continue;
                 };
+
                 let headers = &mut rule.treatment.response;
                 let values = if is_added {
                     &mut headers.add
                 } else {
                     &mut headers.set
                 };
+
                 // Repeated headers are equivalent to one comma-separated list.
                 values
                     .entry(name)
@@ -396,12 +413,14 @@ impl<'n> Nginx<'n> {
                     .or_insert(value);
             }
         }
+
         let Some(expires) = scope
             .one("expires")
             .filter(|expires| expires.first() != "off")
         else {
             return;
         };
+
         let value = match expires.first() {
             "max" => Some("max-age=315360000".to_owned()),
             past if past == "epoch" || past.starts_with('-') => Some("no-cache".to_owned()),

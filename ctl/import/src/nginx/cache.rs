@@ -44,12 +44,14 @@ fn ttl(scope: &Scope<'_>) -> Map<String, Value> {
             continue;
         };
         let Some(duration) = time(last) else { continue };
+
         let duration = (duration - duration % 1_000).min(TTL_MS_MAX);
         let statuses: Vec<&str> = match statuses {
             [] => vec!["200", "301", "302"],
             _ if valid.has("any") => vec!["2xx", "3xx", "4xx", "5xx"],
             _ => statuses.iter().map(String::as_str).collect(),
         };
+
         // The policy stores whole responses, and answers ranges and conditions from them.
         for status in statuses
             .into_iter()
@@ -82,6 +84,7 @@ impl Nginx<'_> {
                 format!("`proxy_cache` is left out because of `{name}`. Use the policy `cache`");
             return self.report(Effect::Changed, cache, &text, rule);
         }
+
         let mut policy = json!({"type": "cache"});
         put(&mut policy, "ttl", Value::Object(ttl(scope)));
         self.output.attach(rule, "cache", policy, &cache.position);
@@ -90,6 +93,7 @@ impl Nginx<'_> {
                     sends the client's address or headers in `request.headers` bypasses it. It \
                     adds `Cache-Status`, and may change `Accept-Encoding`";
         self.report(Effect::Changed, cache, text, rule);
+
         let mut ignored = scope
             .all("proxy_ignore_headers")
             .into_iter()

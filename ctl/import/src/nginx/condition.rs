@@ -53,6 +53,7 @@ impl<'n> Nginx<'n> {
                 }
                 continue;
             }
+
             let is_reply = |directive: &Directive| {
                 matches!(directive.name.as_str(), "return" | "rewrite" | "break")
                     || is_passive(directive)
@@ -62,6 +63,7 @@ impl<'n> Nginx<'n> {
             let text = block.arguments.join(" ");
             let text = text.strip_prefix('(').unwrap_or(&text);
             let text = text.strip_suffix(')').unwrap_or(text).trim();
+
             // A `rewrite` has a condition of its own.
             let is_plain =
                 |reply: &&Directive| reply.name == "return" || super::rewrite::is_for_all(reply);
@@ -99,6 +101,7 @@ impl<'n> Nginx<'n> {
                 }
                 continue;
             }
+
             let status = reply
                 .and_then(reply::answer)
                 .map_or(0, |(status, _)| status);
@@ -169,6 +172,7 @@ fn compare_hosts(text: &str, rule: &Rule) -> Option<(bool, Vec<String>)> {
             .collect();
         hosts.retain(|name| rule.patterns().any(|own| host::covers(own, name)));
     }
+
     let regex = regex::RegexBuilder::new(&regex)
         .case_insensitive(operator.ends_with('*'))
         .build()
@@ -191,6 +195,7 @@ pub(super) fn parse(text: &str, path: &Path) -> Option<Branch> {
     if value.contains('$') && !operator.contains('~') {
         return None;
     }
+
     let mut condition = Condition::new(path.clone());
     let (is_negated, operator) = operator
         .strip_prefix('!')
@@ -199,6 +204,7 @@ pub(super) fn parse(text: &str, path: &Path) -> Option<Branch> {
         condition.scheme = Some("http");
         return Some(Branch::Other(vec![condition], None));
     }
+
     let flags = if operator == "~*" { "(?i)" } else { "" };
     let is_regex = operator.starts_with('~');
     let matcher = || match is_regex {
@@ -223,6 +229,7 @@ pub(super) fn parse(text: &str, path: &Path) -> Option<Branch> {
             false => format!("{actual} != {}", literal(value)),
         }));
     }
+
     match variable {
         "host" | "http_host" if !is_regex && host::is_valid(value) => {
             return Some(Branch::Other(
@@ -265,6 +272,7 @@ pub(super) fn parse(text: &str, path: &Path) -> Option<Branch> {
                 Some(condition)
             };
             let mut conditions = vec![with(matcher()?)?];
+
             // nginx treats a missing value as an empty string.
             if value.is_empty() || is_regex && regex::Regex::new(value).ok()?.is_match("") {
                 conditions.push(with(json!({"present": false}))?);

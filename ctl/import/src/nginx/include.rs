@@ -79,11 +79,13 @@ fn expand(
                 message,
             });
         }
+
         directive.block = expand(directive.block, files, depth, count)?;
         if directive.name != "include" {
             expanded.push(directive);
             continue;
         }
+
         let pattern = directive.first();
         let found = files(pattern);
         if found.is_empty() && pattern.ends_with("proxy_params") {
@@ -99,6 +101,7 @@ fn expand(
             }
             expanded.push(directive);
         }
+
         for (name, text) in found {
             expanded.extend(expand(
                 syntax::parse(&name, &text)?,

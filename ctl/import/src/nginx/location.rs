@@ -95,11 +95,13 @@ impl<'n> Nginx<'n> {
         if let Some(reply) = scope.own_one("return") {
             self.reply(reply, &mut whole, scope);
         }
+
         let mut rules = self.rewrites(&mut whole, &bare, &Path::ANY, scope);
         if whole.treatment.responds_directly() || scope.own_one("return").is_some() {
             rules.push(whole);
             return rules;
         }
+
         let base = Rule {
             problems: whole.problems,
             ..base.clone()
@@ -135,6 +137,7 @@ impl<'n> Nginx<'n> {
                 self.output.report_change(&location.position, text);
                 continue;
             }
+
             let mut rule = base.clone();
             rule.position = location.position.clone();
             let name = text::name(&text);
@@ -146,6 +149,7 @@ impl<'n> Nginx<'n> {
                 self.output.skip(&location.position, &rule.name, &text);
                 continue;
             }
+
             let (class, prefix) = match kind {
                 Kind::Exact => (Class::Exact, parent),
                 Kind::Final => (Class::Final, text.as_str()),
@@ -157,6 +161,7 @@ impl<'n> Nginx<'n> {
             let inner = scope.within(&location.block);
             let (mut rules, other_hosts) = self.translate_conditions(&mut rule, &path, &inner);
             rule.conditions = vec![Condition::new(path.clone())];
+
             let bare = rule.clone();
             let (choices, inner) = self
                 .choices(&mut rule, &path, &inner)
@@ -172,6 +177,7 @@ impl<'n> Nginx<'n> {
                         .filter_map(|one| choice.restrict(one)),
                 );
             }
+
             self.content(location, &mut rule, &inner);
             rules.extend(self.rewrites(&mut rule, &bare, &path, &inner));
             if inner.own_one("internal").is_none() {
@@ -192,6 +198,7 @@ impl<'n> Nginx<'n> {
             } else {
                 self.collect(location, parent, base, &inner, found);
             }
+
             for rule in rules.into_iter().chain([rule]).chain(other_hosts) {
                 let rank = (class, Reverse(prefix.len()), found.len());
                 found.push(RankedRule {
@@ -220,6 +227,7 @@ impl<'n> Nginx<'n> {
         if path.is_empty() || path == start || block.all("location").any(is_same) {
             return;
         }
+
         let mut redirect = Rule {
             is_synthetic: true,
             ..rule.clone()
@@ -235,6 +243,7 @@ impl<'n> Nginx<'n> {
         redirect
             .treatment
             .answer("redirect", json!({"status": 301, "path": {"full": start}}));
+
         let rank = (Class::Exact, Reverse(0), found.len());
         found.push(RankedRule {
             rank,
@@ -345,6 +354,7 @@ fn condition(kind: Kind, text: &str, parent: &str, rule: &mut Rule) -> Path {
             Path::Start(text.to_owned())
         };
     };
+
     let whole = pattern::whole(text, ignores_case).or_else(|| {
         rule.close_itself(format!(
             "the expression `{text}` uses look-around or back references. Write it without them"
@@ -352,6 +362,7 @@ fn condition(kind: Kind, text: &str, parent: &str, rule: &mut Rule) -> Path {
         pattern::whole(&pattern::without_look_around(text)?, ignores_case)
     });
     let Some(whole) = whole else { return Path::ANY };
+
     let is_floating = whole.trim_start_matches("(?i)").starts_with(".*");
     Path::Regex(match parent.strip_suffix('/') {
         _ if !is_floating || parent.is_empty() => whole,

@@ -37,6 +37,7 @@ impl Choice<'_> {
                 .map(str::to_owned);
             rule.hosts = Some(hosts.collect::<Vec<_>>()).filter(|hosts| !hosts.is_empty())?;
         }
+
         let path = rule.conditions.first()?.path.clone();
         let with_path = |condition: &Condition| Condition {
             path: path.clone(),
@@ -80,12 +81,14 @@ impl<'n> Nginx<'n> {
             rule.close(&map.position, text);
             return None;
         }
+
         // Exact keys come first, then the longest wildcards, then regexes in their order.
         entries.sort_by_key(|entry| match entry.name.chars().next() {
             Some('~') => (2, Reverse(0)),
             Some('*') => (1, Reverse(entry.name.len())),
             _ => (0, Reverse(0)),
         });
+
         let mut choices = Vec::new();
         for entry in entries {
             let key = entry.name.as_str();
@@ -94,6 +97,7 @@ impl<'n> Nginx<'n> {
                 .find(|operator| key.starts_with(*operator));
             let key = &key[operator.map_or(0, str::len)..];
             let test = format!("{source} {} {key}", operator.unwrap_or("="));
+
             // An `include` remains if its file is missing.
             let branch = condition::parse(&test, path).filter(|_| !key.ends_with("include"));
             let Some(Branch::Other(conditions, host)) = branch else {
@@ -109,6 +113,7 @@ impl<'n> Nginx<'n> {
                 host,
             });
         }
+
         self.map_routes += choices.len();
         let default = map
             .block

@@ -85,6 +85,7 @@ impl<'n> Nginx<'n> {
         }
         self.limits(rule, scope);
         self.responses(rule, scope);
+
         let own = |name: &str| scope.own_one(name);
         let advice = self
             .output
@@ -129,6 +130,7 @@ impl<'n> Nginx<'n> {
         let Some(named) = fallback.and_then(|name| find_named_location(name, scope)) else {
             return false;
         };
+
         let has = |name: &str| named.all(name).next().is_some();
         let is_plain = has("proxy_pass")
             && !["try_files", "if", "rewrite", "return", "internal"]
@@ -140,6 +142,7 @@ impl<'n> Nginx<'n> {
         {
             return false;
         }
+
         let text = format!(
             "`try_files` is left out, so the target gets the requests for files. \
              {WEB_SERVER_ADVICE}"
@@ -147,6 +150,7 @@ impl<'n> Nginx<'n> {
         self.report(Effect::Breaking, files.mark(), &text, rule);
         self.content(named, rule, &scope.server().within(&named.block));
         self.report_unread(&named.mark().block, rule);
+
         // Both locations inherit the checks of the server.
         let mut seen = HashSet::new();
         rule.treatment
@@ -181,6 +185,7 @@ impl<'n> Nginx<'n> {
             self.report(Effect::Changed, pass, text, rule);
         }
         rule.is_path_decoded = !address.path.is_empty() || without_query.ends_with("$uri");
+
         let upstream = self.upstream(&address, pass, rule, scope);
         rule.treatment
             .action
@@ -221,6 +226,7 @@ impl<'n> Nginx<'n> {
             (Path::Exact(exact), path) if exact == path => Rewrite::None,
             (_, path) => Rewrite::Full(path.to_owned()),
         };
+
         self.request_headers(&address, rule, scope);
         let keeps_location = match scope.text("proxy_redirect") {
             "" => pass.first().contains('$'),
@@ -270,6 +276,7 @@ impl<'n> Nginx<'n> {
                 };
                 continue;
             }
+
             if is_default(&name, &value) {
                 continue;
             }
@@ -282,6 +289,7 @@ impl<'n> Nginx<'n> {
             {
                 continue;
             }
+
             // The gateway keeps forwarding headers only if a trusted proxy sent them.
             let is_copy = value
                 .strip_prefix("$http_")

@@ -120,6 +120,7 @@ impl Nginx<'_> {
             );
             self.report(Effect::Changed, reply, &text, rule);
         }
+
         let text = scope.expand_constants(&text);
         let is_redirect = matches!(status, 301 | 302 | 303 | 307 | 308);
         let action = match (is_redirect, text.contains('$')) {
@@ -159,6 +160,7 @@ impl Nginx<'_> {
                 rule.treatment.response.set.insert(name, text);
             }
         }
+
         // Only a redirect that keeps the path gets `raw_path`.
         let is_raw = action
             .as_ref()
@@ -174,6 +176,7 @@ impl Nginx<'_> {
             );
             self.report(Effect::Changed, reply, &text, rule);
         }
+
         // A redirect to an HTTPS URL makes the separate HTTPS redirect unnecessary.
         rule.treatment.https_redirect &= !action
             .as_ref()
@@ -219,6 +222,7 @@ fn redirect(status: u16, url: &str, rule: &mut Rule) -> Option<Value> {
     if PATH_VARIABLES.contains(&path) {
         return Some(redirect);
     }
+
     let before = PATH_VARIABLES
         .iter()
         .find_map(|same| path.strip_suffix(same));
@@ -249,11 +253,13 @@ fn location_template(url: &str) -> Option<String> {
             .any(|start| name.starts_with(start))
             && !name.starts_with("http_host")
     };
+
     // A `rewrite` joins its own query and that of the request with `&`.
     let has_two_queries = url.contains('?') && url.ends_with("$is_args$args");
     if has_two_queries || url.split('$').skip(1).any(is_optional) {
         return None;
     }
+
     let is_path = url.starts_with('/') || PATH_VARIABLES.iter().any(|path| url.starts_with(path));
     value::translate(&format!(
         "{}{url}",

@@ -32,6 +32,7 @@ pub(super) fn number_groups(directive: &mut Directive) {
     let Ok(regex) = regex::Regex::new(found) else {
         return;
     };
+
     // nginx has only `$1` to `$9`.
     let groups = regex
         .capture_names()
@@ -44,6 +45,7 @@ pub(super) fn number_groups(directive: &mut Directive) {
             .replace(&format!("(?<{name}>"), "(")
             .replace(&format!("(?P<{name}>"), "(");
     }
+
     // In a `rewrite` with groups, numbers refer to its own groups.
     let inner = directive
         .block
@@ -131,6 +133,7 @@ impl<'r> PrefixRewrite<'r> {
             ("(/.*)?", "$1"),
             ("(.*)", "$1"),
         ];
+
         let found = found.trim_start_matches('^').trim_end_matches('$');
         let is_plain = |text: &str| {
             (text.is_empty() || path::is_normal(text))
@@ -206,10 +209,12 @@ fn new_path(rewrite: &Directive, location: &Path) -> Option<(Path, Rewrite, bool
         let is_all = path == *location || path.is_regex();
         return Some((path, change, is_all));
     }
+
     let parts = Rewrite::Parts(text::translate_replacement(to)?);
     if is_for_all(rewrite) && !to.contains('$') {
         return Some((location.clone(), parts, true));
     }
+
     let path = matching_paths(found, location).filter(|path| has_groups(path, to))?;
     let is_all = path == *location;
     Some((path, parts, is_all))
@@ -229,6 +234,7 @@ fn close_paths(rewrite: &Directive, bare: &Rule, scope: &Scope<'_>) -> Option<Ru
         ..bare.clone()
     };
     name_after(rewrite, &mut rule);
+
     // The new path may lead to a location that checks the client's address.
     let is_deny = |directive: &Directive| directive.name == "deny";
     let checks_address = |location: &Directive| {

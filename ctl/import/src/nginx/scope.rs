@@ -109,6 +109,7 @@ impl<'d> Scope<'d> {
             {
                 break;
             }
+
             let is_name = |char: char| char.is_ascii_alphanumeric() || char == '_';
             let mut parts = text.split('$');
             let mut replaced = parts.next().unwrap_or_default().to_owned();

@@ -53,6 +53,7 @@ pub(super) fn replace_own_name(server: &mut Directive) {
             replace(&mut directive.block, name, first);
         }
     }
+
     let names: Vec<&String> = server
         .all("server_name")
         .flat_map(|names| &names.arguments)
@@ -65,6 +66,7 @@ pub(super) fn replace_own_name(server: &mut Directive) {
     else {
         return;
     };
+
     // In a catch-all server, the client chooses `$host`.
     let is_only_host =
         names.len() == 1 && names[0] == first && first != "localhost" && !is_marked_default(server);
@@ -107,6 +109,7 @@ impl<'n> Server<'n> {
             .iter()
             .map(|node| Self::new(node, &public, domains))
             .collect();
+
         // If servers share a host, the usual ports win, and then the servers that forward.
         candidates.sort_by_key(|server| {
             match has_port(server.node, 80) || has_port(server.node, 443) {
@@ -114,6 +117,7 @@ impl<'n> Server<'n> {
                 false => 1 + u8::from(!forwards(server.node)),
             }
         });
+
         let closed = internal
             .iter()
             .map(|node| Self::new(node, &internal, domains));
@@ -121,6 +125,7 @@ impl<'n> Server<'n> {
             is_internal: true,
             ..server
         }));
+
         let mut servers: Vec<Self> = Vec::new();
         for mut server in candidates {
             let node = server.node;
@@ -134,6 +139,7 @@ impl<'n> Server<'n> {
                 skip(node, &name, &text, output);
                 continue;
             }
+
             if !server.unsupported.is_empty() {
                 let text = describe_unsupported(&server.unsupported);
                 if server.hosts.is_empty() {
@@ -144,11 +150,13 @@ impl<'n> Server<'n> {
                     .findings
                     .add_rule(Effect::Missing, &node.position, &text, server.origin());
             }
+
             if server.hosts.is_empty() && !server.is_default {
                 let text = "this server has no host, and another one is the default of its port";
                 skip(node, &name, text, output);
                 continue;
             }
+
             let plain = server.accepts_plain;
             let tls = server.accepts_tls;
             let rivals = || {
@@ -167,6 +175,7 @@ impl<'n> Server<'n> {
                 skip(node, &name, text, output);
                 continue;
             }
+
             let taken: Vec<String> = server.hosts.extract_if(.., |host| is_taken(host)).collect();
             for host in taken {
                 let text =
@@ -220,6 +229,7 @@ impl<'n> Server<'n> {
                 let text = "to accept the PROXY protocol, set on each node: `proxy_protocol: any`";
                 output.report_step(&listen.position, text);
             }
+
             for names in server.node.all("server_name") {
                 if names.arguments.iter().any(|name| name.starts_with('~')) {
                     let text = "a regular expression in `server_name` became `hosts`, which may \
@@ -258,6 +268,7 @@ impl<'n> Server<'n> {
             accepts_plain: !is_all_tls && own.iter().any(|one| !one.is_tls),
             accepts_tls: is_all_tls || own.iter().any(|one| one.is_tls),
         };
+
         // nginx prefers exact names and wildcards at the start to all other forms.
         let is_shadowed = |found: &String| {
             let others = all.iter().filter(|other| {
@@ -279,10 +290,12 @@ impl<'n> Server<'n> {
                 None => server.unsupported.push(name.clone()),
             }
         }
+
         let mut seen = HashSet::new();
         server.hosts.retain(|name| seen.insert(name.clone()));
         let matches_all = seen.contains(host::ANY);
         server.is_default |= matches_all;
+
         // A catch-all route is enough, unless another server's wildcard covers this server's hosts.
         let is_covered = |host: &String| {
             let names = all
@@ -295,6 +308,7 @@ impl<'n> Server<'n> {
                     && host::covers(&format!("*{}", name.trim_start_matches('*')), host)
             })
         };
+
         // `localhost` comes from the nginx examples. Most such servers rely on being the default.
         let is_for_all = is_marked_default(node)
             || is_default && server.hosts.iter().any(|host| host == "localhost");
@@ -369,6 +383,7 @@ impl<'n> Nginx<'n> {
         let mut base = Rule::new(&name, &server.node.position);
         base.parents.push(server.origin());
         base.hosts.clone_from(&server.hosts);
+
         let shares_host = |other: &&Server<'_>| {
             other.node.position != server.node.position
                 && (other.hosts.is_empty()
@@ -385,11 +400,13 @@ impl<'n> Nginx<'n> {
             && !server.hosts.is_empty()
             && server.hosts.iter().all(has_tls_server);
         self.report_tls(server, &scope, &name, &mut base);
+
         let (mut rules, other_hosts) = self.translate_conditions(&mut base, &Path::ANY, &scope);
         let locations = self.locations(server.node, &base, &scope);
         if locations.iter().any(|rule| rule.problems.is_empty()) {
             self.report_unread(&server.node.block, &base);
         }
+
         let has_all_paths = locations.iter().any(location::is_for_all);
         rules.extend(locations);
         if !is_replaced && !has_all_paths {
@@ -417,6 +434,7 @@ impl<'n> Nginx<'n> {
             rest.treatment.answer("respond", json!({"status": 404}));
             rules.push(rest);
         }
+
         rules.extend(other_hosts);
         for rule in &mut rules {
             if rule.conditions.is_empty() {

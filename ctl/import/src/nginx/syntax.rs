@@ -87,6 +87,7 @@ impl Lexer<'_> {
                 Some(_) => break,
             }
         }
+
         let line = self.line;
         let token = match self.next() {
             Some(';') => Token::End,
@@ -181,6 +182,7 @@ pub(super) fn parse(file: &str, text: &str) -> Result<Vec<Directive>, Error> {
             }
             lexer.skip_code();
         }
+
         let mut parts = std::mem::take(&mut words).into_iter();
         let name = parts.next();
         let position = SourcePosition {
@@ -205,6 +207,7 @@ pub(super) fn parse(file: &str, text: &str) -> Result<Vec<Directive>, Error> {
                 .take(1)
                 .for_each(|found| *found = found.replace("\\/", "/"));
         }
+
         let finished = match (token, directive) {
             (Token::Open, Some(_)) if open.len() >= DEPTH_MAX => {
                 return Err(fail(line, "blocks are nested too deeply"));
@@ -227,6 +230,7 @@ pub(super) fn parse(file: &str, text: &str) -> Result<Vec<Directive>, Error> {
             .map_or(&mut done, |block| &mut block.block)
             .push(finished);
     }
+
     match open.last() {
         Some(block) => Err(Error {
             position: block.position.clone(),
@@ -256,6 +260,7 @@ mod tests {
             .map(|directive| directive.name.as_str())
             .collect();
         assert_eq!(names, ["server", "set", "access_by_lua_block", "x"]);
+
         let location = &parsed[0].block[1];
         assert_eq!(
             (location.arguments.join(" "), location.position.line),
@@ -263,6 +268,7 @@ mod tests {
         );
         assert_eq!(location.block[0].arguments, ["200", "it's"]);
         assert_eq!(parsed[1].arguments, ["$a", "${b}c"]);
+
         for (text, line) in [
             ("a {\nb;", 1),
             ("a;\n}", 2),

@@ -86,12 +86,14 @@ impl Nginx<'_> {
         if let Some(group) = group {
             self.translate_pool(group, &mut upstream, rule);
         }
+
         let name = scope
             .one("proxy_ssl_name")
             .filter(|name| !name.first().contains('$'));
         if let (Some(tls), Some(name)) = (upstream.get_mut("tls"), name) {
             tls["sni"] = json!(name.first().to_ascii_lowercase());
         }
+
         let module = pass.name.trim_end_matches("_pass");
         let limit = |name: &str| {
             time(scope.text(&format!("{module}_{name}_timeout")))
@@ -107,6 +109,7 @@ impl Nginx<'_> {
         }
         upstream["timeout"] = timeout;
         put(&mut upstream, "retry", retry(scope));
+
         let position = group.map_or(&pass.position, |group| &group.position);
         let is_name = group.is_some()
             || address
@@ -133,6 +136,7 @@ impl Nginx<'_> {
                 self.report(Effect::Changed, server, &text, rule);
                 continue;
             };
+
             let mut target = json!({"address": format!("{}:{port}", host.to_ascii_lowercase())});
             put(
                 &mut target,
@@ -143,6 +147,7 @@ impl Nginx<'_> {
             );
             put(&mut target, "priority", server.has("backup").then_some(1));
             targets.push(target);
+
             let failures = server
                 .option("max_fails")
                 .and_then(|failures| failures.parse::<u32>().ok());
@@ -160,6 +165,7 @@ impl Nginx<'_> {
                 upstream["health"] = json!({"passive": passive});
             }
         }
+
         for directive in &group.block {
             for name in untranslated_parts(directive) {
                 let text = format!("`{name}` of the upstream `{}` is left out", group.first());
@@ -173,6 +179,7 @@ impl Nginx<'_> {
                 self.report(effect, directive, &text, rule);
             }
         }
+
         upstream["targets"] = Value::Array(targets);
         let balance = group
             .block
@@ -225,6 +232,7 @@ fn retry(scope: &Scope<'_>) -> Option<Value> {
     if next.has("off") {
         return Some(json!({"attempts": 0}));
     }
+
     let mut on = Vec::new();
     for word in &next.arguments {
         match word.as_str() {
@@ -237,12 +245,14 @@ fn retry(scope: &Scope<'_>) -> Option<Value> {
             ),
         }
     }
+
     let mut retry = json!({"on": on});
     if next.has("non_idempotent") {
         retry["methods"] = json!([
             "GET", "HEAD", "PUT", "DELETE", "OPTIONS", "TRACE", "POST", "PATCH"
         ]);
     }
+
     let tries = scope
         .text("proxy_next_upstream_tries")
         .parse::<u32>()

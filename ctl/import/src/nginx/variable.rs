@@ -84,6 +84,7 @@ impl<'n> Nginx<'n> {
             self.report_lost_header(header, name, &text, rule);
             return None;
         };
+
         let conditions = scope.blocks().flatten().filter(|block| block.name == "if");
         if conditions
             .flat_map(|block| block.all("set"))

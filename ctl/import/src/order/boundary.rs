@@ -23,6 +23,7 @@ pub(super) fn resolve(rules: &mut Vec<Rule>, output: &mut Output) {
             let Path::Start(start) = &condition.path else {
                 continue;
             };
+
             let base = start.trim_end_matches('/').to_owned();
             let with_path = |path| Condition {
                 path,
@@ -89,6 +90,7 @@ fn preserve_exact_path(rules: &mut Vec<Rule>, at: usize, exact: &Condition, outp
         .filter(|other| rule.shares_host(other))
         .collect();
     others.sort_by_key(|other| other.rank);
+
     let mut copies = Vec::new();
     let mut is_taken = false;
     let candidates = others
@@ -112,6 +114,7 @@ fn preserve_exact_path(rules: &mut Vec<Rule>, at: usize, exact: &Condition, outp
             let Some(mut copy) = narrow(other, &from, to) else {
                 break;
             };
+
             let shared = other.patterns().flat_map(|one| {
                 rule.patterns()
                     .filter_map(move |two| host::intersect(one, two))
@@ -122,11 +125,13 @@ fn preserve_exact_path(rules: &mut Vec<Rule>, at: usize, exact: &Condition, outp
                 .collect();
             copies.push(copy);
         }
+
         is_taken = covers_except_path(other, condition, &rule, exact);
         if is_taken {
             break;
         }
     }
+
     rules.append(&mut copies);
     if !is_taken {
         let text = "a path such as `/a/` did not take `/a`. Here it does";

@@ -26,6 +26,7 @@ fn prefix_to_regex(rule: &mut Rule) -> Option<()> {
     let [Condition { path, .. }] = &mut rule.conditions[..] else {
         return None;
     };
+
     let (old, rest, slash) = match (&*path, new.is_empty()) {
         (Path::Inside(old), _) => (old, "/(.*)", "/"),
         (Path::Below(old), true) => (old, "(?:/(.*))?", "/"),

@@ -62,6 +62,7 @@ impl Output {
             );
             return self.report_step(position, text);
         }
+
         let files = format!(
             " --chain {} --key {}{options}",
             text::shell(chain),
@@ -74,6 +75,7 @@ impl Output {
         {
             return known.hosts.extend_from_slice(hosts);
         }
+
         let is_acme = chain
             .split('/')
             .any(|folder| ACME_FOLDERS.contains(&folder.trim_start_matches('.')));
@@ -181,6 +183,7 @@ impl Output {
                 );
                 self.report_step(&position, text);
             }
+
             let options: String = hosts
                 .iter()
                 .map(|host| format!(" --host {}", text::shell(host)))

@@ -113,6 +113,7 @@ impl Output {
                 if !is_error && !self.has_further_policy(guard, rule) {
                     continue;
                 }
+
                 // The home page of a route matters more than a stray spelling.
                 let effect = if open.start().trim_end_matches('/') == path {
                     Effect::Breaking

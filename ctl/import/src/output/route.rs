@@ -43,6 +43,7 @@ impl Output {
         else {
             return;
         };
+
         let is_other = |other: &Listener| {
             other.reach == Reach::Public && own.iter().all(|listener| listener.host != other.host)
         };
@@ -115,6 +116,7 @@ impl Output {
                 vec![comment],
             ));
         }
+
         let mut comments = vec![rule.position.to_string()];
         comments.append(&mut rule.notes);
         let mut route = json!({});
@@ -127,6 +129,7 @@ impl Output {
             "https_redirect",
             rule.treatment.https_redirect.then_some(true),
         );
+
         let mut action = forwarding_fields(&rule);
         if mode == PathMode::Raw {
             action.insert("raw_path".to_owned(), json!(true));
@@ -175,6 +178,7 @@ impl Output {
                         )
                     }
                 };
+
                 // The old gateway checks everything except the client's address, which it does not
                 // see.
                 let kept = rule
@@ -247,6 +251,7 @@ fn forwarding_fields(rule: &Rule) -> Map<String, Value> {
     if !treatment.policies.is_empty() {
         fields.insert("policies".to_owned(), json!(treatment.policies));
     }
+
     let mut request = Map::new();
     request.extend(
         treatment
@@ -260,6 +265,7 @@ fn forwarding_fields(rule: &Rule) -> Map<String, Value> {
             .as_ref()
             .map(|host| ("host".to_owned(), json!(host))),
     );
+
     let path = match &treatment.rewrite {
         Rewrite::None => None,
         Rewrite::Prefix(path) if path.is_empty() => Some(json!({"prefix": "/"})),
@@ -268,6 +274,7 @@ fn forwarding_fields(rule: &Rule) -> Map<String, Value> {
         Rewrite::Parts(text) => Some(json!({"full": text})),
     };
     request.extend(path.map(|path| ("path".to_owned(), path)));
+
     // Routes that respond directly send no upstream request.
     if !request.is_empty() && !treatment.responds_directly() {
         fields.insert("request".to_owned(), Value::Object(request));

@@ -31,6 +31,7 @@ impl Output {
                 consumer["groups"] = json!(groups);
             });
         }
+
         let text = match users {
             [] => format!(
                 "the users in `{list}` are missing: gwctl consumer add NAME --group {group}, and \

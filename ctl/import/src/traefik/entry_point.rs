@@ -29,6 +29,7 @@ fn find_listener(name: &str, settings: &Node) -> Listener {
         address => address,
     });
     listener.is_tls |= listener.port == 8443;
+
     // The usual names stand in for the standard ports, unless an entry point has one.
     let mut all = settings
         .entries("entrypoints")
@@ -80,6 +81,7 @@ pub(super) fn is_internal(router: &Node, http: &Node, settings: &Node) -> bool {
             .map(|name| find_listener(name, settings))
             .collect::<Vec<_>>()
     };
+
     // Without addresses, two names may just be the entry points for HTTP and HTTPS.
     let is_peer =
         |other: &&Node| has_addresses || own_tls(other).is_some() == own_tls(router).is_some();
@@ -251,6 +253,7 @@ impl<'e> Exposure<'e> {
             .iter()
             .map(|one| address(one.config))
             .filter(|one| !one.is_empty());
+
         // The ports were compared when the router was opened.
         let own: Vec<Listener> = addresses
             .map(|one| Listener {
@@ -259,6 +262,7 @@ impl<'e> Exposure<'e> {
             })
             .collect();
         output.report_reach(&own, &usual_listeners(settings), rule);
+
         let is_plain =
             !self.entry_points.is_empty() && self.entry_points.iter().all(|one| !one.is_secure);
         if is_plain && self.scheme == Some("https") {

@@ -68,11 +68,13 @@ pub(super) fn read(
             labels.push(label);
         }
     }
+
     let enable = labels.iter().find(|label| label.key == "traefik.enable");
     let is_enabled = enable.map(|label| !label.value.is_false());
     if !is_enabled.unwrap_or(is_exposed_by_default) {
         return None;
     }
+
     let mut http = Node::null(&container.position);
     for Pair { key, value, unset } in &labels {
         if key.starts_with("traefik.tcp.routers.") && key.ends_with(".rule")
@@ -89,6 +91,7 @@ pub(super) fn read(
                 "labels of Traefik 1 can't be read. Write the route by hand",
             );
         }
+
         let Some(path) = key.strip_prefix("traefik.http.") else {
             continue;
         };
@@ -101,6 +104,7 @@ pub(super) fn read(
             );
         }
     }
+
     let names = |kind: &str| -> Vec<String> {
         http.entries(kind)
             .map(|(name, _)| name.to_owned())
@@ -117,6 +121,7 @@ pub(super) fn read(
     if services.is_empty() && !routers.is_empty() {
         services.push(name.to_ascii_lowercase());
     }
+
     // A container may use the network of another one.
     let mode = parts
         .iter()
@@ -146,6 +151,7 @@ pub(super) fn read(
             url,
         );
     }
+
     // With several services, Traefik does not choose one.
     if let [service] = &services[..] {
         for router in &routers {

@@ -75,6 +75,7 @@ impl Traefik<'_> {
             }
             _ => by,
         };
+
         for source in source {
             self.report_options(source, &[IP_STRATEGY], rule);
         }
@@ -139,6 +140,7 @@ impl Traefik<'_> {
                     .collect();
                 let list = config.text("usersfile").unwrap_or(name);
                 self.output.add_users(rule, list, &users, hide, position);
+
                 let text =
                     "with `basicAuth`, targets also get the name of the user in `X-Consumer`";
                 self.output.report(Effect::Changed, position, text, rule);
@@ -166,6 +168,7 @@ impl Traefik<'_> {
                     ("forwardBody", "The service gets no body"),
                 ];
                 self.report_options(config, &options, rule);
+
                 let path = if address.path.is_empty() {
                     "/"
                 } else {
@@ -256,6 +259,7 @@ impl Traefik<'_> {
                 "`allowedHosts` has no equivalent. Name the hosts in the rule of the router",
             );
         }
+
         let treatment = &mut rule.treatment;
         let lists: [(&str, &mut Headers); 2] = [
             ("customrequestheaders", &mut treatment.request),
@@ -274,6 +278,7 @@ impl Traefik<'_> {
                 }
             }
         }
+
         let mut set =
             |name: &str, value: String| drop(treatment.response.set.insert(name.to_owned(), value));
         if let Some(seconds) = config.number("stsseconds").filter(|seconds| *seconds > 0) {
@@ -288,6 +293,7 @@ impl Traefik<'_> {
             }
             set("strict-transport-security", value);
         }
+
         for (field, name, value) in [
             ("framedeny", "x-frame-options", "DENY"),
             ("contenttypenosniff", "x-content-type-options", "nosniff"),
@@ -297,6 +303,7 @@ impl Traefik<'_> {
                 set(name, value.to_owned());
             }
         }
+
         for (field, name) in [
             ("customframeoptionsvalue", "x-frame-options"),
             ("custombrowserxssvalue", "x-xss-protection"),
@@ -312,6 +319,7 @@ impl Traefik<'_> {
                 set(name, model::template::escape(value));
             }
         }
+
         if config.is_on("sslredirect") {
             treatment.https_redirect = true;
         }
@@ -324,6 +332,7 @@ impl Traefik<'_> {
         if origins.is_empty() && regexes.is_empty() {
             return;
         }
+
         let credentials = config.is_on("accesscontrolallowcredentials");
         let origins = origins.into_iter().map(|origin| match origin.as_str() {
             "*" if credentials => json!({"regex": ".*"}),
@@ -336,6 +345,7 @@ impl Traefik<'_> {
                     .map(|regex| json!({"regex": format!(".*(?:{regex}).*")})),
             )
             .collect();
+
         // Unlike the policy, Traefik allows no further methods or headers by default.
         let mut policy = json!({"type": "cors", "origins": origins, "methods": [], "headers": []});
         put(
@@ -354,6 +364,7 @@ impl Traefik<'_> {
             texts(config, "accesscontrolexposeheaders"),
         );
         put(&mut policy, "credentials", credentials.then_some(true));
+
         let max_age = config.number("accesscontrolmaxage");
         put(
             &mut policy,

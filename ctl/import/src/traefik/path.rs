@@ -21,6 +21,7 @@ pub(super) fn change(kind: &str, config: &Node, rule: &mut Rule) -> Option<()> {
     if kind == "replacepathregex" {
         return replace_by_regex(config, &matched, rule);
     }
+
     // The path prefix after the earlier middlewares, and whether it is the whole path.
     let (start, is_whole) = match (&rule.treatment.rewrite, &matched) {
         (Rewrite::Full(path), _) | (Rewrite::None, Path::Exact(path)) => (path.clone(), true),
@@ -39,6 +40,7 @@ pub(super) fn change(kind: &str, config: &Node, rule: &mut Rule) -> Option<()> {
             let Some(prefix) = prefixes.iter().find(may_fit) else {
                 return Some(());
             };
+
             let rest = start.strip_prefix(prefix.trim_end_matches('/'))?;
             if !rest.is_empty() && !rest.starts_with('/') {
                 return None;
@@ -64,6 +66,7 @@ fn replace_by_regex(config: &Node, matched: &Path, rule: &mut Rule) -> Option<()
     let Path::Start(start) = matched else {
         return None;
     };
+
     let old = regex
         .strip_prefix('^')?
         .trim_end_matches('$')
@@ -74,6 +77,7 @@ fn replace_by_regex(config: &Node, matched: &Path, rule: &mut Rule) -> Option<()
     {
         return None;
     }
+
     let new = text::translate_replacement(&config.text("replacement")?.replace("${1}", "$1"))?;
     rule.conditions.first_mut()?.path = Path::Regex(format!("{old}(.*)"));
     rule.treatment.rewrite = Rewrite::Parts(new);

@@ -17,12 +17,14 @@ pub(super) fn by_regex(config: &Node, rule: &mut Rule) -> Option<()> {
     if !is_exact || !ignores_path(pattern) {
         return None;
     }
+
     let regex = Regex::new(pattern).ok()?;
     let schemes = match rule.conditions.first()?.scheme {
         Some(scheme) => vec![scheme],
         None if rule.treatment.https_redirect => vec!["https"],
         None => vec!["http", "https"],
     };
+
     // The new origin of each request, or `None` if the request passes.
     let mut origins = Vec::new();
     for host in &rule.hosts {
@@ -39,11 +41,13 @@ pub(super) fn by_regex(config: &Node, rule: &mut Rule) -> Option<()> {
             });
         }
     }
+
     origins.dedup();
     let [origin] = &origins[..] else { return None };
     let Some(origin) = origin else {
         return Some(());
     };
+
     let to = Address::parse(origin).filter(|to| to.path.is_empty())?;
     let status = if config.is_on("permanent") { 301 } else { 302 };
     let mut redirect = json!({"status": status, "scheme": to.scheme, "host": to.host});

@@ -41,6 +41,7 @@ impl Alternative {
         } else if !other.hosts.is_empty() {
             return Err("a second condition for the host".to_owned());
         }
+
         let one = &mut both.condition;
         let two = &other.condition;
         if one.path == Path::ANY {
@@ -116,6 +117,7 @@ impl Parser<'_> {
         if self.rest.starts_with('!') {
             return Err(refused());
         }
+
         let mut excluded = Vec::new();
         for alternative in self.part()? {
             let path = alternative.condition.path.clone();
@@ -130,6 +132,7 @@ impl Parser<'_> {
             }
             excluded.push(path);
         }
+
         Ok(vec![Alternative {
             excluded,
             ..Alternative::any()
@@ -153,12 +156,14 @@ impl Parser<'_> {
                 Err("a missing `)`".to_owned())
             };
         }
+
         let end = self
             .rest
             .find('(')
             .ok_or_else(|| format!("`{}`", self.rest))?;
         let name = self.rest[..end].trim().to_ascii_lowercase();
         self.rest = self.rest[end + 1..].trim_start();
+
         let mut arguments = Vec::new();
         while !self.take(")") {
             let quote = self
@@ -326,6 +331,7 @@ mod tests {
                 .path,
             Path::Regex("/[0-9]+/a.*".into())
         );
+
         for bad in [
             "!Host(`a`)",
             "Host(`a`",

@@ -71,6 +71,7 @@ fn parse(file: &str, text: &str, variables: &Variables<'_>) -> Result<Vec<Node>,
             .map(|(key, _)| key.to_ascii_lowercase());
         keys.any(|key| ["http", "tcp", "udp", "tls"].contains(&key.as_str()))
     };
+
     // A dynamic config may be valid only after the expansion.
     let plain = Node::parse_with_toml(file, text);
     if plain
@@ -79,6 +80,7 @@ fn parse(file: &str, text: &str, variables: &Variables<'_>) -> Result<Vec<Node>,
     {
         return plain;
     }
+
     let expanded = Node::parse_with_toml(file, &variables.expand_templates(text))?;
     if is_dynamic(&expanded) {
         Ok(expanded)
@@ -120,6 +122,7 @@ impl Sources {
             }
             parsed.push((*file, documents, variables));
         }
+
         let mut all: Vec<Container<'_>> = Vec::new();
         for (file, documents, variables) in &parsed {
             let folder = Path::new(file.trim_start_matches("./")).parent();
@@ -141,10 +144,12 @@ impl Sources {
                 }
             }
         }
+
         sources.add_labels(&all, output);
         parsed
             .iter()
             .try_for_each(|(file, _, variables)| variables.check_size(file))?;
+
         let names = Vec::from_iter(taken.take()).join(", ");
         let router = sources.http.entries("routers").next();
         if let Some((_, router)) = router.filter(|_| !names.is_empty()) {
@@ -239,6 +244,7 @@ impl Sources {
                 .fields()
                 .for_each(|(name, router)| output.skip(&router.position, name, TCP_ADVICE));
         }
+
         for files in document
             .get("tls")
             .into_iter()

@@ -141,6 +141,7 @@ impl<'v> Variables<'v> {
                 }
             };
             text = rest;
+
             let (name, modifier) = variable.split_at(name_end(variable));
             // After a colon, an empty value counts as unset.
             let value = self

@@ -124,6 +124,7 @@ fn closed_routes_forward_to_the_old_gateway() {
         "10.0.0.5:8080"
     );
     assert!(!imported.document.contains("--old-gateway"));
+
     // The old gateway does not see the client's address.
     let admin = &translate("nginx.conf", &Options::default()).value["routes"]["www.example-admin"];
     assert!(admin["policies"].as_array().unwrap().contains(&"ip".into()));
@@ -166,6 +167,7 @@ fn a_named_provider_replaces_only_credentials_that_the_file_lacks() {
     };
     assert_eq!(import(None, ""), (true, false));
     assert_eq!(import(Some("https://idp.example"), ""), (false, true));
+
     // This file accepts only one client of the provider.
     let one_client = "{username: app, jwt_secrets: [{key: app, secret: a}]}";
     assert_eq!(

@@ -58,6 +58,7 @@ fn a_certificate_of_an_acme_client_is_stored_and_then_renewed_for_all_its_hosts(
         assert_eq!(commands(&imported), [store.as_str(), order]);
         assert!(!reports(&imported, "nothing renews"));
         assert!(reports(&imported, "`c.internal` is not a public name"));
+
         let renew = "gwctl certificate renew a.example";
         assert!(reports(&imported, renew) && imported.credentials.contains(renew));
         assert_eq!((imported.routes, imported.closed), (2, 0));

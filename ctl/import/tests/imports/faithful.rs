@@ -118,6 +118,7 @@ fn rewrites_of_nginx_give_the_same_path_or_close_the_route() {
             "{location}"
         );
     }
+
     let again = locations("location /a/ { rewrite ^/a/(.*)$ /b/$1 last; proxy_pass http://t; }");
     assert_eq!(matched_route(&again, "GET /a/x")["respond"]["status"], 501);
     let variable = locations("location /a/ { set $t http://t; proxy_pass $t/b/; }");
@@ -144,6 +145,7 @@ fn conditions_of_nginx_keep_their_meaning() {
         301
     );
     assert_eq!(with("proxy_method POST;")["respond"]["status"], 501);
+
     let named =
         locations("server_name b.example a.example; return 301 https://$server_name$request_uri;");
     assert_eq!(
@@ -263,11 +265,13 @@ fn routers_of_traefik_keep_their_exclusions_and_checks() {
     );
     assert_eq!(matched_route(&negated, "GET /x")["upstream"], "s");
     assert_eq!(matched_route(&negated, "GET /api/x")["upstream"], "t");
+
     let mutual = traefik(
         "a: {rule: 'Path(`/`)', tls: {}, service: s}",
         "tls: {options: {default: {clientAuth: {}}}}",
     );
     assert_eq!(mutual.closed, 1);
+
     let asking = traefik(
         "a: {rule: 'Path(`/`)', middlewares: [m], service: s}",
         "  middlewares: {m: {forwardAuth: {address: 'https://login'}}}",
@@ -312,11 +316,13 @@ fn hostile_files_add_no_objects_and_end() {
         .closed,
         1
     );
+
     let label = format!(
         "services: {{a: {{labels: ['traefik.http.routers.{}=b']}}}}",
         "a.".repeat(200_000)
     );
     assert!(import::traefik(&[("t", label.as_str())], &|_| None, &Options::default()).is_ok());
+
     let sets = "set $a $a$a$a$a; ".repeat(100);
     assert_eq!(
         locations(&format!("location / {{ {sets} proxy_pass http://$a; }}")).closed,
@@ -340,6 +346,7 @@ fn nginx_headers_keep_their_values_or_are_reported() {
         "{request.authority}/office"
     );
     assert_eq!(headers["remove"], json!(["accept-encoding"]));
+
     for part in ["`proxy_pass_header`", "`$mapped`", "`te`"] {
         assert!(reports(&imported, part), "{part}");
     }

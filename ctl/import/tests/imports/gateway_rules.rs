@@ -47,6 +47,7 @@ fn filters_get_numbers_and_booleans() {
     let route = &imported.value["routes"]["a"];
     assert_eq!(route["mirror"], json!([{"upstream": "m", "percent": 25}]));
     assert_eq!(route["policies"], json!(["cors"]));
+
     let policy = &imported.value["policies"]["cors"];
     assert_eq!(
         (&policy["credentials"], &policy["max_age"]),

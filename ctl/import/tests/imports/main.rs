@@ -30,6 +30,7 @@ fn config(document: &str, references: &[(Kind, &str, &str)]) -> Config {
         base: config.revision,
         ops: references.iter().map(put).collect(),
     });
+
     let change = document.change(&config, false);
     assert_eq!(
         model::check::check(&config, &change, &policies_standard::standard()),

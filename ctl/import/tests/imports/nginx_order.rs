@@ -18,6 +18,7 @@ fn chosen(locations: &[Location], path: &str) -> Option<usize> {
     {
         return Some(exact);
     }
+
     let prefixes = locations.iter().enumerate();
     let prefixes = prefixes
         .filter(|(_, (kind, text))| matches!(*kind, "" | "^~") && path.starts_with(text.as_str()));
@@ -64,6 +65,7 @@ fn check(locations: &[Location], paths: &[String]) -> Result<(), TestCaseError> 
             "location {kind} \"{path}\" {{ proxy_pass http://t{at}:80; }}\n"
         ));
     }
+
     let imported = import::nginx(
         "n",
         &(text + "}"),
@@ -79,6 +81,7 @@ fn check(locations: &[Location], paths: &[String]) -> Result<(), TestCaseError> 
         let got = route
             .as_ref()
             .map(|name| &imported.value["routes"][name.as_str()]);
+
         // nginx redirects `/a` to `/a/` if only that exists.
         let slash = format!("{path}/");
         let is_redirected = locations

@@ -173,6 +173,7 @@ fn a_cache_is_imported_unless_it_depends_on_the_client() {
         json!(["body-1m", "cache"])
     );
     assert_eq!(cached.value["policies"]["cache"]["ttl"]["404"], "5s");
+
     for line in [
         "proxy_cache_key $uri$cookie_user;",
         "proxy_no_cache $arg_preview;",
@@ -215,6 +216,7 @@ fn an_if_that_only_sets_response_headers_closes_no_route() {
         "deny"
     );
     assert_eq!(effect(&imported, "`x-b`"), Some(Effect::Breaking));
+
     for more in [
         "if ($B = deny) { return 403; }",
         "proxy_set_header X-B ${b};",

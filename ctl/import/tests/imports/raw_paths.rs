@@ -110,6 +110,7 @@ fn no_spelling_of_a_path_bypasses_a_protected_route() {
             finding(&imported).map(|finding| finding.effect),
             is_reported.then_some(Effect::Breaking)
         );
+
         if is_reported {
             assert_eq!(upstream_for(&imported, "/admin/a%2Fb"), Some("old-gateway"));
         }
@@ -199,6 +200,7 @@ fn a_trailing_slash_that_another_route_blocks_is_reported() {
             is_blocked,
             "{content}"
         );
+
         let found = imported
             .findings
             .iter()

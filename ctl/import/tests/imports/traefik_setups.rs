@@ -204,6 +204,7 @@ fn the_environment_is_not_read_silently() {
         document(&compose_with_header("{{ env `A` }}")),
         (false, false)
     );
+
     let router = r#"{rule: 'Host(`{{ env "A" }}.example`)', service: s}"#;
     assert_eq!(
         document(&format!("http: {{routers: {{a: {router}}}, {SERVICE}}}")),
@@ -218,6 +219,7 @@ fn an_env_file_may_have_a_bom_but_not_expand_without_limit() {
         traefik(&[("compose.yml", &compose), (".env", "\u{feff}A=1")]).closed,
         0
     );
+
     let variables = format!("A={}\nB={}", "a".repeat(4_000), "$A".repeat(2_000));
     let files = [
         ("compose.yml", compose.as_str()),

@@ -56,6 +56,7 @@ fn labels_flags_and_files_of_traefik_work_together() {
         "{}",
         imported.document
     );
+
     let routes = imported.value["routes"].as_object().unwrap();
     let route = |host: &str| {
         routes
@@ -70,6 +71,7 @@ fn labels_flags_and_files_of_traefik_work_together() {
         imported.value["upstreams"]["app"]["targets"][0]["address"],
         "app:3000"
     );
+
     let unread = imported
         .findings
         .iter()
@@ -181,6 +183,7 @@ fn a_second_document_of_kong_or_openapi_is_refused() {
     )
     .unwrap_err();
     assert_eq!(error.position.line, 3);
+
     let api = "openapi: 3.0.0\n---\nopenapi: 3.0.0";
     assert_eq!(
         import::openapi("o", api, &"api".parse().unwrap(), &options)

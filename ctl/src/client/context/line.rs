@@ -65,6 +65,7 @@ mod tests {
                 .all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte)),
             "{line}"
         );
+
         // The line itself is valid, but its CA certificate is not.
         assert!(
             decode(&format!(" {line}\n"))

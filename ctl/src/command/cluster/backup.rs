@@ -41,11 +41,13 @@ impl Backup {
                 "redirect the output to a file or a pipe, as in `gwctl cluster backup - | ssh …`",
             ));
         }
+
         if !is_stdout && self.file.exists() {
             return Err(
                 Failure::usage(format!("{file} already exists")).hint("choose another name")
             );
         }
+
         // Deriving a key from a passphrase takes a second. Do this before the download, so that the
         // node does not have to wait.
         let encryptor = self.encryption.encryptor()?;
@@ -79,6 +81,7 @@ impl Backup {
         while let Some(part) = backup.next().await? {
             to.write_all(&part).map_err(failed)?;
         }
+
         let bytes = to.finish(&self.file).map_err(failed)?;
         match is_stdout {
             true => {

@@ -98,6 +98,7 @@ impl Init {
         };
         let client = self.local.client(global);
         let formed = client.call_with(&InitCluster {}, &request).await?;
+
         // Load the file again, because other commands may have changed it in the meantime.
         let mut contexts = Contexts::load(&path)?;
         let name = global.context.clone().unwrap_or_else(|| {
@@ -115,6 +116,7 @@ impl Init {
         };
         contexts.contexts.insert(name.clone(), context);
         contexts.current = Some(name.clone());
+
         // A container may have no home directory. There, gwctl uses the socket.
         let name = contexts
             .save(&path)
@@ -162,6 +164,7 @@ impl Join {
                 let Ok(status) = client.call(&GetCluster {}).await else {
                     continue;
                 };
+
                 let id = status
                     .node_id
                     .filter(|_| joined.restarts)

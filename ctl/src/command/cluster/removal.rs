@@ -34,6 +34,7 @@ pub(super) async fn remove(global: &Global, node: &str) -> Result<(), Failure> {
     if let Some(member) = &member {
         client.addresses.avoid(&member.admin);
     }
+
     // If the node is no longer listed, this waits until its earlier removal is complete.
     client.call(&removal).await.map_err(explain_timeout)?;
     members::update_contexts(&client, &status).await;
@@ -44,6 +45,7 @@ pub(super) async fn remove(global: &Global, node: &str) -> Result<(), Failure> {
         let text = format!("no member has the id {id}: it was removed earlier, or never existed");
         return Err(Failure::not_found(text).hint("`gwctl cluster status` shows the members"));
     }
+
     let mut text = format!(
         "Node {} is no longer a member. Its id {id} is never used again.\n",
         names.name(id)

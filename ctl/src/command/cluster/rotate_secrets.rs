@@ -25,6 +25,7 @@ pub(super) async fn run(global: &Global) -> Result<(), Failure> {
     let mut contexts = Contexts::load(&path)?;
     let client = global.client()?;
     let old_ca = members::trusted_ca(&client).await?;
+
     // After the rotation, this client no longer trusts the nodes.
     let names = client.node_names().await;
     let rotated = client.call(&RotateSecrets {}).await?;
@@ -38,11 +39,13 @@ pub(super) async fn run(global: &Global) -> Result<(), Failure> {
         context.ca.clone_from(&rotated.ca_certificate);
         updated.push(name.clone());
     }
+
     let saved = if updated.is_empty() {
         Ok(())
     } else {
         contexts.save(&path)
     };
+
     // Print the result even if the file could not be written, because the new certificate is stored
     // nowhere else.
     output::print(global.output, &rotated, |rotated| {
@@ -66,6 +69,7 @@ fn text(rotated: &RotateSecretsResult, contexts: &[String], names: &NodeNames) -
              If a node was stolen, remove node {name} too: the thief may have written to its log."
         );
     }
+
     for context in contexts {
         let _ = writeln!(text, "Context {} now trusts the new CA.", sanitize(context));
     }
@@ -83,6 +87,7 @@ fn text(rotated: &RotateSecretsResult, contexts: &[String], names: &NodeNames) -
             sanitize(address)
         );
     }
+
     if rotated.was_node_removed {
         text.push_str(
             "\nWARNING: A node was removed while the secrets were rotated, and may know the new \
@@ -108,6 +113,7 @@ fn text(rotated: &RotateSecretsResult, contexts: &[String], names: &NodeNames) -
              NAME\n",
         );
     }
+
     text.push_str(
         "\nOther users of gwctl, and Prometheus, need the new CA certificate. Save it as ca.pem \
          and run there:\n  gwctl context trust ca.pem\n\n",

@@ -71,6 +71,7 @@ pub(crate) async fn wait(global: &Global, timeout: Duration) -> Result<(), Failu
              seconds",
         ));
     }
+
     let until = Instant::now() + timeout;
     let mut healthy_since = None;
     let mut revision = None;
@@ -82,6 +83,7 @@ pub(crate) async fn wait(global: &Global, timeout: Duration) -> Result<(), Failu
         {
             return result.map(drop);
         }
+
         let status = result.as_ref().ok();
         let status =
             status.filter(|status| is_complete(status, *revision.get_or_insert(status.revision)));
@@ -222,6 +224,7 @@ fn format_notes(status: &ClusterStatus) -> String {
             "Revision {revision} will be reverted unless it is confirmed: see gwctl history\n"
         );
     }
+
     // A removed node does not learn that a removal has ended.
     for id in status.leaving.iter().filter(|_| !status.removed) {
         notes += &format!(
@@ -242,6 +245,7 @@ fn format_notes(status: &ClusterStatus) -> String {
             names.name(*id)
         );
     }
+
     if !status.held_back_by.is_empty() {
         let nodes = names.list(&status.held_back_by);
         notes +=
@@ -266,6 +270,7 @@ fn format_problems(status: &ClusterStatus) -> String {
                 &(sanitize(&format!("node {} is {health}: {problem}", names.name(*id))) + "\n");
         }
     }
+
     if lines.is_empty() {
         lines
     } else {
@@ -286,6 +291,7 @@ pub(crate) async fn fetch(client: &Client) -> Result<ClusterStatus, Failure> {
             failure
         })?;
     }
+
     if faulty_responder(&status).is_some() && client.addresses.skip_current() {
         return Ok(ask()
             .await
@@ -307,6 +313,7 @@ pub(crate) fn summary(status: &ClusterStatus) -> String {
              the removal"
         );
     }
+
     let healthy = status
         .members
         .iter()
@@ -605,6 +612,7 @@ mod tests {
             serde_json::from_value(status).unwrap()
         };
         assert!(change_refusal(&status(true, false, false)).is_none());
+
         for refusing in [
             status(false, false, false),
             status(false, true, false),

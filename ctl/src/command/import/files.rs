@@ -59,6 +59,7 @@ fn read(pattern: &Path, here: &dyn Fn(&Path) -> Option<PathBuf>) -> Vec<(String,
         })
         .collect();
     paths.sort();
+
     let read = paths.into_iter().filter_map(|path| {
         // In a copy, symlinks into `/etc/nginx/sites-available` dangle, so remap their targets.
         let linked = || read_file(&here(&fs::read_link(&path).ok()?)?);
@@ -93,6 +94,7 @@ mod tests {
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, text).unwrap();
         }
+
         symlink("/etc/nginx/sites/x", folder.path().join("conf.d/x.conf")).unwrap();
         let config = folder.path().join("nginx.conf");
         let texts = |pattern: &str| -> Vec<String> {

@@ -26,6 +26,7 @@ pub(super) fn read<'a>(
             paths.push(path.to_owned());
         }
     }
+
     let variables: Vec<PathBuf> = paths
         .iter()
         .map(|path| path.with_file_name(".env"))

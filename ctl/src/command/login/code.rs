@@ -76,6 +76,7 @@ pub(super) async fn authorize(
          not load.\n\
          Paste the URL of that page here."
     ));
+
     let Callback { code, iss } = wait_for_code(listener, state, has_browser).await?;
     Ok(LoginRequest {
         sso: Some(provider.name.clone()),
@@ -122,6 +123,7 @@ async fn wait_for_code(
         read_callback(url, &state).is_some_and(|result| sender.send(result).is_ok())
     };
     let accept_pasted = accept.clone();
+
     // A read of standard input can't be cancelled. The runtime would wait for a task, but not for a
     // thread.
     std::thread::spawn(move || {
@@ -131,6 +133,7 @@ async fn wait_for_code(
             }
         }
     });
+
     let handle = async move |request: Request<Incoming>| match accept(&request.uri().to_string()) {
         true => text_response(
             StatusCode::OK,
@@ -208,6 +211,7 @@ mod tests {
             url("http://idp/auth?p=1").unwrap(),
             "http://idp/auth?p=1&scope=a%20b%26c"
         );
+
         for endpoint in [
             "file:///etc/passwd",
             "--help",
@@ -239,6 +243,7 @@ mod tests {
             read("http://127.0.0.1:1/callback?state=s&code=a#_=_"),
             Some(Ok(callback("a", None)))
         );
+
         for query in [
             "code=a",
             "code=a&state=",
@@ -249,6 +254,7 @@ mod tests {
             assert_eq!(read(&format!("/callback?{query}")), None, "{query}");
         }
         assert_eq!(read("/other?code=a&state=s"), None);
+
         let failure = read("/callback?error=access_denied&error_description=no+way")
             .unwrap()
             .unwrap_err();

@@ -82,6 +82,7 @@ pub(super) async fn run(
         crate::input::field::drop_field(&mut spec, "leaf");
         crate::input::field::drop_field(&mut spec, "crls");
     }
+
     let before = format!(
         "# {} {name}, revision {revision}\n\
          # Save and close to apply your changes. Close without saving to cancel.\n{}",
@@ -92,6 +93,7 @@ pub(super) async fn run(
     if after == before {
         return output::write("Nothing was changed.\n");
     }
+
     let applied = async {
         let spec = input::parse_text("your text", &after)?;
         client
@@ -134,6 +136,7 @@ fn run_editor(editor: &str, name: &str, text: &str) -> Result<(String, TempPath)
         .tempfile()
         .map_err(failed)?;
     file.write_all(text.as_bytes()).map_err(failed)?;
+
     let path = file.into_temp_path();
     // The variable may contain arguments, as in `code --wait`.
     let status = Command::new("sh")

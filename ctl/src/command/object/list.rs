@@ -68,6 +68,7 @@ impl List {
         if items.is_empty() {
             check_fields(S::KIND, self.filter.as_deref().unwrap_or_default())?;
         }
+
         let status = match S::KIND {
             Kind::FloatingIp => Some(client.call(&GetCluster {}).await?),
             _ => None,
@@ -170,6 +171,7 @@ mod tests {
         );
         assert!(failure.hint.unwrap().contains("host, path, upstream"));
         assert!(check_fields(Kind::Upstream, "erors>1").is_err());
+
         for filter in [
             "",
             "policy:keys errors>1",

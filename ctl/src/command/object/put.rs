@@ -79,6 +79,7 @@ impl Fields {
                 Err(_) => field::remove(spec, &S::path(text), None)?,
             }
         }
+
         let mut paths = BTreeSet::new();
         for text in &self.set {
             let (path, value) = field::pair_or_file(text)?;
@@ -89,6 +90,7 @@ impl Fields {
             field::set(spec, &S::path(path), value)?;
             Shape::for_object(S::KIND, spec).coerce("", spec);
         }
+
         for text in &self.add {
             let (path, value) = field::pair_or_file(text)?;
             field::add(spec, &S::path(path), value)?;
@@ -173,11 +175,13 @@ impl<S: Spec> Put<S> {
             // One of the two names is probably mistyped. Only `add` creates copies.
             fetch_existing(client, S::KIND, name).await?;
         }
+
         let with_upstream = self.spec.change_upstream(&mut json!({}))?;
         if with_upstream && self.if_match.is_some() {
             return Err(Failure::usage("--if-match can't be combined with --to")
                 .hint("use --upstream NAME"));
         }
+
         // Don't retry a change that is pinned to a revision, or that has consumed standard input
         // (for example with `--chain -`).
         let is_repeatable = || {
@@ -239,6 +243,7 @@ impl<S: Spec> Put<S> {
         if self.yes || !protects || self.file.is_some() || self.confirm.one_node_first.is_some() {
             return Ok(true);
         }
+
         let request = ApplyRequest {
             document: document.to_string(),
             prune: false,
@@ -312,6 +317,7 @@ impl<S: Spec> Put<S> {
         if !is_whole && let (Some(wanted), Some(changed)) = (self.if_match, before.changed) {
             check_unchanged_since(wanted, changed, S::KIND, name)?;
         }
+
         let spec = self.changed(name, before.spec.as_ref())?;
         let document = json!({"version": 1, S::KIND.plural(): {name: spec}});
         let put = PutObject {
@@ -362,6 +368,7 @@ impl<S: Spec> Put<S> {
         {
             check_unchanged_since(wanted, object.changed.0, S::KIND, name)?;
         }
+
         let spec = self.changed(name, file.unwrap_or_else(|| object.into()).spec.as_ref())?;
         let mut pool = upstream.map_or_else(|| json!({}), |upstream| upstream.spec);
         self.spec.change_upstream(&mut pool)?;
@@ -418,6 +425,7 @@ fn from_file(source: &Source, kind: Kind, name: &str) -> Result<PreviousObject, 
             is_copy: false,
         });
     }
+
     let object: Object =
         serde_json::from_value(value).map_err(|error| refused(error.to_string()))?;
     if object.kind != kind {
@@ -425,6 +433,7 @@ fn from_file(source: &Source, kind: Kind, name: &str) -> Result<PreviousObject, 
         let wanted = command_name(kind);
         return Err(refused(format!("this is a {found}, not a {wanted}")));
     }
+
     // A revision from the file only applies if the file describes the same object.
     let changed = (object.name.as_str() == name).then_some(object.changed.0);
     Ok(PreviousObject {
@@ -479,6 +488,7 @@ mod tests {
             .change::<RouteSpec>(&mut route)
             .unwrap();
         assert_eq!(route["upstreams"], json!([{"upstream": "legacy"}]));
+
         add("gateway_api.uses.upstreams=legacy")
             .change::<RegistrySpec>(&mut registry)
             .unwrap();

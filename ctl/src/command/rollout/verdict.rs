@@ -67,6 +67,7 @@ pub(crate) async fn report(
     } else {
         output::warn(&applied.warnings);
     }
+
     let outcome = tokio::select! {
         biased;
         Ok(()) = tokio::signal::ctrl_c() => Err(Failure::unknown("interrupted before the verdict")),
@@ -82,10 +83,12 @@ pub(crate) async fn report(
             .map(|guard| format::rows(&guard.rows))
             .unwrap_or_default()
     })?;
+
     let guard = outcome.map_err(|failure| failure.hint(follow_hint(applied.revision)))?;
     if guard.verdict == Verdict::Reverted {
         return Err(Failure::reverted(guard.message));
     }
+
     let sentence = sanitize(&guard.message);
     if is_text {
         output::write(&format!("{sentence}\n"))?;
@@ -172,6 +175,7 @@ async fn poll(client: &Client, revision: Revision, must_read: bool) -> Result<Gu
             return Ok(GuardState::Ended(report));
         }
     }
+
     let change =
         running.ok_or_else(|| Failure::not_found(format!("revision {revision} has no guard")))?;
     Ok(GuardState::Running(change))

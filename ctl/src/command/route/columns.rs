@@ -16,6 +16,7 @@ pub(super) fn cells(spec: &Value) -> Vec<String> {
                 .filter(|method| !methods.contains(method)),
         );
     }
+
     vec![
         join_strings(&spec["hosts"]),
         join_items(matches().map(|one| path(&one["path"]))),
@@ -65,6 +66,7 @@ fn action(spec: &Value) -> String {
             join_items(upstreams.into_iter().map(str::to_owned))
         );
     }
+
     if redirect.is_null() {
         return upstreams(spec);
     }

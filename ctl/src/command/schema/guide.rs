@@ -122,6 +122,7 @@ fn describe_fields(shape: &Shape, prefix: &str) -> String {
         let Some(about) = field.values("description").next().map(one_line) else {
             continue;
         };
+
         let mut facts = vec![type_name(&field)];
         facts.extend(
             shape
@@ -135,6 +136,7 @@ fn describe_fields(shape: &Shape, prefix: &str) -> String {
                 .next()
                 .map(|value| format!("default {}", one_line(value))),
         );
+
         // Some defaults are only in the description. That of `type` says which fields a type lacks.
         let is_shown = |(index, sentence): &(usize, &str)| {
             *index == 0 || name == "type" || sentence.contains("default")
@@ -154,6 +156,7 @@ fn describe_fields(shape: &Shape, prefix: &str) -> String {
             sentences.collect::<String>().trim_end(),
             LINE_WIDTH,
         ));
+
         // Deeper fields are rare, unless they are required.
         if prefix.is_empty() || field.list("required").next().is_some() {
             let is_map = field.values("properties").next().is_some();
@@ -231,6 +234,7 @@ mod tests {
             Shape::for_object(Kind::Policy, &spec).coerce("", &mut spec);
             fields.insert("type".to_owned(), json!(name));
             assert_eq!(spec, Value::Object(fields));
+
             let help = describe_type(Kind::Policy, name).unwrap();
             assert_eq!(
                 help.lines().find(|line| line.chars().count() > LINE_WIDTH),

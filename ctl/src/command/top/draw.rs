@@ -155,6 +155,7 @@ fn warnings(state: &State, width: usize) -> Vec<Line<'static>> {
             true,
         );
     }
+
     let problems = &state.snapshot.problems;
     for problem in problems.iter().take(PROBLEMS_MAX) {
         add(&describe(problem), problem.ended_ms.is_none());
@@ -193,6 +194,7 @@ pub(super) fn as_text(snapshot: &Snapshot, scope: &Scope) -> String {
                 .chain(note.map(|_| row.note.clone())),
         );
     }
+
     let head: String = std::iter::once(summary(snapshot))
         .chain(snapshot.problems.iter().map(describe))
         .chain(silent_nodes(snapshot))
@@ -216,6 +218,7 @@ pub(super) fn screen(frame: &mut Frame<'_>, state: &mut State) {
         state,
         usize::from(frame.area().width).saturating_sub(3),
     ));
+
     let height = u16::try_from(head.len() + 1).unwrap_or(u16::MAX);
     let areas = [
         Constraint::Length(height),
@@ -306,6 +309,7 @@ impl Widths {
             _ => longest(|row| row.note.as_str()).unwrap_or(0).max(heading),
         };
         let mut numbers = columns(scope);
+
         // The marks and the gaps around the name need 4 characters.
         let room = |numbers: &[Column]| {
             width.saturating_sub(
@@ -319,6 +323,7 @@ impl Widths {
         if room(&numbers) < wanted {
             numbers.retain(|column| column.heading != "P50");
         }
+
         let has_trend = room(&numbers) >= wanted;
         let room = room(&numbers) - if has_trend { TREND_LENGTH + 1 } else { 0 };
         let has_state = matches!(scope.view, View::Upstreams | View::Nodes);
@@ -357,6 +362,7 @@ fn table(frame: &mut Frame<'_>, area: Rect, state: &mut State) {
         };
         return frame.render_widget(Line::raw(text), area);
     }
+
     let right = |text: String| Line::raw(text).right_aligned();
     let marked = |heading: &str, sort: Option<Sort>| match sort == Some(state.sort) {
         true => format!("*{heading}"),
@@ -384,6 +390,7 @@ fn table(frame: &mut Frame<'_>, area: Rect, state: &mut State) {
         head.push(Line::raw(note_heading(&state.scope)));
         widths.push(fitted.note);
     }
+
     let lines = rows.iter().map(|row| {
         let is_bad = row.is_unhealthy || row.errors.is_some_and(|errors| errors >= ERROR_THRESHOLD);
         let text = |text: &str, width: usize| Line::raw(shorten_cell(&sanitize(text), width));
@@ -405,6 +412,7 @@ fn table(frame: &mut Frame<'_>, area: Rect, state: &mut State) {
                 ),
             );
         }
+
         if fitted.note > 0 {
             cells.push(text(&row.note, fitted.note));
         }

@@ -139,6 +139,7 @@ impl State {
             trend.push_back(row.requests_per_s);
             self.trends.insert(row.name.clone(), trend);
         }
+
         self.sort_rows();
         if self
             .sorted_at
@@ -304,6 +305,7 @@ impl State {
             overlay.scroll = u16::try_from(line).unwrap_or(u16::MAX);
             return;
         }
+
         let rows = self.rows();
         let row = rows
             .get(self.selection().saturating_add_signed(by))
@@ -354,6 +356,7 @@ impl State {
             View::Upstreams => Kind::Upstream,
             View::Nodes => return Request::LastChange(None),
         };
+
         // The cause is often a change of another object, such as the upstream of the route.
         let is_selected = |route: &Name| id.as_deref() == Some(route.as_str());
         let problems = self

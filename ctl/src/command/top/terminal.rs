@@ -48,6 +48,7 @@ impl Screen {
         let terminated = signal(SignalKind::terminate())?;
         let terminal = Terminal::new(TermionBackend::new(io::stdout()))?;
         let raw = Arc::new(io::stdout().into_raw_mode()?);
+
         // Restore in a panic hook: by `drop`, the panic message would be lost with the alternate
         // screen.
         let report = std::panic::take_hook();
@@ -56,6 +57,7 @@ impl Screen {
             restore(&raw_of_hook);
             report(panic);
         }));
+
         let (pressed, keys) = mpsc::channel(KEYS_MAX);
         let screen = Self {
             terminal,
@@ -72,6 +74,7 @@ impl Screen {
                     .map_while(Result::ok)
                     .try_for_each(|key| pressed.blocking_send(key))
             })?;
+
         write!(
             io::stdout(),
             "{ToAlternateScreen}{}",

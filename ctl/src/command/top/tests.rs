@@ -165,6 +165,7 @@ fn each_view_has_its_own_columns() {
         consumers[5].starts_with("> acme 5.0 ▇ 0.0 % 0.0 % 5.0 ms"),
         "{consumers:?}"
     );
+
     let upstreams = screen(&mut open(
         View::Upstreams,
         &[("10.0.1.11:8080 orders", 900, 0)],
@@ -177,6 +178,7 @@ fn each_view_has_its_own_columns() {
         upstreams[6],
         "orders 10.0.1.11:8080 90 0.0 % 0.0 % 18 ms in use"
     );
+
     let nodes = screen(&mut open(View::Nodes, &[("1", 900, 0)]));
     assert_eq!(nodes[5], ">! gw-3 0.0 ▁ - - - - down");
     assert_eq!(
@@ -230,12 +232,14 @@ fn rows_keep_their_order_for_five_seconds_and_the_selection_follows_its_row() {
     };
     show(&mut state, 0, &[("a", 90, 0), ("b", 10, 0)]);
     state.press(Key::Down);
+
     let later = [("new", 900, 0), ("b", 70, 0), ("a", 10, 0)];
     show(&mut state, 4, &later);
     assert_eq!(
         (names(&state), state.selection()),
         (vec!["a", "b", "new"], 1)
     );
+
     show(&mut state, 6, &[("b", 700, 0), ("a", 10, 0)]);
     assert_eq!((names(&state), state.selection()), (vec!["b", "a"], 0));
     assert!(
@@ -279,6 +283,7 @@ fn enter_shows_the_consumers_of_a_route_and_escape_goes_back() {
         "[1 routes] 2 consumers 3 upstreams 4 nodes route search"
     );
     assert_eq!(state.press(Key::Esc), Reaction::Load);
+
     state.show(
         Ok(Loaded::Snapshot(snapshot(View::Routes, &ROUTES))),
         Instant::now(),
@@ -287,6 +292,7 @@ fn enter_shows_the_consumers_of_a_route_and_escape_goes_back() {
         (state.request(), state.selection()),
         (Request::Table(Scope::all(View::Routes)), 1)
     );
+
     // Requests without a route have no details.
     assert_eq!(
         type_keys(&mut open(View::Routes, &[("(none)", 1, 0)]), "\n"),
@@ -320,6 +326,7 @@ fn old_and_paused_numbers_are_marked() {
         Instant::now(),
     );
     type_keys(&mut state, " ");
+
     let lines = screen(&mut state);
     assert!(
         lines[1].ends_with("PAUSED") && !state.needs_refresh(),
@@ -330,6 +337,7 @@ fn old_and_paused_numbers_are_marked() {
         "! these statistics are stale: no node can be reached"
     );
     assert!(lines[6].contains("orders 812"), "{lines:?}");
+
     // Another view needs its first rows even while paused.
     type_keys(&mut state, "4");
     assert!(state.needs_refresh());

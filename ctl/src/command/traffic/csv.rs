@@ -38,6 +38,7 @@ pub(super) fn report(report: &TrafficReport) -> String {
         .map(|key| key.to_lowercase())
         .collect();
     head.extend(own().map(|(heading, ..)| (*heading).to_owned()));
+
     let cells = |row: &TrafficRow| -> Vec<String> {
         row.keys
             .iter()

@@ -134,6 +134,7 @@ pub(super) fn report(report: &TrafficReport, names: &NodeNames, problems: &str) 
     if total.cost > 0 {
         text.push_str(&format!(", cost {}", count(total.cost)));
     }
+
     let time = match clock::unix_s().saturating_sub(*to_s) {
         0..=60 => format!("last {}", format_span(seconds)),
         _ => format!("{} to {}", time(*from_s), time(*to_s)),
@@ -280,6 +281,7 @@ pub(super) fn comparison(compared: &TrafficComparison, names: &NodeNames) -> Str
         1 => text.push_str("1 route has become worse\n"),
         worse => text.push_str(&format!("{worse} routes have become worse\n")),
     }
+
     if !routes.is_empty() {
         let head = [
             "ROUTE", "REQUESTS", "AFTER", "4XX", "AFTER", "ERRORS", "AFTER", "P99", "AFTER",
@@ -334,6 +336,7 @@ pub(super) fn unused(unused: &UnusedRoutes, period_s: u64, names: &NodeNames) ->
         routes => format!("{routes} routes were not used"),
     };
     text.push_str(&format!(" since {}\n", time(unused.from_s)));
+
     let known_s = clock::unix_s().saturating_sub(unused.from_s);
     if known_s < period_s - period_s / 10 {
         text.push_str(&format!(
@@ -486,6 +489,7 @@ mod tests {
         assert!(compared(9, 9).contains("no route has become worse"));
         assert!(compared(9, 0).contains("no requests to compare yet"));
         assert!(compared(0, 9).contains("no requests before it"));
+
         let routes = UnusedRoutes {
             from_s: clock::unix_s() - 3_600,
             routes: Vec::new(),
@@ -510,6 +514,7 @@ mod tests {
             worse: None,
         };
         assert_eq!(compared_row(&route)[9], "");
+
         let worse = Some(Worse::Redirects { from: 0.0, to: 1.0 });
         assert_eq!(
             compared_row(&ComparedRoute { worse, ..route })[9],

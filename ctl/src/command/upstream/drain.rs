@@ -59,6 +59,7 @@ impl Drain {
                 &common,
             ))
             .await?;
+
         let all = GetTargetHealth {
             upstream: Some(self.upstream.clone()),
             target: None,
@@ -73,6 +74,7 @@ impl Drain {
                 self.upstream
             ));
         }
+
         let report = self.wait(global, &client, "idle", pending_drain).await?;
         let target = sanitize(&self.target);
         output::print(global.output, &report, |_| {
@@ -201,6 +203,7 @@ fn pending_drain(report: &TargetHealthReport, names: &NodeNames) -> Vec<String> 
             }
         }
     }
+
     lines.extend(
         report
             .silent

@@ -158,6 +158,7 @@ impl Register {
                 () = sleep_until(next) => {}
             }
         }
+
         match may_have_arrived {
             true => Ok(()),
             false => Err(Failure::unavailable(format!(
@@ -211,6 +212,7 @@ impl Host {
         });
         let waited = timeout(global.timeout, polling).await;
         waited.unwrap_or_else(|_| Err(self.timed_out(global.timeout, result.is_some(), lines)))?;
+
         let result = DeregisterResult {
             pending: Vec::new(),
             ..result.unwrap_or_default()

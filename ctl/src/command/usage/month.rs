@@ -72,6 +72,7 @@ impl Month {
             Format::Csv => self.csv(report),
             _ => self.table(report),
         })?;
+
         let begins = report.from_s.filter(|from_s| *from_s > self.from_s);
         if let Some(begins) =
             begins.and_then(|from_s| Timestamp::from_second(from_s.try_into().ok()?).ok())
@@ -81,6 +82,7 @@ impl Month {
                 begins.strftime("%Y-%m-%d %H:%M UTC")
             ));
         }
+
         if clock::unix_s() < self.to_s {
             output::note(&format!("Note: {} has not ended yet.", self.name));
         }
@@ -110,6 +112,7 @@ impl Month {
             .items
             .iter()
             .for_each(|item| table.row(cells(item, &labels, count)));
+
         let admitted = report
             .items
             .iter()

@@ -79,6 +79,7 @@ impl ClientAddress {
                 };
             }
         }
+
         let is_unread = !headers.contains_key(X_FORWARDED_FOR)
             && IGNORED_HEADERS
                 .iter()

@@ -371,11 +371,13 @@ impl Connection {
             }
             return None;
         }
+
         let stall_ms = timer::millis(limits.stall_timeout);
         let exceeded = |lag: &ClientLag| lag.exceeded_limit(now, stall_ms);
         if let Some(limit) = exceeded(&watch.sending).or_else(|| exceeded(&watch.reading)) {
             return self.request_end(Ending::Now).then_some(limit);
         }
+
         let streams = self.streams.sweep(now, stall_ms);
         if self.exchanges.get() > 0 {
             return streams;
@@ -383,6 +385,7 @@ impl Connection {
         if over(self.finish_since_ms.get(), stall_ms) {
             return self.request_end(Ending::Now).then_some(Limit::StallTimeout);
         }
+
         let head_since = watch.head_since_ms.get();
         if over(head_since, timer::millis(limits.header_timeout)) {
             return self

@@ -175,6 +175,7 @@ mod tests {
         }
         assert!(logins.has(15) && logins.has(12) && !logins.has(11));
         assert_eq!(logins.targets.borrow().last(), Some(&15));
+
         let [one, two] = [1, 2].map(|last| IpAddr::from([192, 0, 2, last]));
         let owner = logins.owner(one);
         assert!(

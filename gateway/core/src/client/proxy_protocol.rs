@@ -66,6 +66,7 @@ fn v1(bytes: &[u8]) -> Result<Parsed, Malformed> {
             Err(Malformed)
         };
     };
+
     let line = within[..end].strip_suffix(b"\r").ok_or(Malformed)?;
     let line = std::str::from_utf8(line).map_err(|_| Malformed)?;
     let mut words = line.split(' ').skip(1);
@@ -118,12 +119,14 @@ fn v2(bytes: &[u8]) -> Result<Parsed, Malformed> {
     if V2_HEAD_BYTES + length > V2_BYTES_MAX {
         return Err(Malformed);
     }
+
     let Some(rest) = rest.get(..length) else {
         return match command {
             0x20 | 0x21 => Ok(Parsed::Incomplete),
             _ => Err(Malformed),
         };
     };
+
     let source = match (command, family) {
         // LOCAL: the proxy itself is the client, for example for a health check.
         (0x20, _) => None,
@@ -172,6 +175,7 @@ pub async fn read(
         if seen == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
+
         // Bytes after the header stay in the socket.
         let (end, source) = match parse(&header, accepted).map_err(malformed)? {
             Parsed::Incomplete => (header.len(), None),
@@ -215,11 +219,13 @@ mod tests {
                 Ok(Parsed::Header(line.len(), source)),
                 "{line:?}"
             );
+
             let with_request = format!("{line}GET / HTTP/1.1\r\n");
             assert_eq!(
                 parse(with_request.as_bytes(), ProxyProtocol::V1),
                 Ok(Parsed::Header(line.len(), source))
             );
+
             for end in 0..line.len() {
                 assert_eq!(
                     parse(&line.as_bytes()[..end], ProxyProtocol::V1),
@@ -286,6 +292,7 @@ mod tests {
             }
             assert_eq!(parse(&header, ProxyProtocol::V1), Err(Malformed));
         }
+
         for header in [
             v2_header(0x11, 0x11, &v4),
             v2_header(0x22, 0x11, &v4),

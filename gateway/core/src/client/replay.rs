@@ -206,6 +206,7 @@ impl Body for ReplayReader {
             // A later attempt has taken over the body, so this attempt must stop sending.
             return Poll::Pending;
         }
+
         let source = &mut *replay.source.borrow_mut();
         if let Some(part) = source.frames.get(this.next) {
             this.next += 1;
@@ -224,6 +225,7 @@ impl Body for ReplayReader {
                 Part::Trailers(trailers) => Frame::trailers(*trailers),
             })));
         }
+
         if source.is_at_end {
             return Poll::Ready(None);
         }
@@ -286,6 +288,7 @@ mod tests {
             replay.is_kept() && memory.0.get() >= 1_000 * size_of::<Part>(),
             "{memory:?}"
         );
+
         replay.source.borrow_mut().keep(
             Part::Data(Bytes::from_static(b"x")),
             replay.bytes_max,

@@ -253,6 +253,7 @@ impl Upload {
             // The cell is new, so this can't fail.
             let _ = progress.unread.set(body.unread());
         }
+
         let body = Some(RequestBody::Incoming(body, progress.clone()));
         let content = Content::Unread;
         let beginning = Bytes::new();

@@ -247,6 +247,7 @@ impl Wire {
             }
             incoming.half_closed = Some(HalfClosed::new());
             self.watch.record_half_close();
+
             // The client can send nothing more, so it needs no `100 Continue`.
             incoming
                 .unsent_100
@@ -394,6 +395,7 @@ impl Wire {
                 }
                 Ok(Decoded::More) => {}
             }
+
             if incoming.is_closed {
                 return Poll::Ready(Some(Err(BodyError::Short)));
             }
@@ -404,6 +406,7 @@ impl Wire {
                 }
                 incoming.unsent_100 = None;
             }
+
             let room = incoming.decoder.read_room();
             let read = self.poll_fill(incoming, room, cx);
             incoming.is_body_awaited = read.is_pending();

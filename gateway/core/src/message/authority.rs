@@ -36,6 +36,7 @@ impl LastHost {
         {
             return Some(cached.host.clone());
         }
+
         let text = authority
             .to_str()
             .ok()
@@ -61,6 +62,7 @@ pub fn read(
             "The gateway does not support CONNECT",
         ));
     }
+
     let target = head
         .uri
         .path_and_query()
@@ -68,6 +70,7 @@ pub fn read(
     if target > target_bytes_max {
         return Err(ErrorResponse::target_too_long());
     }
+
     let mut hosts = head.headers.get_all(header::HOST).iter();
     let host = hosts.next();
     if hosts.next().is_some() {
@@ -75,6 +78,7 @@ pub fn read(
             "The request has more than one Host header",
         ));
     }
+
     let Some(host) = host else {
         if head.version >= Version::HTTP_11 || head.uri.authority().is_some() {
             return Err(ErrorResponse::bad_request("The request has no Host header"));
@@ -84,6 +88,7 @@ pub fn read(
             host: Rc::from(""),
         });
     };
+
     let name = last
         .normalise(host)
         .ok_or_else(|| ErrorResponse::bad_request("The Host header is not valid"))?;
@@ -103,6 +108,7 @@ pub fn read(
             ));
         }
     }
+
     Ok(RequestHost {
         authority: Some(host.clone()),
         host: name,
@@ -126,6 +132,7 @@ fn is_host(host: &[u8]) -> bool {
     let Some((name, port)) = port_at.and_then(|at| host.split_at_checked(at)) else {
         return false;
     };
+
     let is_valid_name = match name {
         [b'[', inner @ .., b']'] => inner
             .iter()

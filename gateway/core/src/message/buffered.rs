@@ -90,6 +90,7 @@ where
             Err(frame) => trailers = frame.into_trailers().ok(),
         }
     }
+
     let bytes = if joined.is_empty() {
         first
     } else {

@@ -136,6 +136,7 @@ pub fn make_private<B>(response: &mut Response<B>) {
     CDN_DIRECTIVES
         .iter()
         .for_each(|name| drop(headers.remove(name)));
+
     let lines = headers
         .get_all(header::CACHE_CONTROL)
         .iter()
@@ -152,6 +153,7 @@ pub fn make_private<B>(response: &mut Response<B>) {
     if has("no-store") || has("private") {
         return;
     }
+
     let is_kept = |directive: &&&str| {
         let name = directive.split('=').next().unwrap_or_default().trim_end();
         !name.eq_ignore_ascii_case("public")
@@ -204,6 +206,7 @@ pub fn map_tags(
     if tags.is_empty() || tags.contains(&"*") {
         return;
     }
+
     let mapped: Vec<String> = tags.into_iter().filter_map(&mut map).collect();
     match HeaderValue::try_from(mapped.join(", ")) {
         Ok(value) if !mapped.is_empty() => {

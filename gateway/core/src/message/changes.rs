@@ -65,6 +65,7 @@ impl CompiledHeaders {
             return Self(None);
         }
         ineffective::check(spec, scope, path, violations);
+
         let with_secrets = stored.map(|stored| secrets::extend_scope(scope, stored));
         let scope = with_secrets.as_ref().unwrap_or(scope);
         let count = spec.set.len() + spec.add.len();
@@ -74,6 +75,7 @@ impl CompiledHeaders {
                 format!("may have {} headers at most", header_map::CONFIGURED_MAX),
             );
         }
+
         let mut remove = Vec::with_capacity(spec.remove.len());
         for (index, name) in spec.remove.iter().enumerate() {
             remove.extend(header_name(
@@ -82,6 +84,7 @@ impl CompiledHeaders {
                 violations,
             ));
         }
+
         let mut pairs = |field: &str, from: &BTreeMap<String, TextOrSecret>| {
             let mut to = Vec::with_capacity(from.len());
             for (name, value) in from {
@@ -206,6 +209,7 @@ impl CompiledHeaders {
         let texts = lists.set.iter().chain(&lists.add);
         let mut added = Vec::with_capacity(lists.set.len() + lists.add.len());
         let mut failures = Vec::new();
+
         // The expressions share the cost limit equally.
         let cost_max = cost_max / u64::try_from(added.capacity().max(1)).unwrap_or(u64::MAX);
         for (name, text) in texts {
@@ -222,6 +226,7 @@ impl CompiledHeaders {
                 }
             }
         }
+
         RenderedHeaders {
             removed: lists.removed.to_vec(),
             added,
@@ -428,6 +433,7 @@ mod tests {
         compiled.apply(&mut headers, |_, _| {
             unreachable!("there are no expressions")
         });
+
         let values = |name| {
             headers
                 .get_all(name)
@@ -439,6 +445,7 @@ mod tests {
             (values("a"), values("b"), values("c"), values("d")),
             (vec![], vec!["1"], vec!["1", "2"], vec!["0", "3"])
         );
+
         let text = r#"{"remove":["a b","Content-Length"],"set":{"host":"x"},"add":{"x":"a\nb","y":{"secret":"s"}}}"#;
         CompiledHeaders::compile(
             &serde_json::from_str(text).unwrap(),
@@ -447,6 +454,7 @@ mod tests {
             "h",
             &mut violations,
         );
+
         let paths: Vec<String> = violations
             .into_vec()
             .into_iter()

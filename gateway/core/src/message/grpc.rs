@@ -110,6 +110,7 @@ impl Call {
         };
         *response.status_mut() = StatusCode::OK;
         *response.body_mut() = ResponseBody::empty();
+
         let headers = response.headers_mut();
         headers.remove(header::CONTENT_LENGTH);
         headers.remove(header::CONTENT_ENCODING);
@@ -184,6 +185,7 @@ fn timeout(headers: &HeaderMap) -> Option<Duration> {
     if !(1..=8).contains(&digits.len()) || !digits.iter().all(u8::is_ascii_digit) {
         return None;
     }
+
     let number = digits.iter().fold(0, |number: u64, digit| {
         number * 10 + u64::from(digit - b'0')
     });

@@ -50,6 +50,7 @@ pub fn parse(lines: &[(String, String)], lines_max: usize) -> Result<HeaderMap, 
             lines.len()
         ));
     }
+
     let mut headers = HeaderMap::new();
     for (name, value) in lines {
         let key = HeaderName::from_bytes(name.as_bytes())

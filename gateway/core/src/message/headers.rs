@@ -138,6 +138,7 @@ pub fn clean_request_into(
             name => found.has_punctuation |= has_punctuation(name.as_str()),
         }
     }
+
     if has_expect {
         headers.remove(header::EXPECT);
     }
@@ -147,6 +148,7 @@ pub fn clean_request_into(
     if !hop {
         return found;
     }
+
     let mut has_upgrade_option = false;
     let listed = listed_in_connection(headers, &mut has_upgrade_option);
     let upgrade = has_upgrade_option && headers.contains_key(header::UPGRADE);
@@ -239,12 +241,14 @@ pub fn clean_response(headers: &mut HeaderMap, upgrade: bool) {
             alias |= is_framing_alias(name);
         }
     }
+
     if alias {
         remove_where(headers, is_framing_alias);
     }
     if !hop {
         return;
     }
+
     let listed = listed_in_connection(headers, &mut false);
     let is_kept = |name: &HeaderName| {
         (upgrade && *name == header::UPGRADE) || *name == header::PROXY_AUTHENTICATE
@@ -391,6 +395,7 @@ mod tests {
             &mut headers,
             new.map(|(name, text)| (HeaderName::from_static(name), value(text))),
         );
+
         let values = |name| {
             headers
                 .get_all(name)
@@ -446,10 +451,12 @@ mod tests {
             {
                 request.insert(name, HeaderValue::from_static("close"));
             }
+
             let mut response = request.clone();
             let has_challenge = response.contains_key(header::PROXY_AUTHENTICATE);
             clean_request(&mut request, Trust::default());
             assert_eq!(names(&request), ["accept"], "{present:b}");
+
             clean_response(&mut response, false);
             assert_eq!(
                 response.remove(header::PROXY_AUTHENTICATE).is_some(),
@@ -529,6 +536,7 @@ mod tests {
         let mut headers = map(&lines);
         clean_request(&mut headers, Trust::default());
         assert_eq!(names(&headers), ["x-mine", "x_mine"]);
+
         let mut headers = map(&lines);
         clean_request(&mut headers, ALL);
         assert_eq!(

@@ -89,6 +89,7 @@ pub fn to_http1(head: &mut Parts) -> Result<(), ErrorResponse> {
             }
         }
     }
+
     if let Some(scheme) = head.uri.scheme()
         && !matches!(scheme.as_str(), "http" | "https")
     {
@@ -96,6 +97,7 @@ pub fn to_http1(head: &mut Parts) -> Result<(), ErrorResponse> {
             "The scheme of the request is not http or https",
         ));
     }
+
     let mut parts = std::mem::take(&mut head.uri).into_parts();
     parts.scheme = None;
     parts.authority = None;

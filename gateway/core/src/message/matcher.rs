@@ -127,6 +127,7 @@ impl CompiledMatch {
                 ),
             }
         }
+
         let mut headers = Vec::with_capacity(spec.headers.len());
         for (name, value) in &spec.headers {
             let header_path = format!("{path}.headers.{name}");
@@ -138,6 +139,7 @@ impl CompiledMatch {
                 }
             }
         }
+
         let mut query = Vec::with_capacity(spec.query.len());
         for (name, value) in &spec.query {
             let value = ValueMatcher::compile(value, &format!("{path}.query.{name}"), violations);
@@ -146,6 +148,7 @@ impl CompiledMatch {
         if violations.len() > before {
             return None;
         }
+
         let listener = spec.listener;
         let port = spec.port;
         let has_connection = scheme.is_some() || listener.is_some() || port.is_some();
@@ -323,6 +326,7 @@ impl OtherConditions {
                 head.method
             ));
         }
+
         let reading = Reading::default();
         for (name, value) in &self.headers {
             let have = reading.header(head.headers, name.as_str());
@@ -334,6 +338,7 @@ impl OtherConditions {
                 ));
             }
         }
+
         for (name, value) in &self.query {
             let have = reading.parameter(head.query, name);
             if !value.matches(have.as_deref()) {
@@ -470,6 +475,7 @@ mod tests {
             )
             .unwrap();
         }
+
         let method = Method::from_bytes(method.as_bytes()).unwrap();
         let arrival = Arrival {
             listener: Listener::Proxy,
@@ -501,6 +507,7 @@ mod tests {
             explain_mismatch(spec, "PUT", "/", None, &[]).unwrap(),
             "method: want GET|POST, have PUT"
         );
+
         let spec = r#"{"headers":{"X-Beta":{"exact":"1"}}}"#;
         assert_eq!(
             explain_mismatch(spec, "GET", "/", None, &[("x-beta", "1")]),
@@ -510,6 +517,7 @@ mod tests {
             explain_mismatch(spec, "GET", "/", None, &[]).unwrap(),
             "header x-beta: want \"1\", have none"
         );
+
         let twice = explain_mismatch(spec, "GET", "/", None, &[("x-beta", "1"), ("x-beta", "2")]);
         assert_eq!(twice.unwrap(), "header x-beta: want \"1\", have \"1, 2\"");
         let spec = r#"{"headers":{"X-Api-Key":{"exact":"hush"}}}"#;
@@ -517,6 +525,7 @@ mod tests {
             explain_mismatch(spec, "GET", "/", None, &[]).unwrap(),
             "header x-api-key: want (hidden), have none"
         );
+
         let spec = r#"{"scheme":"https","listener":"proxy"}"#;
         assert_eq!(
             explain_mismatch(spec, "GET", "/", None, &[("x-forwarded-proto", "https")]),
@@ -526,6 +535,7 @@ mod tests {
             explain_mismatch(spec, "GET", "/", None, &[]).unwrap(),
             "scheme: want https, have http"
         );
+
         let listener = explain_mismatch(r#"{"listener":"proxy-tls"}"#, "GET", "/", None, &[]);
         assert_eq!(listener.unwrap(), "listener: want proxy-tls, have proxy");
         let spec =
@@ -586,6 +596,7 @@ mod tests {
         let text = r#"{"path":{"regex":")("},"methods":["G T"],"headers":{"a b":{"exact":"x"},"c":{"regex":"("}}}"#;
         let spec: Match = serde_json::from_str(text).unwrap();
         assert!(CompiledMatch::compile(&spec, None, false, "m", &mut violations).is_none());
+
         let paths: Vec<String> = violations
             .into_vec()
             .into_iter()

@@ -161,6 +161,7 @@ pub fn encode_parameters(
             percent::encode_component(value)
         );
     }
+
     if encoded.len() > PARAMETERS_BYTES_MAX {
         let message = format!(
             "may have {PARAMETERS_BYTES_MAX} bytes in all, but has {}",

@@ -236,6 +236,7 @@ fn decode(bytes: &[u8]) -> Result<String, BadPath> {
             out.push(char::from(byte));
         }
     }
+
     // This checks the decoded path, because `%25%32%66` is encoded twice, like `%252f`.
     let twice = |window: &[u8]| matches!(window, [b'%', b'2', b'5', high, low] if decode_hex(*high, *low).is_some());
     if out.as_bytes().windows(5).any(twice) {
@@ -244,6 +245,7 @@ fn decode(bytes: &[u8]) -> Result<String, BadPath> {
     if out.as_bytes().windows(6).any(is_overlong) {
         return Err(BadPath::Overlong);
     }
+
     let has_parameter = |segment: &str| remove_parameter(segment).len() < segment.len();
     if out
         .split('/')

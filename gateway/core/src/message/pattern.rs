@@ -286,6 +286,7 @@ impl Template {
         if parts.len() > SEGMENTS_MAX {
             return Err(format!("has more than {SEGMENTS_MAX} segments"));
         }
+
         let mut segments = Vec::with_capacity(parts.len());
         for (at, part) in parts.iter().enumerate() {
             segments.push(match part {
@@ -301,6 +302,7 @@ impl Template {
                 }
             });
         }
+
         Ok(Self {
             text: text.into(),
             segments: segments.into(),
@@ -346,6 +348,7 @@ fn group<'p>(regex: &Regex, name: &str, path: &'p str) -> Option<&'p str> {
             .ok()
             .filter(|number| *number < regex.captures_len())
     })?;
+
     // A route with `raw_path` was chosen by the equivalent path, in which the groups can differ.
     let equivalent = path::equivalent(path);
     let Some(found) = regex.captures(&equivalent)?.get(number) else {

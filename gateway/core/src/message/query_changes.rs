@@ -123,6 +123,7 @@ impl CompiledQuery {
                 }
             }
         }
+
         ChangedQuery {
             removed: self.removed.clone(),
             added,
@@ -147,6 +148,7 @@ impl ChangedQuery {
         let added = self.added.iter().map(|(name, value)| {
             Cow::Owned(format!("{}={}", path::encode(name), path::encode(value)))
         });
+
         // A target may ignore the end of a long query.
         let pairs: Vec<Cow<'_, str>> = if kept.len() < query_edit::PARAMETERS_READ_MIN {
             kept.into_iter().chain(added).collect()
@@ -190,6 +192,7 @@ mod tests {
             changed(&[], &[("a", "1"), ("a", "2")], None),
             Some(Some("a=1&a=2".into()))
         );
+
         let long = "b&".repeat(1_000);
         assert!(
             changed(&["a"], &[("a", "1")], Some(&*long))

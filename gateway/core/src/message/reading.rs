@@ -248,6 +248,7 @@ impl Reading {
             }
             rest /= choice.values.len();
         }
+
         let values = read();
         // Later readings also cache unambiguous values, to avoid searching a long query each time.
         if values.len() > 1 || (self.number > 0 && choices.len() < READINGS_MAX) {

@@ -320,6 +320,7 @@ mod tests {
             /// Next: Unblock it.
             BLOCKED "tenant_blocked" "denied" Client,
         }
+
         Reason::add(ALL);
         Reason::add(ALL);
         assert_eq!(
@@ -327,6 +328,7 @@ mod tests {
             ("tenant_unknown", "denied")
         );
         assert_eq!(UNKNOWN.fault(), Fault::Client);
+
         let help = UNKNOWN.help();
         assert_eq!(
             (&*help.meaning, &*help.next),

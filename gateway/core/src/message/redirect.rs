@@ -31,6 +31,7 @@ impl CompiledRewrite {
             PathRewrite::Full(text) => ("full", text),
             PathRewrite::Prefix(text) => ("prefix", text),
         };
+
         // An empty prefix removes the matched one, like `/` (Gateway API, ReplacePrefixMatch).
         let text = if text.is_empty() && field == "prefix" {
             "/"
@@ -162,6 +163,7 @@ impl CompiledRedirect {
                 format!("{host:?} is not a valid host name"),
             );
         }
+
         let rewrite = spec
             .path
             .as_ref()
@@ -205,6 +207,7 @@ impl CompiledRedirect {
             Some((host, port)) if !port.contains(']') => (host, port.parse::<u16>().ok()),
             _ => (authority, None),
         };
+
         // If the redirect sets a scheme, the port of the request is dropped (Gateway API,
         // HTTPRequestRedirectFilter).
         let port = self
@@ -304,6 +307,7 @@ mod tests {
             };
             assert_eq!(redirect.location(&request, Some("/a")), location);
             assert!(!redirect.repeats(&request, location));
+
             let same = CompiledRedirect::UNCHANGED.location(&request, None);
             assert!(CompiledRedirect::UNCHANGED.repeats(&request, &same));
             request.method = "POST";

@@ -110,6 +110,7 @@ pub fn refuse_trace<B>(request: &Request<B>) -> Result<(), ErrorResponse> {
         request.uri().query(),
         request.headers(),
     );
+
     // TRACK is the name in IIS.
     let is_echo = |method: &[u8]| {
         method.eq_ignore_ascii_case(b"TRACE") || method.eq_ignore_ascii_case(b"TRACK")

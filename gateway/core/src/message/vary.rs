@@ -41,14 +41,17 @@ mod tests {
             add(&mut headers, &header::ORIGIN);
             add(&mut headers, &header::ACCEPT_ENCODING);
         }
+
         let all = |headers: &HeaderMap| -> Vec<HeaderValue> {
             headers.get_all(header::VARY).iter().cloned().collect()
         };
         assert_eq!(all(&headers), ["origin", "accept-encoding"]);
+
         let mut headers = HeaderMap::new();
         headers.insert(header::VARY, HeaderValue::from_static("Cookie, ORIGIN"));
         add(&mut headers, &header::ORIGIN);
         assert_eq!(all(&headers), ["Cookie, ORIGIN"]);
+
         headers.insert(header::VARY, HeaderValue::from_static("*"));
         add(&mut headers, &header::ORIGIN);
         assert_eq!(all(&headers), ["*"]);

@@ -32,6 +32,7 @@ pub(crate) fn to_http1(
             "The gateway does not support this :protocol",
         ));
     }
+
     let mut random = [0; KEY_BYTES];
     rand::fill(&mut random).map_err(|_| ErrorResponse::unavailable(Reason::Internal))?;
     let key = HeaderValue::try_from(STANDARD.encode(random))
@@ -72,6 +73,7 @@ pub fn accept_for_request<B: Body>(request: &Request<B>) -> Result<HeaderValue, 
     if !protocol.is_some_and(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"websocket")) {
         return Err(ErrorResponse::NO_UPGRADE);
     }
+
     let mut keys = headers.get_all(header::SEC_WEBSOCKET_KEY).iter();
     let is_key = |key: &&HeaderValue| {
         STANDARD
@@ -147,6 +149,7 @@ mod tests {
             accept_value(&[("upgrade", "WebSocket"), key]).unwrap(),
             "s3pPLMBiTxaQ9kYGzzhZRbK+xOo="
         );
+
         for other in [&[("upgrade", "other"), key][..], &[key]] {
             assert_eq!(accept_value(other).unwrap_err(), ErrorResponse::NO_UPGRADE);
         }

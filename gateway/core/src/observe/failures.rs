@@ -135,6 +135,7 @@ mod tests {
                 .into_iter()
                 .collect(),
         );
+
         let status = StatusCode::from_u16(result.0).unwrap();
         let reason = result.1;
         let outcome = Outcome {

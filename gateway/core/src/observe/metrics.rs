@@ -225,6 +225,7 @@ pub fn histogram(bounds_us: &[u64], counts: impl Fn(usize) -> u64, sum_us: u64) 
     histogram.set_bucket(buckets.collect());
     histogram.set_sample_count(count + counts(bounds_us.len()));
     histogram.set_sample_sum(sum_us as f64 / 1e6);
+
     let mut metric = Metric::default();
     metric.set_histogram(histogram);
     metric
@@ -242,6 +243,7 @@ pub fn families(all: &[Arc<Metrics>]) -> Vec<Family> {
     for (at, class) in CLASSES.into_iter().enumerate() {
         requests.add(&[class], Count::sum(all, |worker| &worker.requests[at]));
     }
+
     let mut refusals = Family::counter(
         "phalanx_refusals_total",
         &["reason", "code"],
@@ -252,6 +254,7 @@ pub fn families(all: &[Arc<Metrics>]) -> Vec<Family> {
         let count = Count::sum(all, |worker| &worker.refusals.0[reason.index()]);
         refusals.add(&[reason.as_str(), reason.code()], count);
     }
+
     let mut limits = Family::counter(
         "phalanx_client_limits_total",
         &["limit"],
@@ -263,6 +266,7 @@ pub fn families(all: &[Arc<Metrics>]) -> Vec<Family> {
             Count::sum(all, |worker| &worker.limits[limit as usize]),
         );
     }
+
     let mut panics = Family::counter(
         "phalanx_panics_total",
         &["operation"],
@@ -272,6 +276,7 @@ pub fn families(all: &[Arc<Metrics>]) -> Vec<Family> {
     for kind in Operation::ALL {
         panics.add(&[kind.as_str()], kind.panic_count());
     }
+
     let mut duration = Family::histogram(
         "phalanx_request_duration_seconds",
         &[],
@@ -286,6 +291,7 @@ pub fn families(all: &[Arc<Metrics>]) -> Vec<Family> {
             Count::sum(all, |worker| &worker.duration_us),
         ),
     );
+
     let mut families = vec![connections, requests, refusals, limits, panics, duration];
     families.extend(
         COUNTERS.map(|(name, help, read)| Family::total(name, help, Count::sum(all, read))),
@@ -342,6 +348,7 @@ mod tests {
             worker.count_refusal(Reason::NoRoute);
             worker.count_limit(Limit::StallTimeout);
         }
+
         let registry = Registry::new();
         registry.add_families(move || families(&workers)).unwrap();
         let text = prometheus::TextEncoder::new()

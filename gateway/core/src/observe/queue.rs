@@ -217,6 +217,7 @@ mod tests {
         let new = || Chunk::new(Content::LogRecords, 3, &[7; 600], &memory);
         let chunk = new().unwrap();
         assert!(new().is_none());
+
         let record = chunk.to_record();
         let read = Chunk::from_record(&record).unwrap();
         assert_eq!(

@@ -150,6 +150,7 @@ impl Sampler {
             }
             groups.flush(recent, clock::unix_s());
         }
+
         let elapsed_ms = timer::now_ms().saturating_sub(self.adjusted_at_ms.get());
         if elapsed_ms >= 1_000 {
             self.adjusted_at_ms.set(timer::now_ms());
@@ -210,6 +211,7 @@ mod tests {
                 }
             }
         }
+
         drop(sampler);
         let recent = samples.recent_requests(&MatchedNames::default());
         let weight = |part: &str| -> f64 {

@@ -251,6 +251,7 @@ impl Tap {
                 "a tap may use `matches` at most {PATTERNS_MAX} times"
             )));
         }
+
         let when = filter
             .when
             .as_ref()
@@ -358,6 +359,7 @@ impl Tap {
                 ..TappedRequest::default()
             });
         }
+
         TapBatch {
             requests,
             skipped: self.skipped.swap(0, Relaxed),
@@ -389,6 +391,7 @@ mod tests {
         let mut record = ExchangeRecord::example();
         record.details_mut().capture = taps.capture(&HeaderMap::new(), true);
         record.send(&vec![b'a'; 1 << 20]);
+
         let status = StatusCode::OK;
         let duration = Duration::ZERO;
         let outcome = Outcome {
@@ -403,11 +406,13 @@ mod tests {
             tap.rate.store(0, Relaxed);
             taps.record(&Line::new(&record, &outcome).unwrap());
         }
+
         let waiting = tap.seen.len();
         assert!(
             (200..=MEMORY_BYTES / TapFilter::BODY_BYTES_MAX).contains(&waiting),
             "{waiting}"
         );
+
         let batch = tap.read(&[]);
         assert!(batch.skipped == 1_000 - waiting as u64 && batch.requests.len() < 40);
         let end_ms = tap.read_at_ms.load(Relaxed) + timer::millis(UNREAD_MAX);
@@ -450,6 +455,7 @@ mod tests {
             open("costly", PATTERNS_MAX + 1).await,
             Err(TapError::Invalid(_))
         ));
+
         let _compiling = taps.compiling.acquire().await.unwrap();
         assert!(
             open("running", 1).now_or_never().is_some() && open("new", 1).now_or_never().is_none()

@@ -47,6 +47,7 @@ impl Trace {
         if parent.is_none() {
             headers.remove(TRACESTATE);
         }
+
         let mut trace = Self {
             id: parent.map_or_else(
                 || {
@@ -153,6 +154,7 @@ fn read(headers: &HeaderMap) -> Option<RemoteSpan> {
         .ok()?
         .to_be_bytes();
     let flags = number(parts.next()?, 2)?;
+
     // Later versions may add parts.
     let is_valid = version != 0xff
         && (version > 0 || parts.next().is_none())
@@ -245,6 +247,7 @@ mod tests {
             ))
             .is_some()
         );
+
         let mut twice = headers(SENT);
         twice
             .try_append(TRACEPARENT, SENT.parse().unwrap())

@@ -68,6 +68,7 @@ impl NameIds {
         {
             return *id;
         }
+
         // Config changes reallocate names, so stale entries accumulate.
         if self.epoch != recorder.epoch() || self.by_address.len() > 2 * self.id_max as usize {
             *self = Self {
@@ -75,6 +76,7 @@ impl NameIds {
                 ..Self::default()
             };
         }
+
         let id = intern(recorder, name.as_str());
         self.id_max = self.id_max.max(id);
         self.by_address.insert(address, (name.clone(), id));
@@ -284,11 +286,13 @@ mod tests {
             let counting = traffic.0.as_ref().unwrap();
             counting.try_send_batch(&mut counting.recorder.borrow_mut());
         }
+
         let mut sum = Counts::default();
         sum.add_batch(&receiver.recv().unwrap());
         assert_eq!(sum.route("orders").unwrap().tally.requests, 1);
         drop(traffic);
         sum.add_batch(&receiver.recv().unwrap());
+
         let figures = sum.route("orders").unwrap();
         assert_eq!(
             (
@@ -360,6 +364,7 @@ mod tests {
             );
             traffic.count(&trail, &outcome(None), Duration::ZERO);
         }
+
         drop(traffic);
         let mut sum = Counts::default();
         sum.add_batch(&receiver.recv().unwrap());

@@ -98,6 +98,7 @@ impl HttpClient {
         let server = server.ok_or_else(|| {
             io::Error::other("the URL needs https:// or http://, and a valid host")
         })?;
+
         // Boxed, because the TLS handshake state makes the future large.
         let sending = Box::pin(self.send_to(&server, to_origin_form(request), options));
         tokio::time::timeout(options.timeout, sending)
@@ -128,6 +129,7 @@ impl HttpClient {
         {
             return Ok(response);
         }
+
         let address = &server.address;
         let sender = self.connect(server).await;
         let sender = sender

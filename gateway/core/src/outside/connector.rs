@@ -81,6 +81,7 @@ impl HttpProxy {
             value.set_sensitive(true);
             authorization = Some(value);
         }
+
         let host = authority.host();
         let address = authority.as_str().rsplit('@').next()?;
         let port = if address == host {
@@ -105,6 +106,7 @@ impl HttpProxy {
             request.push_str(&format!("Proxy-Authorization: {authorization}\r\n"));
         }
         request.push_str("\r\n");
+
         let mut stream = resolver.connect(&self.address).await?;
         stream.write_all(request.as_bytes()).await?;
         // One byte at a time, because the bytes after the head belong to the tunnel.
@@ -115,6 +117,7 @@ impl HttpProxy {
             }
             head.push(stream.read_u8().await?);
         }
+
         let status = String::from_utf8_lossy(&head)
             .split_whitespace()
             .nth(1)

@@ -134,6 +134,7 @@ fn exceptions_loopback_and_plain_http_are_direct() {
         );
     }
     assert!(connector.proxy_for("mycorp.example:80", false).is_none());
+
     for invalid in [
         "",
         ".",

@@ -90,12 +90,14 @@ mod tests {
             acquire("192.0.2.2").is_some(),
             "each address has its own limit"
         );
+
         drop(first);
         let third = acquire("192.0.2.1");
         assert!(third.is_some() && acquire("192.0.2.1").is_none());
         let network = [acquire("2001:db8::1"), acquire("2001:db8::2")];
         assert!(network.iter().all(Option::is_some) && acquire("2001:db8::3").is_none());
         assert!(acquire("2001:db8:0:1::1").is_some());
+
         drop((second, third, network));
         assert!(
             addresses.shards.iter().all(|shard| shard.lock().is_empty()),

@@ -137,6 +137,7 @@ mod tests {
         assert_eq!(spent(&allowance, 1_000), 50);
         assert!(allowance.may_be_cancelled());
         assert_eq!(spent(&allowance, 2_050), 10);
+
         for _ in 0..7 {
             allowance.earn();
         }
@@ -147,6 +148,7 @@ mod tests {
             "time since the last growth counts"
         );
         assert_eq!(spent(&allowance, 1_000_000), 200);
+
         allowance.reset(200, true, 0);
         assert!(allowance.may_be_cancelled());
         assert_eq!(spent(&allowance, 0), 10);

@@ -31,6 +31,7 @@ impl ClientLag {
             return;
         }
         self.since_ms.set(0);
+
         let waited = if since == 0 {
             0
         } else {

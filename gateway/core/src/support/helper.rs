@@ -104,6 +104,7 @@ mod tests {
             .await
             .unwrap();
         assert_ne!(on, thread::current().id());
+
         computing.abort();
         tokio::task::spawn_blocking(move || is_ended.recv().unwrap())
             .await

@@ -117,6 +117,7 @@ impl BufferCharge {
         if missing == 0 {
             return Ok(());
         }
+
         let permit = self
             .permit
             .get_or_insert_with(|| budget.memory.empty_permit(*client));
@@ -182,6 +183,7 @@ mod tests {
             "{}",
             budget.used_bytes()
         );
+
         // A network may share its counter with another one.
         let admitted = (100..110).filter(|network| account(&budget, *network).admit(0).is_ok());
         assert!(admitted.count() >= 5);

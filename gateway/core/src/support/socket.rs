@@ -327,6 +327,7 @@ impl AsyncWrite for Socket {
             return Poll::Ready(Ok(length));
         }
         drop(budget);
+
         let stream = &mut *self.shared.stream.borrow_mut();
         let written = ready!(match slices {
             [only] => Pin::new(stream).poll_write(cx, only),

@@ -184,6 +184,7 @@ mod tests {
             Some(7)
         );
         assert!(deadlines.is_empty());
+
         let ticking = async {
             loop {
                 refresh();

@@ -199,6 +199,7 @@ pub fn compile(
             "does not belong to the first certificate of the chain".to_owned(),
         )]);
     }
+
     let hosts = if spec.hosts.is_empty() {
         info.hosts
     } else {
@@ -208,6 +209,7 @@ pub fn compile(
         let message = "the certificate contains no host names: set hosts or default".to_owned();
         return Err(vec![at("hosts", message)]);
     }
+
     let client = spec
         .client
         .as_ref()
@@ -275,6 +277,7 @@ fn server_config(
     };
     let mut config = config.with_cert_resolver(Arc::new(SingleCertAndKey::from(key)));
     config.alpn_protocols = PROTOCOLS.map(<[u8]>::to_vec).to_vec();
+
     // Tickets contain the complete session, so any node can resume it and clients can't fill the
     // memory of the gateway. Early data (0-RTT) is disabled because an attacker can replay it.
     config.session_storage = Arc::new(NoServerSessionStorage {});
@@ -354,11 +357,13 @@ pub(crate) mod tests {
             paths(&bad(&good.chain.repeat(11), &good.key.0)),
             ["certificates.c.chain"]
         );
+
         let nameless = model::Certificate {
             hosts: Vec::new(),
             ..self_signed(&[], false)
         };
         assert_eq!(paths(&nameless), ["certificates.c.hosts"]);
+
         let broken = good.key.0.replace('M', "!");
         let wrong = compile(
             &Name::new("c").unwrap(),

@@ -123,6 +123,7 @@ impl Certificates {
                 }
             }
         }
+
         self.default = self
             .default
             .take()
@@ -262,6 +263,7 @@ impl Certificates {
         if self.requesting == 0 || !is_generated(found) {
             return Some(found);
         }
+
         // A certificate from Kubernetes must not turn off mTLS for a host.
         let wider = suffix()
             .into_iter()
@@ -398,6 +400,7 @@ mod tests {
         ] {
             assert_eq!(name_for(&all, host).as_deref(), Some(name), "{host:?}");
         }
+
         let before = all.clone();
         put(&mut all, "exact", self_signed(&["c.example"], false));
         assert_eq!(name_for(&all, Some("a.example")).as_deref(), Some("wild"));
@@ -456,6 +459,7 @@ mod tests {
             }));
         }
         assert_eq!(all.for_host("a.example").unwrap().len(), 1);
+
         for host in [Some("a.example"), None] {
             assert_eq!(name_for(&all, host).as_deref(), Some("own"));
         }

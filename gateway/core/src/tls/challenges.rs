@@ -101,6 +101,7 @@ impl Challenges {
         else {
             return None;
         };
+
         let key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(key));
         let certified = rustls::sign::CertifiedKey::new(
             vec![CertificateDer::from(certificate)],
@@ -135,6 +136,7 @@ mod tests {
                 .as_deref(),
             Some("a.b")
         );
+
         for other in [
             "/.well-known/acme-challenge/b",
             "/.well-known/acme-challenge/",

@@ -158,6 +158,7 @@ fn build_verifier(spec: &ClientAuth) -> Result<ClientVerifier, FieldError> {
             )
         })?;
     }
+
     let trusted = Trusted {
         roots: Arc::new(roots),
         single: authorities.into(),

@@ -216,11 +216,13 @@ impl Authority {
         {
             return false;
         }
+
         let Ok((_, parsed)) = X509Certificate::from_der(&issued.der) else {
             return true;
         };
         // A CA often has the same serial number as the first certificate that it has issued.
         let is_itself = *parsed.public_key().subject_public_key.data == *self.key;
+
         // Only the signature tells CAs with the same name apart. A certificate in `client.ca` may
         // have one with SHA-1, which can't be verified.
         !is_itself
@@ -248,6 +250,7 @@ impl RevocationLists {
         if pem.is_empty() {
             return Ok(lists);
         }
+
         let all: Vec<_> = CertificateRevocationListDer::pem_slice_iter(pem.as_bytes())
             .take(LISTS_MAX + 1)
             .collect::<Result<_, _>>()
@@ -257,6 +260,7 @@ impl RevocationLists {
                 "must have 1 to {LISTS_MAX} lists that begin with -----BEGIN X509 CRL-----"
             ));
         }
+
         let trusted: Vec<_> = trusted
             .iter()
             .filter_map(|der| Some(X509Certificate::from_der(der).ok()?.1))
@@ -312,6 +316,7 @@ impl RevocationLists {
                     .to_owned(),
             );
         }
+
         let issuer = distinguished_name::to_text(list.issuer());
         if list
             .tbs_cert_list
@@ -322,6 +327,7 @@ impl RevocationLists {
                 "is a delta list: use the complete list of {issuer}"
             ));
         }
+
         let next_update = list
             .next_update()
             .ok_or("has no nextUpdate: issue it with an expiry date")?;
@@ -340,6 +346,7 @@ impl RevocationLists {
             list.iter_revoked_certificates()
                 .map(|entry| Box::from(entry.raw_serial())),
         );
+
         let seconds = |time: ASN1Time| u64::try_from(time.timestamp()).unwrap_or(0);
         let info = CrlInfo {
             issuer,

@@ -184,6 +184,7 @@ fn read_value(text: &str) -> Option<(String, Option<char>, &str)> {
             }
         }
     }
+
     value.truncate(end_of_value);
     let tail = end.map_or("", |(at, _)| &text[at + 1..]);
     Some((

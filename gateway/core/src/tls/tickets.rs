@@ -117,6 +117,7 @@ impl Ticketer {
         ticket.extend_from_slice(&period);
         ticket.extend_from_slice(&salt);
         ticket.extend_from_slice(session);
+
         let (_, sealed) = ticket.split_at_mut(PERIOD_BYTES + SALT_BYTES);
         // The key encrypts only this ticket, so the nonce can be constant.
         let nonce = Nonce::assume_unique_for_key([0; NONCE_LEN]);
@@ -132,6 +133,7 @@ impl Ticketer {
             return None;
         }
         let (created, rest) = ticket.split_first_chunk::<PERIOD_BYTES>()?;
+
         // Accepts the next period too, because the clock of another node can be ahead.
         if u32::from_be_bytes(*created).abs_diff(period) > 1 {
             return None;

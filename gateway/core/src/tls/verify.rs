@@ -144,6 +144,7 @@ impl ServerCertVerifier for ServerVerifier {
                 )?;
             }
         }
+
         if self.names.is_empty() {
             verify_server_name(&parsed, sent_name)?;
         } else if !self
@@ -298,12 +299,14 @@ mod tests {
         let verifier = ServerVerifier::new(read_trusted(&own.pem()).unwrap(), Vec::new());
         assert_eq!(verify(&verifier, own.der(), UnixTime::now()), Ok(()));
         assert!(verify(&verifier, other.der(), UnixTime::now()).is_err());
+
         let elsewhere = self_signed("b.example");
         let verifier = ServerVerifier::new(read_trusted(&elsewhere.pem()).unwrap(), Vec::new());
         assert!(
             verify(&verifier, elsewhere.der(), UnixTime::now()).is_err(),
             "the name is wrong"
         );
+
         let late = UnixTime::since_unix_epoch(Duration::from_secs(u64::from(u32::MAX) * 100));
         let verifier = ServerVerifier::new(read_trusted(&own.pem()).unwrap(), Vec::new());
         assert_eq!(
@@ -322,6 +325,7 @@ mod tests {
         let mut params = CertificateParams::new(vec!["b.internal".to_owned()]).unwrap();
         let uri = Ia5String::try_from("spiffe://x/shop").unwrap();
         params.subject_alt_names.push(SanType::URI(uri));
+
         let signed = params
             .signed_by(&KeyPair::generate().unwrap(), &issuer)
             .unwrap();

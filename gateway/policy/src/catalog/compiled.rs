@@ -48,6 +48,7 @@ impl CompiledPolicy {
             declaration.delegates_authentication = false;
             declaration.body_bytes_max = None;
         }
+
         // A cache reads the dependence only of later policies.
         let is_before_cache = kind.is_some_and(|kind| kind.stage < Stage::Cache);
         Self {

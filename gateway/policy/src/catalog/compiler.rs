@@ -76,6 +76,7 @@ impl<'a> Compiler<'a> {
                 message,
             }]);
         }
+
         let stats = self.previous_stats.cloned().unwrap_or_default();
         let context = BuildContext {
             name,

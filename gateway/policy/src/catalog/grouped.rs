@@ -63,6 +63,7 @@ impl GroupedPolicy {
                 by_group.insert(group.clone(), (variant, version(Some(fields))));
             }
         }
+
         // The group, and so the variant, is known only after authentication.
         let stage = match compiler.catalog.get(&policy.kind) {
             Some(kind) if !base.declaration().is_early_limit || !by_group.is_empty() => kind.stage,
@@ -154,6 +155,7 @@ pub fn build_override(
     if !rejected.is_empty() {
         return Err(rejected);
     }
+
     let policy = with_overrides(policy, fields);
     Compiler {
         group: Some(group),

@@ -139,6 +139,7 @@ impl RequestView<'_> {
         let Some(bytes) = bytes.or_else(hidden) else {
             return Ok(None);
         };
+
         let text =
             str::from_utf8(&bytes).map_err(|_| Failure::invalid("the value is not UTF-8"))?;
         Ok(Some(text.into()))
@@ -383,6 +384,7 @@ mod tests {
             let again = RequestCopy::new(&copy.view(), FactSet::of(program.names()));
             assert_eq!(run(again.view()).unwrap(), run(request).unwrap(), "{text}");
         }
+
         let copy = RequestCopy::new(&request, FactSet::default());
         assert!(
             copy.headers.is_empty() && copy.caller.is_none(),

@@ -68,6 +68,7 @@ impl ChangeVersion {
         ] {
             headers.remove(name);
         }
+
         DIGEST_HEADERS
             .iter()
             .for_each(|name| drop(headers.remove(name)));
@@ -137,12 +138,14 @@ mod tests {
             assert_eq!(version.original_tag(&changed).as_deref(), Some(tag));
             assert_eq!(other.original_tag(&changed), None);
         }
+
         let [one, two] = ["\"1\"", "W/\"2,2\""].map(|tag| version.changed_tag(tag).unwrap());
         let foreign = other.changed_tag("\"3\"").unwrap();
         let all = format!("{one}, {foreign},{two}");
         let mut request = headers(&[("accept-encoding", "gzip")]);
         request.insert(header::IF_NONE_MATCH, HeaderValue::try_from(&all).unwrap());
         version.prepare_request(&mut request);
+
         let text = |name| {
             request
                 .get(name)
@@ -150,6 +153,7 @@ mod tests {
         };
         assert_eq!(text("if-none-match").as_deref(), Some("\"1\", W/\"2,2\""));
         assert_eq!(text("accept-encoding").as_deref(), Some("identity"));
+
         let mut stale = headers(&[("if-none-match", "\"plain\""), ("if-match", "*")]);
         version.prepare_request(&mut stale);
         assert_eq!(

@@ -110,6 +110,7 @@ impl Exchange<'_> {
             }
             self.parsed_body = ParsedBody::new(bytes.clone(), memory);
         }
+
         match self.parsed(&bytes) {
             Some(Ok(_)) => Ok(None),
             Some(Err(error)) => Err(invalid(format!("The body is not valid JSON: {error}."))),

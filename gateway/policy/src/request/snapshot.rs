@@ -27,6 +27,7 @@ impl Snapshot {
         headers.remove(header::ACCEPT_ENCODING);
         headers.remove(header::IF_NONE_MATCH);
         remove_byte_range(&mut headers);
+
         let query = exchange.query.as_deref().map(str::to_owned);
         Self {
             headers,
@@ -57,6 +58,7 @@ impl Snapshot {
             .keys()
             .filter(|name| !self.has_same_lines(&after, name));
         let headers: Vec<HeaderName> = added.chain(changed).cloned().collect();
+
         // A body may change while it streams, but shared caches store only the responses to safe
         // methods.
         let is_other_resource = self.request_line != after.request_line

@@ -68,6 +68,7 @@ pub(super) fn explain(
             let dropped = plan.drop_punctuated(matched, &parsed.method, &mut parsed.headers);
             explanation.dropped_headers = dropped.iter().map(ToString::to_string).collect();
         }
+
         let route = matched.route;
         let is_redirected =
             route.https_redirect && parsed.arrival.scheme(&parsed.headers) == Scheme::Http;
@@ -90,6 +91,7 @@ pub(super) fn explain(
             }
         }
     }
+
     if !role.may_see_values() {
         let reasons = explanation
             .policies
@@ -160,6 +162,7 @@ impl PolicyDryRun<'_> {
                 identity: false,
             },
         );
+
         let proxies = self.settings.options.trusted_proxies.iter().cloned();
         let proxies: Vec<Cidr> = proxies.chain("127.0.0.0/8".parse().ok()).collect();
         let id = HeaderValue::from_static("explain");
@@ -201,6 +204,7 @@ impl PolicyDryRun<'_> {
                 Some(Explain::Unable(why)) => policy.why = Some(why.to_owned()),
                 Some(Explain::Skip) | None => continue,
             }
+
             let is_by_rule = [Reason::RuleDenied, Reason::ScopeMissing].map(Reason::as_str);
             match policy.result {
                 PolicyResult::NotChecked => unchecked.push(policy.name.clone()),
@@ -219,6 +223,7 @@ impl PolicyDryRun<'_> {
                 ));
             }
         }
+
         matched.route.canary().map_or(Variant::None, |canary| {
             canary.choose_for(self.plan, &exchange)
         })
@@ -244,6 +249,7 @@ impl PolicyDryRun<'_> {
             explained.why = explain_decision(policy, exchange, decided.as_ref().err());
             before.swap(exchange);
         };
+
         // Nothing ticks these deadlines. They only need the present time, so that none has passed.
         timer::refresh();
         let deadlines = Deadlines::default();

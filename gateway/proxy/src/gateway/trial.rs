@@ -102,6 +102,7 @@ async fn run_untimed(
         header_map::parse(&response.headers, h1::response::HEADERS_MAX)
             .map_err(TrialError::Request)?;
     }
+
     let route = {
         let config = config.clone();
         let limits = Arc::new(settings.limits.clone());
@@ -149,6 +150,7 @@ async fn run_untimed(
         .map_err(failed)?;
     let response = message::record_response(response).await.map_err(failed)?;
     recorders.shutdown().await;
+
     let failures = gateway.server.shared.failures.clone();
     gateway.drain(Duration::ZERO).await;
     // The request has ended now, so its record is complete.
@@ -159,6 +161,7 @@ async fn run_untimed(
     if let Some(relay) = relay {
         relay.drain(Duration::ZERO).await;
     }
+
     let mut trial = Trial {
         route,
         policy,
@@ -230,6 +233,7 @@ fn start(
     settings.checks = Arc::default();
     settings.samples = Arc::default();
     settings.is_trial = true;
+
     let (_, configs) = watch::channel(Arc::new(config));
     let gateway = Gateway::start(settings, catalog.clone(), configs, &super::Registry::new())
         .map_err(failed)?;
@@ -252,6 +256,7 @@ async fn divert_to_recorders(
     };
     let mut spec = Route::clone(&entry.spec);
     spec.mirror.clear();
+
     // A trial must give the same result each time, so it uses the stable version.
     spec.canary = None;
     let steps: Vec<String> = spec.calls().map(|(step, _)| step.to_owned()).collect();
@@ -276,15 +281,18 @@ async fn divert_to_recorders(
         };
         return Err(TrialError::Request(text));
     }
+
     let is_relayed = steps
         .iter()
         .any(|step| !request.responses.contains_key(step));
     let mut secret = [0; 16];
     aws_lc_rs::rand::fill(&mut secret).map_err(failed)?;
+
     let secret = format!("{:032x}", u128::from_be_bytes(secret));
     let relay = is_relayed
         .then(|| start_relay(relay_config(config, &spec, &secret)?))
         .transpose()?;
+
     // `safe: true` does not count, because a document can claim it for any request.
     let writes = |name: &str| {
         let step = entry.spec.compose.as_ref()?.steps.get(name)?;
@@ -310,6 +318,7 @@ async fn divert_to_recorders(
             log: log.clone(),
         };
         let address = recorder.start(recorders).await.map_err(failed)?;
+
         // Each upstream is named after its port, which is unique.
         let name = Name::new(&format!("trial-{}", address.port())).map_err(failed)?;
         let recorded =
@@ -317,6 +326,7 @@ async fn divert_to_recorders(
         config.upstreams.insert(name.clone(), new_entry(&recorded)?);
         *upstream = name;
     }
+
     config.routes.insert(
         route.clone(),
         Entry {

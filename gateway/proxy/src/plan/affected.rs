@@ -37,6 +37,7 @@ impl<'c> Affected<'c> {
         let mut policies =
             dependent_policies(kinds.catalog, config, ops, &[Kind::Policy, Kind::Schema]);
         policies.extend(of_kind(Kind::Policy));
+
         let groups = of_kind(Kind::Group).filter_map(|name| config.groups.get(name));
         policies.extend(groups.flat_map(|group| group.spec.policies.keys()));
         let put: BTreeSet<&Name> = of_kind(Kind::Route).collect();
@@ -103,6 +104,7 @@ pub(super) fn dependent_policies<'c>(
     if changed.is_empty() {
         return BTreeSet::new();
     }
+
     let is_dependent = |policy: &model::Policy| {
         catalog
             .references(policy)

@@ -36,6 +36,7 @@ pub(super) fn check(
             Err(more) => violations.extend(more),
         }
     }
+
     if violations.len() > known {
         return;
     }
@@ -56,6 +57,7 @@ fn check_revocation_lists(before: &Config, after: &Config, violations: &mut Viol
         let Some(old) = old.filter(|old| !old.crl.is_empty()) else {
             continue;
         };
+
         let new = after
             .certificates
             .get(name)
@@ -72,6 +74,7 @@ fn check_revocation_lists(before: &Config, after: &Config, violations: &mut Viol
         let Some(lost) = find_lost_crl(old, &remaining) else {
             continue;
         };
+
         let advice = match new {
             Some(_) => "Put the current lists of all CAs into one file",
             None => "First give the list to another certificate that trusts this CA",

@@ -114,6 +114,7 @@ pub fn check_applied(
             | Kind::Sso => {}
         }
     }
+
     for name in policies {
         check_policy(catalog, after, name, &mut violations);
     }
@@ -124,6 +125,7 @@ pub fn check_applied(
     }
     check_users_of_secrets(catalog, after, change, &mut violations);
     check_routes_of_policies(catalog, config, after, change, &mut violations);
+
     let affected = Affected::new(
         PolicyKinds {
             catalog,
@@ -134,6 +136,7 @@ pub fn check_applied(
     );
     certificates::check(config, &affected, change, &mut violations);
     combinations::check(config, &affected, &mut violations);
+
     let mut violations = violations.into_vec();
     violations.sort();
     violations.dedup();
@@ -199,6 +202,7 @@ fn check_upstream(after: &Config, name: &Name, violations: &mut Violations) {
             violations.add(path, TargetHost::error_message(address));
         }
     }
+
     let certificate = |name: &Name| {
         let entry = after.certificates.get(name)?;
         let served = tls::certificate::compile(name, &entry.spec, &tls::tickets::Tickets::off());
@@ -242,6 +246,7 @@ fn check_policy(catalog: &Catalog, after: &Config, name: &Name, violations: &mut
         return;
     };
     let compiler = Compiler::check(catalog, after);
+
     // Keep the base policy alive, so that its overrides share its compiled files.
     let base = match compiler.build(name, &entry.spec) {
         Ok(base) => base,
@@ -258,6 +263,7 @@ fn check_policy(catalog: &Catalog, after: &Config, name: &Name, violations: &mut
             violations.add(format!("upstreams.{upstream}.protocol"), message);
         }
     }
+
     for (group, spec) in &after.groups {
         if let Some(fields) = spec.spec.policies.get(name)
             && let Err(more) = build_override(name, &entry.spec, group, fields, compiler)
@@ -292,6 +298,7 @@ fn check_routes_of_policies(
     if let Err(more) = OwnRoutes::compile(catalog, after) {
         violations.extend(more);
     }
+
     let kind = |config: &Config, name: &Name| Some(config.policies.get(name)?.spec.kind.clone());
     let is_retyped = |name: &Name| put.contains(name) && kind(before, name) != kind(after, name);
     for (name, entry) in &after.routes {
@@ -424,10 +431,12 @@ mod tests {
             ),
             []
         );
+
         config.apply(&Change {
             base: config.revision,
             ops: ops.to_vec(),
         });
+
         let retyped = put(Kind::Policy, "p", r#"{"type":"api-key"}"#);
         let violations = check(
             &config,
@@ -462,6 +471,7 @@ mod tests {
             base: config.revision,
             ops,
         });
+
         let issuer = r#"{"type":"token-issuer","host":"a.example","audience":["a"]}"#;
         let resource = |url: &str| {
             let keys = r#"{"set":{"keys":[{"kty":"OKP","crv":"Ed25519","x":"11qYAYKxCrfVS_7TyWQHOg7hcvPapiMlrwIaaPcHURo"}]}}"#;
@@ -492,6 +502,7 @@ mod tests {
                 path.split_terminator(' ').collect::<Vec<_>>(),
                 "{policy}"
             );
+
             let mut after = config.clone();
             after.apply(&Change {
                 base: after.revision,
@@ -555,6 +566,7 @@ mod tests {
                 base: config.revision,
                 ops,
             });
+
             let path = format!("{}.x.{path}.k", kind.plural());
             for value in [r#"{"value":"hush\nb"}"#, r#"{"value":"hush "}"#] {
                 let ops = vec![put(Kind::Secret, "s", value)];
@@ -574,6 +586,7 @@ mod tests {
                     "{violations:?}"
                 );
             }
+
             let ops = vec![Op::Delete {
                 kind: Kind::Secret,
                 name: Name::new("s").unwrap(),

@@ -79,6 +79,7 @@ impl Affected<'_> {
                 }
             }
         }
+
         let changes = &route.response.headers;
         for (field, headers) in [("set", &changes.set), ("add", &changes.add)] {
             for header in headers.keys() {
@@ -131,12 +132,14 @@ impl Affected<'_> {
                 "both need their token in {source}, but from different issuers"
             ));
         }
+
         if is_covered && one.hides_credential {
             return Some(format!(
                 "{first} removes the credential in {source} that {second} needs, unless it has \
                  `hide: false`"
             ));
         }
+
         let is_other_scheme = matches!(
             (&one.credentials[..], &other.credentials[..]),
             ([CredentialSource::Basic], [CredentialSource::Bearer])

@@ -106,6 +106,7 @@ impl Composition {
             );
             return None;
         }
+
         let variables = Variables::new(route);
         let names = Names::new(spec, &variables);
         let mut reader = Reader::new(&names, &variables, spec, kinds, violations);
@@ -119,6 +120,7 @@ impl Composition {
                 &format!("{path}.steps.{name}"),
                 &mut reader,
             ));
+
             let after = spec
                 .steps
                 .keys()
@@ -133,6 +135,7 @@ impl Composition {
                 optional: step.optional,
             });
         }
+
         reader.begin(None);
         let respond = spec
             .respond
@@ -152,6 +155,7 @@ impl Composition {
             .collect();
         vary.sort_unstable_by(|one, other| one.as_str().cmp(other.as_str()));
         vary.dedup();
+
         let of_sent = if sent.iter().any(credentials) {
             Dependence::Caller
         } else {

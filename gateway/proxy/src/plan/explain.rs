@@ -83,12 +83,14 @@ impl Plan {
                 return explanation;
             }
         };
+
         // The patterns of routes with `raw_path` are compared with an equivalent path.
         let is_raw = matched.is_some_and(|matched| matched.route.raw_path);
         let compared = RawPath::read(&path)
             .ok()
             .filter(|_| is_raw)
             .map(|raw| raw.equivalent);
+
         // A HEAD request can fall back to the route for GET.
         let get = Method::GET;
         let methods = matched.map(|matched| matched.route.matches[matched.index].methods());
@@ -116,6 +118,7 @@ impl Plan {
         } else {
             explanation.reason = reason(Reason::NoRoute);
         }
+
         (explanation.candidates, explanation.candidates_left_out) = self.candidates(&head, role);
         if arrival.listener == Listener::ProxyTls {
             let through = self
@@ -178,6 +181,7 @@ impl Plan {
                 }
             }
         }
+
         examined.sort_by(|a, b| a.distance.cmp(&b.distance).then_with(|| a.order(b)));
         let left_out = examined.len().saturating_sub(CANDIDATES_MAX);
         examined.truncate(CANDIDATES_MAX);
@@ -192,6 +196,7 @@ impl Plan {
                 ));
             }
         }
+
         // The first match wins. Later ones are outranked.
         let mut winner: Option<String> = None;
         for one in &mut examined {
@@ -279,6 +284,7 @@ impl ParsedRequest {
             );
             return Err((Reason::TargetTooLong, text));
         }
+
         let is_too_large = request.headers.len() > limits.headers_max;
         let mut headers =
             header_map::parse(&request.headers, limits.headers_max).map_err(|text| {
@@ -323,6 +329,7 @@ impl ParsedRequest {
                 headers.insert(header::CONTENT_LENGTH, request.body.len().into());
             }
         }
+
         // The user can set `X-Forwarded-Proto` to simulate a trusted proxy that terminates TLS.
         let arrival = Arrival {
             listener,

@@ -15,6 +15,7 @@ pub(super) fn warnings(affected: &Affected<'_>) -> Vec<String> {
             .get(policy)
             .is_some_and(|kind| kind.stage == Stage::Cache)
     };
+
     // The flag is true for an incomplete declaration.
     let dependence_of = |policy: &Name| {
         let read = |own: &Declaration| {
@@ -37,6 +38,7 @@ pub(super) fn warnings(affected: &Affected<'_>) -> Vec<String> {
         let Ok(route) = CompiledRoute::compile(name, entry, &after.requirements, kinds) else {
             continue;
         };
+
         let of_steps = route.steps().iter().flat_map(|step| &step.policies);
         let later = route
             .policies
@@ -139,6 +141,7 @@ mod tests {
                 .unwrap()
                 .change(&config, false);
             config.apply(&change);
+
             let found = Plan::new(policies_standard::standard().with::<Silent>())
                 .warnings(&config, &change.ops)
                 .concat();

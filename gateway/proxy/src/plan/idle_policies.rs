@@ -72,6 +72,7 @@ fn find_lost_preflight<'p>(
         let Some(method) = methods.find(|method| !matches!(*method, "GET" | "HEAD")) else {
             continue;
         };
+
         let path = match &entry.path {
             Some(PathMatch::Exact(path) | PathMatch::Prefix(path) | PathMatch::Template(path)) => {
                 path.as_str()

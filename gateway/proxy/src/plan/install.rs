@@ -55,6 +55,7 @@ impl Plan {
         if config.revision != self.config.revision {
             next.revision_ms = base::clock::unix_ms();
         }
+
         let mut violations = Violations::default();
         for ((kind, name), unreadable) in &config.unreadable {
             let message = format!(
@@ -63,14 +64,17 @@ impl Plan {
             );
             violations.add(format!("{}.{name}", kind.plural()), message);
         }
+
         let has_new_secrets = self.config.cluster_secrets != config.cluster_secrets;
         if has_new_secrets {
             next.install_cluster_secrets(config);
         }
+
         let old_secrets =
             std::mem::replace(&mut next.compile_context.secrets, config.secrets.clone());
         next.compile_context.drains = config.drains.clone();
         next.compile_context.leases = config.leases.clone();
+
         let renewed = next.install_certificates(config, &mut violations);
         let has_removed_upstream = next.install_upstreams(config, &mut violations);
         next.recompile_named(&with_other_drains_or_leases(&self.config, config));
@@ -80,6 +84,7 @@ impl Plan {
         if has_new_secrets {
             next.recompile(|upstream| upstream.affinity.is_some());
         }
+
         let changed_secrets: BTreeSet<&Name> = old_secrets
             .diff(&config.secrets)
             .map(|diff| diff.name())
@@ -95,6 +100,7 @@ impl Plan {
                 .sinks
                 .install(config, self.catalog.log_fields(), &mut violations);
         }
+
         let has_reordered_policies = next.install_policies(config, &mut violations);
         if !next.sinks.headers.is_empty() {
             let of_policies = next.credential_headers();
@@ -104,12 +110,14 @@ impl Plan {
         for (name, entry) in routes_with_secrets(config, &changed_secrets) {
             next.put_route(name, entry, config, &mut violations);
         }
+
         let has_same_policies = self.config.policies.ptr_eq(&config.policies);
         if !has_same_policies || !self.config.rotating_keys.ptr_eq(&config.rotating_keys) {
             next.install_own_routes_and_cookies(config, &mut violations);
         }
         next.install_consumers(config);
         next.install_revocations(config);
+
         let has_same_callers = self.config.keys.ptr_eq(&config.keys)
             && self.config.consumers.ptr_eq(&config.consumers)
             && self.config.revocations.ptr_eq(&config.revocations)
@@ -138,6 +146,7 @@ impl Plan {
             Ok(routes) => self.own_routes = routes,
             Err(more) => violations.extend(more),
         }
+
         let is_used = |kind: &str| {
             config
                 .policies
@@ -164,6 +173,7 @@ impl Plan {
         self.peppers = peppers
             .map(|pepper| hmac::Key::new(hmac::HMAC_SHA256, pepper))
             .collect();
+
         let derived = |of: &[u8]| {
             self.peppers
                 .first()
@@ -174,6 +184,7 @@ impl Plan {
         let choice = derived(b"phalanx choice of targets 1");
         self.rate_secret = rates;
         self.compile_context.secret = choice;
+
         let secret = config
             .cluster_secrets
             .as_ref()
@@ -245,6 +256,7 @@ impl Plan {
                 }
             }
         }
+
         if !rerouted.is_empty() {
             self.recompile(|upstream| rerouted.contains(&upstream.name));
         }
@@ -274,6 +286,7 @@ impl Plan {
         } else {
             self.checked.remove(name);
         }
+
         let old = match upstream {
             Some(upstream) => self.upstreams.insert(name.clone(), upstream),
             None => self.upstreams.remove(name),
@@ -305,6 +318,7 @@ impl Plan {
                 }
             }
         }
+
         stale.extend(dependent_policies(&self.catalog, &self.config, config));
         for name in in_build_order(&self.catalog, config, stale) {
             let Some(entry) = config.policies.get(name) else {
@@ -360,6 +374,7 @@ impl Plan {
                 Diff::Put(name, _, entry) => self.put_route(name, entry, config, violations),
             }
         }
+
         let changed = required::changed(&self.config, config);
         if changed.is_empty() {
             return;
@@ -421,6 +436,7 @@ impl Plan {
                 },
             );
         }
+
         let mut route = match compiled {
             Ok(route) => route,
             Err(more) => return violations.extend(more),
@@ -435,6 +451,7 @@ impl Plan {
                 new.keep_counts(old);
             }
         }
+
         let route = Arc::new(route);
         self.remove_route(name);
         self.router.insert(&route);
@@ -502,6 +519,7 @@ impl Plan {
                 }
             }
         }
+
         // A compiled certificate contains the secret of its session tickets.
         let has_new_secrets = self.config.cluster_secrets != config.cluster_secrets;
         let outdated: Vec<&Name> = match has_new_secrets {
@@ -583,6 +601,7 @@ pub(crate) fn compile_route(
         &mut violations,
     );
     violations.into_result()?;
+
     let missing = route
         .upstreams()
         .filter(|upstream| !config.upstreams.contains_key(*upstream));

@@ -79,6 +79,7 @@ mod tests {
             base: before.revision,
             ops,
         });
+
         let plan = Plan::empty().install(&before).unwrap();
         let warning =
             "host a.example of route shop has lost certificate shop, and no other covers it";

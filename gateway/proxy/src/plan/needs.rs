@@ -76,6 +76,7 @@ pub(super) fn missing_facts(affected: &Affected<'_>, plan: &Plan) -> Vec<String>
         let Some(route) = installed.or_else(compile) else {
             continue;
         };
+
         let of_steps = route
             .steps()
             .iter()
@@ -94,6 +95,7 @@ pub(super) fn missing_facts(affected: &Affected<'_>, plan: &Plan) -> Vec<String>
                 needs, variables, ..
             } = policy.declaration();
             let mut needs = needs.clone();
+
             // A public route may share a policy whose overrides are meant for other routes.
             if policy.has_variants()
                 && (route.policies.iter().any(authenticates)
@@ -104,6 +106,7 @@ pub(super) fn missing_facts(affected: &Affected<'_>, plan: &Plan) -> Vec<String>
             let problem = find_missing(affected, &entry.spec, position, &needs, variables);
             warnings.extend(problem.map(|problem| format!("route {name}: policy {own} {problem}")));
         }
+
         let problem = find_missing(
             affected,
             &entry.spec,

@@ -38,6 +38,7 @@ impl NewPathTemplate {
         if !text.contains(['{', '}', '?']) {
             return None;
         }
+
         let (path, query) = template::split_query(text);
         let mut compile = |text| {
             let problems =
@@ -157,6 +158,7 @@ mod tests {
         )
         .unwrap();
         assert!(pattern.matches(path), "{path}");
+
         let spec = PathRewrite::Full(text.to_owned());
         let new =
             NewPathTemplate::compile(&spec, false, head_scope(), "p", &mut violations).unwrap();
@@ -207,6 +209,7 @@ mod tests {
         ] {
             assert_eq!(render(pattern, text, path).as_deref(), Some(new), "{text}");
         }
+
         // A part of a segment could be a dot segment at another position.
         assert_eq!(
             render(

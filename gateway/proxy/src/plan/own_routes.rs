@@ -44,6 +44,7 @@ impl OwnRoutes {
                     doc: Arc::from([]),
                     spec: Arc::new(route),
                 };
+
                 // These routes are exempt from requirements. Otherwise nobody could log in.
                 let kinds = PolicyKinds { catalog, config };
                 let route = CompiledRoute::compile(name, &entry, &Objects::default(), &kinds);
@@ -73,6 +74,7 @@ impl Plan {
             return None;
         }
         self.own_routes.limited.route(head, &Reading::default())?;
+
         let (route, index) = self.router.route(head, &Reading::default())?;
         let matched = Matched {
             route,

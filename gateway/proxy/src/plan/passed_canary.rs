@@ -12,6 +12,7 @@ pub(super) fn check(before: &Config, after: &Config, name: &Name, violations: &m
     let (Some(stable), Some(canary)) = (&old.spec.upstream, &old.spec.canary) else {
         return;
     };
+
     let progress = before.canaries.progress(name, canary);
     // On a quiet route, the last step may never end. Removing the canary is still a way to abort
     // it.

@@ -75,6 +75,7 @@ impl Plan {
         {
             return Err(Unrouted::MethodCase);
         }
+
         let (matched, path) = self.find_by_path(head, sent, reading)?;
         if *head.method == Method::HEAD && matched.route.matches[matched.index].methods().is_empty()
         {
@@ -91,6 +92,7 @@ impl Plan {
                 return Ok(get);
             }
         }
+
         if reading.count() > 1 {
             self.check_readings(
                 &Head {
@@ -124,6 +126,7 @@ impl Plan {
                 other => refusal = other.err(),
             }
         }
+
         let path = normal.map_err(|why| refusal.take().unwrap_or(why.into()))?;
         let head = Head {
             path: &path,
@@ -170,6 +173,7 @@ impl Plan {
         let Some(matched) = matched.filter(|matched| matched.route.raw_path) else {
             return Ok(None);
         };
+
         let raw = RawPath::read(sent)?;
         if raw
             .readings()
@@ -214,6 +218,7 @@ impl Plan {
                 return Err(Unrouted::Guarded);
             }
         }
+
         if path::has_other_spelling(head.path) {
             let raw = RawPath::read(head.path)?;
             let mut paths = raw.readings().filter(|path| !is_exempt(pattern, path));

@@ -57,6 +57,7 @@ impl PartialRequirements {
                 .requirements
                 .push((Arc::clone(one.spec), 1 << position));
         }
+
         let names = policies.names();
         for name in names
             .iter()
@@ -70,6 +71,7 @@ impl PartialRequirements {
             let set: RequirementSet = requiring.map(|(_, bit)| *bit).sum();
             compiled.policies.push((name.clone(), set));
         }
+
         for (role, one, other) in kinds.conflicts(&names) {
             if policies.can_meet(one, other) {
                 let message =

@@ -40,6 +40,7 @@ impl Plan {
         if has_same_policies && keeps_routing(before, after) {
             return (Vec::new(), Vec::new());
         }
+
         // This Plan usually has the routes of one of the configs, so only the others are compiled.
         let [old, new] = [before, after].map(|config| self.with_routes_of(config));
         let [old_policies, new_policies] = [before, after].map(|config| {
@@ -59,6 +60,7 @@ impl Plan {
             else {
                 return;
             };
+
             let names = (
                 from.map(|one| one.route.name.clone()),
                 to.map(|one| one.route.name.clone()),
@@ -66,12 +68,14 @@ impl Plan {
             if is_real && names.0 != names.1 {
                 moved.entry(names).or_default().add(request, is_real);
             }
+
             let Some((from, to)) = from.zip(to) else {
                 return;
             };
             if has_same_policies && from.policies().eq(to.policies()) {
                 return;
             }
+
             let lost = find_lost(
                 protections(&old_policies, from),
                 &protections(&new_policies, to),
@@ -189,6 +193,7 @@ pub(super) fn protections(policies: &Affected<'_>, matched: Matched<'_>) -> Prot
         let Some((stage, entry)) = stage.zip(policies.kinds.config.policies.get(name)) else {
             continue;
         };
+
         let mut add = |protection| found.entry(protection).or_default().insert(name.clone());
         if stage == Stage::Inspect {
             add(Protection::Content(entry.spec.kind.as_str().to_owned()));
@@ -201,6 +206,7 @@ pub(super) fn protections(policies: &Affected<'_>, matched: Matched<'_>) -> Prot
             {
                 add(Protection::Caller);
             }
+
             let Some(schema) = policies.kinds.catalog.schema(&entry.spec.kind) else {
                 continue;
             };

@@ -93,6 +93,7 @@ mod tests {
             let revocation = revocation(tokens, 100);
             revocations.insert(&name, &revocation);
             assert!(revocations.refuse(&old), "{revocation:?}");
+
             let later = r#"{"iss":"https://a","sub":"7f","sid":"s","jti":"j","azp":"c","iat":100}"#;
             assert!(!revocations.refuse(&token(later)), "{revocation:?}");
             assert!(

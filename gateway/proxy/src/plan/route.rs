@@ -126,6 +126,7 @@ impl CompiledResponse {
                     .map(|(name, value)| (Some(name), value)),
             );
         }
+
         let status = StatusCode::from_u16(spec.status).ok()?;
         Some(Self {
             status,
@@ -159,6 +160,7 @@ impl CompiledRoute {
                 &mut violations,
             ));
         }
+
         let secrets = &kinds.config.secrets;
         let [request, response] = compile_headers(
             &spec.request,
@@ -171,6 +173,7 @@ impl CompiledRoute {
             RareParts::compile(spec, &path, [&request, &response], kinds, &mut violations);
         let effective = RoutePolicies::new(spec, requirements);
         kinds.check_list(&spec.policies, &format!("{path}.policies"), &mut violations);
+
         let policies = kinds.sort(effective.names());
         let partial = PartialRequirements::compile(&effective, &path, kinds, &mut violations);
         if policies
@@ -198,6 +201,7 @@ impl CompiledRoute {
                 CompiledCanary::compile(name, spec.upstream.clone(), canary, &mut violations)
                     .map(Box::new);
         }
+
         let action = Action::compile(spec, &path, kinds, &mut violations);
         match action {
             Some(action) if violations.is_empty() => Ok(Self {
@@ -520,6 +524,7 @@ mod tests {
             doc: text.as_bytes().into(),
             spec,
         };
+
         // The name of a policy begins with its type.
         let policies = entry.spec.policies.iter().filter_map(|name| {
             let docs = [
@@ -551,6 +556,7 @@ mod tests {
         let Action::Forward(weighted) = &route.action else {
             panic!("not forwarded")
         };
+
         let picked: Vec<&str> = (0..1000)
             .map(|turn| weighted.pick(turn).unwrap().as_str())
             .collect();
@@ -565,6 +571,7 @@ mod tests {
             route.action.describe(),
             "forward to a (weight 9), b (weight 1), c (weight 0)"
         );
+
         let none = compile(r#"{"upstreams":[{"upstream":"a","weight":0}]}"#).unwrap();
         let Action::Forward(weighted) = &none.action else {
             panic!("not forwarded")

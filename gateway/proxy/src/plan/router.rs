@@ -226,6 +226,7 @@ impl Router {
             .bytes()
             .enumerate()
             .filter(|(position, byte)| *byte == b'.' && *position > 0);
+
         // A dot at the beginning of the host is not in `positions`.
         let skipped = usize::from(host.starts_with('.'));
         positions
@@ -330,6 +331,7 @@ impl Router {
                 self.next_host = self.next_host.wrapping_add(1);
                 self.count_wildcard(key, 1);
             }
+
             let Some(host) = self.hosts.get_mut(hash, |host| host.name == key) else {
                 continue;
             };
@@ -378,6 +380,7 @@ impl Router {
                         host.shapes.remove(at);
                     }
                 }
+
                 let left = self
                     .buckets
                     .get_mut(hash, |_| true)
@@ -386,6 +389,7 @@ impl Router {
                     self.buckets.remove(hash, |_| true);
                 }
             }
+
             if host.shapes.is_empty() {
                 self.hosts.remove(hash, |host| host.name == key);
                 self.count_wildcard(key, -1);

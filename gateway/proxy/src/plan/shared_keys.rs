@@ -26,6 +26,7 @@ pub(super) fn warnings(
             .map(|one| one.name)
             .collect()
     };
+
     // A policy with members leaves the check of a key to them.
     let key_use = |name: &Name| -> Option<CredentialUse> {
         let declared = catalog.credentials(name, &after.policies.get(name)?.spec)?;
@@ -37,6 +38,7 @@ pub(super) fn warnings(
     {
         return Vec::new();
     }
+
     let accepting: Vec<(&Name, CredentialUse)> = after
         .policies
         .keys()
@@ -47,6 +49,7 @@ pub(super) fn warnings(
         config: after,
     };
     let authorizes = |name: &Name| kinds.enforcing_stage(name) == Some(Stage::Authorize);
+
     // For each policy of a route: true if all its routes also decide which callers may pass.
     let mut is_guarded: BTreeMap<Name, bool> = BTreeMap::new();
     let mut dependencies = Dependencies::new(after, catalog);
@@ -64,6 +67,7 @@ pub(super) fn warnings(
             *is_guarded.entry(name).or_insert(true) &= has_rules;
         }
     }
+
     let open = accepting.iter().filter(|(name, declared)| {
         declared.accepts_all_consumers && is_guarded.get(*name) != Some(&true)
     });
@@ -133,6 +137,7 @@ mod tests {
                 base: config.revision,
                 ops: ops.to_vec(),
             });
+
             let found = warnings(
                 &policies_standard::standard(),
                 &config,

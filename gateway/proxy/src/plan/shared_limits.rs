@@ -33,6 +33,7 @@ pub(super) fn warnings(
             }
         }
     }
+
     for (group, entry) in &config.groups {
         for name in entry.spec.policies.keys() {
             let is_changed =
@@ -91,6 +92,7 @@ mod tests {
                 base: config.revision,
                 ops: ops.to_vec(),
             });
+
             let found = Plan::new(policies_standard::standard())
                 .warnings(&config, &ops)
                 .concat();

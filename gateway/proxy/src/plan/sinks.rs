@@ -146,6 +146,7 @@ impl Sinks {
             .collect();
         headers.sort_by(|one, other| one.as_str().cmp(other.as_str()));
         headers.dedup();
+
         let wants_requests = trace_percent.is_some() || lines().next().is_some();
         Self {
             all,
@@ -206,6 +207,7 @@ fn compile(
         );
         return None;
     };
+
     let buffer_bytes = usize::try_from(spec.buffer).unwrap_or(usize::MAX);
     let in_flight_bytes_max = (buffer_bytes / 8).min(IN_FLIGHT_BYTES_MAX);
     let old_memory = old
@@ -253,6 +255,7 @@ fn compile_webhook(
             violations.add(format!("{path}.ignore[{at}]"), message);
         }
     }
+
     let headers = compile_headers(spec, config, &path, violations);
     let target = resolve_path(spec, config, &path, violations)?;
     let Some(uri) = parse_path(if target.is_empty() {
@@ -302,6 +305,7 @@ fn check_fields(spec: &Sink, path: &str, violations: &mut Violations) {
     if !is_webhook && spec.traces.is_none() && spec.logs.is_none() && !spec.audit {
         violations.add(path.to_owned(), "needs traces, logs or audit".to_owned());
     }
+
     let is_syslog = spec.kind == SinkType::Syslog;
     let only_otlp = "only sinks of the type otlp have it";
     let not_syslog = "only sinks of the types otlp and webhook have it";
@@ -366,6 +370,7 @@ fn compile_lines(
             violations.add(format!("{path}.omit[{at}]"), message);
         }
     }
+
     let mut headers = Vec::new();
     for (at, name) in spec.headers.iter().enumerate() {
         let mut refuse = |message: String| violations.add(format!("{path}.headers[{at}]"), message);
@@ -379,6 +384,7 @@ fn compile_lines(
             None => refuse("must be the name of a header".to_owned()),
         }
     }
+
     LineRule {
         when,
         fields,
@@ -446,6 +452,7 @@ mod tests {
             )
             .is_none()
         );
+
         let paths: Vec<String> = violations
             .into_vec()
             .into_iter()
@@ -472,6 +479,7 @@ mod tests {
             )
             .is_none()
         );
+
         let paths: Vec<String> = violations
             .into_vec()
             .into_iter()

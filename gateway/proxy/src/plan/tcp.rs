@@ -349,6 +349,7 @@ mod tests {
             (Some("one"), Some("two"))
         );
         assert!(!all.on("y").unwrap().reads_hello() && all.on("x").unwrap().reads_hello());
+
         for name in ["one", "two"] {
             all.remove(&Name::new(name).unwrap());
         }

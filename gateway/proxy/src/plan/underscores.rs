@@ -26,6 +26,7 @@ impl Plan {
         if Call::from_request(method, headers).is_some() && self.can_forward_grpc(route) {
             return Vec::new();
         }
+
         let read: Vec<HeaderName> = self
             .declarations(matched)
             .flat_map(Declaration::read_headers)

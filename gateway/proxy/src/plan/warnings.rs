@@ -37,6 +37,7 @@ impl Plan {
                 .iter()
                 .map(ToString::to_string),
         );
+
         let affected = Affected::new(
             PolicyKinds {
                 catalog: &self.catalog,
@@ -75,12 +76,14 @@ impl Plan {
                 .into_iter()
                 .take(ROUTES_MAX),
         );
+
         let routed = LazyCell::new(|| self.with_routes_of(after));
         warnings.extend(
             idle_policies::warnings(&affected, || &*routed)
                 .into_iter()
                 .take(ROUTES_MAX),
         );
+
         // Only a policy that changes messages can offer operations.
         let transforms = |name: &&Name| {
             affected
@@ -101,6 +104,7 @@ impl Plan {
                 warnings.extend(routed.find_exposed_operations(name, operations, &affected));
             }
         }
+
         let mut warnings = Vec::from_iter(warnings);
         if !affected.routes.is_empty() {
             let selected = affected.routes.iter().map(|(name, _)| *name).collect();
@@ -112,6 +116,7 @@ impl Plan {
                     .map(outranked::LostRequests::warning),
             );
         }
+
         // Only TCP routes get around a requirement for all requests.
         let has_gaps = |one: &Requirement| {
             one.listed_shares().next().is_some() || !after.tcp_routes.is_empty()
@@ -135,6 +140,7 @@ impl Plan {
             // These come first, because callers show only the first warnings.
             warnings = [bypasses::warnings(&routed, &is_new), warnings].concat();
         }
+
         if changed.iter().any(|(kind, _)| *kind == Kind::Certificate) {
             let mut changed_plan = self.clone();
             changed_plan.install_certificates(after, &mut Violations::default());
@@ -145,6 +151,7 @@ impl Plan {
                     .map(|(_, what, _)| what),
             );
         }
+
         for (_, name) in changed.iter().filter(|(kind, _)| *kind == Kind::Route) {
             let Some(entry) = after.routes.get(*name) else {
                 continue;
@@ -156,6 +163,7 @@ impl Plan {
                     .map(|sentence| format!("route {name}: {sentence}")),
             );
         }
+
         // These matter least.
         let cancelled = cancelled_fields::warnings(&affected, &changed, self.limits.body_bytes_max);
         warnings.extend(cancelled.into_iter().take(ROUTES_MAX));
@@ -250,6 +258,7 @@ impl Plan {
                 routes.push((address, new));
             }
         }
+
         let offering = routes.iter().filter(|(_, matched)| runs(*matched, policy));
         let mut pairs = offering.flat_map(|weak| routes.iter().map(move |strong| (weak, strong)));
         pairs.find_map(|((weak_at, weak), (strong_at, strong))| {
@@ -297,6 +306,7 @@ impl Plan {
                 if !(has_same_upstream && (is_new(name) || is_new(other))) {
                     return None;
                 }
+
                 let required_at =
                     |own: &Name, path: &str| self.required_by(called, own, called_host, path);
                 // A catch-all route for JSON requests also gets the gRPC path. Then only a
@@ -347,6 +357,7 @@ impl Plan {
                             paths,
                         ));
                     }
+
                     // The route for JSON requests itself refuses calls that would avoid a
                     // requirement.
                     let mut missing = asked

@@ -32,6 +32,7 @@ impl<'a> Flow<'a> {
         if head.headers.len() > limits.headers_max {
             return Err(ErrorResponse::headers_too_many().into());
         }
+
         let addressed = authority::read(head, limits.target_bytes_max, &self.connection.host)?;
         let trust = Trust {
             addresses: self.connection.trusted,
@@ -95,6 +96,7 @@ impl<'a> Flow<'a> {
         if let Some(upload) = &self.upload {
             upload.withhold_trailers(&reading.take_headers());
         }
+
         let route = matched.route;
         if self.services.sampler.routed.is_due() {
             self.sample(&wanted, Some(&route.name));
@@ -102,6 +104,7 @@ impl<'a> Flow<'a> {
         if self.services.sampler.grouped.is_due() {
             self.services.sampler.count(&wanted, Some(&route.name));
         }
+
         let services = self.services;
         let record = &mut self.ending.record;
         match route.access_log {
@@ -113,6 +116,7 @@ impl<'a> Flow<'a> {
             }
             _ => {}
         }
+
         if let Some(details) = &mut record.details {
             if route.access_log != LogRule::OfNode {
                 details.is_logged = route.access_log == LogRule::On;
@@ -123,6 +127,7 @@ impl<'a> Flow<'a> {
             &route.name,
             services.client.traffic.route_label(&route.name),
         );
+
         let counts = &self.plan.route_counts;
         self.counted.counts =
             Some(counts.for_worker(self.plan, route, self.services.client.number));
@@ -145,6 +150,7 @@ impl<'a> Flow<'a> {
         if self.services.sampler.grouped.is_due() {
             self.services.sampler.count(head, None);
         }
+
         // The empty config of a new cluster also has revision 0, but a majority confirms it.
         let lacks_config =
             self.plan.revision().0 == 0 && self.services.settings.lease.age().is_none();

@@ -94,6 +94,7 @@ impl Flow<'_> {
         exchange.remaining = &remaining;
         exchange.caller = start.caller.map(|caller| *caller);
         exchange.received = remaining.received.as_deref();
+
         let policies = policies_to_run(self.plan, matched, start.after.as_ref(), &exchange);
         let outcome = run_policies(
             &self.services.deadlines,
@@ -109,6 +110,7 @@ impl Flow<'_> {
         if let Some(facts) = route.expression_facts() {
             self.request = Some(Box::new(RequestCopy::new(&exchange.view(), facts)));
         }
+
         let mut outcome = outcome.map_err(|refused| Rejection::Refusal(refused.refusal));
         if let Some(conditions) = route.conditions().filter(|_| matches!(outcome, Ok(None))) {
             let found = Box::pin(self.services.find_candidates(conditions, &mut exchange)).await;
@@ -116,6 +118,7 @@ impl Flow<'_> {
                 .map(|candidates| head.extensions.insert(candidates))
                 .and(outcome);
         }
+
         let is_composed = matches!(route.action, Action::Compose(_));
         let caller = exchange
             .caller
@@ -128,6 +131,7 @@ impl Flow<'_> {
             .map(|caller| std::mem::take(&mut caller.hidden))
             .unwrap_or_default();
         self.caller = exchange.caller.take().map(CallerId::from);
+
         let changed_query = changed_query(exchange.query.take(), target.query);
         let new_method = exchange.new_method.take();
         let new_path = exchange.new_path.take();
@@ -213,6 +217,7 @@ fn record_chain(ending: &mut Ending, exchange: &mut Exchange<'_>, refused: Optio
     {
         details.auth = Some(policy.as_str().into());
     }
+
     ending
         .record
         .take_policy_fields(&mut exchange.hooks.log_fields);
@@ -226,6 +231,7 @@ fn record_chain(ending: &mut Ending, exchange: &mut Exchange<'_>, refused: Optio
     {
         ending.record.trail.add_id(id);
     }
+
     let consumer = exchange
         .caller
         .as_ref()
@@ -301,6 +307,7 @@ pub(crate) async fn run_policies<'p, 'e>(
             }
         })?;
         exchange.hooks.running = id(policy);
+
         let policy = policy.for_groups(exchange.groups());
         let name = || policy.name().as_str();
         let snapshot = policy.snapshot(exchange);
@@ -331,6 +338,7 @@ pub(crate) async fn run_policies<'p, 'e>(
         if let Some(snapshot) = snapshot {
             snapshot.note_changes(policy.declaration(), exchange);
         }
+
         let response = decided.map_err(|refusal| Refused {
             policy: Some(policy.name()),
             refusal,

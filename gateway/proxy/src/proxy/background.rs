@@ -169,17 +169,20 @@ impl Detached {
         let Ok(uri) = origin_form(&target.path, target.query) else {
             return;
         };
+
         let (mut head, ()) = Request::new(()).into_parts();
         head.method = Method::GET;
         head.uri = uri;
         head.version = version;
         head.headers = headers;
+
         let id = services.ids.create();
         let ending = Ending::without_client(&services, &connection);
         let mut flow = Flow::new(&services, &connection, &plan, &id, ending);
         flow.side = side;
         flow.hooks.share_response();
         flow.hooks.on_boxed_response(hook);
+
         let start = Start {
             after: Some(after),
             caller: caller.map(Box::new),

@@ -32,6 +32,7 @@ impl Services {
                 .await
                 .map_err(Rejection::Refusal)?;
         }
+
         let selected = conditions.select(|program| {
             match exchange.condition(program, exchange.method.as_str())? {
                 // Otherwise a client could choose the fallback by padding its body.

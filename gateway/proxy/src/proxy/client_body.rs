@@ -172,6 +172,7 @@ impl Drop for Ending {
             self.reason = Some(Reason::Panic);
             self.record.trail.verdict = Verdict::Failed;
         }
+
         let duration = timer::refresh().saturating_duration_since(self.began);
         let metrics = &self.services.metrics;
         metrics.count_response(self.status, duration);
@@ -185,6 +186,7 @@ impl Drop for Ending {
         if let Some(reason) = self.reason {
             metrics.count_refusal(reason);
         }
+
         let outcome = Outcome {
             status: self.status,
             reason: self.reason,
@@ -197,6 +199,7 @@ impl Drop for Ending {
             .call
             .as_ref()
             .is_some_and(|call| call.is_past_deadline(duration));
+
         let latency = self.latency.unwrap_or_else(|| self.measure_latency());
         self.services
             .end_record(&mut self.record, &outcome, latency);
@@ -305,6 +308,7 @@ impl Body for ClientBody {
             Some(Err(_)) => exchange.reason = Some(Reason::ResponseIncomplete),
             None => {}
         }
+
         let has_trailers = || matches!(&frame, Some(Ok(frame)) if frame.is_trailers());
         exchange.announce_end_if(|| frame.is_none() || has_trailers() || body.is_end_stream());
         Poll::Ready(frame)

@@ -153,11 +153,13 @@ impl Flow<'_> {
         let composed = run(composition, &request, &upstreams, end_ms).await;
         let reservation = upstreams.budget.into_reservation();
         self.record(composition, &composed);
+
         let response = match composed.response {
             Ok(response) => response,
             Err(failed) => respond_to_failed_step(composition, failed)?,
         };
         self.hooks.hold(reservation);
+
         let mut response = self.finish_route_response(route, response.map(ResponseBody::full));
         if response.headers().contains_key(INCOMPLETE_PARTS) {
             response.extensions_mut().insert(NotShared);
@@ -202,6 +204,7 @@ impl Flow<'_> {
                 .map(|(step, report)| log_line(step, report));
             self.ending.record.trail.steps = lines.collect();
         }
+
         // As for other routes, the time measures the targets only if the client has sent no body.
         let is_latency_sample = match response {
             Ok(_) => self.upload.is_none(),
@@ -250,6 +253,7 @@ impl Flow<'_> {
         let Some(upload) = self.upload.as_mut().filter(|_| is_read || writes()) else {
             return Ok(None);
         };
+
         let bytes_max = composition.bytes_max;
         let refusal = match upload.read(bytes_max, memory).await {
             Ok(()) if !is_read => return Ok(None),
@@ -288,6 +292,7 @@ async fn read_json(
     {
         return Err(Rejection::Refusal(Refusal::not_json()));
     }
+
     let encoding = BodyEncoding::from_headers(headers);
     let document = Document {
         body: body.clone(),
@@ -312,6 +317,7 @@ async fn read_json(
             Unreadable::Stopped => no_memory(),
         })
     })?;
+
     // The body itself is counted already.
     let is_counted = budget.count(decoded.saturating_sub(body.len()));
     is_counted.map_err(|_| Rejection::Refusal(Refusal::body_too_large(bytes_max as u64)))?;
@@ -348,6 +354,7 @@ fn respond_to_failed_step(
             .insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
         return Ok(response);
     }
+
     let name = step.map(|step| &*composition.steps[step].name);
     tracing::debug!(
         target: DIAGNOSTIC,
@@ -355,6 +362,7 @@ fn respond_to_failed_step(
         reason = %failure.describe(),
         "a step of a composition has failed"
     );
+
     let form = Form {
         status: Some(failure.client_status()),
         title: (failure.client_status() != StatusCode::BAD_REQUEST)

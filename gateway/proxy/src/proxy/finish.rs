@@ -40,6 +40,7 @@ impl Flow<'_> {
             self.ending.replace_verdict(response.status(), denial);
             self.blame_running_policy();
         }
+
         self.ending.guards = self.hooks.take_guards();
         while let Some(hook) = self.hooks.next(&mut response) {
             let facts = ResponseFacts {
@@ -73,10 +74,12 @@ impl Flow<'_> {
                 is_failure = false;
                 self.ending.record.trail.verdict = Verdict::Admitted;
             }
+
             self.hooks
                 .log_fields
                 .take_from(&mut facts.log_fields.borrow_mut());
         }
+
         if let Some(matched) = self.matched {
             outer_caches::describe(self.plan, matched, self.hooks.notes.get(), &mut response);
         }
@@ -113,6 +116,7 @@ impl Flow<'_> {
                 .extend(length.map(|length| (header::CONTENT_LENGTH, length)));
             *response.body_mut() = ResponseBody::empty();
         }
+
         let Self {
             mut ending,
             upload,
@@ -126,6 +130,7 @@ impl Flow<'_> {
             // A trailers-only gRPC response has its status in the headers.
             ending.record.trail.read_grpc_status(response.headers());
         }
+
         // In HTTP/2, the client is asked to stop sending when the stream ends (RFC 9113, section
         // 8.1).
         if let Some(upload) = upload.filter(|_| ending.stream.is_none()) {
@@ -163,6 +168,7 @@ impl Flow<'_> {
             Some(call) => call.refusal(&error, self.id),
             None => error.response(self.id),
         };
+
         // A refusal may have several challenges in `WWW-Authenticate`.
         headers::replace(response.headers_mut(), headers);
         (response, Some(error.reason), error.problem())

@@ -125,6 +125,7 @@ impl Flow<'_> {
         if !is_unchanged {
             head.uri = origin_form(&path, query.filter(|query| !query.is_empty()))?;
         }
+
         let version = std::mem::replace(&mut head.version, Version::HTTP_11);
         let mut overrides = self.hooks.overrides;
         self.change_headers(&route.request, &mut head.headers, &mut overrides);
@@ -140,6 +141,7 @@ impl Flow<'_> {
         if let Some(host) = to.new_host() {
             head.headers.insert(header::HOST, host.clone());
         }
+
         // The client's own `TE` was removed. If there is one, it is from a policy.
         if found.trailers || head.headers.contains_key(header::TE) {
             head.headers.insert(header::TE, TRAILERS);
@@ -277,11 +279,13 @@ impl Flow<'_> {
         if let Some(in_flight) = upstream::admit(client, upstream)? {
             self.hooks.hold(in_flight);
         }
+
         let began_ms = timer::now_ms();
         let body = self
             .upload
             .as_mut()
             .map_or(RequestBody::Empty, Upload::take);
+
         // A target may answer only at the end of an upload, which can take hours.
         let uploader = is_long(&body).then(|| {
             self.services
@@ -302,6 +306,7 @@ impl Flow<'_> {
         } else {
             self.mirror(route, upstream, &mut request)
         };
+
         // Read this now: by the time the response arrives, the route is no longer in the CPU cache.
         let public_urls = split
             .and_then(|split| split.public_urls)
@@ -330,6 +335,7 @@ impl Flow<'_> {
         if is_latency_sample(&forwarded, self.is_upload(began_ms)) {
             self.hooks.responded(clock::unix_us);
         }
+
         let mut answer = forwarded?;
         self.upload = None;
         if let Some(StickyCookie(cookie)) = answer.response.extensions_mut().remove() {
@@ -339,6 +345,7 @@ impl Flow<'_> {
             let response = Box::pin(self.switch_protocols(answer, upgrade, times.end_ms)).await?;
             return Ok(self.finish_target_response(route, split, response));
         }
+
         let TargetResponse {
             response,
             lease,
@@ -363,12 +370,14 @@ impl Flow<'_> {
                 is_complete,
             );
         }
+
         let idle = times.idle(&upstream.spec.timeout);
         let timeout = BodyTimeout::new(client.deadlines.clone(), idle, times.end_ms);
         let mut body = ResponseBody::stream(TargetBody::new(body, timeout, (lease, None)));
         if !self.hooks.is_response_shared() {
             self.watch_access(&mut body);
         }
+
         // In HTTP/1.1, trailers may get lost on the way. Then an incomplete response would look
         // complete.
         if self.call.is_some() && version == Version::HTTP_2 {
@@ -424,6 +433,7 @@ impl Flow<'_> {
                 .until(end_ms, std::pin::pin!(uploading))
                 .await;
         }
+
         let accepted = upgrade.filter(|upgrade| upgrade.is_accepted_by(&response));
         let guards = self.hooks.take_guards();
         let owned = self
@@ -473,6 +483,7 @@ impl Flow<'_> {
         let Some(endpoint) = endpoint.filter(|_| !authority.is_empty()) else {
             return;
         };
+
         let new_prefix = match to.changed_path() {
             Some(NewPath::Rewrite(new)) => new.prefix(),
             _ => None,

@@ -35,6 +35,7 @@ impl Audience {
         let mut directives = lines
             .flat_map(|line| line.as_bytes().split(|byte| *byte == b','))
             .peekable();
+
         // With `Last-Modified`, a cache can choose a lifetime itself (RFC 9111, section 4.2.2).
         let has_lifetime = directives.peek().is_some()
             || headers.contains_key(header::EXPIRES)
@@ -67,6 +68,7 @@ pub(super) fn describe<B>(
     let headers = response.headers_mut();
     let audience = Audience::from_headers(headers);
     let is_public = audience == Audience::Public;
+
     // Also without a lifetime, because many caches have a default.
     if route.selects_by_request() || changes.is_some_and(|changes| changes.is_private || !is_public)
     {
@@ -75,10 +77,12 @@ pub(super) fn describe<B>(
     if audience == Audience::Nobody || vary::is_wildcard(headers) {
         return;
     }
+
     let policies = || plan.declarations(matched);
     policies()
         .flat_map(|policy| &policy.varies_by)
         .for_each(|name| vary::add(headers, name));
+
     let of_steps = route.steps().iter().flat_map(|step| &step.policies);
     let of_steps =
         of_steps.filter_map(|name| plan.policies.get(name)?.declaration().assumed_dependence());

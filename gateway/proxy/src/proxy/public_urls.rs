@@ -331,6 +331,7 @@ mod tests {
         ] {
             headers.try_append(name, value.parse().unwrap()).unwrap();
         }
+
         urls(true).apply(&mut headers, &upstream.endpoints.all()[0]);
         let values = |name: &str| -> Vec<&str> {
             headers

@@ -31,6 +31,7 @@ pub(super) fn build_redirect(
         )
         .into());
     }
+
     let request = RedirectedRequest {
         method: head.method.as_str(),
         scheme: connection.arrival().scheme(&head.headers).as_str(),
@@ -57,6 +58,7 @@ pub(super) fn build_redirect(
     if redirect.repeats(&request, &location) {
         return Err(ErrorResponse::REDIRECT_LOOP.into());
     }
+
     let location = HeaderValue::try_from(location)
         .map_err(|_| ErrorResponse::bad_request("The request can't be redirected"))?;
     let mut response = Response::new(ResponseBody::empty());

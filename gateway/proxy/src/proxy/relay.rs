@@ -89,6 +89,7 @@ impl Direction {
                     _ => return Poll::Ready(Err(FailedSide::Receiver)),
                 }
             }
+
             self.pending = Vec::new();
             self.written = 0;
             if self.sender_closed {
@@ -98,6 +99,7 @@ impl Direction {
                 self.is_blocked = false;
                 return Poll::Ready(Ok(()));
             }
+
             // TLS may still hold a part of the last write.
             ready!(Pin::new(&mut *to).poll_flush(cx)).map_err(|_| FailedSide::Receiver)?;
             self.is_blocked = false;
@@ -105,6 +107,7 @@ impl Direction {
             if ready!(Pin::new(&mut *from).poll_read(cx, &mut read)).is_err() {
                 return Poll::Ready(Err(FailedSide::Sender));
             }
+
             let read = read.filled();
             self.bytes += read.len() as u64;
             self.sender_closed = read.is_empty();

@@ -140,6 +140,7 @@ impl Services {
         } = counts;
         let limits = &settings.limits;
         let workers = settings.worker_count();
+
         // The sink thread counts its requests as if it were an additional worker.
         let mut client = upstream::Client::new(
             (number, workers + 1),
@@ -150,6 +151,7 @@ impl Services {
         );
         client.has_title_case = settings.options.title_case_headers;
         client.traffic = Traffic::new(settings.traffic.clone());
+
         let is_json = settings
             .access_log
             .as_ref()
@@ -263,6 +265,7 @@ impl Services {
         {
             return Err(ErrorResponse::from_target(Reason::InvalidResponse));
         }
+
         if let Some(bytes_max) = hook.reads_body(response) {
             // The hook may replace the body, and a cache must still know that it can be truncated.
             if response.body_mut().ends_with_connection() {
@@ -274,6 +277,7 @@ impl Services {
             let memory = self.response_memory.reserve_for(client, has_caller);
             *response.body_mut() = Box::pin(body.read(bytes_max, memory)).await;
         }
+
         if let Some(work) = hook.prepare(response, facts) {
             work.await;
         }

@@ -98,6 +98,7 @@ pub(super) fn refuse_head(
     if services.records_all(&plan) {
         services.add_details(&mut record, &plan, connection, &HeaderMap::new());
     }
+
     let outcome = Outcome {
         status: error.status,
         reason: Some(error.reason),

@@ -78,6 +78,7 @@ impl LocalConnections {
                     }
                 }
             }
+
             let is_draining = steps.values().any(|step| *step == HandoverStep::Drain);
             tokio::select! {
                 Ok(()) = handovers.changed() => {}

@@ -80,6 +80,7 @@ pub(crate) async fn accept(
             } else {
                 served.handshakes.count_success();
             }
+
             let http2 = session.alpn_protocol() == Some(b"h2");
             return Some(Accepted {
                 stream: Box::new(stream),
@@ -122,6 +123,7 @@ async fn handshake(
         let _ = start.into_stream(config).await;
         return Err(HandshakeError::Io(io::ErrorKind::ConnectionAborted.into()));
     }
+
     let served = {
         let plan = services.plan();
         let served = plan.certificates.for_client(&start.client_hello());

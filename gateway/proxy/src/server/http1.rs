@@ -165,6 +165,7 @@ async fn exchange(
                 );
                 let _ = Pin::new(check).poll(cx);
             }
+
             let has_left = matches!(wire.poll_write_interims(cx), Poll::Ready(Err(_)))
                 || wire.poll_left(cx).is_ready();
             if has_left {
@@ -201,6 +202,7 @@ async fn send(
                 return Poll::Ready(false);
             }
         }
+
         sent.map(|sent| match sent {
             Ok(_) => true,
             Err(error) => {
@@ -248,6 +250,7 @@ async fn respond(
         .await;
         return Some(NextStep::Close);
     }
+
     let status_has_no_body = head.status.is_informational()
         || matches!(
             head.status,
@@ -291,6 +294,7 @@ async fn respond(
             persistence,
             length,
         );
+
         if services.settings.options.title_case_headers {
             encode::to_title_case(&mut out[at..]);
         }
@@ -299,6 +303,7 @@ async fn respond(
     if closes && !switches {
         outbox.close_connection_after();
     }
+
     // The buffer of the target's response can only be recycled when nothing refers to it.
     buffers::recycle_headers(&mut head.headers);
     drop(head);
@@ -313,6 +318,7 @@ async fn respond(
         return body.take_tunnel().map(NextStep::Tunnel);
     }
     drop(outbox);
+
     // If a target has responded early, it still gets the rest of the request.
     let is_forwarded = !(closes && wire.is_body_unwanted());
     let is_sent = wire.is_body_read()

@@ -47,6 +47,7 @@ pub(crate) async fn serve(services: &Rc<Services>, io: Io, connection: &Rc<Conne
     let allowance = &connection.streams.allowance;
     let is_busy = services.count_for_address(connection, 1);
     allowance.reset(limits.http2.resets_max.into(), is_busy, timer::now_ms());
+
     let transport = Transport::for_client(io);
     let mut handshake = builder(limits).handshake(transport.clone());
     let shaking = run(&transport, connection, |cx| {
@@ -55,12 +56,14 @@ pub(crate) async fn serve(services: &Rc<Services>, io: Io, connection: &Rc<Conne
     let Some(Some(Ok(mut h2))) = connection.unless_ended(shaking).await else {
         return;
     };
+
     let pings = limits
         .http2
         .ping_interval
         .and_then(|interval| Some((h2.ping_pong()?, interval)));
     let heads = Allowance::default();
     heads.reset(LOST_HEADS_MAX, false, timer::now_ms());
+
     let mut server = Server {
         services,
         connection,
@@ -76,6 +79,7 @@ pub(crate) async fn serve(services: &Rc<Services>, io: Io, connection: &Rc<Conne
         () = transport.watch_with_pings(pings, limits.http2.ping_timeout, || true) => None,
     };
     drop(server);
+
     let Some(served) = served else { return };
     if let Err(error) = served {
         tracing::debug!(peer = %connection.peer, %error, "a client's connection ended early");
@@ -124,6 +128,7 @@ impl Server<'_> {
         if connection.streams.is_refusing() {
             connection.finish();
         }
+
         // A new connection is not closed before its first request.
         let is_ending =
             connection.is_finishing() || connection.is_ending_soon() && connection.is_used();
@@ -138,6 +143,7 @@ impl Server<'_> {
             }
             self.h2.abrupt_shutdown(Reason::ENHANCE_YOUR_CALM);
         }
+
         while let Poll::Ready(accepted) = self.h2.poll_accept(cx) {
             let Some(accepted) = accepted else {
                 return Poll::Ready(Ok(()));
@@ -147,6 +153,7 @@ impl Server<'_> {
             self.heads.earn();
             self.heads.earn();
         }
+
         if !(0..self.transport.take_heads()).all(|_| self.heads.spend(timer::now_ms())) {
             stream::end_flood(self.services, connection);
         }
@@ -167,6 +174,7 @@ fn builder(limits: &Limits) -> server::Builder {
     ));
     server.max_frame_size(http2.frame_bytes_max);
     server.enable_connect_protocol();
+
     // Each of these limits would end all streams. The transport and the allowance replace them.
     server.max_local_error_reset_streams(None);
     server.max_pending_accept_reset_streams(usize::MAX);

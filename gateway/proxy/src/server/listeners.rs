@@ -97,6 +97,7 @@ fn bind_listener(address: SocketAddr) -> std::io::Result<TcpListener> {
     socket.set_reuse_address(true)?;
     socket.set_reuse_port(true)?;
     socket.set_nonblocking(true)?;
+
     // Accepted connections inherit these options on Linux. Keepalive detects dead clients during
     // tunnels and slow responses.
     socket.set_tcp_keepalive(&KEEPALIVE)?;

@@ -57,6 +57,7 @@ pub(super) fn accept(
     ) {
         return count_rapid_reset(services, connection);
     }
+
     let (head, received) = request.into_parts();
     let client = proxy::client_address(services, connection, &head.headers).single();
     let account = Account::new(
@@ -68,6 +69,7 @@ pub(super) fn accept(
         services.metrics.count_limit(Limit::RequestMemory);
         return respond.send_reset(h2::Reason::REFUSED_STREAM);
     };
+
     let body = (!received.is_end_stream() || head.method == Method::CONNECT).then(|| {
         ReceivedBody::new(
             received,
@@ -111,6 +113,7 @@ impl OpenStream {
             // If the reset is already on its way, no target has to work on the request.
             tokio::task::yield_now().await;
         }
+
         // The data of a CONNECT request belongs to its tunnel.
         let body = received
             .take_if(|_| head.method != Method::CONNECT)
@@ -142,6 +145,7 @@ impl OpenStream {
                     }
                     return Poll::Ready(None);
                 }
+
                 let polled = handling.as_mut().poll(cx);
                 if polled.is_pending() && state.is_body_wanted() && std::mem::take(&mut expects) {
                     let mut interim = Response::new(());
@@ -179,6 +183,7 @@ impl OpenStream {
             .exact()
             .filter(|_| !is_empty && !body.has_tunnel());
         http2::prepare_response(&mut head.headers, length);
+
         let stream = self
             .respond
             .send_response(Response::from_parts(head, ()), is_empty)
@@ -186,6 +191,7 @@ impl OpenStream {
         if is_empty && stream.is_some() {
             self.state.complete_response();
         }
+
         let rate_min = self.services.settings.limits.client_rate_min;
         let sender = stream
             .filter(|_| !is_empty)

@@ -60,6 +60,7 @@ async fn find_route(session: &mut TcpSession, stream: &mut TcpStream) -> Option<
         Some(on) if !on.reads_hello() => return on.any().cloned().map(|route| (route, Vec::new())),
         Some(_) => {}
     }
+
     let mut reader = Reader::default();
     let reading = connection.unless_ended(reader.read(stream));
     let read = services
@@ -69,6 +70,7 @@ async fn find_route(session: &mut TcpSession, stream: &mut TcpStream) -> Option<
             Box::pin(reading),
         )
         .await;
+
     // The config may have changed while the ClientHello was read.
     let plan = services.plan();
     let on = plan.tcp.on(session.listener.as_str());
@@ -175,6 +177,7 @@ async fn decide_tls(
                     .saturating_sub(passed);
                 return Some(TlsDecision::Terminate(HandshakeStart::Hello(start), left));
             };
+
             let listener = Name::new(PROXY_TLS).ok()?;
             let mut session = TcpSession::begin(services, connection, listener);
             session.sni = host;
@@ -230,6 +233,7 @@ async fn forward(
     // The limits for HTTP requests do not apply.
     connection.watch.become_tunnel();
     session.set_route(&route);
+
     let max = route.spec.connections_max;
     let slot = if max == 0 {
         None
@@ -240,6 +244,7 @@ async fn forward(
         session.end = End::Limited;
         return;
     }
+
     let upstream = {
         let plan = services.plan();
         route
@@ -252,6 +257,7 @@ async fn forward(
         session.end = End::Unconnected;
         return;
     };
+
     let upstream = if upstream.is_resolving {
         services.resolved(upstream).await
     } else {
@@ -286,6 +292,7 @@ async fn forward(
     let count = read.len();
     first.extend_from_slice(&read);
     drop(read);
+
     let mut relay = Relay::new(client, target, (first, count), route.spec.idle_timeout);
     drop(route);
     session.end = relay

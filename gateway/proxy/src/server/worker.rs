@@ -157,6 +157,7 @@ impl Worker {
             warn_about_refused_connections(limits.connections_max);
             return;
         }
+
         let number = self.accepted.get();
         self.accepted.set(number + 1);
         let guard = ConnectionGuard {
@@ -247,6 +248,7 @@ impl Worker {
             };
             guard.slot = Some(slot);
         }
+
         let rate_min = self.services.settings.limits.client_rate_min;
         let secure = matches!(listener.kind, ListenerKind::Tls);
         let mut connection = Connection::new(peer, trusted, rate_min, secure);
@@ -254,6 +256,7 @@ impl Worker {
         connection.is_identity_trusted = identity_proxies
             .iter()
             .any(|range| range.contains(peer.ip()));
+
         let plan = self.services.plan();
         if plan.proxy_protocol_upstreams > 0 || self.local_connections.is_some() {
             connection.local = stream.local_addr().ok();
@@ -262,6 +265,7 @@ impl Worker {
         if *self.shared.phase.borrow() == Phase::Announce {
             connection.end_soon();
         }
+
         let connection = Rc::new(connection);
         if self
             .connections
@@ -271,12 +275,14 @@ impl Worker {
         {
             self.changed.notify_waiters();
         }
+
         let services = self.services.clone();
         let number = guard.number;
         let local = self
             .local_connections
             .as_ref()
             .map(|all| (all, connection.clone()));
+
         // Spawn a separate future for each kind, so that small ones don't pay for the size of the
         // largest.
         let task = match &listener.kind {
@@ -313,6 +319,7 @@ impl Worker {
                 due_ms.store(timer::after(timer::TICK), Relaxed);
                 tokio::time::sleep(timer::TICK).await;
             }
+
             timer::refresh();
             self.services.deadlines.tick();
             self.services.sampler.flush();
@@ -321,6 +328,7 @@ impl Worker {
             self.services.client.traffic.flush();
             self.services.sinks.flush(&self.services.plan().sinks);
             self.services.taps.close_unread(timer::now_ms());
+
             // Also releases an old Plan that a worker without requests would keep.
             self.services.end_revoked_streams();
             if ticks.is_multiple_of(TICKS_PER_SWEEP) {
@@ -368,6 +376,7 @@ impl Worker {
                 }
             }
         }
+
         // Accept connections that are still in the kernel's queue, because closing the listener
         // would reset them. tokio may not have noticed them yet. Clients can refill the queue, so
         // take no more than it holds.
@@ -472,6 +481,7 @@ pub(crate) fn run(
     runtime
         .max_blocking_threads(helper::THREADS_MAX)
         .thread_stack_size(panics::STACK_BYTES);
+
     let runtime = runtime
         .enable_all()
         .event_interval(EVENT_INTERVAL)

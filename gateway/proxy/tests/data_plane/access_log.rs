@@ -34,6 +34,7 @@ async fn a_route_overrides_the_setting_of_the_node_at_runtime() {
         } else {
             settings.route_log = log;
         }
+
         let objects = [
             (Kind::Route, "default", route("/default", Value::Null)),
             (Kind::Route, "on", route("/on", json!(true))),
@@ -60,6 +61,7 @@ async fn a_route_overrides_the_setting_of_the_node_at_runtime() {
         for path in ["/default", "/on", "/off", "/some", "/failed", "/changed"] {
             gateway.send(ask(path)).await;
         }
+
         let mut installed = gateway.inner.installed();
         installed.mark_unchanged();
         let config = with(
@@ -70,6 +72,7 @@ async fn a_route_overrides_the_setting_of_the_node_at_runtime() {
         with_timeout(installed.changed()).await.unwrap();
         gateway.send(ask("/changed")).await;
         with_timeout(gateway.inner.drain(Duration::from_secs(60))).await;
+
         let log = std::fs::read_to_string(&path).unwrap();
         let lines: Vec<Value> = log
             .lines()
@@ -95,6 +98,7 @@ async fn a_renamed_file_is_used_until_the_log_can_be_opened_again() {
         to: Destination::File(path.clone()),
         json: false,
     });
+
     let gateway = start(settings, &[]);
     let read = |path: &std::path::Path| std::fs::read_to_string(path).unwrap();
     std::fs::rename(&path, &old).unwrap();

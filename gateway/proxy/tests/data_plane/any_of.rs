@@ -74,6 +74,7 @@ impl World {
             .as_object_mut()
             .unwrap()
             .extend(callers.as_object().unwrap().clone());
+
         let rule =
             json!({"type": "authorize", "allow": [{"methods": ["GET"]}, {"consumers": ["acme"]}]});
         let objects = [
@@ -136,6 +137,7 @@ impl World {
         client
             .write(format!("{method} /a HTTP/1.1\r\nHost: a\r\n{lines}\r\n"))
             .await;
+
         let status = client.response().await.status;
         let head = if status == 200 {
             self.target.last().head
@@ -238,6 +240,7 @@ async fn the_policy_to_which_a_credential_belongs_decides_alone() {
     for (headers, want) in cases {
         assert_eq!(world.send("GET", &headers).await, want, "{headers:?}");
     }
+
     let two = [("authorization", &*staff), ("authorization", &*partner)];
     assert_eq!(
         world.send("GET", &two).await.0,
@@ -273,6 +276,7 @@ async fn basic_authentication_takes_a_consumer_and_its_key() {
         };
         assert_eq!((got, headers), (status, consumer), "{user}:{password}");
     }
+
     for malformed in ["Basic !", "Basic YWNtZQ==", "Basic"] {
         assert_eq!(
             world.send("GET", &[("authorization", malformed)]).await.0,
@@ -306,6 +310,7 @@ async fn only_requests_without_any_credential_are_anonymous() {
     for (headers, want) in cases {
         assert_eq!(world.send("GET", &headers).await, want, "{headers:?}");
     }
+
     // Kong/kong#2547: rules did not work for anonymous callers.
     assert_eq!(world.send("POST", &[]).await.0, 403);
     assert_eq!(
@@ -323,6 +328,7 @@ async fn clients_learn_which_credentials_are_accepted() {
         .gateway
         .send("GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n")
         .await;
+
     // yiisoft/auth#124 sent only the last challenge, and pallets/werkzeug#1755 all in one line.
     let challenges: Vec<&str> = response
         .lines()
@@ -337,6 +343,7 @@ async fn clients_learn_which_credentials_are_accepted() {
         ],
         "{response}"
     );
+
     // envoyproxy/envoy#10385 reported the problem of the last policy.
     let claims = json!({"iss": "https://partners", "aud": "other", "exp": 99_999_999_999_u64});
     let token = format!("Bearer {}", sign(&world.partners.1, "k", &claims));
@@ -373,6 +380,7 @@ async fn a_changed_policy_counts_at_once_and_the_others_keep_their_keys_and_coun
     ];
     let mut config = with(&Config::default(), &objects);
     config.cluster_secrets = Some(Arc::new(Secrets::single(PEPPER)));
+
     let gateway = start_config(settings(), config);
     let token = provider.token("k1", "ann");
     let key = issued_key(1);
@@ -393,6 +401,7 @@ async fn a_changed_policy_counts_at_once_and_the_others_keep_their_keys_and_coun
         accepted
     );
     assert_eq!(send(format!("X-Api-Key: {key}")).await, accepted);
+
     gateway
         .put(&[(
             Kind::Policy,
@@ -410,6 +419,7 @@ async fn a_changed_policy_counts_at_once_and_the_others_keep_their_keys_and_coun
         accepted
     );
     assert_eq!(provider.fetches(), 1);
+
     let admitted = |policy: &str| {
         gateway.metric(&format!(
             "phalanx_policy_requests_total{{policy=\"{policy}\",outcome=\"admitted\"}}"

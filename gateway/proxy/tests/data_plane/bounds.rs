@@ -85,6 +85,7 @@ async fn the_total_timeout_includes_the_response_body() {
     .await;
     let mut client = gateway.client().await;
     client.write(GET).await;
+
     let mut target = request(&listener).await;
     assert_eq!(client.response().await.status, 504);
     assert_eq!(
@@ -92,12 +93,14 @@ async fn the_total_timeout_includes_the_response_body() {
         "",
         "it is told that nobody waits any more"
     );
+
     // A body that never ends is aborted, although data keeps coming.
     client.write(GET).await;
     let mut target = request(&listener).await;
     target
         .write("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")
         .await;
+
     let sending = async { while target.0.get_mut().write_all(b"1\r\nx\r\n").await.is_ok() {} };
     let (got, ()) =
         crate::support::with_timeout(async { tokio::join!(client.rest(), sending) }).await;
@@ -134,10 +137,12 @@ async fn timeouts_of_the_route_take_precedence() {
     );
     let mut client = gateway.client().await;
     client.write(GET).await;
+
     let _silent = request(&listener).await;
     assert_eq!(client.response().await.status, 504);
     // The route `/s` sets no timeout for attempts, so its requests may take longer.
     client.write("GET /s HTTP/1.1\r\nHost: a\r\n\r\n").await;
+
     let mut target = request(&listener).await;
     tokio::time::sleep(Duration::from_millis(200)).await;
     target.write(ok("late")).await;
@@ -232,6 +237,7 @@ async fn requests_above_the_limit_are_refused_at_once() {
     let mut first = gateway.client().await;
     let mut second = gateway.client().await;
     first.write(GET).await;
+
     let mut target = request(&listener).await;
     second.write(GET).await;
     let refused = second.response().await;
@@ -241,6 +247,7 @@ async fn requests_above_the_limit_are_refused_at_once() {
         gateway.metric("phalanx_upstream_overflows_total{upstream=\"u\"}"),
         Some(1.0)
     );
+
     // A request is in flight until the last byte of its response.
     target
         .write("HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\na")
@@ -248,6 +255,7 @@ async fn requests_above_the_limit_are_refused_at_once() {
     first.head().await;
     second.write(GET).await;
     assert_eq!(second.response().await.status, 503);
+
     target.write("b").await;
     first.exact("ab").await;
     second.write(GET).await;
@@ -264,10 +272,12 @@ async fn requests_wait_for_a_free_connection() {
     let mut first = gateway.client().await;
     let mut second = gateway.client().await;
     first.write(GET).await;
+
     let mut target = request(&listener).await;
     second.write(GET).await;
     target.write(ok("one")).await;
     assert_eq!(first.response().await.body, "one");
+
     target.head().await;
     target.write(ok("two")).await;
     assert_eq!(second.response().await.body, "two");
@@ -286,6 +296,7 @@ async fn the_number_and_time_of_waiting_requests_are_limited() {
     let mut second = gateway.client().await;
     let mut third = gateway.client().await;
     first.write(GET).await;
+
     let _silent = request(&listener).await;
     second.write(GET).await;
     third.write(GET).await;
@@ -335,11 +346,13 @@ async fn waiting_in_vain_for_a_connection_does_not_count_against_the_target() {
     );
     let mut holder = gateway.client().await;
     holder.write(GET).await;
+
     let mut target = request(&listener).await;
     target
         .write("HTTP/1.1 200 OK\r\nContent-Length: 4\r\n\r\nha")
         .await;
     assert!(holder.head().await.starts_with("HTTP/1.1 200"));
+
     let mut client = gateway.client().await;
     for path in ["/attempt", "/total"] {
         client
@@ -381,6 +394,7 @@ async fn connections_are_limited_across_workers_and_targets() {
             }
         });
     }
+
     let mut settings = settings();
     settings.options.workers = 2;
     let limits = json!({"connections": 4});
@@ -398,6 +412,7 @@ async fn connections_are_limited_across_workers_and_targets() {
             }
         }));
     }
+
     for client in clients {
         crate::support::with_timeout(client).await.unwrap();
     }

@@ -50,6 +50,7 @@ fn cached_with(origin: &Origin, mut policy: Value, more: &[(Kind, &str, Value)])
             .any(|(other, same, _)| (kind, name) == (other, same))
     });
     objects.extend(more.iter().cloned());
+
     let mut settings = settings();
     settings.limits.cache_wait = Duration::from_secs(3600);
     start(settings, &objects)
@@ -98,11 +99,13 @@ async fn a_stored_response_answers_further_requests() {
         (&*first.body, cache_status(&first)),
         ("1", "phalanx; fwd=uri-miss; stored")
     );
+
     wait_until(|| {
         gateway.metric("phalanx_cache_requests_total{policy=\"pages\",outcome=\"miss\"}")
             == Some(1.0)
     })
     .await;
+
     let second = get(&mut client, "/a", "").await;
     assert_eq!(second.body, "1", "{}", second.head);
     assert!(
@@ -112,12 +115,14 @@ async fn a_stored_response_answers_further_requests() {
     );
     assert!(header(&second.head, "age").unwrap().parse::<u32>().unwrap() >= 5);
     assert_eq!(header(&second.head, "date"), header(&second.head, "date"));
+
     // The client already has the response.
     let same = get(&mut client, "/a", "If-None-Match: \"a\"\r\n").await;
     assert_eq!((same.status, &*same.body), (304, ""));
     client
         .write("HEAD /a HTTP/1.1\r\nHost: a.example\r\n\r\n")
         .await;
+
     let head = client.head().await;
     assert_eq!(header(&head, "content-length"), Some("1"), "{head}");
     assert_eq!(
@@ -220,6 +225,7 @@ async fn a_response_of_unknown_end_is_not_stored() {
                 .await;
         }
     });
+
     let origin = Origin { address, ..closing };
     let gateway = cached(&origin, json!({}));
     for count in 1..=2 {
@@ -253,6 +259,7 @@ async fn an_incomplete_body_is_not_stored() {
             let _ = stream.write_all(head.as_bytes()).await;
         }
     });
+
     let gateway = cached(&origin, json!({}));
     for count in 1..=2 {
         let got = gateway
@@ -277,6 +284,7 @@ async fn a_stale_response_is_validated() {
     let gateway = cached(&origin, json!({}));
     let mut client = gateway.client().await;
     get(&mut client, "/", "").await;
+
     let got = get(&mut client, "/", "If-None-Match: \"client\"\r\n").await;
     assert_eq!((got.status, &*got.body), (200, "body"), "{}", got.head);
     assert_eq!(
@@ -318,6 +326,7 @@ async fn stale_responses_are_used_while_they_are_refreshed() {
     let gateway = cached(&origin, json!({}));
     let mut client = gateway.client().await;
     get(&mut client, "/", "X-Request: 1\r\n").await;
+
     let got = get(&mut client, "/", "X-Request: 2\r\n").await;
     assert_eq!(
         (&*got.body, cache_status(&got)),
@@ -325,6 +334,7 @@ async fn stale_responses_are_used_while_they_are_refreshed() {
         "{}",
         got.head
     );
+
     wait_until(|| origin.count() == 2).await;
     assert_eq!(header(&origin.last().head, "x-request"), Some("2"));
     // The refresh is not a request of a client.
@@ -353,6 +363,7 @@ async fn stale_responses_are_used_if_the_target_fails() {
         assert_eq!((got.status, &*got.body), (200, "good"), "{fail}");
     }
     assert_eq!(get(&mut client, "/", "X-Fail: 404\r\n").await.status, 404);
+
     let refusals =
         gateway.metric("phalanx_refusals_total{reason=\"connection_closed\",code=\"unavailable\"}");
     assert!(matches!(refusals, None | Some(0.0)), "{refusals:?}");
@@ -369,6 +380,7 @@ async fn changes_and_purges_remove_responses() {
         header(&get(&mut client, "/a/b?c", "").await.head, "surrogate-key"),
         None
     );
+
     let stored = gateway.cache().explain(&page("a.example/a/b"));
     assert_eq!(
         (&*stored[0].url, &*stored[0].variants[0].tags),
@@ -377,6 +389,7 @@ async fn changes_and_purges_remove_responses() {
             &["red".to_owned(), "blue".into()][..]
         )
     );
+
     for (count, purge) in [
         policies_cache::Mark::tag("blue"),
         page("a.example/a/b").page().next().unwrap(),
@@ -397,6 +410,7 @@ async fn changes_and_purges_remove_responses() {
             (count + 2).to_string()
         );
     }
+
     client
         .write("POST /a/b HTTP/1.1\r\nHost: A.example:80\r\nContent-Length: 0\r\n\r\n")
         .await;
@@ -457,6 +471,7 @@ async fn a_transformed_response_of_unknown_end_is_not_stored() {
             target.write(format!("{head}\r\n\r\n12")).await;
         }
     });
+
     let objects = [
         (
             Kind::Policy,

@@ -73,6 +73,7 @@ async fn set_progress(gateway: &TestGateway, step: usize, failure: Option<Reason
             },
         );
     }
+
     let mut installed = gateway.inner.installed();
     installed.mark_unchanged();
     gateway.config.send_replace(Arc::new(config));
@@ -167,6 +168,7 @@ async fn explain_names_the_version_that_a_request_gets() {
     let new = Origin::with_body("new").await;
     let gateway = start_canaries(&old, &new);
     set_progress(&gateway, 2, None).await;
+
     let mut client = gateway.client().await;
     for user in 0..20 {
         let request =

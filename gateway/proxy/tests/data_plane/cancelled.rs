@@ -87,6 +87,7 @@ async fn start_gateway() -> (TestGateway, Arc<AtomicUsize>) {
             });
         }
     });
+
     let mut settings = settings();
     settings.options.http2_plain = true;
     (
@@ -107,6 +108,7 @@ async fn is_answered_after(gateway: &TestGateway, cancelled: u32, by: By) -> boo
         .0
         .into_inner();
     frames::greet(&mut io).await;
+
     let get = |stream| frame(HEADERS, END_HEADERS | END_STREAM, stream, &request("GET"));
     let both = |at| [get(2 * at + 1), by.frame(2 * at + 1)].concat();
     let last = 2 * cancelled + 1;
@@ -143,6 +145,7 @@ async fn a_new_connection_does_not_reset_the_limit_of_cancelled_requests() {
         assert!(tries < 10, "a new connection has the whole limit");
     }
     assert!(is_answered_after(&gateway, 45, By::Reset).await);
+
     let mut connections = 0;
     while is_answered_after(&gateway, 45, By::Reset).await {
         connections += 1;
@@ -201,12 +204,14 @@ async fn requests_that_are_cancelled_after_a_wait_do_not_count() {
             (Kind::Route, "brief", route),
         ])
         .await;
+
     let mut client = FrameClient::connect(&gateway).await;
     let streams = client.open_many(MANY, "GET", "/held", &[]).await;
     wait_until(|| origin.held() == MANY).await;
     // The timeout of a later request shows that the others have waited long enough.
     let later = client.open("GET", "/held/briefly").await;
     assert_eq!(client.ended(later).await.status(), Some(504));
+
     client.cancel(&streams).await;
     wait_until(|| origin.held() == 0).await;
     client.assert_is_served().await;
@@ -265,12 +270,14 @@ async fn at_the_limit_new_requests_are_refused_and_the_open_one_finishes() {
         wait_until(|| origin.held() == 1).await;
         flood(&mut client, by).await;
         assert_eq!(client.goaways, [NO_ERROR], "{by:?}");
+
         let late = client.open("GET", "/own").await;
         assert_eq!(
             client.ended(late).await.reset,
             Some(REFUSED_STREAM),
             "{by:?}"
         );
+
         origin.release();
         let response = client.ended(held).await;
         assert_eq!(
@@ -278,6 +285,7 @@ async fn at_the_limit_new_requests_are_refused_and_the_open_one_finishes() {
             (Some(200), &b"hello"[..]),
             "{by:?}"
         );
+
         client.until(|client| client.is_closed).await;
         assert_eq!(
             (

@@ -31,6 +31,7 @@ fn gateway_with_client_certificates(
     let open = self_signed(&["open.example"]);
     let mut asks = secure.spec();
     asks["client"] = json!({"ca": ca.pem, "mode": mode, "forward_certificate": true});
+
     let mut objects = vec![
         (Kind::Certificate, "secure", asks),
         (Kind::Certificate, "open", open.spec()),
@@ -56,6 +57,7 @@ fn gateway_with_client_certificates(
             json!({"match": [{"path": {"prefix": prefix}}], "policies": policies, "upstream": "u"});
         objects.push((Kind::Route, name, route));
     }
+
     let mut settings = settings();
     settings.listen_tls = Some("127.0.0.1:0".parse().unwrap());
     let gateway = start(settings, &objects);
@@ -115,6 +117,7 @@ async fn a_required_certificate_is_forwarded_to_the_target() {
         .is_err()
     );
     assert_eq!(origin.count(), 0);
+
     let answered = ask(
         &gateway,
         client_config_with_certificate(&secure, ca.sign(&["acme.example"])),
@@ -123,6 +126,7 @@ async fn a_required_certificate_is_forwarded_to_the_target() {
     .await
     .unwrap();
     assert!(answered.ends_with("hello"), "{answered}");
+
     let got = origin.last().head;
     assert_eq!(
         header(&got, "x-client-cert-names"),
@@ -138,6 +142,7 @@ async fn a_required_certificate_is_forwarded_to_the_target() {
         header(&got, "x-client-cert-fingerprint").map(str::len),
         Some(64)
     );
+
     let whole = header(&got, "client-cert").unwrap();
     assert!(
         whole.len() > 100 && whole.starts_with(":MII") && whole.ends_with(':'),
@@ -152,6 +157,7 @@ async fn an_optional_certificate_can_be_required_by_a_route() {
     let origin = Origin::with_body("hello").await;
     let (gateway, secure) = gateway_with_client_certificates(&ca, "optional", &origin);
     installed(&gateway).await;
+
     let without = || client_config(&[&secure], &[], &[&TLS13]);
     assert_eq!(status(&ask(&gateway, without(), "/").await.unwrap()), "200");
     let got = origin.last().head;
@@ -166,6 +172,7 @@ async fn an_optional_certificate_can_be_required_by_a_route() {
         status(&ask(&gateway, without(), "/closed").await.unwrap()),
         "403"
     );
+
     let with = |name: &str| client_config_with_certificate(&secure, ca.sign(&[name]));
     assert_eq!(
         status(
@@ -193,6 +200,7 @@ async fn an_optional_certificate_can_be_required_by_a_route() {
         "403",
         "not allowed"
     );
+
     // Clients of the plain listener have no certificate, so routes that need one refuse them.
     let plain = gateway
         .send("GET /closed HTTP/1.1\r\nHost: secure.example\r\nConnection: close\r\n\r\n")
@@ -212,6 +220,7 @@ async fn a_common_name_can_not_imitate_another_subject() {
     );
     gateway.config.send_replace(Arc::new(config));
     installed(&gateway).await;
+
     let name = DnType::CommonName;
     let organisation = DnType::OrganizationName;
     let ask = async |subject: &[(DnType, &str)], path: &str| {
@@ -230,6 +239,7 @@ async fn a_common_name_can_not_imitate_another_subject() {
         ask(&allowed, "/closed").await,
         ("200".into(), Some("CN=api,O=Acme".into()))
     );
+
     for imitation in ["api, O=Acme", "api,O=Acme"] {
         assert_eq!(
             ask(&[(name.clone(), imitation)], "/closed").await.0,
@@ -247,6 +257,7 @@ async fn requests_for_another_host_than_in_the_handshake_are_rejected() {
     let origin = Origin::with_body("hello").await;
     let (gateway, _) = gateway_with_client_certificates(&ca, "required", &origin);
     installed(&gateway).await;
+
     let open: Vec<_> = gateway
         .config
         .borrow()
@@ -266,6 +277,7 @@ async fn requests_for_another_host_than_in_the_handshake_are_rejected() {
         .write_all(b"GET / HTTP/1.1\r\nHost: secure.example\r\n\r\n")
         .await
         .unwrap();
+
     let mut all = String::new();
     with_timeout(stream.read_to_string(&mut all)).await.unwrap();
     assert_eq!(status(&all), "421", "and the connection ends: {all}");
@@ -293,6 +305,7 @@ async fn requests_for_another_host_than_in_the_handshake_are_rejected() {
             .status,
         421
     );
+
     drop(streams);
     with_timeout(connection).await.unwrap().unwrap();
     assert_eq!(origin.count(), 1);
@@ -305,6 +318,7 @@ async fn resumed_sessions_keep_the_client_certificate_until_the_ca_changes() {
     let origin = Origin::with_body("hello").await;
     let (gateway, secure) = gateway_with_client_certificates(&ca, "required", &origin);
     installed(&gateway).await;
+
     let config = Arc::new(client_config_with_certificate(
         &secure,
         ca.sign(&["acme.example"]),
@@ -331,6 +345,7 @@ async fn resumed_sessions_keep_the_client_certificate_until_the_ca_changes() {
         header(&origin.last().head, "x-consumer"),
         Some("acme.example")
     );
+
     let mut asks: Value = serde_json::from_slice(
         &gateway
             .config
@@ -341,12 +356,14 @@ async fn resumed_sessions_keep_the_client_certificate_until_the_ca_changes() {
     )
     .unwrap();
     asks["client"]["ca"] = json!(other.pem);
+
     let config = with(
         &gateway.config.borrow().clone(),
         &[(Kind::Certificate, "secure", asks)],
     );
     gateway.config.send_replace(Arc::new(config));
     installed(&gateway).await;
+
     let (answered, kind) = ask().await;
     assert!(
         answered.is_none() && kind != Some(HandshakeKind::Resumed),

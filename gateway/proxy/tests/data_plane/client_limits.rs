@@ -114,6 +114,7 @@ async fn heads_that_are_too_large_are_refused_at_the_limit() {
             limit_count(&gateway, limit)
         };
         let mut client = gateway.client().await;
+
         // The gateway may close the connection while the client is still sending.
         let _ = client.0.get_mut().write_all(request.as_bytes()).await;
         let response = client.head().await;
@@ -123,6 +124,7 @@ async fn heads_that_are_too_large_are_refused_at_the_limit() {
             "{what} of {} bytes: {response}",
             request.len()
         );
+
         drop(client);
         if !limit.is_empty() {
             wait_until(|| limit_count(&gateway, limit) == before + 1.0).await;
@@ -163,6 +165,7 @@ async fn slowly_sent_heads_time_out_while_other_clients_are_served() {
     for _ in 0..30 {
         slow.push(gateway.client().await);
     }
+
     let dripping =
         futures::future::join_all(slow.iter_mut().map(|client| send_slowly(client, "GET /?")));
     let others = async {
@@ -175,6 +178,7 @@ async fn slowly_sent_heads_time_out_while_other_clients_are_served() {
         () = others => {}
     }
     wait_until(|| limit_count(&gateway, "header_timeout") == 30.0).await;
+
     // Heads of later requests on the same connection have the same timeout.
     let mut client = gateway.client().await;
     client.write(GET).await;
@@ -226,6 +230,7 @@ async fn gateway_with_endless_response(change: impl FnOnce(&mut Settings)) -> Te
             });
         }
     });
+
     let mut settings = settings();
     change(&mut settings);
     start_with_upstream(
@@ -244,6 +249,7 @@ async fn clients_that_read_too_slowly_are_cut_off() {
     let mut client = gateway.client().await;
     client.write(GET).await;
     wait_until(|| limit_count(&gateway, "stall_timeout") == 1.0).await;
+
     let mut some = vec![0; 65_536];
     // On a busy machine, a client may pause so often that it exceeds the other limit again.
     while limit_count(&gateway, "client_rate_min") == 0.0 {
@@ -265,12 +271,14 @@ async fn a_slow_target_does_not_count_against_the_client() {
     let mut settings = settings();
     settings.limits.stall_timeout = Duration::from_millis(100);
     settings.limits.client_rate_min = 1 << 30;
+
     let gateway = start_with_upstream(
         settings,
         json!({"targets": [{"address": listener.local_addr().unwrap().to_string()}]}),
     );
     let mut client = gateway.client().await;
     client.write(GET).await;
+
     let (origin, _) = listener.accept().await.unwrap();
     let mut origin = Client(tokio::io::BufReader::new(origin));
     origin.head().await;
@@ -308,6 +316,7 @@ async fn a_slowly_sent_response_head_times_out() {
             tokio::time::sleep(DRIP).await;
         }
     });
+
     let mut client = gateway.client().await;
     client.write(GET).await;
     assert_eq!(client.response().await.status, 504);

@@ -123,6 +123,7 @@ async fn a_write_starts_only_if_the_client_is_still_there() {
     let gateway = start(settings(), &objects);
     let value = b"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Type: application/json\r\nContent-Length: 1\r\n\r\n1";
     let long = format!("Content-Length: 900000\r\n\r\n{}", "x".repeat(900_000));
+
     // No step reads these bodies.
     let endings = [
         "Content-Length: 0\r\n\r\n",
@@ -141,6 +142,7 @@ async fn a_write_starts_only_if_the_client_is_still_there() {
                 "POST / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n{ending}"
             ))
             .await;
+
         let (mut read, _) = with_timeout(reader.accept()).await.unwrap();
         assert!(with_timeout(read.read(&mut [0; 4096])).await.unwrap() > 0);
         client.0.get_mut().shutdown().await.unwrap();
@@ -235,12 +237,14 @@ async fn bodies_share_the_memory_of_the_node() {
         Origin::with_response(|_| json_response(&format!("\"{}\"", "x".repeat(200_000)))).await;
     let mut settings = settings();
     settings.limits.body_memory = 100_000;
+
     let upstream = json!({"targets": [{"address": target.address.to_string()}]});
     let route = json!({"compose": {"steps": {"a": {"upstream": "u"}}}});
     let gateway = start(
         settings,
         &[(Kind::Upstream, "u", upstream), (Kind::Route, "r", route)],
     );
+
     // The memory is free again after each failure.
     for _ in 0..3 {
         let response = gateway.send(GET).await;
@@ -414,6 +418,7 @@ async fn equal_elements_cause_one_request_and_only_some_run_at_a_time() {
             });
         }
     });
+
     let gateway = compose(
         &[("u", address)],
         json!({"steps": {"a": {
@@ -429,6 +434,7 @@ async fn equal_elements_cause_one_request_and_only_some_run_at_a_time() {
     gate.add_permits(5);
     wait_until(|| requests.load(SeqCst) == 15 && waiting.load(SeqCst) == 10).await;
     gate.add_permits(100);
+
     let response = client.rest().await;
     assert_eq!(requests.load(SeqCst), 41);
     assert!(
@@ -463,10 +469,12 @@ async fn the_access_log_and_the_metrics_name_each_step() {
         to: Destination::File(path.clone()),
         json: true,
     });
+
     let upstream =
         |address: std::net::SocketAddr| json!({"targets": [{"address": address.to_string()}]});
     let mut dead = upstream(unused_address());
     dead["retry"] = json!({"attempts": 1});
+
     let steps = json!({
         "a": {"upstream": "u"},
         "b": {"upstream": "dead", "optional": true},
@@ -480,6 +488,7 @@ async fn the_access_log_and_the_metrics_name_each_step() {
     ];
     let gateway = start(settings, &objects);
     assert_eq!(status(&gateway.send(GET).await), "200");
+
     for (metric, value) in [
         (
             "phalanx_compose_requests_total{route=\"r\",outcome=\"incomplete\"}",
@@ -504,6 +513,7 @@ async fn the_access_log_and_the_metrics_name_each_step() {
     ] {
         assert_eq!(gateway.metric(metric), Some(value), "{metric}");
     }
+
     with_timeout(gateway.inner.drain(Duration::from_secs(60))).await;
     let line: Value = serde_json::from_str(&std::fs::read_to_string(&path).unwrap()).unwrap();
     let fields = [
@@ -604,6 +614,7 @@ async fn policies_change_the_requests_and_responses_of_a_step() {
         header(&response, "incomplete-parts"),
         Some("b;reason=policy")
     );
+
     let got = target.requests.lock().unwrap()[0].clone();
     assert!(
         got.head.starts_with("POST /x?a=1&v=2 HTTP/1.1\r\n"),
@@ -647,6 +658,7 @@ async fn a_step_chooses_its_host_and_accepted_types() {
         response.ends_with("{\"a\":{\"path\":\"/x\"}}"),
         "{response}"
     );
+
     let head = target.last().head;
     assert_eq!(
         (header(&head, "host"), header(&head, "accept")),
@@ -731,6 +743,7 @@ paths:
         response.ends_with(r#"{"a":{"name":"Ann"},"b":null,"c":null,"d":null,"e":{},"f":null}"#),
         "{response}"
     );
+
     let missing = "b;reason=policy, c;reason=policy, d;reason=policy, f;reason=policy";
     assert_eq!(header(&response, "incomplete-parts"), Some(missing));
     assert_eq!(target.count(), 3, "wrong requests are not sent");

@@ -58,16 +58,19 @@ async fn each_event_arrives_without_waiting_for_the_next() {
     client
         .write("GET / HTTP/1.1\r\nHost: a\r\nAccept-Encoding: gzip\r\n\r\n")
         .await;
+
     let (target, _) = with_timeout(listener.accept()).await.unwrap();
     let mut target = Client(BufReader::new(target));
     let asked = target.head().await;
     assert_eq!(header(&asked, "accept-encoding"), Some("gzip"));
+
     target
         .write(
             "HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n\
              Transfer-Encoding: chunked\r\n\r\n",
         )
         .await;
+
     let head = client.head().await;
     assert_eq!(header(&head, "content-encoding"), Some("gzip"));
     assert_eq!(header(&head, "vary"), Some("accept-encoding"));
@@ -83,6 +86,7 @@ async fn each_event_arrives_without_waiting_for_the_next() {
             seen.extend(chunk(&mut client).await);
         }
     }
+
     target.write("0\r\n\r\n").await;
     loop {
         let chunk = chunk(&mut client).await;
@@ -91,11 +95,13 @@ async fn each_event_arrives_without_waiting_for_the_next() {
         }
         seen.extend(chunk);
     }
+
     let mut whole = String::new();
     flate2::read::GzDecoder::new(&seen[..])
         .read_to_string(&mut whole)
         .unwrap();
     assert_eq!(whole, sent);
+
     wait_until(|| {
         gateway.metric("phalanx_compress_in_bytes_total{encoding=\"gzip\"}")
             == Some(sent.len() as f64)
@@ -113,6 +119,7 @@ async fn an_incomplete_body_stays_incomplete_when_compressed() {
     client
         .write("GET / HTTP/1.1\r\nHost: a\r\nAccept-Encoding: zstd\r\n\r\n")
         .await;
+
     let (mut target, _) = with_timeout(listener.accept()).await.unwrap();
     let mut asked = vec![0; 1024];
     assert!(with_timeout(target.read(&mut asked)).await.unwrap() > 0);
@@ -122,10 +129,12 @@ async fn an_incomplete_body_stays_incomplete_when_compressed() {
         .write_all(format!("{head}{text}").as_bytes())
         .await
         .unwrap();
+
     let head = client.head().await;
     assert_eq!(header(&head, "content-encoding"), Some("zstd"));
     assert_eq!(header(&head, "content-length"), None);
     drop(target);
+
     let mut all = Vec::new();
     let _ = with_timeout(client.0.read_to_end(&mut all)).await;
     assert!(!all.ends_with(b"0\r\n\r\n"), "the end of a whole body");
@@ -148,11 +157,13 @@ async fn compressed_and_plain_responses_share_a_connection() {
         let response = client.response().await;
         assert_eq!((response.status, response.body.len()), (200, 3000));
         assert_eq!(header(&response.head, "vary"), Some("accept-encoding"));
+
         client
             .write("GET / HTTP/1.1\r\nHost: a\r\nAccept-Encoding: gzip\r\n\r\n")
             .await;
         let head = client.head().await;
         assert_eq!(header(&head, "content-encoding"), Some("gzip"));
+
         let mut seen = Vec::new();
         loop {
             let chunk = chunk(&mut client).await;
@@ -180,6 +191,7 @@ async fn an_upload_can_continue_after_an_early_response() {
              01234",
         )
         .await;
+
     let mut target = Client(BufReader::new(
         with_timeout(listener.accept()).await.unwrap().0,
     ));
@@ -194,6 +206,7 @@ async fn an_upload_can_continue_after_an_early_response() {
         header(&client.head().await, "content-encoding"),
         Some("gzip")
     );
+
     while !chunk(&mut client).await.is_empty() {}
     client.write("56789").await;
     target.exact("0123456789").await;

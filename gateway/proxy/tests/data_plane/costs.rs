@@ -112,6 +112,7 @@ async fn send(
     } else {
         client.write("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
     }
+
     match leaves {
         Leaves::Never => return Some(client),
         Leaves::BeforeResponse => wait_until(|| origin.count() > 0).await,
@@ -151,6 +152,7 @@ async fn check(
             json: true,
         });
         settings.options.http2_plain = true;
+
         let upstream =
             json!({"targets": [{"address": origin.address.to_string()}], "timeout": timeout});
         let objects = [
@@ -176,6 +178,7 @@ async fn check(
         wait_until(|| log().ends_with('\n')).await;
         let line: Value = serde_json::from_str(&log()).unwrap();
         assert_eq!(line["cost"], cost, "HTTP/2: {is_http2}, {line}");
+
         let mut counts = traffic::Counts::default();
         wait_until(|| {
             batches

@@ -121,6 +121,7 @@ async fn an_upload_to_an_http2_target_resets_the_idle_timeout() {
         Test::with_upstream(json!({"protocol": "http2", "timeout": {"idle": LIMIT_TEXT}})).await;
     let mut client = test.gateway.client().await;
     let mut silent = test.gateway.client().await;
+
     // END_HEADERS, and `:status: 200` from the static table of HPACK.
     let flags = 4;
     let ok = [0x88];
@@ -130,6 +131,7 @@ async fn an_upload_to_an_http2_target_resets_the_idle_timeout() {
     target.write(HEADERS, flags, stream, &ok).await;
     client.head().await;
     silent.write(GET).await;
+
     let other = with_timeout(target.request()).await.unwrap();
     target.write(HEADERS, flags, other, &ok).await;
     let send = async || {
@@ -166,6 +168,7 @@ async fn a_target_that_reads_more_slowly_than_the_client_sends_does_not_time_out
         let block = vec![b'x'; 1 << 16];
         while writer.write_all(&block).await.is_ok() {}
     });
+
     let mut part = vec![0; 4_096];
     // The gateway checks the time limit at intervals, so one round is not enough.
     for _ in 0..2 {
@@ -195,6 +198,7 @@ async fn a_half_closed_tunnel_ends_unless_data_flows() {
     let (mut client, mut target) = test.tunnel().await;
     client.0.shutdown().await.unwrap();
     assert_eq!(target.rest().await, "");
+
     let mut first = test.tunnel().await;
     let mut second = test.tunnel().await;
     first.0.0.shutdown().await.unwrap();
@@ -204,6 +208,7 @@ async fn a_half_closed_tunnel_ends_unless_data_flows() {
     })
     .await;
     assert!(is_reset(&mut first.0).await && is_reset(&mut second.1).await);
+
     // A tunnel that is only silent has no time limit.
     pass_byte(&mut open, &mut open_target).await;
     drop(target);

@@ -56,6 +56,7 @@ async fn any_method_can_have_a_body() {
             .await;
         assert_eq!(client.response().await.status, 200, "{method}");
         assert_eq!(origin.last().body, "3\r\nabc\r\n0\r\n\r\n", "{method}");
+
         client
             .write(format!(
                 "{method} / HTTP/1.1\r\nHost: a\r\nContent-Length: 3\r\n\r\nabc"
@@ -109,6 +110,7 @@ async fn trailers_can_not_replace_headers_that_decide_about_a_request() {
             ),
         ])
         .await;
+
     gateway
         .send(
             "POST /a HTTP/1.1\r\nHost: a\r\nConnection: close\r\nTransfer-Encoding: chunked\r\n\
@@ -130,11 +132,13 @@ async fn an_early_error_response_ends_the_upload() {
                 "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: {MANY_BYTES}\r\n\r\nbegin"
             ))
             .await;
+
         let mut origin = accept(&listener).await;
         origin.head().await;
         origin
             .write("HTTP/1.1 413 Content Too Large\r\nContent-Length: 3\r\n\r\nbig")
             .await;
+
         let kept = if closes { None } else { Some(origin) };
         let response = client.response().await;
         assert_eq!((response.status, response.body.as_str()), (413, "big"));
@@ -150,6 +154,7 @@ async fn an_early_error_response_ends_the_upload() {
         };
         with_timeout(sending).await;
         drop((client, kept));
+
         // The connection to the target can't be reused, because its request is incomplete. The next
         // request gets a new one.
         let mut client = gateway.client().await;
@@ -178,6 +183,7 @@ async fn a_target_that_does_not_read_the_body_times_out() {
             "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: {MANY_BYTES}\r\n\r\n"
         ))
         .await;
+
     let (from, mut to) = client.0.into_inner().into_split();
     let sending = tokio::spawn(async move {
         let block = vec![b'x'; 1 << 16];
@@ -205,6 +211,7 @@ async fn a_pause_of_the_client_is_no_timeout_of_the_target() {
     client
         .write("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 10\r\n\r\n01234")
         .await;
+
     let mut origin = accept(&listener).await;
     origin.head().await;
     // Four requests of another client time out one after another, which takes much longer than one
@@ -229,6 +236,7 @@ async fn the_response_timeout_starts_when_the_upload_is_complete() {
     });
     let mut settings = settings();
     settings.options.http2_plain = true;
+
     let gateway = start_with_upstream(settings, upstream);
     // The body is complete, but END_STREAM comes in a separate frame, or never.
     for (length, body, ends) in [
@@ -253,6 +261,7 @@ async fn the_response_timeout_starts_when_the_upload_is_complete() {
             request.extend(frame(DATA, END_STREAM, 1, b""));
         }
         client.write_all(&request).await.unwrap();
+
         let mut origin = accept(&listener).await;
         origin.head().await;
         origin.exact(body).await;
@@ -262,6 +271,7 @@ async fn the_response_timeout_starts_when_the_upload_is_complete() {
                 break frame;
             }
         };
+
         // `:status` from the static table of HPACK, and 504 in Huffman code.
         assert_eq!(
             response.payload[..5],
@@ -278,10 +288,12 @@ async fn an_upload_can_continue_after_an_early_response() {
     client
         .write("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 10\r\n\r\n01234")
         .await;
+
     let mut origin = accept(&listener).await;
     origin.head().await;
     origin.write(ok("early")).await;
     assert_eq!(client.response().await.body, "early");
+
     client.write(format!("56789{GET}")).await;
     origin.exact("0123456789").await;
     // The connection may be back in the pool by now, or not yet.
@@ -305,6 +317,7 @@ async fn an_upload_can_continue_after_an_early_response_with_connection_close() 
     client
         .write("POST / HTTP/1.1\r\nHost: a\r\nConnection: close\r\nContent-Length: 10\r\n\r\n01234")
         .await;
+
     let mut origin = accept(&listener).await;
     origin.head().await;
     origin.write(ok("early")).await;
@@ -313,6 +326,7 @@ async fn an_upload_can_continue_after_an_early_response_with_connection_close() 
         (response.body.as_str(), header(&response.head, "connection")),
         ("early", Some("close"))
     );
+
     client.write("56789").await;
     origin.exact("0123456789").await;
     assert_eq!(client.rest().await, "");
@@ -332,6 +346,7 @@ async fn an_unread_small_body_keeps_the_connection() {
             (200, None),
             "{turn}"
         );
+
         client.write("0123456789").await;
         client
             .write("POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n")
@@ -530,16 +545,19 @@ async fn a_body_without_length_is_forwarded_completely() {
         origin
             .write(format!("HTTP/{version} 200 OK\r\n\r\nhello"))
             .await;
+
         let head = client.head().await;
         assert_eq!(
             header(&head, "transfer-encoding"),
             Some("chunked"),
             "{head}"
         );
+
         client.exact("5\r\nhello\r\n").await;
         drop(origin);
         client.exact("0\r\n\r\n").await;
         client.write(GET).await;
+
         let mut origin = accept(&listener).await;
         origin.head().await;
         origin.write(ok("next")).await;
@@ -559,6 +577,7 @@ async fn unrequested_responses_of_a_target_are_discarded() {
         .await;
     assert_eq!(client.response().await.body, "asked");
     assert_eq!(origin.rest().await, "");
+
     client.write(GET).await;
     let mut origin = accept(&listener).await;
     origin.head().await;
@@ -643,6 +662,7 @@ async fn data_before_the_101_prevents_the_upgrade() {
              HTTP",
         )
         .await;
+
     let mut origin = accept(&listener).await;
     origin.head().await;
     origin
@@ -650,10 +670,12 @@ async fn data_before_the_101_prevents_the_upgrade() {
             "HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n",
         )
         .await;
+
     let response = client.rest().await;
     assert_eq!(status(&response), "400", "{response}");
     assert_eq!(origin.rest().await, "");
     assert_eq!(gateway.metric("phalanx_tunnels_total"), Some(0.0));
+
     wait_until(|| gateway.metric("phalanx_requests_total{class=\"4xx\"}") == Some(1.0)).await;
     assert_eq!(
         gateway.metric("phalanx_refusals_total{reason=\"invalid\",code=\"invalid\"}"),
@@ -677,6 +699,7 @@ async fn forwarding_loops_are_detected() {
         .wait_for(|installed| installed.revision == config.revision)
         .await
         .unwrap();
+
     let mut client = gateway.client().await;
     client.write(GET).await;
     let response = client.response().await;
@@ -701,12 +724,14 @@ async fn invalid_responses_result_in_502_and_do_not_affect_later_requests() {
         let mut client = gateway.client().await;
         let request = "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 0\r\n\r\n";
         client.write(request).await;
+
         let mut origin = accept(&listener).await;
         origin.head().await;
         origin.write(&response).await;
         let short = &response[..response.len().min(60)];
         assert_eq!(client.response().await.status, 502, "{short:?}");
         assert_eq!(origin.rest().await, "", "{short:?}");
+
         client.write(request).await;
         let mut origin = accept(&listener).await;
         origin.head().await;
@@ -740,6 +765,7 @@ async fn max_forwards_is_respected() {
             "{method} {hops}"
         );
     }
+
     let count = origin.count();
     client
         .write("OPTIONS / HTTP/1.1\r\nHost: a\r\nMax-Forwards: 0\r\n\r\n")

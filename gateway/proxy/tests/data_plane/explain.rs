@@ -228,11 +228,13 @@ async fn a_sentence_says_why_a_token_is_not_accepted() {
         assert!(policy.why.as_ref().unwrap().contains(why), "{policy:?}");
         assert!(!policy.why.unwrap().contains(&token));
     }
+
     let missing = first(&gateway, &[]).await;
     assert_eq!(
         missing.why.unwrap(),
         "the request has no access token in `Authorization: Bearer`"
     );
+
     let without_scheme = first(&gateway, &[("authorization", "eyJ")]).await;
     assert!(
         without_scheme
@@ -253,6 +255,7 @@ async fn a_sentence_says_why_a_token_is_not_accepted() {
         (accepted.result, accepted.why),
         (PolicyResult::Passes, None)
     );
+
     let caller = accepted.caller.unwrap();
     assert_eq!(caller.consumer, Some(Name::new("acme").unwrap()));
     assert_eq!(
@@ -306,6 +309,7 @@ async fn a_sentence_says_why_an_api_key_is_not_accepted() {
         ],
     );
     config.cluster_secrets = Some(Arc::new(Secrets::single(PEPPER)));
+
     let gateway = start_config(settings(), config);
     let basic = |text: &str| format!("Basic {}", STANDARD.encode(text));
     for (name, value, why) in [
@@ -340,6 +344,7 @@ async fn a_sentence_says_why_an_api_key_is_not_accepted() {
         let policy = first(&gateway, &[(name, &value)]).await;
         assert!(policy.why.as_ref().unwrap().contains(why), "{policy:?}");
     }
+
     let policy = first(&gateway, &[("x-api-key", &issued(1))]).await;
     let caller = policy.caller.unwrap();
     assert_eq!(
@@ -374,6 +379,7 @@ async fn a_sentence_says_which_rule_decides() {
     );
     let refused = first(&gateway, &[("x-tier", "none")]).await;
     assert_eq!(refused.reason.as_deref(), Some("scope_missing"));
+
     let why = refused.why.unwrap();
     for part in [
         "`allow[0]`: the method is GET",
@@ -393,6 +399,7 @@ async fn a_sentence_says_which_rule_decides() {
         first(&gateway, &[("x-tier", "bad")]).await.why.unwrap(),
         "`deny[0]` refuses it"
     );
+
     let twice = first(&gateway, &[("x-tier", "good"), ("x-tier", "bad")])
         .await
         .why
@@ -401,6 +408,7 @@ async fn a_sentence_says_which_rule_decides() {
         twice.starts_with("`deny[0]` refuses it, because the header `x-tier` is ambiguous"),
         "{twice}"
     );
+
     // An expression that fails refuses the request.
     let failed = first(&gateway, &[]).await.why.unwrap();
     assert!(
@@ -438,6 +446,7 @@ async fn rules_about_the_body_are_explained_without_their_values() {
         settings(),
         &[(Kind::Policy, "may", rules), respond(&["may"])],
     );
+
     // A helper thread parses a body of this size.
     let large = json!({"tool": "delete", "padding": "a".repeat(100_000)}).to_string();
     for (body, result, why) in [
@@ -566,6 +575,7 @@ async fn nothing_is_counted_and_no_target_gets_a_request() {
             ("few", PolicyResult::NotReached),
         ];
         assert_eq!(found, want);
+
         let may = explanation.policies[2].why.as_ref().unwrap();
         assert!(
             may.ends_with("`sso` was not checked, and may find another caller"),
@@ -573,6 +583,7 @@ async fn nothing_is_counted_and_no_target_gets_a_request() {
         );
     }
     assert_eq!(target.count(), 0);
+
     for policy in ["soon", "may"] {
         for outcome in ["admitted", "refused", "would_refuse"] {
             let line = format!(

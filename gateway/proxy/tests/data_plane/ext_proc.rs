@@ -51,6 +51,7 @@ impl Rig {
             .as_object_mut()
             .unwrap()
             .extend(fields.as_object().unwrap().clone());
+
         let http2 =
             |address: String| json!({"protocol": "http2", "targets": [{"address": address}]});
         let mut objects = vec![
@@ -73,6 +74,7 @@ impl Rig {
             ),
         ];
         objects.extend(other.map(|policy| (Kind::Policy, "other", policy)));
+
         let mut settings = settings();
         settings.options.http2_plain = true;
         Self {
@@ -121,11 +123,13 @@ async fn a_processor_changes_headers_but_not_framing_or_those_of_the_gateway() {
         message.contains(":authority\x1a\x01h") && message.contains(":method\x1a\x04POST"),
         "{message:?}"
     );
+
     call.reply(
         RESPONSE_HEADERS,
         &set_headers(&[(":status", "201"), ("x-b", "2")]),
     )
     .await;
+
     let response = client.response().await;
     assert_eq!(
         (
@@ -135,11 +139,13 @@ async fn a_processor_changes_headers_but_not_framing_or_those_of_the_gateway() {
         ),
         (201, Some("2"), "pong")
     );
+
     let seen = rig.origin.last();
     assert!(
         seen.head.starts_with("POST /y?z ") && seen.body == "ping",
         "{seen:?}"
     );
+
     let values =
         ["x-a", "host", "x-consumer", "x_forwarded_for"].map(|name| header(&seen.head, name));
     assert_eq!(values, [Some("1"), Some("h"), None, None]);
@@ -181,6 +187,7 @@ async fn buffered_bodies_are_replaced_with_their_length() {
             .await
             .ends_with("ping\x10\x01")
     );
+
     call.reply(RESPONSE_HEADERS, &[]).await;
     assert!(
         call.reply(RESPONSE_BODY, &set_body("longer response"))
@@ -217,12 +224,14 @@ async fn a_streamed_body_is_not_read_beyond_256_kib_of_unanswered_parts() {
     let (mut client, mut call) = rig
         .send(&POST.replace("4\r\n\r\nping", &format!("{LENGTH}\r\n\r\n")))
         .await;
+
     // The task returns the client, so that the connection stays open.
     let _upload = tokio::spawn(async move {
         let _ = client.0.get_mut().write_all(&vec![b'x'; LENGTH]).await;
         client
     });
     call.reply(REQUEST_HEADERS, &[]).await;
+
     let mut unanswered_parts = 0_u32;
     for _ in 0..2 {
         for _ in 0..std::mem::take(&mut unanswered_parts) {
@@ -235,6 +244,7 @@ async fn a_streamed_body_is_not_read_beyond_256_kib_of_unanswered_parts() {
             unanswered_parts += 1;
         }
     }
+
     // Further parts would arrive before the end of the stream.
     call.send(&denial());
     assert_eq!(call.reset_code().await, None);
@@ -287,6 +297,7 @@ async fn an_immediate_response_answers_the_client_in_each_phase() {
         }
         call.expect(last).await;
         call.send(&denial());
+
         let response = client.response().await;
         let got = (
             response.status,
@@ -354,6 +365,7 @@ async fn a_streamed_response_breaks_off_after_a_failure_but_continues_after_ok()
         call.reply(RESPONSE_HEADERS, &[]).await;
         call.expect(RESPONSE_BODY).await;
         call.end(status);
+
         let response = client.rest().await;
         let got = (
             response.contains("pong"),
@@ -452,6 +464,7 @@ async fn the_headers_of_a_processor_are_in_the_key_of_a_callers_copy() {
     let mut rig = Rig::start_with(json!({"response": "none"}), origin, None).await;
     let mut config = rig.gateway.config.borrow().as_ref().clone();
     config.cluster_secrets = Some(Arc::new(Secrets::single(PEPPER)));
+
     let objects = [
         (Kind::Consumer, "acme", json!({})),
         (Kind::Key, "k1", key_of("acme", &issued_key(1))),
@@ -468,6 +481,7 @@ async fn the_headers_of_a_processor_are_in_the_key_of_a_callers_copy() {
         ),
     ];
     rig.gateway = start_config(settings(), with(&config, &objects));
+
     let request = GET.replace(
         "Host: h",
         &format!("Host: h\r\nX-Api-Key: {}", issued_key(1)),

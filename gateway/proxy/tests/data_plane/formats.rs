@@ -82,12 +82,14 @@ async fn partners_can_send_xml_to_a_json_service() {
         ))
         .await;
     assert_eq!(client.response().await.body, r#"{"note":"x","item":"1"}"#);
+
     client
         .write(post(
             "Content-Type: application/xml\r\n",
             b"<!DOCTYPE a><a/>",
         ))
         .await;
+
     let refused = client.response().await;
     assert_eq!(refused.status, 400);
     assert!(
@@ -155,6 +157,7 @@ async fn a_soap_service_is_a_json_api() {
     client
         .write("GET /words?number=7 HTTP/1.1\r\nHost: a\r\n\r\n")
         .await;
+
     let answer = client.response().await;
     assert_eq!(
         (answer.status, &*answer.body),
@@ -164,6 +167,7 @@ async fn a_soap_service_is_a_json_api() {
         header(&answer.head, "content-type"),
         Some("application/json")
     );
+
     let got = origin.last();
     assert!(
         got.head.starts_with("POST /service HTTP/1.1\r\n"),
@@ -188,6 +192,7 @@ async fn a_soap_service_is_a_json_api() {
         header(&got.head, "content-length"),
         Some(&*got.body.len().to_string())
     );
+
     for (number, status, text) in [
         ("x", 400, "No number"),
         ("8", 502, "soap_fault"),
@@ -207,6 +212,7 @@ async fn a_soap_service_is_a_json_api() {
                 .starts_with("application/problem+json")
         );
     }
+
     client
         .write("GET /words?number=y HTTP/1.1\r\nHost: a\r\n\r\n")
         .await;
@@ -215,6 +221,7 @@ async fn a_soap_service_is_a_json_api() {
         answer.status == 400 && !answer.body.contains("fault_detail"),
         "large details are left out"
     );
+
     client.write("GET /words HTTP/1.1\r\nHost: a\r\n\r\n").await;
     assert_eq!(
         client.response().await.status,

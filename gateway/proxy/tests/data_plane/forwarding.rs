@@ -46,12 +46,14 @@ async fn requests_with_any_method_and_body_can_upgrade() {
         let head =
             "POST /exec/1/start HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: tcp\r\n";
         client.write(format!("{head}{framing}\r\n{body}")).await;
+
         let mut target = accept(&listener).await;
         let head = target.head().await;
         assert_eq!(
             (header(&head, "upgrade"), header(&head, "connection")),
             (Some("tcp"), Some("upgrade"))
         );
+
         target.exact(received).await;
         target.write(format!("{SWITCH}$ ")).await;
         assert!(client.head().await.starts_with("HTTP/1.1 101"));
@@ -71,6 +73,7 @@ async fn a_tunnel_begins_after_the_body_of_the_request() {
              Content-Length: 4\r\n\r\nab",
         )
         .await;
+
     let mut target = accept(&listener).await;
     target.head().await;
     target.exact("ab").await;
@@ -148,6 +151,7 @@ async fn a_client_that_has_only_closed_its_sending_side_gets_the_response() {
         );
         assert_eq!(rest.matches("200 OK").count(), 1, "{rest:?}");
     }
+
     // A client that has left is noticed at once, although it looked the same at first.
     let mut client = gateway.client().await;
     client.write(GET).await;
@@ -175,6 +179,7 @@ async fn a_client_that_has_closed_its_sending_side_gets_the_responses_to_all_req
             ))
             .await;
     }
+
     let rest = client.rest().await;
     assert!(
         rest.contains("oneHTTP/1.1 200 OK") && rest.ends_with("two"),
@@ -192,6 +197,7 @@ async fn requests_on_one_connection(gateway: &TestGateway, listener: &TcpListene
     target.write(answer).await;
     client.response().await;
     client.write(GET).await;
+
     let mut next = tokio::select! {
         head = target.head() => {
             assert!(head.is_empty() || head.starts_with("GET"), "{head}");
@@ -224,12 +230,14 @@ async fn the_gateway_closes_idle_connections_before_the_target_does() {
             "{keep_alive}"
         );
     }
+
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let upstream = json!({"targets": [{"address": address}], "timeout": {"keep_alive": "100ms"}});
     let gateway = start_with_upstream(settings(), upstream);
     let mut client = gateway.client().await;
     client.write(GET).await;
+
     let mut target = accept(&listener).await;
     target.head().await;
     target.write(ok("")).await;
@@ -269,11 +277,13 @@ async fn a_request_that_was_sent_on_a_broken_connection_counts_as_an_attempt() {
     let gateway = start_with_upstream(settings(), upstream);
     let mut client = gateway.client().await;
     client.write(GET).await;
+
     let mut target = accept(&listener).await;
     target.head().await;
     target.write(ok("")).await;
     client.response().await;
     client.write(GET).await;
+
     // The target reads each request, and breaks off.
     target.head().await;
     drop(target);
@@ -297,6 +307,7 @@ async fn clients_are_told_that_the_node_will_stop() {
     let mut client = gateway.client().await;
     client.write(GET).await;
     assert_eq!(header(&client.response().await.head, "connection"), None);
+
     let stream = tokio::net::TcpStream::connect(gateway.inner.address())
         .await
         .unwrap();
@@ -317,6 +328,7 @@ async fn clients_are_told_that_the_node_will_stop() {
     with_timeout(connection).await.unwrap().unwrap();
     let is_closing = |head: &str| header(head, "connection") == Some("close");
     client.write(GET).await;
+
     let response = client.response().await;
     assert!(
         is_closing(&response.head) && response.body == "hello",
@@ -324,6 +336,7 @@ async fn clients_are_told_that_the_node_will_stop() {
         response.head
     );
     assert_eq!(client.rest().await, "");
+
     let mut late = gateway.client().await;
     late.write(GET).await;
     assert!(
@@ -398,6 +411,7 @@ async fn redirects_to_the_targets_address_become_public() {
     );
     let mut client = gateway.client().await;
     let mut target = None;
+
     // nginx answers a request for a folder without a slash with its own port.
     for (path, location, public) in [
         (
@@ -429,6 +443,7 @@ async fn redirects_to_the_targets_address_become_public() {
             none => none.insert(accept(&listener).await),
         };
         assert!(target.head().await.starts_with("GET /dir "));
+
         let response = format!(
             "HTTP/1.1 301 Moved Permanently\r\nLocation: {location}\r\nContent-Length: 0\r\n\r\n"
         );
@@ -484,6 +499,7 @@ async fn header_names_can_be_sent_in_title_case() {
             .head
             .contains("\r\nContent-Length: 5\r\n")
     );
+
     let head = origin.last().head;
     assert!(
         head.contains("\r\nHost: a\r\n") && head.contains("\r\nContent-Length: 2\r\n"),

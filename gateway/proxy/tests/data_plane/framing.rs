@@ -14,6 +14,7 @@ async fn check_refusals(want: &str, requests: &[&str]) {
         assert_eq!(status(&response), want, "{request:?} got {response:?}");
         is_problem(&response);
     }
+
     let count = requests.len() as f64;
     wait_until(|| gateway.metric("phalanx_requests_total{class=\"4xx\"}") == Some(count)).await;
     let reason = match want {
@@ -23,6 +24,7 @@ async fn check_refusals(want: &str, requests: &[&str]) {
     };
     let refusals = format!("phalanx_refusals_total{{reason=\"{reason}\",code=\"{reason}\"}}");
     assert_eq!(gateway.metric(&refusals), Some(count));
+
     let got: Vec<_> = origin
         .requests
         .lock()
@@ -50,6 +52,7 @@ fn is_problem(response: &str) {
         "{response:?}"
     );
     assert!(header(head, "date").is_some(), "{response:?}");
+
     let problem: serde_json::Value = serde_json::from_str(body).unwrap();
     assert_eq!(problem["status"].to_string(), status(response));
     assert_eq!(problem["request_id"].as_str(), header(head, "x-request-id"));
@@ -153,6 +156,7 @@ async fn heads_above_the_limits_get_414_or_431() {
         &[&format!("GET /{long} HTTP/1.1\r\nHost: a\r\n\r\n")],
     )
     .await;
+
     let huge = "a".repeat(80_000);
     let many = "X: y\r\n".repeat(200);
     check_refusals(
@@ -210,6 +214,7 @@ async fn earlier_pipelined_requests_are_answered_before_an_error() {
         assert_eq!(status(&rest), "400", "{rest:?}");
         is_problem(&rest);
     }
+
     let response = gateway
         .send(
             "GET /1 HTTP/1.1\r\nHost: a\r\n\r\nGET /2 HTTP/1.1\r\nHost: a\r\n\r\n\
@@ -236,6 +241,7 @@ async fn a_400_of_the_target_is_forwarded_unchanged() {
     client
         .write("GET / HTTP/1.1\r\nHost: a\r\n\r\nGET / HTTP/1.1\nHost: a\r\n\r\n")
         .await;
+
     let (mut origin, _) = listener.accept().await.unwrap();
     let mut seen = [0; 4096];
     let _ = origin.read(&mut seen).await.unwrap();
@@ -274,6 +280,7 @@ async fn a_body_that_looks_like_a_request_is_not_parsed() {
         .await;
     assert_eq!(client.response().await.status, 200);
     assert_eq!(origin.last().body, inner);
+
     client
         .write(&format!(
             "POST /outer HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n{:x}\r\n\

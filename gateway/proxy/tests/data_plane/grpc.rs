@@ -132,6 +132,7 @@ async fn serve(server: Server, request: Request<Incoming>) -> Result<Response<Bo
     let call = InCall(server.calls.clone());
     let (head, body) = request.into_parts();
     assert_eq!(head.headers["te"], "trailers");
+
     let (parts, answer) = stream_body();
     let mut response = Response::new(answer);
     let headers = response.headers_mut();
@@ -139,6 +140,7 @@ async fn serve(server: Server, request: Request<Incoming>) -> Result<Response<Bo
     if let Some(value) = head.headers.get("x-initial") {
         headers.insert("x-initial", value.clone());
     }
+
     let more = head.headers.get("x-trailing-bin").cloned();
     let mut messages = Messages::of(body);
     match head.uri.path() {
@@ -323,6 +325,7 @@ async fn ping_pong() {
             "before the next is sent"
         );
     }
+
     drop(parts);
     assert_eq!(messages.next().await, None);
     assert_eq!(messages.trailers.unwrap()["grpc-status"], "0");
@@ -388,6 +391,7 @@ async fn custom_metadata() {
             &HeaderValue::from_static("q6ur")
         )
     );
+
     let (head, _, trailers) = call_method(
         &mut sender,
         "/t.Test/Lengths",
@@ -405,10 +409,12 @@ async fn cancelled_calls_end_at_the_target() {
     // The client cancels before the response, and during it.
     let (parts, request) = call("/t.Test/Never", &[]);
     parts.send(zeros(1)).unwrap();
+
     let calling = sender.send_request(request);
     wait_until(|| server.calls.load(SeqCst) == 1).await;
     drop(calling);
     wait_until(|| server.calls.load(SeqCst) == 0).await;
+
     let (parts, request) = call("/t.Test/Lengths", &[]);
     parts.send(message(&length(1))).unwrap();
     let response = with_timeout(sender.send_request(request)).await.unwrap();
@@ -433,11 +439,13 @@ async fn the_deadline_ends_a_call_in_any_state() {
     let soon = [("grpc-timeout", "100m")];
     let (head, _, _) = call_method(&mut sender, "/t.Test/Never", &soon, vec![zeros(0)]).await;
     assert_eq!(head["grpc-status"], "4");
+
     // After the head of the response, the status comes in trailers.
     let (parts, request) = call("/t.Test/Lengths", &soon);
     parts.send(message(&length(3))).unwrap();
     let response = with_timeout(sender.send_request(request)).await.unwrap();
     assert!(!response.headers().contains_key("grpc-status"));
+
     let mut messages = Messages::of(response.into_body());
     assert_eq!(messages.next().await.unwrap().len(), 3);
     assert_eq!(messages.next().await, None);
@@ -464,11 +472,13 @@ async fn a_stream_that_exceeds_its_body_limit_ends_with_that_reason() {
             ),
         ])
         .await;
+
     let (parts, request) = call("/t.Test/Lengths", &[]);
     parts.send(message(&length(3))).unwrap();
     let response = with_timeout(sender.send_request(request)).await.unwrap();
     let mut messages = Messages::of(response.into_body());
     assert!(messages.next().await.is_some());
+
     parts.send(zeros(2_000)).unwrap();
     assert_eq!(messages.next().await, None);
     let trailers = messages.trailers.unwrap();
@@ -499,6 +509,7 @@ async fn grpc_web_clients_can_call_grpc_services() {
             ),
         ],
     );
+
     // A message of four bytes that requests a response of three bytes.
     let request_message = [0, 0, 0, 0, 4, 0, 0, 0, 3];
     let status = b"grpc-status: 0\r\ngrpc-message: \r\n";
@@ -534,6 +545,7 @@ async fn grpc_web_clients_can_call_grpc_services() {
         )
         .into_bytes();
         request.extend(body);
+
         let mut client = gateway.client().await;
         client.write(request).await;
         let head = client.head().await;
@@ -541,6 +553,7 @@ async fn grpc_web_clients_can_call_grpc_services() {
             head.starts_with("HTTP/1.1 200") && head.contains(kind),
             "{head}"
         );
+
         let mut got = Vec::new();
         loop {
             let line = client.line().await;
@@ -560,6 +573,7 @@ async fn grpc_web_clients_can_call_grpc_services() {
         }
         assert_eq!(got, want, "{kind}");
     }
+
     let mut client = gateway.client().await;
     client
         .write(
@@ -567,6 +581,7 @@ async fn grpc_web_clients_can_call_grpc_services() {
              Content-Type: application/grpc-web-text\r\nContent-Length: 4\r\n\r\n*!*!",
         )
         .await;
+
     let response = client.response().await;
     assert_eq!(
         header(&response.head, "grpc-status"),

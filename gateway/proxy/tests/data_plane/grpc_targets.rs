@@ -155,6 +155,7 @@ async fn send(gateway: &TestGateway, (method, path, kind): Call, headers: Header
             .await
             .unwrap();
     tokio::spawn(connection);
+
     let body = if kind.contains("grpc") {
         Bytes::from_static(ITEM)
     } else {
@@ -168,6 +169,7 @@ async fn send(gateway: &TestGateway, (method, path, kind): Call, headers: Header
         .body(Full::new(body))
         .unwrap();
     request.headers_mut().extend(headers);
+
     let response = with_timeout(sender.send_request(request)).await.unwrap();
     with_timeout(response.into_body().collect())
         .await
@@ -241,11 +243,13 @@ async fn a_status_in_the_trailers_counts_for_the_route_and_the_target() {
             json!({"targets": [target(Answer::Echo("13")).await.0]}),
         );
         send(&gateway, call, HeaderMap::new()).await;
+
         let mut counts = traffic::Counts::default();
         while counts.totals().stats.tally.requests == 0 {
             counts.add_batch(&batches.recv().unwrap());
         }
         assert_eq!(counts.totals().stats.tally.errors, 1, "{call:?}");
+
         let mut sum = traffic::Sum::default();
         sum.add("node", &counts.summary(0, 60, traffic::Parts::ALL));
         let rows = traffic::Query::new(traffic::By::Target)

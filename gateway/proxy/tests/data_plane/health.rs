@@ -94,6 +94,7 @@ async fn a_target_gets_no_requests_while_its_health_checks_fail() {
             .contains("host: shop.example")
     );
     assert_eq!(out(&gateway), []);
+
     status.store(503, SeqCst);
     wait_until(|| {
         out(&gateway)
@@ -109,6 +110,7 @@ async fn a_target_gets_no_requests_while_its_health_checks_fail() {
         Some(1.0)
     );
     assert!(gateway.metric("phalanx_upstream_checks_failed_total{upstream=\"u\"}") >= Some(2.0));
+
     status.store(204, SeqCst);
     wait_until(|| out(&gateway).is_empty()).await;
     assert!(bodies(&gateway, 10).await.contains(&"sick".to_owned()));
@@ -138,6 +140,7 @@ async fn unreachable_and_silent_targets_fail_their_checks() {
     let by_tcp = start_with_upstream(settings(), targets(&all, fast_check(json!({"tcp": {}}))));
     let refused = (unused_address.to_string(), "could not connect".to_owned());
     wait_until(|| out(&by_tcp) == [refused.clone()]).await;
+
     let by_http = start_with_upstream(settings(), targets(&all, fast_check(json!({"http": {}}))));
     let late = (
         silent.local_addr().unwrap().to_string(),
@@ -159,6 +162,7 @@ async fn removing_the_health_checks_brings_the_target_back() {
     let check = fast_check(json!({"http": {"path": "/healthz"}}));
     let gateway = start_with_upstream(settings(), targets(&[sick.address, well.address], check));
     wait_until(|| out(&gateway).len() == 1).await;
+
     let unchecked = targets(
         &[sick.address, well.address],
         json!({"passive": {"failures": 0}}),
@@ -198,12 +202,14 @@ async fn grpc_health_checks_use_the_serving_status() {
             tokio::spawn(server.serve_connection(TokioIo::new(stream), service));
         }
     });
+
     let mut upstream = targets(&[address], fast_check(json!({"grpc": {"service": "shop"}})));
     upstream["protocol"] = json!("http2");
     let gateway = start_with_upstream(settings(), upstream);
     wait_until(|| gateway.metric("phalanx_upstream_checks_total{upstream=\"u\"}") >= Some(3.0))
         .await;
     assert_eq!(out(&gateway), []);
+
     serving.store(2, SeqCst);
     wait_until(|| {
         out(&gateway)
@@ -235,6 +241,7 @@ async fn the_upstream_defines_which_responses_are_failures() {
             .count()
             > 1
     );
+
     let health = json!({"passive": {"failures": 1, "eject": "1h", "on": ["5xx"]}});
     let gateway = start_with_upstream(settings(), targets(&both, health));
     assert_eq!(
@@ -265,6 +272,7 @@ async fn a_slow_target_is_ejected() {
     let health = json!({"passive": {"failures": 2, "eject": "1h", "slow": "50ms"}});
     let gateway = start_with_upstream(settings(), targets(&[slow.address, well.address], health));
     wait_until_async(async || bodies(&gateway, 2).await.iter().all(|body| body == "well")).await;
+
     let out = out(&gateway);
     assert!(
         out.len() == 1
@@ -379,6 +387,7 @@ async fn nodes_share_health_checks_and_confirm_each_others_results() {
         wait_until(|| sick.count() + well.count() >= 40).await;
         assert_eq!(by(&one, "here") + by(&other, "here"), 2.0);
         assert_eq!(by(&one, "others") + by(&other, "others"), 2.0);
+
         status.store(503, SeqCst);
         let why = "the response has status 503".to_owned();
         wait_until(|| {
@@ -427,6 +436,7 @@ async fn a_bad_result_of_one_node_does_not_affect_others() {
     let shared = Arc::<Checks>::default();
     shared.share(1, &[2, 3]);
     settings.checks = shared.clone();
+
     let mut spec = checked_once(&[well.address]);
     spec["health"]["active"]["checkers"] = json!(3);
     let gateway = start_with_upstream(settings, spec);
@@ -437,6 +447,7 @@ async fn a_bad_result_of_one_node_does_not_affect_others() {
         result.is_some()
     })
     .await;
+
     let target = result.unwrap().target;
     let ill = CheckResult {
         target,
@@ -459,6 +470,7 @@ async fn a_bad_result_of_one_node_does_not_affect_others() {
         (found(&gateway), out(&gateway)),
         (vec![(1, true), (2, false), (3, true)], vec![])
     );
+
     // A result for an unknown target is ignored.
     shared.receive(
         9,

@@ -126,11 +126,13 @@ async fn requests_that_are_unsafe_to_repeat_are_not_hedged() {
             slow.next_request().await,
         ));
     }
+
     // A later request that is safe to repeat has already been hedged.
     let hedged = send_request(&gateway, GET).await;
     let _dropped = slow.next_request().await;
     assert_eq!(hedged.await.unwrap().body, "fast");
     assert_eq!(fast.count(), 1);
+
     for (response, mut connection) in unsafe_ones {
         connection.write(ok("slow")).await;
         assert_eq!(response.await.unwrap().body, "slow");
@@ -151,6 +153,7 @@ async fn requests_with_a_sticky_cookie_are_not_hedged() {
     let hedged = first.await.unwrap();
     assert!(hedged.head.contains("at="), "{}", hedged.head);
     assert_eq!(bound.rest().await, "");
+
     // The cookie is for the target that has responded.
     let cookie = hedged.head.split_once("at=").unwrap().1;
     let cookie = &cookie[..cookie.find(['\r', ';']).unwrap()];
@@ -216,6 +219,7 @@ async fn remaining_retries_follow_when_all_hedges_fail() {
     let response = send_request(&gateway, GET).await;
     let failed = (first.next_request().await, second.next_request().await);
     drop(failed);
+
     // The first hedge and this attempt already are the two permitted retries, so this attempt is
     // not hedged.
     let mut last = tokio::select! {
@@ -244,6 +248,7 @@ async fn a_saved_body_is_sent_completely_to_both_targets() {
     );
     let mut client = gateway.client().await;
     client.write(&PUT[..PUT.len() - 2]).await;
+
     let mut first = slow.next_request().await;
     first.exact("hel").await;
     // A request is only hedged when its body is complete, so a later request is hedged first.
@@ -253,6 +258,7 @@ async fn a_saved_body_is_sent_completely_to_both_targets() {
         (other.await.unwrap().body.as_str(), fast.count()),
         ("fast", 1)
     );
+
     client.write("lo").await;
     first.exact("lo").await;
     assert_eq!(client.response().await.body, "fast");
@@ -282,6 +288,7 @@ async fn several_hedges_are_sent_one_after_another() {
         connections.push(slow.next_request().await);
     }
     assert_eq!(response.await.unwrap().body, "fast");
+
     for mut connection in connections {
         assert_eq!(connection.rest().await, "");
     }
@@ -318,16 +325,19 @@ async fn only_interim_responses_of_the_first_target_are_forwarded() {
     let gateway = start_with_targets(&[first.address(), second.address()], json!({}));
     let mut client = gateway.client().await;
     client.write(GET).await;
+
     let mut losing = first.next_request().await;
     let mut winning = second.next_request().await;
     losing
         .write("HTTP/1.1 103 Early Hints\r\nLink: </first>\r\n\r\n")
         .await;
+
     let hints = client.head().await;
     assert!(
         hints.starts_with("HTTP/1.1 103") && hints.contains("</first>"),
         "{hints}"
     );
+
     winning
         .write("HTTP/1.1 103 Early Hints\r\nLink: </second>\r\n\r\n")
         .await;
@@ -344,6 +354,7 @@ async fn over_http2_the_losing_stream_is_reset() {
     let gateway = start_with_targets(&[listener.local_addr().unwrap(), fast.address], spec);
     let mut client = gateway.client().await;
     client.write(GET).await;
+
     let mut frames = with_timeout(Frames::accept(&listener)).await;
     let stream = with_timeout(frames.request()).await.unwrap();
     assert!(client.head().await.starts_with("HTTP/1.1 200"));
@@ -356,6 +367,7 @@ async fn over_http2_the_losing_stream_is_reset() {
         None
     };
     assert_eq!(with_timeout(reset).await, Some(stream));
+
     wait_until(|| fast.busy.load(SeqCst) == 0).await;
     assert_eq!(
         (

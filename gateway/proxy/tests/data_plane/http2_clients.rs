@@ -99,6 +99,7 @@ async fn a_connection_ends_gracefully_after_a_thousand_responses_with_unwritten_
             .collect();
         client.write(&resets).await;
     }
+
     client.until(|client| !client.goaways.is_empty()).await;
     origin.release();
     client.enlarge_window(held, 100).await;
@@ -114,6 +115,7 @@ async fn a_client_that_never_reads_is_not_read_without_bound() {
     })
     .await;
     let mut client = FrameClient::connect(&gateway).await;
+
     // The pages block the gateway's writes. Then it would have to queue a reset for each malformed
     // request.
     let mut heads = client.heads(PAGES, "GET", "/page", &[]);
@@ -218,6 +220,7 @@ async fn an_unfinished_preface_or_head_ends_after_the_header_timeout() {
     gateway
         .put(&[(Kind::Certificate, "c", certificate.spec())])
         .await;
+
     let greeted = |rest: &[u8]| [PREFACE, &frame(SETTINGS, 0, 0, &[]), rest].concat();
     let whole = frame(HEADERS, END_HEADERS | END_STREAM, 1, &request("GET"));
     let unfinished = frame(HEADERS, END_STREAM, 3, &request("GET"));
@@ -246,6 +249,7 @@ async fn an_unfinished_preface_or_head_ends_after_the_header_timeout() {
         let _ = client.flush().await;
         clients.push((case, client));
     }
+
     for (case, client) in &mut clients {
         let mut received = Vec::new();
         // The other timeouts are longer than this.

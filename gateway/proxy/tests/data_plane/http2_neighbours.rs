@@ -47,6 +47,7 @@ impl Rig {
             .as_object_mut()
             .unwrap()
             .extend(fields.as_object().unwrap().clone());
+
         let policies = if policy.is_some() {
             json!(["p"])
         } else {
@@ -61,6 +62,7 @@ impl Rig {
             ),
         ];
         objects.extend(policy.map(|policy| (Kind::Policy, "p", policy)));
+
         let mut settings = settings();
         settings.options.http2_plain = true;
         Self {
@@ -114,6 +116,7 @@ impl Rig {
             }
             streams.push(stream);
         }
+
         drop((exchanges, bodies));
         for stream in &streams {
             wait_until(|| stream.is_reset()).await;
@@ -301,6 +304,7 @@ async fn paused_streams_harm_no_other_stream_and_lose_no_data() {
             ]);
             paused.push((exchange, stream));
         }
+
         watch.connection.ping().await;
         watch.respond("event");
         assert_eq!(neighbour.text().await, "event");
@@ -328,6 +332,7 @@ async fn uploads_that_fill_the_window_of_a_connection_do_not_block_later_uploads
             {}
         })
         .await;
+
         let (mut exchange, stream) = rig.post(Version::HTTP_11, "order").await;
         exchange.send("").await;
         wait_until(|| stream.has_whole_body()).await;

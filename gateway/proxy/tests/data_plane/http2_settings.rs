@@ -66,12 +66,14 @@ async fn clients_get_the_configured_settings() {
     settings.limits.http2.streams_max = 7;
     settings.limits.http2.stream_window_bytes = 100_000;
     settings.limits.http2.frame_bytes_max = 20_000;
+
     let gateway = crate::support::start(settings, &[]);
     let mut client = TcpStream::connect(gateway.inner.address()).await.unwrap();
     client
         .write_all(&[PREFACE, &frame(SETTINGS, 0, 0, &[])].concat())
         .await
         .unwrap();
+
     let (settings, more) = read_settings(&mut client).await;
     let of = [MAX_CONCURRENT_STREAMS, INITIAL_WINDOW_SIZE, MAX_FRAME_SIZE].map(|id| settings[&id]);
     assert_eq!(of, [7, 100_000, 20_000]);
@@ -91,6 +93,7 @@ async fn the_frame_size_is_limited_as_configured() {
     let mut settings = settings();
     settings.options.http2_plain = true;
     settings.limits.http2.frame_bytes_max = 20_000;
+
     let gateway = start_with_upstream(
         settings,
         json!({"targets": [{"address": origin.address.to_string()}]}),
@@ -129,6 +132,7 @@ async fn clients_that_do_not_answer_pings_are_disconnected() {
     settings.options.http2_plain = true;
     settings.limits.http2.ping_interval = Some(Duration::from_millis(50));
     settings.limits.http2.ping_timeout = Duration::from_secs(2);
+
     let gateway = crate::support::start(settings, &[]);
     let mut client = TcpStream::connect(gateway.inner.address()).await.unwrap();
     greet(&mut client).await;
@@ -140,6 +144,7 @@ async fn clients_that_do_not_answer_pings_are_disconnected() {
             .await
             .unwrap();
     }
+
     frame_of(&mut client, PING).await;
     while with_timeout(next(&mut client)).await.is_some() {}
     wait_until(|| gateway.metric("phalanx_connections") == Some(0.0)).await;
@@ -192,6 +197,7 @@ async fn streams_max_limits_the_requests_per_connection() {
             connections,
             "{streams_max}"
         );
+
         origin.release.send_replace(true);
         for mut client in clients {
             assert!(client.head().await.starts_with("HTTP/1.1 200"));
@@ -206,6 +212,7 @@ async fn targets_that_do_not_answer_pings_count_as_failed() {
     let gateway = start_with_upstream(settings(), upstream(listener.local_addr().unwrap(), http2));
     let mut client = gateway.client().await;
     client.write("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
+
     let mut target = accept(&listener).await;
     target.write_all(&frame(SETTINGS, 0, 0, &[])).await.unwrap();
     frame_of(&mut target, HEADERS).await;
@@ -216,6 +223,7 @@ async fn targets_that_do_not_answer_pings_count_as_failed() {
             .await
             .unwrap();
     }
+
     // The target no longer answers pings, so the gateway stops waiting for the response.
     assert_eq!(client.response().await.status, 502);
     assert_eq!(gateway.metric("phalanx_upstream_failures_total"), Some(1.0));

@@ -138,6 +138,7 @@ async fn tiny_frames_wait_for_a_blocked_target_and_keep_their_order() {
     let mut client = FrameClient::connect(&gateway).await;
     let stream = client.open("POST", "/").await;
     let mut request = origin.request().await;
+
     // The body fits into the window of the stream. Its first part blocks the target.
     let body: Vec<u8> = (0..=250_u8).cycle().take(230_000).collect();
     let (first, rest) = body.split_at(130_000);
@@ -145,6 +146,7 @@ async fn tiny_frames_wait_for_a_blocked_target_and_keep_their_order() {
     client.upload(stream, rest, 10).await;
     client.assert_is_served().await;
     client.end_upload(stream).await;
+
     let is_unchanged = request.read().await.unwrap() == body;
     assert!(is_unchanged);
     request.respond(Bytes::new());
@@ -196,6 +198,7 @@ async fn thousands_of_refused_uploads_leave_the_connection_open() {
             in_flight.extend(frame(DATA, 0, stream, b"late"));
         }
     }
+
     // The gateway has forgotten most of these streams when their data arrives.
     client.write(&in_flight).await;
     client.assert_is_served().await;

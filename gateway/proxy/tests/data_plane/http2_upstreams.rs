@@ -41,6 +41,7 @@ async fn requests_are_converted_to_http2_and_responses_to_http1() {
              0\r\nx-end: 2\r\n\r\n",
         )
         .await;
+
     let head = client.head().await;
     assert!(head.starts_with("HTTP/1.1 200 OK\r\n"), "{head}");
     assert_eq!(header(&head, "transfer-encoding"), Some("chunked"));
@@ -55,6 +56,7 @@ async fn requests_are_converted_to_http2_and_responses_to_http1() {
     assert!(
         body.contains("te: trailers\n") && body.contains("cookie: a=1\n") && body.contains("hello")
     );
+
     for gone in ["host: ", "connection: ", "transfer-encoding: ", "x-mine: "] {
         assert!(!body.contains(&format!("\n{gone}")), "{gone}: {body}");
     }
@@ -70,6 +72,7 @@ async fn requests_share_connections_up_to_the_stream_limit() {
             .status,
         200
     );
+
     let mut clients = Vec::new();
     for _ in 0..25 {
         let mut client = gateway.client().await;
@@ -78,6 +81,7 @@ async fn requests_share_connections_up_to_the_stream_limit() {
     }
     wait_until(|| origin.busy.load(SeqCst) == 25).await;
     assert_eq!(origin.connections.load(SeqCst), 3);
+
     origin.release.send_replace(true);
     for mut client in clients {
         assert!(client.head().await.starts_with("HTTP/1.1 200"));
@@ -120,6 +124,7 @@ async fn the_target_selects_the_version_by_alpn() {
         let origin = TlsOrigin::start(config).await;
         spec["protocol"] = json!(protocol);
         spec["targets"][0]["address"] = json!(origin.address.to_string());
+
         let gateway = start_with_upstream(settings(), spec.clone());
         for _ in 0..2 {
             let response = send_request(&gateway, GET).await;
@@ -160,11 +165,13 @@ async fn upgrades_use_http1_or_are_refused() {
     });
     let gateway = start_with_upstream(settings(), spec);
     assert!(send_request(&gateway, GET).await.body.contains("HTTP/2.0"));
+
     let response = send_request(&gateway, UPGRADE).await;
     assert!(
         response.body.contains("HTTP/1.1") && response.body.contains("upgrade: websocket"),
         "{response:?}"
     );
+
     let alpn: Vec<_> = origin
         .tls_connections()
         .into_iter()
@@ -180,6 +187,7 @@ async fn requests_after_a_goaway_are_resent() {
     let mut first = gateway.client().await;
     let mut second = gateway.client().await;
     first.write(GET).await;
+
     let mut going = Frames::accept(&listener).await;
     assert_eq!(going.request().await, Some(1));
     // A POST request with a part of its body sent, which would usually never be resent.
@@ -187,11 +195,13 @@ async fn requests_after_a_goaway_are_resent() {
         .write("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 6\r\n\r\nabc")
         .await;
     assert_eq!(going.request().await, Some(3));
+
     while going.read().await != Some((DATA, 0, 3)) {}
     going.write(GOAWAY, 0, 0, &[0, 0, 0, 1, 0, 0, 0, 0]).await;
     let mut other = with_timeout(Frames::accept(&listener)).await;
     let stream = other.request().await.unwrap();
     second.write("def").await;
+
     let mut bytes = 0;
     while bytes < 6 {
         let (kind, _, length) = with_timeout(other.frame()).await.unwrap();
@@ -199,6 +209,7 @@ async fn requests_after_a_goaway_are_resent() {
     }
     other.ok(stream).await;
     assert!(second.head().await.starts_with("HTTP/1.1 200"));
+
     // The target has accepted the first request, so that one gets its response on the old
     // connection.
     going.ok(1).await;
@@ -227,6 +238,7 @@ async fn the_limit_for_retries_lets_a_large_refused_post_be_resent() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let mut upstream = upstream(listener.local_addr().unwrap());
     upstream["retry"] = json!({"body_bytes_max": "1MiB"});
+
     let gateway = start_with_upstream(settings(), upstream);
     let mut client = gateway.client().await;
     let post = format!(
@@ -241,6 +253,7 @@ async fn the_limit_for_retries_lets_a_large_refused_post_be_resent() {
             for id in [0, stream] {
                 frames.write(8, 0, id, &1_000_000_u32.to_be_bytes()).await;
             }
+
             let mut bytes = 0;
             while bytes < BYTES {
                 let (kind, _, length) = frames.frame().await.unwrap();
@@ -267,12 +280,14 @@ async fn a_request_that_is_refused_twice_is_sent_a_third_time() {
     client
         .write("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\n\r\nhello")
         .await;
+
     let mut frames = Frames::accept(&listener).await;
     for _ in 0..2 {
         let stream = frames.request().await.unwrap();
         while frames.read().await != Some((DATA, 1, stream)) {}
         frames.write(RST_STREAM, 0, stream, &[0, 0, 0, 7]).await;
     }
+
     let stream = frames.request().await.unwrap();
     while frames.read().await != Some((DATA, 1, stream)) {}
     frames.ok(stream).await;
@@ -288,6 +303,7 @@ async fn a_disconnect_of_the_client_cancels_the_stream() {
     wait_until(|| origin.busy.load(SeqCst) == 1).await;
     drop(client);
     wait_until(|| origin.busy.load(SeqCst) == 0).await;
+
     // A disconnect during the upload also cancels the stream, and is no failure of the target.
     let mut client = gateway.client().await;
     client
@@ -296,6 +312,7 @@ async fn a_disconnect_of_the_client_cancels_the_stream() {
     wait_until(|| origin.busy.load(SeqCst) == 1).await;
     drop(client);
     wait_until(|| origin.busy.load(SeqCst) == 0).await;
+
     // The same applies after a complete upload that came in parts.
     let mut client = gateway.client().await;
     client

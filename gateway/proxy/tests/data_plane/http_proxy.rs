@@ -137,6 +137,7 @@ async fn sinks_take_the_proxy_but_routes_do_not() {
         .post_to_webhook(Name::new("chat").unwrap(), "{}".to_owned());
     assert_eq!(posted.await, Ok(()));
     assert!(has_received("POST /hook "));
+
     proxy.assert_used();
     assert_eq!(send(&gateway, "any").await, 200);
     wait_until(|| has_received("POST /v1/traces ")).await;

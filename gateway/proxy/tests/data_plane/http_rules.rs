@@ -729,6 +729,7 @@ async fn check_cases(before: &str, cases: &[Case]) {
                 assert_eq!(seen[0].fault(), None, "{rule}: {seen:?}");
             }
         }
+
         let mut next = gateway.client().await;
         next.write("GET /next HTTP/1.1\r\nHost: a\r\n\r\n").await;
         assert_eq!(next.response().await.status, 200, "{rule}");
@@ -800,12 +801,14 @@ async fn invalid_bytes_in_header_names_and_values_are_rejected() {
             let request = [b"GET / HTTP/1.1\r\nHost: a\r\n", &line[..], b"\r\n\r\n"].concat();
             let mut client = gateway.client().await;
             client.write(request).await;
+
             let response = client.head().await;
             assert_eq!(
                 status(&response),
                 if good { "200" } else { "400" },
                 "{line:?}"
             );
+
             let seen = target.take();
             assert_eq!(seen.len(), usize::from(good), "{line:?}");
             assert!(

@@ -71,6 +71,7 @@ async fn over_http2(gateway: &TestGateway, target: &Recorder, odd: UnusualReques
         .0
         .into_inner();
     frames::greet(&mut io).await;
+
     let pseudo = [
         (":method", odd.method),
         (":scheme", "http"),
@@ -81,6 +82,7 @@ async fn over_http2(gateway: &TestGateway, target: &Recorder, odd: UnusualReques
     io.write_all(&frame(HEADERS, END_HEADERS | END_STREAM, 1, &all))
         .await
         .unwrap();
+
     let status = loop {
         let frame = with_timeout(frames::next(&mut io))
             .await

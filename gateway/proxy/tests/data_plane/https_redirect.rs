@@ -19,6 +19,7 @@ async fn ask(
     let Some(certificate) = is_tls else {
         return gateway.send(text).await;
     };
+
     let mut stream = connect(
         gateway.tls(),
         "a.example",
@@ -27,6 +28,7 @@ async fn ask(
     .await
     .unwrap();
     stream.write_all(text.as_bytes()).await.unwrap();
+
     let mut all = Vec::new();
     let _ = with_timeout(stream.read_to_end(&mut all)).await;
     String::from_utf8(all).unwrap()
@@ -66,6 +68,7 @@ async fn plain_http_is_redirected_before_policies_run_and_https_is_served() {
             .await
             .ends_with("shop")
     );
+
     let no_host = gateway.send("GET / HTTP/1.0\r\n\r\n").await;
     assert_eq!(status(&no_host), "400");
     // Only a trusted proxy can say that the client uses HTTPS.

@@ -46,6 +46,7 @@ async fn interim_responses_arrive_before_the_final_response() {
             target.write(half).await;
         }
         client.exact(FORWARDED_HINT).await;
+
         // These interim responses come together with the final one.
         target
             .write(format!("{HINT}HTTP/1.1 199\r\n\r\n{}", ok("final")))
@@ -73,11 +74,13 @@ async fn hop_by_hop_and_framing_headers_are_removed() {
              \r\n",
         )
         .await;
+
     client
         .exact("HTTP/1.1 103 Early Hints\r\nlink: </a>\r\nlink: </b>\r\n\r\n")
         .await;
     target.write(ok("final")).await;
     assert_eq!(client.response().await.body, "final");
+
     client.write(GET).await;
     target.head().await;
     target
@@ -103,6 +106,7 @@ async fn only_http_1_1_clients_get_interim_responses() {
     );
     let old = gateway.send("GET / HTTP/1.0\r\nHost: a\r\n\r\n").await;
     assert_eq!(status(&old), "200", "{old}");
+
     let stream = TcpStream::connect(gateway.inner.address()).await.unwrap();
     let (sender, connection) = h2::client::handshake(stream).await.unwrap();
     tokio::spawn(connection);
@@ -123,6 +127,7 @@ async fn the_gateway_sends_100_continue_itself() {
         .write("POST / HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 5\r\n\r\n")
         .await;
     client.exact("HTTP/1.1 100 Continue\r\n\r\n").await;
+
     let mut target = accept(&listener).await;
     target.head().await;
     target
@@ -220,6 +225,7 @@ async fn interim_responses_do_not_extend_the_timeout() {
     );
     let mut client = gateway.client().await;
     client.write(GET).await;
+
     let mut target = accept(&listener).await;
     target.head().await;
     let talking = async {
@@ -313,6 +319,7 @@ async fn an_interim_response_before_an_upgrade_is_forwarded() {
     client
         .write("GET / HTTP/1.1\r\nHost: a\r\nConnection: upgrade\r\nUpgrade: x\r\n\r\n")
         .await;
+
     let mut target = accept(&listener).await;
     target.head().await;
     target
@@ -322,11 +329,13 @@ async fn an_interim_response_before_an_upgrade_is_forwarded() {
         ))
         .await;
     client.exact(FORWARDED_HINT).await;
+
     let head = client.head().await;
     assert_eq!(
         (status(&head), header(&head, "upgrade")),
         ("101", Some("x"))
     );
+
     client.exact("hello").await;
     client.write("back").await;
     target.exact("back").await;

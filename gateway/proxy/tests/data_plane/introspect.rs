@@ -46,6 +46,7 @@ impl Provider {
                 });
                 return ok(&document.to_string());
             }
+
             if down.load(Relaxed) || !is_client {
                 return "HTTP/1.1 503 Service Unavailable\r\nContent-Length: 0\r\n\r\n".to_owned();
             }
@@ -58,6 +59,7 @@ impl Provider {
                 })
                 .to_string());
             }
+
             let now_s = SystemTime::now()
                 .duration_since(UNIX_EPOCH)
                 .unwrap()
@@ -157,6 +159,7 @@ async fn the_provider_is_asked_once_about_each_token() {
     assert_eq!(get(&gateway, "/", "good").await, 200);
     assert_eq!(header(&target.last().head, "x-user"), Some("ann"));
     assert_eq!(header(&target.last().head, "authorization"), None);
+
     let asked = provider.count("POST /introspect ");
     for (token, status) in [
         ("good", 200),
@@ -168,6 +171,7 @@ async fn the_provider_is_asked_once_about_each_token() {
         assert_eq!(get(&gateway, "/", token).await, status, "{token}");
     }
     assert_eq!(provider.count("POST /introspect ") - asked, 3);
+
     let marked = sign(&new_key(), "k", &json!({"token_use": "refresh"}));
     for token in ["refresh", "offline", &marked] {
         assert_eq!(get(&gateway, "/", token).await, 401, "{token}");
@@ -193,6 +197,7 @@ async fn the_provider_is_asked_once_about_each_token() {
         (Some(2.0), Some(1.0))
     );
     assert_eq!(gateway.metric("phalanx_revocations"), Some(1.0));
+
     let requests = format!(
         "phalanx_provider_requests_total{{issuer=\"{}\",outcome=\"success\"}}",
         provider.issuer()
@@ -227,6 +232,7 @@ async fn an_explanation_says_what_the_provider_says_now() {
     let target = Origin::with_body("hello").await;
     let gateway = gateway(&provider, to(&target), json!({}));
     assert_eq!(get(&gateway, "/", "good").await, 200);
+
     for (token, why) in [
         ("good", None),
         (
@@ -248,6 +254,7 @@ async fn an_explanation_says_what_the_provider_says_now() {
             why.is_none()
         );
     }
+
     provider.is_down.store(true, Relaxed);
     let policy = explain(&gateway, &[("authorization", "Bearer good")])
         .await
@@ -267,12 +274,14 @@ async fn targets_get_a_token_of_the_gateway_instead_of_that_of_the_client() {
         "scopes": ["bill", "read"],
         "parameters": {"resource": "urn:bills"},
     });
+
     let gateway = gateway(&provider, upstream.clone(), json!({}));
     assert_eq!(get(&gateway, "/open", "of-the-client").await, 200);
     assert_eq!(
         header(&target.last().head, "authorization"),
         Some("Bearer t0")
     );
+
     let requests = provider.server.requests.lock().unwrap().clone();
     let form = requests
         .iter()
@@ -291,6 +300,7 @@ async fn targets_get_a_token_of_the_gateway_instead_of_that_of_the_client() {
         header(&target.last().head, "authorization"),
         Some("Bearer t0")
     );
+
     upstream["token"]["scopes"] = json!(["other"]);
     put(&gateway, &[(Kind::Upstream, "u", upstream)]).await;
     assert_eq!(get(&gateway, "/open", "a").await, 200);

@@ -59,6 +59,7 @@ impl Provider {
                     &json!({"issuer": issuer, "jwks_uri": format!("{issuer}/keys")}).to_string(),
                 );
             }
+
             let keys: Vec<Value> = published
                 .lock()
                 .unwrap()
@@ -196,6 +197,7 @@ async fn tokens_of_a_provider_with_discovery_are_accepted_and_rules_see_their_cl
         ],
     });
     let gateway = gateway(settings(), &target, &provider.issuer(), &[("may", rules)]);
+
     // The first request waits for the keys.
     assert_eq!(send(&gateway, &provider.token("k1", "ann")).await, 200);
     assert_eq!(
@@ -204,6 +206,7 @@ async fn tokens_of_a_provider_with_discovery_are_accepted_and_rules_see_their_cl
         "the target does not get the token"
     );
     assert_eq!(send(&gateway, &provider.token("k1", "eve")).await, 403);
+
     let response = gateway
         .send("GET /a HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n")
         .await;
@@ -269,11 +272,13 @@ async fn invented_keys_cause_one_fetch() {
     let gateway = gateway(settings(), &target, &provider.issuer(), &[]);
     let good = provider.token("k1", "ann");
     assert_eq!(send(&gateway, &good).await, 200);
+
     let claims = URL_SAFE_NO_PAD
         .decode(good.split('.').nth(1).unwrap())
         .unwrap();
     let mut claims: Value = serde_json::from_slice(&claims).unwrap();
     claims["iat"] = 1.into();
+
     let key = new_key();
     for number in 0..50 {
         assert_eq!(
@@ -301,6 +306,7 @@ async fn without_the_provider_stored_keys_serve_after_a_restart() {
     let token = provider.token("k1", "ann");
     let before = gateway(with_folder(), &target, &provider.issuer(), &[]);
     assert_eq!(send(&before, &token).await, 200);
+
     let keys = folder.path().join("keys");
     wait_until(|| {
         std::fs::read_dir(&keys).is_ok_and(|mut files| {
@@ -309,6 +315,7 @@ async fn without_the_provider_stored_keys_serve_after_a_restart() {
     })
     .await;
     drop(before);
+
     let fetches = provider.fetches();
     let after = gateway(with_folder(), &target, &provider.issuer(), &[]);
     assert_eq!(send(&after, &token).await, 200);
@@ -326,6 +333,7 @@ async fn a_provider_with_a_private_authority_needs_its_certificate_in_the_policy
     let target = Origin::with_body("hello").await;
     let mut with_tls = settings();
     with_tls.listen_tls = Some("127.0.0.1:0".parse().unwrap());
+
     let set = json!({"keys": [jwk("k1", &key)]}).to_string();
     let provider = start(
         with_tls,
@@ -391,6 +399,7 @@ async fn an_explanation_names_the_real_problem_of_a_token() {
     let target = Origin::with_body("hello").await;
     let gateway = gateway(settings(), &target, &provider.issuer(), &[]);
     assert_eq!(send(&gateway, &provider.token("k1", "ann")).await, 200);
+
     let far = 99_999_999_999_u64;
     for (id, more, want) in [
         ("k1", json!({}), "`groups` has failed: `claims.realm_access"),

@@ -246,6 +246,7 @@ async fn identity_headers_of_clients_are_ignored() {
             ("403".to_owned(), Vec::new()),
             "{failure}: {claim}"
         );
+
         let open = format!("GET /x HTTP/1.1\r\nHost: a\r\n{claim}\r\n\r\n");
         let (status, seen) = send(&target, &gateway, open).await;
         assert_eq!(
@@ -253,6 +254,7 @@ async fn identity_headers_of_clients_are_ignored() {
             ("200", "GET /x HTTP/1.1"),
             "{failure}: {claim}"
         );
+
         let head = String::from_utf8_lossy(&seen[0].head);
         let value = claim.split_once(": ").unwrap().1;
         assert!(!head.contains(value), "{failure}: {claim} in {head}");
@@ -283,6 +285,7 @@ async fn the_connection_header_can_not_remove_important_headers() {
             assert_eq!(seen[0].values(name).len(), 1, "{connection}: {:?}", seen[0]);
         }
     }
+
     let lengths =
         "POST / HTTP/1.1\r\nHost: a\r\nConnection: content-length\r\nContent-Length: 3\r\n\r\nabc";
     let (_, seen) = send(&target, &gateway, lengths).await;
@@ -316,6 +319,7 @@ async fn hosts_are_matched_case_insensitively() {
         let route = json!({"hosts": hosts(60 * at), "policies": ["inside"], "upstream": "u"});
         objects.push((Kind::Route, name, route));
     }
+
     let gateway = start(settings(), &objects);
     for host in [
         "h0.example",
@@ -382,6 +386,7 @@ async fn no_data_is_forwarded_before_the_upgrade_is_accepted() {
              GET /admin HTTP/1.1\r\nHost: a\r\n\r\n",
         )
         .await;
+
     let (mut target, _) = listener.accept().await.unwrap();
     let mut seen = Vec::new();
     while !seen.ends_with(b"\r\n\r\n") {
@@ -392,16 +397,19 @@ async fn no_data_is_forwarded_before_the_upgrade_is_accepted() {
         .await
         .unwrap();
     assert_eq!(client.response().await.status, 200);
+
     let seen = String::from_utf8(seen).unwrap();
     assert!(
         seen.starts_with("GET / HTTP/1.1\r\n") && !seen.contains("/admin"),
         "{seen}"
     );
+
     // The data is treated as a separate request.
     let mut next = Vec::new();
     while !next.ends_with(b"\r\n\r\n") {
         assert!(with_timeout(target.read_buf(&mut next)).await.unwrap() > 0);
     }
+
     let next = String::from_utf8(next).unwrap();
     assert!(
         next.starts_with("GET /admin HTTP/1.1\r\n") && header(&next, "via").is_some(),

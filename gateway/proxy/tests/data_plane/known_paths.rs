@@ -137,6 +137,7 @@ async fn other_path_parameters_are_forwarded() {
         assert_eq!(status(&get(&gateway, path).await), "200", "{path}");
         assert_eq!(target.take()[0].line(), format!("GET {forwarded} HTTP/1.1"));
     }
+
     let response = get(&gateway, "/old/a;v=1").await;
     assert_eq!(
         (status(&response), header(&response, "location")),
@@ -193,6 +194,7 @@ async fn an_encoded_delimiter_does_not_get_around_a_route() {
         );
         assert!(response.contains("the path of another route"), "{response}");
     }
+
     for path in ["/v1/users/ann%40example.com", "/%40named/a"] {
         assert_eq!(status(&get(&gateway, path).await), "200", "{path}");
         assert_eq!(target.take()[0].line(), format!("GET {path} HTTP/1.1"));

@@ -100,6 +100,7 @@ async fn an_endless_upload_delays_neither_other_clients_nor_a_shutdown() {
     let mut client = gateway.client().await;
     client.write(post(1 << 40)).await;
     assert_eq!(client.response().await.status, 403);
+
     let sending = tokio::spawn(async move {
         let block = vec![b'x'; 1 << 16];
         while client.0.write_all(&block).await.is_ok() {}
@@ -108,6 +109,7 @@ async fn an_endless_upload_delays_neither_other_clients_nor_a_shutdown() {
         .send("GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n")
         .await;
     assert_eq!(status(&other), "403");
+
     // The test would give up before the long time limit of the lingering close.
     with_timeout(gateway.inner.drain(Duration::from_secs(60))).await;
     with_timeout(sending).await.unwrap();

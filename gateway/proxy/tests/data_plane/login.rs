@@ -117,6 +117,7 @@ impl Provider {
                 });
                 return ok(&document.to_string());
             }
+
             if head.starts_with("GET /keys ") {
                 let (x, y) = signer.public_key().as_ref()[1..].split_at(32);
                 let key = json!({
@@ -128,6 +129,7 @@ impl Provider {
                 });
                 return ok(&json!({"keys": [key]}).to_string());
             }
+
             if head.starts_with("POST /userinfo ") {
                 assert!(header(&request.head, "authorization").unwrap().starts_with("Bearer access-"));
                 return ok(&json!({
@@ -136,6 +138,7 @@ impl Provider {
                     "iss": "forged",
                 }).to_string());
             }
+
             let behaviour = now.lock().unwrap();
             let granted = match behaviour.error {
                 Some(error) => Err(error),
@@ -181,6 +184,7 @@ impl Provider {
             url.starts_with(&format!("{}/authorize?", self.issuer())),
             "{url}"
         );
+
         let field = |name: &str| parameter(url, name).unwrap_or_else(|| panic!("{name}: {url}"));
         assert_eq!(
             (&*field("response_type"), &*field("client_id")),
@@ -189,6 +193,7 @@ impl Provider {
         assert!(
             field("scope").starts_with("openid email") && field("code_challenge_method") == "S256"
         );
+
         let back = field("redirect_uri");
         let state = field("state");
         let code = format!("{}.{}", field("nonce"), field("code_challenge"));
@@ -217,11 +222,13 @@ fn grant(
     if !is_client {
         return Err((401, "invalid_client"));
     }
+
     let proof = field("code").or(field("refresh_token")).unwrap();
     if used.contains(&proof) {
         return Err((400, "invalid_grant"));
     }
     used.push(proof.clone());
+
     let mut claims = json!({
         "iss": issuer,
         "aud": "shop",
@@ -243,12 +250,14 @@ fn grant(
         );
         claims["nonce"] = nonce.into();
     }
+
     if !behaviour.has_short_tokens {
         claims["email"] = "ann@shop.example".into();
     }
     for (name, value) in behaviour.claims.as_object().into_iter().flatten() {
         claims[name] = value.clone();
     }
+
     let number = used.len();
     Ok(json!({
         "id_token": sign(key, &claims),
@@ -307,6 +316,7 @@ impl Browser {
                 "{request} HTTP/1.1\r\nHost: {host}\r\n{headers}Cookie: {cookies}\r\n\r\n"
             ))
             .await;
+
         let response = client.response().await;
         for line in response
             .head
@@ -322,6 +332,7 @@ impl Browser {
                 cookie.starts_with("__Secure-") || cookie.contains("; Path=/; Secure"),
                 "{cookie}"
             );
+
             let (name, value) = cookie.split(';').next().unwrap().split_once('=').unwrap();
             if cookie.ends_with("Max-Age=0") {
                 self.cookies.remove(name);
@@ -378,6 +389,7 @@ pub(crate) fn objects(
         .as_object_mut()
         .unwrap()
         .extend(fields.as_object().unwrap().clone());
+
     let key = json!({
         "policy": "shop",
         "algorithm": "session",
@@ -449,10 +461,12 @@ async fn a_person_logs_in_and_returns_to_the_page() {
             .await,
         "/orders?a=1&b=%2F"
     );
+
     let response = browser
         .send(&gateway, "GET /orders", "X-Auth-User: eve\r\n")
         .await;
     assert_eq!((response.status, &*response.body), (200, "hello"));
+
     let seen = target.last().head;
     assert_eq!(header(&seen, "x-auth-user"), Some("ann@shop.example"));
     // Targets never see the cookies of the session (envoyproxy/envoy#39196), whatever the route is.
@@ -492,6 +506,7 @@ async fn only_people_are_asked_to_log_in() {
         ..
     } = shop(json!({})).await;
     let mut browser = Browser::default();
+
     // Scripts can't follow the redirect (envoyproxy/envoy#30102), and each would leave a cookie
     // (oauth2-proxy/oauth2-proxy#2163).
     for headers in [
@@ -516,6 +531,7 @@ async fn only_people_are_asked_to_log_in() {
             .status,
         303
     );
+
     // A form that was sent too late leads to the login, too.
     assert_eq!(browser.send(&gateway, "POST /a", PAGE).await.status, 303);
     assert_eq!(
@@ -575,6 +591,7 @@ async fn a_callback_can_come_again_or_late_and_is_only_for_its_browser() {
     let mut browser = Browser::default();
     let callback = provider.log_in(&browser.redirect(&gateway, "/a").await);
     assert_eq!(browser.redirect(&gateway, local(&callback)).await, "/a");
+
     // The back button (oauth2-proxy/oauth2-proxy#1387, apache/apisix#12360).
     assert_eq!(browser.redirect(&gateway, local(&callback)).await, "/a");
     // Nobody can log in another person with a link.
@@ -586,6 +603,7 @@ async fn a_callback_can_come_again_or_late_and_is_only_for_its_browser() {
             .starts_with(&provider.issuer())
     );
     assert_eq!(victim.send(&gateway, "GET /a", SCRIPT).await.status, 401);
+
     // A bookmark of the provider's login page (oauth2-proxy/oauth2-proxy#1736).
     let mut later = Browser::default();
     let url = later.redirect(&gateway, "/b").await;
@@ -656,6 +674,7 @@ async fn a_browser_that_keeps_no_cookies_gets_a_page_instead_of_a_loop() {
             .redirect(&gateway, local(&provider.log_in(&url)))
             .await;
     }
+
     let path = provider.log_in(&url);
     let response = Browser::default()
         .send(&gateway, &format!("GET {}", local(&path)), PAGE)
@@ -666,6 +685,7 @@ async fn a_browser_that_keeps_no_cookies_gets_a_page_instead_of_a_loop() {
         "{}",
         response.body
     );
+
     // A browser that only drops the session.
     let mut browser = Browser {
         forgets_sessions: true,
@@ -674,6 +694,7 @@ async fn a_browser_that_keeps_no_cookies_gets_a_page_instead_of_a_loop() {
     for _ in 0..3 {
         browser.log_in(&gateway, &provider, "/a").await;
     }
+
     let response = browser.send(&gateway, "GET /a", PAGE).await;
     assert!(
         response.status == 403 && response.body.contains("cookies of this site"),
@@ -689,6 +710,7 @@ async fn a_session_that_is_too_large_gets_a_page_that_names_the_cause() {
         target,
         ..
     } = shop(json!({})).await;
+
     // Other gateways redirect for ever (envoyproxy/gateway#7315, OpenIDC/mod_auth_openidc#92).
     provider.set(|now| {
         now.claims = json!({"groups": vec!["0c2a0000-0000-0000-0000-000000000000"; 300]})
@@ -702,6 +724,7 @@ async fn a_session_that_is_too_large_gets_a_page_that_names_the_cause() {
         response.status == 403 && response.body.contains("groups (11701 bytes)"),
         "{response:?}"
     );
+
     // 200 groups fit, in three cookies.
     provider.set(|now| {
         now.claims = json!({"groups": vec!["0c2a0000-0000-0000-0000-000000000000"; 200]})
@@ -709,6 +732,7 @@ async fn a_session_that_is_too_large_gets_a_page_that_names_the_cause() {
     assert_eq!(browser.log_in(&gateway, &provider, "/a").await, "/a");
     assert_eq!(browser.cookies.len(), 4);
     assert_eq!(browser.send(&gateway, "GET /a", SCRIPT).await.status, 200);
+
     // The administrator can store less.
     provider.set(|now| {
         now.claims = json!({"groups": vec!["0c2a0000-0000-0000-0000-000000000000"; 300]})
@@ -752,6 +776,7 @@ async fn other_sites_can_not_use_a_session() {
     } = shop(json!({})).await;
     let mut browser = Browser::default();
     browser.log_in(&gateway, &provider, "/a").await;
+
     let socket = "Connection: upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n\
                   Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n";
     for (request, headers, status) in [
@@ -798,6 +823,7 @@ async fn other_sites_can_not_use_a_session() {
         );
     }
     assert_eq!(target.count(), 4);
+
     // The cookies count only for their host.
     assert_eq!(
         browser
@@ -818,18 +844,21 @@ async fn a_logout_ends_the_session_everywhere_and_at_the_provider() {
     } = shop(json!({})).await;
     let mut browser = Browser::default();
     browser.log_in(&gateway, &provider, "/a").await;
+
     let mut stolen = browser.clone();
     let url = browser.redirect(&gateway, "/.auth/shop/logout").await;
     assert!(
         url.starts_with(&format!("{}/end?client_id=shop&", provider.issuer())),
         "{url}"
     );
+
     // Keycloak asks people whether they want to log out if the hint is missing.
     assert_eq!(
         parameter(&url, "id_token_hint").unwrap().split('.').count(),
         3
     );
     assert!(browser.cookies.is_empty());
+
     let back = parameter(&url, "post_logout_redirect_uri").unwrap();
     let response = browser
         .send(&gateway, &format!("GET {}", local(&back)), PAGE)
@@ -852,6 +881,7 @@ async fn a_logout_ends_the_session_everywhere_and_at_the_provider() {
     )
     .await;
     assert_eq!(stolen.send(&gateway, "GET /a", SCRIPT).await.status, 401);
+
     // The next login works at once.
     browser.log_in(&gateway, &provider, "/a").await;
     assert_eq!(browser.send(&gateway, "GET /a", SCRIPT).await.status, 200);
@@ -869,6 +899,7 @@ async fn a_logout_that_is_not_stored_does_not_look_like_a_success() {
         .unwrap()
         .receive_logouts();
     tokio::spawn(async move { while logouts.recv().await.is_some() {} });
+
     let mut browser = Browser::default();
     browser.log_in(&gateway, &provider, "/a").await;
     let response = browser.send(&gateway, "GET /.auth/shop/logout", PAGE).await;
@@ -889,6 +920,7 @@ async fn the_provider_can_log_people_out() {
     } = shop(json!({})).await;
     let mut browser = Browser::default();
     browser.log_in(&gateway, &provider, "/a").await;
+
     let event = json!({"http://schemas.openid.net/event/backchannel-logout": {}});
     // Some providers leave out `exp` (ory/hydra#4035).
     let good = json!({
@@ -927,6 +959,7 @@ async fn the_provider_can_log_people_out() {
         assert_eq!(send(&bad).await, 400, "{bad}");
     }
     assert_eq!(send(&good).await, 200);
+
     let revocation = logouts.recv().await.unwrap();
     assert_eq!(revocation.tokens, RevokedTokens::Session("s1".into()));
     assert!(logouts.try_recv().is_err());
@@ -940,6 +973,7 @@ async fn the_provider_can_log_people_out() {
     )
     .await;
     assert_eq!(browser.send(&gateway, "GET /a", SCRIPT).await.status, 401);
+
     // Without a session id, all sessions of the person end (nextcloud/user_oidc#1183).
     let mut all = with("sub", "7f".into());
     all.as_object_mut().unwrap().remove("sid");
@@ -959,6 +993,7 @@ async fn targets_can_get_the_access_token_which_is_refreshed_once() {
         ..
     } = shop(json!({"forward": "access_token"})).await;
     provider.set(|now| now.expires_in = Some(0));
+
     let mut browser = Browser::default();
     browser.log_in(&gateway, &provider, "/a").await;
     provider.set(|now| now.expires_in = Some(300));
@@ -995,6 +1030,7 @@ async fn gwctl_uses_up_no_refresh_token() {
         gateway, provider, ..
     } = shop(json!({"forward": "access_token"})).await;
     provider.set(|now| now.expires_in = Some(0));
+
     let mut browser = Browser::default();
     browser.log_in(&gateway, &provider, "/a").await;
     let cookies: Vec<String> = browser
@@ -1009,6 +1045,7 @@ async fn gwctl_uses_up_no_refresh_token() {
         .remove(0);
     assert_eq!((known.result, known.why), (PolicyResult::Passes, None));
     assert_eq!(known.caller.unwrap().subject.as_deref(), Some("7f"));
+
     let request = TrialRequest {
         method: "GET".into(),
         url: "http://shop.example/a".into(),
@@ -1049,11 +1086,13 @@ async fn a_blocked_person_is_logged_out_when_the_tokens_are_refreshed() {
         gateway, provider, ..
     } = shop(fields).await;
     provider.set(|now| now.expires_in = Some(0));
+
     let mut browser = Browser::default();
     browser.log_in(&gateway, &provider, "/a").await;
     provider.set(|now| now.error = Some((503, "temporarily_unavailable")));
     // The provider is down, and the token has expired.
     assert_eq!(browser.send(&gateway, "GET /a", SCRIPT).await.status, 503);
+
     let mut browser = Browser::default();
     provider.set(|now| now.error = None);
     browser.log_in(&gateway, &provider, "/a").await;
@@ -1094,6 +1133,7 @@ async fn one_route_can_serve_people_and_machines() {
         ],
     )
     .await;
+
     let mut browser = Browser::default();
     let response = browser.send(&gateway, "GET /a", SCRIPT).await;
     assert!(
@@ -1162,6 +1202,7 @@ async fn urls_of_the_gateway_are_those_that_the_browser_sees() {
     } = shop(json!({})).await;
     let mut proxied = settings();
     proxied.options.trusted_proxies = vec!["127.0.0.0/8".parse().unwrap()];
+
     let behind = start(proxied, &{
         let config = gateway.config.borrow().clone();
         let spec = |kind, name: &str| {
@@ -1207,11 +1248,13 @@ async fn urls_of_the_gateway_are_those_that_the_browser_sees() {
         let url = parameter(header(&response.head, "location").unwrap(), "redirect_uri").unwrap();
         assert_eq!(url, format!("{want}.auth/shop/callback"));
     }
+
     // Paths of any length end in a valid URL, and never on another site.
     for path in ["//evil.example/", "/%2e%2e//evil.example"] {
         let to = Browser::default().log_in(&gateway, &provider, path).await;
         assert!(to.starts_with("/evil.example"), "{to}");
     }
+
     let long = format!("/{}?{}", "a".repeat(3_000), "b".repeat(3_000));
     let url = Browser::default().redirect(&gateway, &long).await;
     assert!(url.len() < 3_000, "{}", url.len());

@@ -81,6 +81,7 @@ async fn serve(mut client: Client, challenge: &str) {
                 Ok(_) => {}
             }
         }
+
         let login = header(&head, "authorization").and_then(|value| value.strip_prefix("NTLM "));
         let response = match (
             login
@@ -214,6 +215,7 @@ async fn a_login_without_requests_makes_room_where_connections_are_limited() {
     let gateway = start_with_upstream(settings(), upstream);
     let mut client = gateway.client().await;
     log_in(&mut client, "alice").await;
+
     let mut stranger = gateway.client().await;
     assert_eq!(with_timeout(ask(&mut stranger, "")).await.status, 401);
     drop(stranger);
@@ -245,6 +247,7 @@ async fn clients_that_keep_logging_in_leave_places_to_others() {
             }
         });
     }
+
     for _ in 0..10 {
         assert_eq!(ask(&mut gateway.client().await, "").await.status, 401);
     }
@@ -293,6 +296,7 @@ async fn a_mirror_gets_no_logins() {
     let mut client = gateway.client().await;
     log_in(&mut client, "alice").await;
     assert_eq!(ask(&mut client, "").await.body, "alice");
+
     wait_until(|| copies.count() == 2).await;
     assert!(
         copies
@@ -375,6 +379,7 @@ async fn a_request_that_needs_http1_is_sent_again_over_it() {
             });
         }
     });
+
     let tls = json!({"ca": ca.pem, "sni": "localhost"});
     let gateway = start_with_upstream(
         settings(),
@@ -384,6 +389,7 @@ async fn a_request_that_needs_http1_is_sent_again_over_it() {
     client
         .write("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\n\r\nhello")
         .await;
+
     let head = client.head().await;
     assert!(head.starts_with("HTTP/1.1 200 "), "{head}");
     client

@@ -37,6 +37,7 @@ async fn the_mirror_gets_a_copy_and_its_response_is_ignored() {
         .write("GET /a?b HTTP/1.1\r\nHost: a\r\nX-Mine: 1\r\n\r\n")
         .await;
     assert_eq!(client.response().await.body, "hello");
+
     wait_until(|| copies.count() == 1).await;
     let got = copies.last().head;
     let wanted = origin.last().head;
@@ -48,10 +49,12 @@ async fn the_mirror_gets_a_copy_and_its_response_is_ignored() {
         header(&got, "x-request-id"),
         header(&wanted, "x-request-id")
     );
+
     client
         .write("POST /p HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\n\r\nhello")
         .await;
     assert_eq!(client.response().await.body, "hello");
+
     wait_until(|| copies.count() == 2).await;
     assert_eq!(
         (copies.last().body.as_str(), origin.last().body.as_str()),
@@ -73,6 +76,7 @@ async fn a_hanging_mirror_delays_no_request() {
         client.write("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
         assert_eq!(client.response().await.body, "hello");
     }
+
     // The number of copies in flight is limited. On a slow machine, the first copies may time out.
     let count = |name| {
         gateway
@@ -101,6 +105,7 @@ async fn a_body_that_is_too_large_is_not_copied() {
         .await;
     assert_eq!(client.response().await.body, "hello");
     assert_eq!(origin.last().body.len(), 65_537);
+
     wait_until(|| {
         gateway.metric("phalanx_upstream_mirrors_dropped_total{upstream=\"copies\"}") == Some(1.0)
     })

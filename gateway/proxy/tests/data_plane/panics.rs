@@ -53,6 +53,7 @@ fn drilled(origin: &Origin, mut settings: Settings) -> TestGateway {
             json!({"type": "fault", "match": when, "panic": {"phase": phase}}),
         ));
     }
+
     for (route, methods, policy) in [("read", ["GET"], "pages"), ("write", ["POST"], "edit")] {
         let policies = [&["origins", policy, "one"][..], &PHASES].concat();
         let spec = json!({"match": [{"methods": methods}], "upstream": "u", "policies": policies});
@@ -88,6 +89,7 @@ async fn a_panic_in_any_phase_ends_only_its_request() {
         to: Destination::File(path.clone()),
         json: true,
     });
+
     let gateway = drilled(&origin, settings);
     let mut expected = Vec::new();
     for (method, route) in [("GET", "read"), ("POST", "write")] {
@@ -111,6 +113,7 @@ async fn a_panic_in_any_phase_ends_only_its_request() {
                 );
                 expected.push(json!([route, 500, "panic"]));
             }
+
             let response = gateway.send(request(method, "none")).await;
             assert_eq!(
                 status(&response),
@@ -120,12 +123,14 @@ async fn a_panic_in_any_phase_ends_only_its_request() {
             expected.push(json!([route, 200, null]));
         }
     }
+
     // Other tests of the same process may add to this counter.
     assert!(gateway.metric(r#"phalanx_panics_total{operation="request"}"#) >= Some(8.0));
     assert_eq!(
         gateway.metric(r#"phalanx_refusals_total{reason="panic",code="internal"}"#),
         Some(8.0)
     );
+
     for gauge in [
         "phalanx_connections ",
         "phalanx_cache_waiting",
@@ -134,6 +139,7 @@ async fn a_panic_in_any_phase_ends_only_its_request() {
         wait_until(|| gateway.metric(gauge) == Some(0.0)).await;
     }
     with_timeout(gateway.inner.drain(Duration::from_secs(60))).await;
+
     let log = std::fs::read_to_string(&path).unwrap();
     let lines = log
         .lines()
@@ -158,6 +164,7 @@ async fn an_http2_connection_survives_the_panics_of_its_streams() {
         request
             .headers_mut()
             .insert("x-drill", phase.parse().unwrap());
+
         let response = with_timeout(streams.send_request(request)).await;
         if phase != "body" {
             assert_eq!(response.unwrap().status(), 500, "{phase}");

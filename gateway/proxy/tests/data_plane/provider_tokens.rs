@@ -197,6 +197,7 @@ fn token(form: &Form, issuer: &str, pair: &KeyPair) -> String {
         json!({"iss": issuer, "sub": "7f", "iat": now_s, "exp": now_s + 600}),
         &form.claims,
     );
+
     // Cognito escapes slashes, as JSON permits.
     let encode_json = |json: String| {
         encode(if form.name == "Cognito" {
@@ -254,6 +255,7 @@ async fn tokens_of_well_known_providers_are_understood_and_can_be_revoked() {
         let gateway = start(settings(), &objects);
         let token = token(&form, &issuer, &pair);
         assert_eq!(send(&gateway, &token).await, 200, "{}", form.name);
+
         let revocation = json!({
             "issuer": issuer,
             "tokens": form.revoked,

@@ -31,6 +31,7 @@ async fn connections_are_reused() {
         assert_eq!((response.status, response.body.as_str()), (200, "hello"));
         assert!(header(&response.head, "date").is_some());
     }
+
     let got = origin.last().head;
     assert!(got.starts_with("GET /a/c?x=1 HTTP/1.1\r\n"), "{got}");
     assert_eq!(header(&got, "host"), Some("Example:80"));
@@ -66,11 +67,13 @@ async fn hop_by_hop_and_forged_headers_are_removed() {
     assert_eq!(header(&response, "x-end"), Some("1"));
     assert_eq!(header(&response, "x-hop"), None);
     assert_eq!(header(&response, "keep-alive"), None);
+
     let got = origin.last().head;
     assert!(
         !got.contains("6.6.6.6") && !got.contains("root") && !got.contains("mine"),
         "{got}"
     );
+
     for gone in [
         "x-mine",
         "keep-alive",
@@ -80,6 +83,7 @@ async fn hop_by_hop_and_forged_headers_are_removed() {
     ] {
         assert_eq!(header(&got, gone), None, "{got}");
     }
+
     for (name, value) in [
         ("x-forwarded-for", "127.0.0.1"),
         ("x-forwarded-proto", "http"),
@@ -110,6 +114,7 @@ async fn headers_of_trusted_proxies_are_accepted() {
              X-Forwarded-Proto: https\r\nX-Request-Id: mine\r\nX_Forwarded_For: 6.6.6.6\r\n\r\n",
         )
         .await;
+
     let got = origin.last().head;
     assert_eq!(
         header(&got, "x-forwarded-for"),
@@ -164,12 +169,14 @@ async fn routes_redirect_respond_rewrite_and_change_headers() {
     let response = gateway.send(get("/old/x?y=z")).await;
     assert_eq!(status(&response), "308");
     assert_eq!(header(&response, "location"), Some("https://a/new/x?y=z"));
+
     let response = gateway.send(get("/say")).await;
     assert!(
         response.ends_with("\r\n\r\nshort and stout") && status(&response) == "418",
         "{response}"
     );
     assert_eq!(header(&response, "x-pot"), Some("tea"));
+
     let response = gateway.send(get("/in/x?y")).await;
     assert_eq!(header(&response, "x-back"), Some("3"));
     let got = origin.last().head;
@@ -187,6 +194,7 @@ async fn routes_redirect_respond_rewrite_and_change_headers() {
         (Some("inside"), Some("1"), None)
     );
     assert_eq!(header(&got, "x-forwarded-host"), Some("a"));
+
     let response = gateway.send(get("/nothing")).await;
     assert_eq!(status(&response), "404");
     assert_eq!(
@@ -211,6 +219,7 @@ async fn a_new_config_is_installed_and_reported() {
     );
     let request = "GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n";
     assert!(gateway.send(request).await.ends_with("one"));
+
     let newer = with(
         &gateway.config.borrow().clone(),
         &[(
@@ -239,6 +248,7 @@ async fn an_invalid_config_is_reported_and_the_previous_one_stays() {
         )],
     );
     assert_eq!(gateway.metric("phalanx_config_failed_revision"), Some(0.0));
+
     let mut installed = gateway.inner.installed();
     let good = gateway.config.borrow().clone();
     let bad = with(
@@ -252,6 +262,7 @@ async fn an_invalid_config_is_reported_and_the_previous_one_stays() {
         .wait_for(|installed| installed.error.is_some())
         .await
         .unwrap();
+
     let request = "GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n";
     assert!(gateway.send(request).await.ends_with("one"));
     assert_eq!(
@@ -259,6 +270,7 @@ async fn an_invalid_config_is_reported_and_the_previous_one_stays() {
         Some(bad.revision.0 as f64)
     );
     assert_eq!(gateway.metric("phalanx_config_failures_total"), Some(1.0));
+
     let better = with(
         &bad,
         &[(
@@ -303,6 +315,7 @@ async fn responses_without_bodies_are_forwarded() {
              GET / HTTP/1.1\r\nHost: a\r\n\r\n",
         )
         .await;
+
     let head = client.head().await;
     assert_eq!(header(&head, "content-length"), Some("1234"));
     assert_eq!(client.response().await.status, 304);
@@ -411,6 +424,7 @@ async fn bodies_stream_both_ways_at_once() {
     client
         .write("POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n")
         .await;
+
     let (mut origin, _) = listener.accept().await.unwrap();
     let mut seen = vec![0; 4096];
     let _ = origin.read(&mut seen).await.unwrap();
@@ -419,6 +433,7 @@ async fn bodies_stream_both_ways_at_once() {
         .await
         .unwrap();
     assert!(client.head().await.starts_with("HTTP/1.1 200"));
+
     for turn in 0..5 {
         client.write("1\r\na\r\n").await;
         let mut got = String::new();
@@ -440,6 +455,7 @@ async fn a_slow_client_slows_down_the_target() {
     let mut client = gateway.client().await;
     client.write("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
     const TOTAL: usize = 256 << 20;
+
     let origin = tokio::spawn(async move {
         let (mut origin, _) = listener.accept().await.unwrap();
         let mut seen = [0; 4096];
@@ -454,6 +470,7 @@ async fn a_slow_client_slows_down_the_target() {
         }
     });
     client.head().await;
+
     let mut before = usize::MAX;
     let mut still = 0;
     wait_until(|| {
@@ -494,6 +511,7 @@ async fn clients_that_stall_or_idle_are_disconnected() {
     settings.limits.header_timeout = Duration::from_millis(100);
     settings.limits.idle_timeout = Duration::from_millis(200);
     settings.limits.stall_timeout = Duration::from_millis(100);
+
     let gateway = crate::support::start_with_upstream(
         settings,
         json!({"targets": [{"address": origin.address.to_string()}]}),
@@ -501,6 +519,7 @@ async fn clients_that_stall_or_idle_are_disconnected() {
     let mut client = gateway.client().await;
     client.write("GET / HTTP/1.1\r\nHost:").await;
     assert_eq!(client.rest().await, "");
+
     let mut client = gateway.client().await;
     client.write("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
     assert!(client.rest().await.ends_with("hello"));
@@ -521,6 +540,7 @@ async fn the_access_log_has_a_line_per_request_without_the_query() {
         let mut settings = settings();
         let to = gateway_proxy::Destination::File(path.clone());
         settings.access_log = Some(gateway_proxy::AccessLog { to, json });
+
         let address = origin.address.to_string();
         let gateway = crate::support::start_with_upstream(
             settings,
@@ -531,16 +551,19 @@ async fn the_access_log_has_a_line_per_request_without_the_query() {
             .write("POST /a/b?key=secret HTTP/1.1\r\nHost: a\r\nContent-Length: 3\r\n\r\nabc")
             .await;
         assert_eq!(client.response().await.status, 200);
+
         client.write("GET /c HTTP/1.1\nHost: a\r\n\r\n").await;
         let refused = client.rest().await;
         let id = header(&refused, "x-request-id").unwrap();
         let read = || std::fs::read_to_string(&path).unwrap_or_default();
+
         // After the drain, the log is complete.
         crate::support::with_timeout(gateway.inner.drain(Duration::from_secs(60))).await;
         let log = read();
         assert!(!log.contains("secret"), "{log}");
         let lines: Vec<&str> = log.lines().collect();
         assert_eq!(lines.len(), 2, "{log}");
+
         if json {
             let lines: Vec<serde_json::Value> = lines
                 .iter()
@@ -566,6 +589,7 @@ async fn the_access_log_has_a_line_per_request_without_the_query() {
                 lines[0]["duration_ms"].as_f64() >= lines[0]["target_ms"].as_f64(),
                 "{log}"
             );
+
             let got = origin.last().head;
             assert_eq!(
                 lines[0]["request_id"].as_str(),
@@ -605,6 +629,7 @@ async fn a_refused_upgrade_is_logged_once() {
     let mut settings = settings();
     let to = gateway_proxy::Destination::File(path.clone());
     settings.access_log = Some(gateway_proxy::AccessLog { to, json: true });
+
     let upstream = json!({"targets": [{"address": origin.address.to_string()}]});
     let gateway = crate::support::start_with_upstream(settings, upstream);
     let response = gateway
@@ -613,6 +638,7 @@ async fn a_refused_upgrade_is_logged_once() {
         )
         .await;
     assert!(response.starts_with("HTTP/1.1 400"), "{response}");
+
     crate::support::with_timeout(gateway.inner.drain(Duration::from_secs(60))).await;
     let log = std::fs::read_to_string(&path).unwrap();
     let lines: Vec<serde_json::Value> = log
@@ -620,6 +646,7 @@ async fn a_refused_upgrade_is_logged_once() {
         .map(|line| serde_json::from_str(line).unwrap())
         .collect();
     assert_eq!(lines.len(), 1, "{log}");
+
     let id = header(&response, "x-request-id");
     assert_eq!(
         (&lines[0]["status"], &lines[0]["path"]),
@@ -646,6 +673,7 @@ async fn old_configs_are_freed() {
     let mut client = gateway.client().await;
     client.write("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
     assert_eq!(client.response().await.body, "hello");
+
     // No request arrives that would use the new config.
     let mut empty = Config::default();
     empty.revision = Revision(9);
@@ -675,6 +703,7 @@ async fn the_number_of_connections_is_limited() {
         kept.push(client);
     }
     assert_eq!(gateway.client().await.rest().await, "");
+
     kept.clear();
     wait_until(|| gateway.metric("phalanx_connections ") == Some(0.0)).await;
     let mut client = gateway.client().await;
@@ -728,6 +757,7 @@ async fn errors_for_grpc_clients_use_grpc() {
         );
         let mut client = gateway.client().await;
         client.write(request).await;
+
         let response = client.response().await;
         assert_eq!(
             (response.status, response.body.as_str()),
@@ -742,6 +772,7 @@ async fn errors_for_grpc_clients_use_grpc() {
         assert_eq!(header(&response.head, "content-type"), Some(kind));
         assert!(header(&response.head, "grpc-message").is_some_and(|message| !message.is_empty()));
     }
+
     let mut client = gateway.client().await;
     client
         .write("GET /a.B/C HTTP/1.1\r\nHost: a\r\nContent-Type: application/grpc\r\n\r\n")

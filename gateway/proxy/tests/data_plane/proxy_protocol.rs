@@ -62,6 +62,7 @@ async fn the_proxy_header_sets_the_client_address() {
         assert!(slow.rest().await.ends_with("hello"));
         assert_eq!(origin.count(), served + 1);
     }
+
     // The client itself is not a trusted proxy, so its `X-Forwarded-For` header is ignored.
     let claims =
         "GET / HTTP/1.1\r\nHost: a\r\nX-Forwarded-For: 6.6.6.6\r\nConnection: close\r\n\r\n";
@@ -85,10 +86,12 @@ async fn the_proxy_header_can_precede_tls() {
     );
     let revision = config.revision;
     gateway.config.send_replace(std::sync::Arc::new(config));
+
     let mut installed = gateway.inner.installed();
     with_timeout(installed.wait_for(|installed| installed.revision == revision))
         .await
         .unwrap();
+
     let mut stream = TcpStream::connect(gateway.tls()).await.unwrap();
     stream.write_all(V1.as_bytes()).await.unwrap();
     let connector = TlsConnector::from(std::sync::Arc::new(client_config(
@@ -99,6 +102,7 @@ async fn the_proxy_header_can_precede_tls() {
     let name = ServerName::try_from("a.example").unwrap();
     let mut stream = with_timeout(connector.connect(name, stream)).await.unwrap();
     stream.write_all(GET.as_bytes()).await.unwrap();
+
     let mut all = String::new();
     with_timeout(stream.read_to_string(&mut all)).await.unwrap();
     assert!(all.ends_with("hello"), "{all}");
@@ -122,6 +126,7 @@ async fn connections_without_a_valid_proxy_header_are_closed() {
     for bad in [GET, V1, "PROXY TCP4 1.2.3.4\r\n"] {
         assert_eq!(gateway.send(bad).await, "", "{bad:?}");
     }
+
     // Invalid data, and an incomplete signature.
     let mut silent = gateway.client().await;
     silent.write(b"\r\n\r\n\0\r\nQUI").await;
@@ -164,6 +169,7 @@ async fn connections_are_limited_for_each_address() {
         kept.push(client);
     }
     assert_eq!(gateway.send([V1, GET].concat()).await, "");
+
     let struck = "phalanx_client_limits_total{limit=\"connections_by_address_max\"}";
     wait_until(|| gateway.metric(struck) == Some(1.0)).await;
     let other = V1.replace("192.0.2.7", "192.0.2.6");
@@ -173,6 +179,7 @@ async fn connections_are_limited_for_each_address() {
             .await
             .ends_with("hello")
     );
+
     kept.pop();
     wait_until(|| gateway.metric("phalanx_connections") == Some(1.0)).await;
     assert!(

@@ -39,6 +39,7 @@ async fn each_failure_has_its_reason_in_the_log_and_in_the_metrics() {
             .extend(more.as_object().unwrap().clone());
         spec
     };
+
     // A SETTINGS frame, which is the first frame of a server that only supports HTTP/2.
     let http2 = target(b"\0\0\0\x04\0\0\0\0\0").await;
     let upstreams = [
@@ -118,17 +119,20 @@ async fn each_failure_has_its_reason_in_the_log_and_in_the_metrics() {
             json!({"match": [{"path": {"exact": path}}], "upstream": name}),
         ));
     }
+
     let denied = json!({
         "match": [{"path": {"exact": "/denied"}}],
         "policies": ["nobody"],
         "respond": {"status": 200},
     });
     objects.push((Kind::Route, "denied", denied));
+
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("access.log");
     let mut settings = settings();
     let to = gateway_proxy::Destination::File(path.clone());
     settings.access_log = Some(gateway_proxy::AccessLog { to, json: true });
+
     let gateway = start(settings, &objects);
     let others = [
         ("denied", "address_denied", "403"),
@@ -147,6 +151,7 @@ async fn each_failure_has_its_reason_in_the_log_and_in_the_metrics() {
             .await;
         assert_eq!(status(&response), *want, "{name} {reason}");
     }
+
     with_timeout(gateway.inner.drain(Duration::from_secs(60))).await;
     let log = std::fs::read_to_string(&path).unwrap();
     let lines: Vec<Value> = log
@@ -169,6 +174,7 @@ async fn each_failure_has_its_reason_in_the_log_and_in_the_metrics() {
             .collect::<Vec<_>>()
     );
     assert_eq!(lines[upstreams.len()]["policy"], json!("nobody"));
+
     let text = prometheus::TextEncoder::new()
         .encode_to_string(&gateway.registry.gather())
         .unwrap();
@@ -197,6 +203,7 @@ async fn a_refusal_names_its_policy_and_a_consumer_whose_key_was_verified() {
     };
     let mut expired = key_of("acme", &issued_key(1));
     expired["expires_at_s"] = json!(2);
+
     let mapping = json!({"type": "transform", "response": {"body": "body.a"}});
     let objects = [
         (Kind::Upstream, "u", upstream(origin)),
@@ -224,11 +231,13 @@ async fn a_refusal_names_its_policy_and_a_consumer_whose_key_was_verified() {
     ];
     let mut config = with(&Config::default(), &objects);
     config.cluster_secrets = Some(Arc::new(Secrets::single(PEPPER)));
+
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("access.log");
     let mut settings = settings();
     let to = gateway_proxy::Destination::File(path.clone());
     settings.access_log = Some(gateway_proxy::AccessLog { to, json: true });
+
     let gateway = start_config(settings, config);
     let cases = [
         ("keys", 1, "key_expired", Some("acme")),
@@ -246,6 +255,7 @@ async fn a_refusal_names_its_policy_and_a_consumer_whose_key_was_verified() {
             .await;
     }
     with_timeout(gateway.inner.drain(Duration::from_secs(60))).await;
+
     let log = std::fs::read_to_string(&path).unwrap();
     let lines = log
         .lines()
@@ -284,6 +294,7 @@ async fn a_complete_http2_response_is_not_logged_as_a_disconnect() {
     let certificate = crate::client::self_signed(&["a.example"]);
     let mut settings = settings();
     settings.listen_tls = Some("127.0.0.1:0".parse().unwrap());
+
     let objects = [
         (Kind::Certificate, "c", certificate.spec()),
         (
@@ -313,6 +324,7 @@ async fn a_complete_http2_response_is_not_logged_as_a_disconnect() {
             sent += 1.0;
         }
     }
+
     crate::support::wait_until(|| {
         gateway.metric("phalanx_requests_total{class=\"2xx\"}") == Some(sent)
     })
@@ -327,6 +339,7 @@ async fn a_route_keeps_its_counts_when_it_changes_and_loses_them_when_it_is_dele
     let gateway = crate::support::start_with_target(origin.address);
     let request = "GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n";
     gateway.send(request).await;
+
     let count = "phalanx_route_requests_total{route=\"r\",class=\"2xx\"}";
     crate::support::wait_until(|| gateway.metric(count) == Some(1.0)).await;
     let config = |route: Value| {

@@ -20,6 +20,7 @@ async fn no_output_shows_the_credentials_of_a_request() {
         to: Destination::File(path.clone()),
         json: true,
     });
+
     let logs = json!({"headers": ["referer", "host", "x-badge", "x-auth-token", "x-other"]});
     let otlp =
         json!({"type": "otlp", "upstream": "collector", "traces": {"percent": 100}, "logs": logs});

@@ -68,6 +68,7 @@ async fn exhaust(
     let mut second = FrameClient::connect_from(gateway, address).await;
     let streams = second.open_many(STREAMS, "GET", "/never", headers).await;
     second.ended(streams[STREAMS - 1]).await;
+
     let codes: Vec<_> = streams
         .iter()
         .filter_map(|stream| second.stream(*stream).reset)
@@ -76,6 +77,7 @@ async fn exhaust(
         !codes.is_empty() && codes.iter().all(|code| *code == REFUSED_STREAM),
         "{codes:?}"
     );
+
     wait_until(|| origin.busy.load(SeqCst) == 2 * STREAMS - codes.len()).await;
     assert_eq!(limit_count(gateway, "request_memory"), codes.len() as f64);
     [first, second]
@@ -91,6 +93,7 @@ async fn a_busy_network_is_refused_until_its_requests_end() {
         used_share(&gateway)
     );
     assert_others_are_served(&gateway, "/").await;
+
     // The only request of a connection needs no budget, as in HTTP/1.1.
     let mut late = FrameClient::connect_from(&gateway, BUSY).await;
     late.assert_is_served().await;
@@ -117,6 +120,7 @@ async fn a_busy_client_behind_a_trusted_proxy_leaves_room_on_the_same_connection
             .await;
         statuses.push(second.ended(streams[0]).await.status());
     }
+
     // In rare cases, an address shares its counter with another one.
     assert!(
         statuses[0].is_none() && statuses.contains(&Some(200)),
@@ -184,6 +188,7 @@ async fn unread_responses_of_an_http2_target_are_charged_and_never_shortened() {
         clients.push((client, streams));
     }
     assert!(used_share(&gateway) < 0.2);
+
     // Each response fits into the window of its stream. Together they exceed the budget.
     let body = Bytes::from(vec![b'x'; 200_000]);
     for request in requests {
@@ -192,6 +197,7 @@ async fn unread_responses_of_an_http2_target_are_charged_and_never_shortened() {
     wait_until(|| used_share(&gateway) > 0.4).await;
     assert_others_are_served(&gateway, "/own").await;
     assert!(used_share(&gateway) < 1.0);
+
     for (client, streams) in &mut clients {
         client.set_windows(1 << 20).await;
         for stream in streams.iter().copied() {
@@ -216,6 +222,7 @@ async fn blocked_uploads_above_the_budget_get_503_and_never_look_complete() {
         let stream = client.open("POST", "/").await;
         uploads.push((stream, origin.request().await));
     }
+
     // Each body fits into the window of its stream. Together they exceed the share of a network.
     let body = vec![b'x'; 250_000];
     for (stream, _) in &uploads {
@@ -229,6 +236,7 @@ async fn blocked_uploads_above_the_budget_get_503_and_never_look_complete() {
         used_share(&gateway)
     );
     assert_others_are_served(&gateway, "/own").await;
+
     let mut statuses = Vec::new();
     for (stream, mut request) in uploads {
         if let Ok(received) = request.read().await {

@@ -92,10 +92,12 @@ async fn if_all_targets_are_ejected_all_are_used() {
     .await;
     let mut upstream = targets(&[origin.address]);
     upstream["health"] = json!({"passive": {"failures": 1, "eject": "1h"}});
+
     let gateway = start_with_upstream(settings(), upstream);
     let mut client = gateway.client().await;
     client.write(GET).await;
     assert_eq!(client.response().await.status, 503);
+
     up.store(true, Ordering::Relaxed);
     client.write(GET).await;
     assert_eq!(client.response().await.body, "back");
@@ -107,12 +109,14 @@ async fn a_sent_request_is_repeated_only_if_that_is_safe() {
     let origin = Origin::with_body("hello").await;
     let mut upstream = targets(&[breaking.address, origin.address]);
     upstream["health"] = json!({"passive": {"failures": 0}});
+
     let gateway = start_with_upstream(settings(), upstream);
     for _ in 0..4 {
         let mut client = gateway.client().await;
         client.write(GET).await;
         assert_eq!(client.response().await.status, 200);
     }
+
     let mut statuses = Vec::new();
     for _ in 0..4 {
         let mut client = gateway.client().await;
@@ -121,6 +125,7 @@ async fn a_sent_request_is_repeated_only_if_that_is_safe() {
     }
     statuses.sort_unstable();
     assert_eq!(statuses, [200, 200, 502, 502]);
+
     let posts = |origin: &Origin| {
         origin
             .requests
@@ -145,6 +150,7 @@ async fn a_closed_idle_connection_fails_no_request() {
             let _ = stream.write_all(ok("once").as_bytes()).await;
         }
     });
+
     let mut client = gateway.client().await;
     for _ in 0..50 {
         client.write(GET).await;
@@ -182,6 +188,7 @@ async fn a_failure_keeps_the_connection_if_little_of_the_body_is_left() {
         );
         client.write("hello").await;
     }
+
     let many = "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 100000\r\n\r\n";
     let waiting = "POST / HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 5\r\n\r\n";
     for request in [many, waiting] {
@@ -193,6 +200,7 @@ async fn a_failure_keeps_the_connection_if_little_of_the_body_is_left() {
             (502, Some("close"))
         );
     }
+
     // If the target has received a part of the body, the gateway still reads the rest.
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let target = json!([{"address": listener.local_addr().unwrap().to_string()}]);
@@ -264,6 +272,7 @@ async fn an_upgrade_becomes_a_tunnel() {
     let head = client.head().await;
     assert!(head.starts_with("HTTP/1.1 101"), "{head}");
     assert_eq!(header(&head, "upgrade"), Some("websocket"));
+
     for text in [
         "ping",
         "no\nHTTP\r\nat all\r\n\r\n",
@@ -299,6 +308,7 @@ async fn an_upgrade_needs_its_connection_header() {
         .await;
     assert_eq!(client.response().await.body, "plain");
     assert_eq!(header(&origin.last().head, "upgrade"), None);
+
     for protocol in ["h2c", "H2C", "HTTP/2.0", "TLS/1.2", "HTTP/2.0, h2c", ""] {
         let upgrade = format!(
             "Connection: upgrade, http2-settings\r\nHTTP2-Settings: AAMAAABk\r\nUpgrade: {protocol}"
@@ -324,16 +334,19 @@ async fn draining_completes_requests_and_closes_idle_connections() {
     let mut idle = gateway.client().await;
     let mut busy = gateway.client().await;
     busy.write(GET).await;
+
     let (mut origin, _) = listener.accept().await.unwrap();
     let mut seen = [0; 4096];
     let _ = origin.read(&mut seen).await.unwrap();
     let draining = tokio::spawn(gateway.inner.drain(Duration::from_secs(60)));
     assert_eq!(idle.rest().await, "");
+
     crate::support::with_timeout(async {
         while tokio::net::TcpStream::connect(address).await.is_ok() {}
     })
     .await;
     origin.write_all(ok("hello").as_bytes()).await.unwrap();
+
     let response = busy.response().await;
     assert_eq!(response.body, "hello");
     assert_eq!(header(&response.head, "connection"), Some("close"));

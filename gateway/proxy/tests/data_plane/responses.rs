@@ -160,6 +160,7 @@ async fn invalid_response_heads_result_in_502() {
         let gateway = start_with_target(listener.local_addr().unwrap());
         let mut client = gateway.client().await;
         client.write(POST).await;
+
         let mut target = accept(&listener).await;
         target.head().await;
         // The gateway may close the connection before everything is sent.
@@ -334,6 +335,7 @@ async fn a_426_contains_the_upgrade_header() {
         let gateway = start_with_target(origin.address);
         let mut client = gateway.client().await;
         client.write(request).await;
+
         let head = client.response().await.head;
         assert_eq!((status(&head), header(&head, "y")), ("426", None), "{head}");
         assert_eq!(

@@ -57,10 +57,12 @@ async fn a_status_is_retried_if_configured() {
     ];
     statuses.sort_unstable();
     assert_eq!(statuses, [200, 503]);
+
     let named = start_with_targets(&[&busy, &good], json!({"retry": {"on": ["503"]}}));
     for _ in 0..4 {
         assert_eq!(ask(&named, GET).await.status, 200);
     }
+
     let count = |what: &str| named.metric(&format!("phalanx_upstream_{what}")).unwrap();
     let retries = count("retries_total{upstream=\"u\",reason=\"status\"}");
     assert!(retries >= 1.0);
@@ -99,6 +101,7 @@ async fn non_idempotent_methods_are_only_retried_if_configured() {
         503
     );
     assert_eq!(busy.count(), 2);
+
     let enabled = start_with_targets(
         &[&busy],
         json!({"retry": {"on": all, "methods": ["POST"], "attempts": 1}}),
@@ -125,6 +128,7 @@ async fn a_saved_body_is_resent_completely() {
         bodies(&busy)[3..],
         ["5\r\nhello\r\n0\r\nx-sum: 7\r\n\r\n"; 3]
     );
+
     // Bodies that are too long to be saved, with and without a Content-Length.
     let long = "x".repeat(65);
     let with_length = format!("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 65\r\n\r\n{long}");
@@ -162,6 +166,7 @@ async fn a_timeout_is_retried_if_configured() {
         let retries = "phalanx_upstream_retries_total{upstream=\"u\",reason=\"timeout\"}";
         assert!(gateway.metric(retries) >= Some(1.0));
     }
+
     let untold = start_with_upstream(
         settings(),
         json!({"targets": addresses, "timeout": {"attempt": "100ms"}}),
@@ -188,6 +193,7 @@ async fn the_retry_budget_limits_retries() {
         assert_eq!(client.response().await.status, 503);
     }
     assert!((110..=120).contains(&busy.count()), "{}", busy.count());
+
     let refused = gateway
         .metric("phalanx_upstream_retries_refused_total{upstream=\"u\"}")
         .unwrap();

@@ -46,6 +46,7 @@ impl Rig {
         let target = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut settings = settings();
         settings.listen_tls = Some("127.0.0.1:0".parse().unwrap());
+
         let objects = [
             (
                 Kind::Upstream,
@@ -69,6 +70,7 @@ impl Rig {
             config.cluster_secrets = Some(Arc::new(model::config::Secrets::single([7; 32])));
             config.revision = config.revision.next();
         });
+
         let server = self_signed(&["shop.example", "blog.example"]);
         let rig = Self {
             gateway,
@@ -148,12 +150,14 @@ async fn only_the_revoked_client_loses_its_connections_and_sessions() {
         let connect = |host: &'static str| connect_with(rig.gateway.tls(), host, http1.clone());
         let mut full = connect("shop.example").await.unwrap();
         assert_eq!(ask(&mut full, "shop.example").await, "204");
+
         let mut resumed = connect("shop.example").await.unwrap();
         assert_eq!(ask(&mut resumed, "shop.example").await, "204");
         assert_eq!(
             resumed.get_ref().1.handshake_kind(),
             Some(HandshakeKind::Resumed)
         );
+
         let stream = TokioIo::new(
             connect_with(rig.gateway.tls(), "shop.example", http2)
                 .await
@@ -181,12 +185,14 @@ async fn only_the_revoked_client_loses_its_connections_and_sessions() {
             ask(&mut resumed, "blog.example").await,
             open_status.to_string()
         );
+
         let (head, _) = read_response(sender.send_request(get("https://shop.example/"))).await;
         assert_eq!(head.status, open_status);
         assert_eq!(
             ask(&mut connect("shop.example").await.unwrap(), "shop.example").await,
             new_status
         );
+
         let mut other = connect("blog.example").await.unwrap();
         assert_eq!(
             ask(&mut other, "blog.example").await,
@@ -216,6 +222,7 @@ async fn only_the_stream_of_the_revoked_client_ends() {
         read_until(&mut client, "first").await.unwrap();
         streams.push((client, target));
     }
+
     // The streams have never used this certificate, as after a replacement of `shop`.
     rig.revoke("blog").await;
     assert_eq!(read_until(&mut streams[0].0, "second").await, None);

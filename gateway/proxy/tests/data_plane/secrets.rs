@@ -77,6 +77,7 @@ async fn the_headers_of_an_upstream_replace_all_others_in_each_attempt_and_follo
     spec["targets"] =
         json!([{"address": failing.address.to_string()}, {"address": origin.address.to_string()}]);
     spec["retry"] = json!({"on": ["gateway_error"]});
+
     let request = json!({"host": "other.example", "headers": {"add": {"x-key": "forged"}}});
     // Without a second upstream, the changes would be refused.
     let route = json!({
@@ -102,6 +103,7 @@ async fn the_headers_of_an_upstream_replace_all_others_in_each_attempt_and_follo
         );
         assert!(!head.contains("forged"), "{head}");
     }
+
     gateway
         .put(&[(Kind::Secret, "s", json!({"value": "new"}))])
         .await;
@@ -139,6 +141,7 @@ async fn routes_splits_policies_and_steps_send_the_current_value_of_a_secret() {
                 &format!("X-{name}: forged\r\n"),
             )
             .await;
+
             let head = origin.last().head;
             assert!(
                 head.starts_with(&format!("GET /?{name}={encoded} ")),
@@ -265,6 +268,7 @@ async fn a_mirror_gets_its_own_changes_but_no_secrets_and_no_replaced_headers() 
     let changes = json!({"remove": ["cookie"], "set": {"x-copy": "{request.method}"}});
     route["mirror"] = json!([{"upstream": "copies", "request": {"headers": changes}}]);
     route["policies"] = json!(["add"]);
+
     let gateway = start_with(
         upstream_with_secret(&origin),
         route,
@@ -277,6 +281,7 @@ async fn a_mirror_gets_its_own_changes_but_no_secrets_and_no_replaced_headers() 
     )
     .await;
     wait_until(|| copies.count() == 1).await;
+
     let copy = copies.last().head;
     let real = origin.last().head;
     assert!(
@@ -309,6 +314,7 @@ async fn a_trial_sends_secrets_but_never_shows_them() {
             .unwrap();
         assert_eq!(origin.last().head.matches("hush").count(), 3);
         assert!(!json!(trial).to_string().contains("hush"), "{trial:?}");
+
         let shown = &trial.calls[0].sent.headers;
         let real = origin.last().head;
         for name in ["host", "x-team", "x-key"] {
@@ -400,11 +406,13 @@ async fn expressions_verify_and_sign_with_the_present_value_of_a_secret() {
             status(&send(&gateway, "GET /a", &format!("X-Token: {value}\r\n")).await),
             "200"
         );
+
         let head = origin.last().head;
         assert_eq!(
             (header(&head, "x-route"), header(&head, "x-policy")),
             (Some(signature), Some(signature))
         );
+
         gateway
             .put(&[(Kind::Secret, "s", json!({"value": other}))])
             .await;

@@ -88,6 +88,7 @@ async fn a_refused_request_passes_and_is_counted_only_in_shadow_mode() {
                 json!({"hosts": [format!("{name}.example")], "policies": [name], "upstream": "u"});
             objects.extend([(Kind::Policy, name, policy), (Kind::Route, name, route)]);
         }
+
         let gateway = start(settings(), &objects);
         for policy in &policies {
             let name = kind(policy);
@@ -95,6 +96,7 @@ async fn a_refused_request_passes_and_is_counted_only_in_shadow_mode() {
             let before = target.count();
             let response = gateway.send(request(name)).await;
             assert_eq!(target.count() > before, is_shadow, "{name}: {response}");
+
             let is_counted = |outcome: &str| {
                 let line = format!(
                     r#"phalanx_policy_requests_total{{policy="{name}",outcome="{outcome}"}}"#
@@ -102,12 +104,14 @@ async fn a_refused_request_passes_and_is_counted_only_in_shadow_mode() {
                 gateway.metric(&line).is_some_and(|count| count > 0.0)
             };
             assert_eq!(is_counted("would_refuse"), is_shadow, "{name}");
+
             // The target's response is no SOAP envelope, which is an error in every mode.
             assert_eq!(
                 is_counted("refused"),
                 !is_shadow || name == "soap",
                 "{name}"
             );
+
             if is_shadow && policy.to_string().contains("x-user") {
                 assert_eq!(header(&target.last().head, "x-user"), None, "{name}");
             }

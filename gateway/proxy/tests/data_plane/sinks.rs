@@ -108,6 +108,7 @@ async fn a_sink_gets_traces_that_targets_continue() {
         ))
         .await;
     assert_eq!(client.response().await.body, "hello");
+
     let head = origin.last().head;
     let context = header(&head, "traceparent").unwrap();
     // The client is not trusted, so it can't put its requests into traces of others.
@@ -115,6 +116,7 @@ async fn a_sink_gets_traces_that_targets_continue() {
         !context.contains("4bf92f") && context.starts_with("00-") && context.ends_with("-01"),
         "{context}"
     );
+
     wait_until(|| receiver.count() == 1).await;
     let got = receiver.last();
     assert!(
@@ -127,6 +129,7 @@ async fn a_sink_gets_traces_that_targets_continue() {
         header(&got.head, "content-type"),
         Some("application/x-protobuf")
     );
+
     for text in ["GET orders", "url.path", "phalanx.upstream"] {
         assert!(got.body.contains(text), "{text} is missing");
     }
@@ -159,6 +162,7 @@ async fn a_trace_says_which_step_has_failed_and_why() {
     gateway
         .send("GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n")
         .await;
+
     // The request, two steps, and a request of each step.
     wait_until(|| gateway.metric("phalanx_sink_sent_total{sink=\"s\"}") == Some(5.0)).await;
     let exports = receiver.requests.lock().unwrap();
@@ -168,6 +172,7 @@ async fn a_trace_says_which_step_has_failed_and_why() {
             "{text} is missing"
         );
     }
+
     let requests = origin.requests.lock().unwrap();
     assert_ne!(
         header(&requests[0].head, "traceparent"),
@@ -202,6 +207,7 @@ async fn only_wanted_requests_are_sent_and_a_busy_sink_gets_them_later() {
         gateway.metric("phalanx_sink_failures_total{sink=\"s\"}"),
         Some(1.0)
     );
+
     let got = receiver.last();
     assert!(
         got.head.starts_with("POST /otlp/v1/logs ") && !got.body.contains("/other"),
@@ -238,6 +244,7 @@ async fn data_for_syslog_does_not_count_as_sent_if_the_receiver_responds() {
     let fields = json!({"type": "syslog", "path": "", "logs": {}});
     let gateway = with_sink(&origin, listener.local_addr().unwrap(), &fields);
     get(&gateway, "/").await;
+
     let (mut stream, _) = with_timeout(listener.accept()).await.unwrap();
     stream.read_to_end(&mut Vec::new()).await.unwrap();
     stream
@@ -271,6 +278,7 @@ async fn a_syslog_server_gets_the_chosen_fields_of_all_requests() {
         .await;
     gateway.send("GET / HTTP/1.1\r\nno header\r\n\r\n").await;
     wait_until(|| state(&gateway).sent == 2).await;
+
     let lines = server.messages();
     assert_eq!(
         (&lines[0]["path"], &lines[0]["route"]),
@@ -305,6 +313,7 @@ async fn a_receiver_that_never_reads_harms_neither_requests_nor_other_sinks() {
             (Kind::Sink, "t", other),
         ])
         .await;
+
     let mut client = gateway.client().await;
     let path = "a".repeat(2_000);
     for _ in 0..600 {
@@ -315,6 +324,7 @@ async fn a_receiver_that_never_reads_harms_neither_requests_nor_other_sinks() {
     }
     wait_until(|| gateway.metric("phalanx_sink_sent_total{sink=\"t\"}") == Some(600.0)).await;
     wait_until(|| gateway.metric("phalanx_sink_delay_seconds{sink=\"s\"}") > Some(0.0)).await;
+
     // 1 MiB has room for fewer than 500 of these lines.
     let SinkState { sent, dropped, .. } = state(&gateway);
     assert!(
@@ -373,6 +383,7 @@ async fn a_spool_keeps_data_until_a_repaired_sink_has_it_and_is_deleted_with_the
         paths == ["/before", "/after", "/last"] && spool.exists(),
         "{paths:?}"
     );
+
     let mut config = Config::clone(&gateway.config.borrow());
     let delete = Op::Delete {
         kind: Kind::Sink,
@@ -423,6 +434,7 @@ async fn the_audit_log_continues_after_the_last_delivered_record_and_gaps_are_co
     let leader = watch::Sender::new(audit_log(1..=330, 30));
     let delivered = settings.audit_delivered.subscribe();
     settings.audit_log = leader.subscribe();
+
     let sink = json!({"type": "syslog", "upstream": "up", "audit": true});
     let gateway = start(
         settings,
@@ -433,6 +445,7 @@ async fn the_audit_log_continues_after_the_last_delivered_record_and_gaps_are_co
     );
     get(&gateway, "/not-logged").await;
     wait_until(|| state(&gateway).sent == 300).await;
+
     // The history keeps old records longer if their changes can be undone.
     let kept = || [335].into_iter().chain(341..=400);
     leader.send_replace(audit_log(kept(), 30));
@@ -453,6 +466,7 @@ async fn only_audit_records_that_the_history_may_soon_drop_move_to_the_spool() {
     let delivered = settings.audit_delivered.subscribe();
     settings.audit_log = leader.subscribe();
     settings.data = Some(dir.path().to_owned());
+
     let sink = json!({"type": "syslog", "upstream": "up", "audit": true, "spool": "8MiB"});
     let gateway = start(
         settings,
@@ -466,10 +480,12 @@ async fn only_audit_records_that_the_history_may_soon_drop_move_to_the_spool() {
         state(&gateway).delay > Duration::from_secs(3_600),
         "records are as old as their events"
     );
+
     gateway
         .put(&[(Kind::Upstream, "up", target(server.address))])
         .await;
     wait_until(|| state(&gateway).sent == 5_010).await;
+
     let mut numbers = audit_numbers(&server);
     numbers.sort_unstable();
     assert!(numbers.into_iter().eq(1..=5_010));
@@ -494,11 +510,13 @@ async fn each_attempt_has_a_span_of_its_own() {
     gateway.put(&[(Kind::Upstream, "u", upstream)]).await;
     get(&gateway, "/").await;
     wait_until(|| state(&gateway).sent == 3).await;
+
     let body = receiver.last().body;
     assert!(
         body.contains("http.request.resend_count")
             && body.contains("error.type\x12\x05\x0a\x03503")
     );
+
     let requests = origin.requests.lock().unwrap();
     let [first, second] =
         [0, 1].map(|at: usize| header(&requests[at].head, "traceparent").unwrap());

@@ -113,6 +113,7 @@ async fn headers_with_punctuation_are_dropped_unless_they_are_allowed() {
             json!({"policies": ["p"], "match": [{"headers": {"api_version": {"exact": "2"}}}]});
         let rig = Rig::new(is_allowed, route, &[(Kind::Policy, "p", policy)]).await;
         let headers = "api_version: 2\r\ntrace_id: 7\r\nx_a: 1\r\nx.b: 1\r\nx~c: 1\r\n";
+
         // A client can't keep its headers by a claim to send gRPC.
         for kind in ["text/plain", "application/grpc"] {
             let got = rig
@@ -125,12 +126,14 @@ async fn headers_with_punctuation_are_dropped_unless_they_are_allowed() {
                     "{name} with {kind}"
                 );
             }
+
             let named = (
                 header(&got.head, "api_version"),
                 header(&got.head, "trace_id"),
             );
             assert_eq!(named, (Some("2"), Some("7")));
         }
+
         let explanation = explain(&rig.gateway, &[("api_version", "2"), ("x_a", "1")]).await;
         assert_eq!(
             explanation.dropped_headers.join(","),

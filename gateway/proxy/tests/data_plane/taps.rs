@@ -72,6 +72,7 @@ async fn each_tap_gets_only_the_requests_and_the_parts_that_it_wants() {
         seen["path"] == "/a" && seen["bytes_in"] == 8 && seen.get("request").is_none(),
         "{seen}"
     );
+
     let seen = next(&gateway, "content", &content).await;
     let request = &seen["request"];
     let response = &seen["response"];
@@ -121,16 +122,19 @@ async fn bodies_are_decompressed_but_not_shown_for_the_routes_that_issue_tokens(
         body_bytes: 1_000,
     };
     gateway.inner.open_tap("a", &filter).await.unwrap();
+
     let get =
         |path: &str| format!("GET {path} HTTP/1.1\r\nHost: a\r\nAccept-Encoding: gzip\r\n\r\n");
     let mut client = gateway.client().await;
     client.write(get("/")).await;
+
     let seen = next(&gateway, "a", &filter).await;
     let response = &seen["response"];
     assert!(
         response["headers"]["content-encoding"][0] == "gzip" && response["body"] == text[..1_000],
         "{seen}"
     );
+
     for path in [
         "/.auth/tokens/token",
         "//.auth/tokens/token",

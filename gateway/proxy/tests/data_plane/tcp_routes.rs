@@ -62,6 +62,7 @@ async fn the_tls_listener_forwards_some_hosts_and_terminates_tls_for_the_rest() 
             .collect::<Vec<_>>(),
         [Some("db.example"), Some("a.b.pool")]
     );
+
     // There is a certificate for exactly this host, while the route only has a wildcard. The
     // certificate wins.
     for host in ["www.example", "x.www.example"] {
@@ -69,6 +70,7 @@ async fn the_tls_listener_forwards_some_hosts_and_terminates_tls_for_the_rest() 
         assert!(response.ends_with("ended"), "{host}: {response}");
     }
     assert!(get(gateway.tls(), "nobody.org", &trusted).await.is_err());
+
     wait_until(|| gateway.metric("phalanx_tls_no_certificate_total") == Some(1.0)).await;
     assert_eq!(gateway.metric("phalanx_tls_handshakes_total"), Some(2.0));
     wait_until(|| gateway.ended_connections("closed") == 2.0).await;
@@ -77,6 +79,7 @@ async fn the_tls_listener_forwards_some_hosts_and_terminates_tls_for_the_rest() 
         gateway.metric("phalanx_tcp_route_connections_total{tcp_route=\"db\"}"),
         Some(2.0)
     );
+
     let garbage = "GET / HTTP/1.1\r\n\r\n";
     let mut stream = open(gateway.tls()).await;
     stream.write_all(garbage.as_bytes()).await.unwrap();
@@ -183,6 +186,7 @@ async fn the_client_hello_is_forwarded_unchanged() {
         }
     }
     assert_eq!(named.received(), sent);
+
     // A ClientHello without a host, one with another host, and a connection without TLS.
     let others = [
         client_hello("192.0.2.1"),
@@ -196,6 +200,7 @@ async fn the_client_hello_is_forwarded_unchanged() {
         assert_eq!(rest(&mut stream).await, (b"bye".to_vec(), true));
     }
     assert_eq!(any.received(), others);
+
     let bytes: usize = sent.iter().chain(&others).map(Vec::len).sum();
     assert_eq!(
         gateway.metric("phalanx_tcp_bytes_total{direction=\"in\"}"),
@@ -228,38 +233,45 @@ async fn unknown_hosts_get_a_tls_alert() {
             "{host}"
         );
     }
+
     wait_until(|| gateway.ended_connections("no_route") == 2.0).await;
     // Data that is not TLS, and an invalid ClientHello. Only the latter gets a TLS alert.
     let mut stream = open(gateway.tcp("one")).await;
     stream.write_all(b"*1\r\n$4\r\nPING\r\n").await.unwrap();
     assert_eq!(rest(&mut stream).await.0, b"");
+
     let mut stream = open(gateway.tcp("one")).await;
     stream
         .write_all(b"\x16\x03\x01\0\x05\x01\0\0\x01\0")
         .await
         .unwrap();
     assert_eq!(rest(&mut stream).await.0.first(), Some(&21));
+
     wait_until(|| gateway.ended_connections("bad_hello") == 2.0).await;
     // Clients that send slowly, send nothing, or disconnect.
     let mut slow = open(gateway.tcp("one")).await;
     slow.write_all(&client_hello("db.example")[..20])
         .await
         .unwrap();
+
     let mut silent = open(gateway.tcp("one")).await;
     assert_eq!(
         (rest(&mut slow).await.0, rest(&mut silent).await.0),
         (Vec::new(), Vec::new())
     );
+
     wait_until(|| gateway.ended_connections("hello_timeout") == 2.0).await;
     assert_eq!(
         gateway.metric("phalanx_client_limits_total{limit=\"handshake_timeout\"}"),
         Some(2.0)
     );
+
     drop(open(gateway.tcp("one")).await);
     wait_until(|| gateway.ended_connections("gone") == 1.0).await;
     // The other listener has no route.
     let mut stream = open(gateway.tcp("two")).await;
     assert_eq!(rest(&mut stream).await.0, b"");
+
     wait_until(|| {
         gateway.ended_connections("no_route") == 3.0
             && gateway.metric("phalanx_connections") == Some(0.0)
@@ -292,6 +304,7 @@ async fn unreachable_targets_are_skipped_and_ejected() {
         gateway.metric("phalanx_upstream_ejections_total{upstream=\"u\"}"),
         Some(1.0)
     );
+
     // If no target accepts the connection, the gateway closes the client's.
     put(&gateway, &[(Kind::Upstream, "u", to(&[unused_address()]))]).await;
     assert_eq!(rest(&mut open(gateway.tcp("one")).await).await.0, b"");
@@ -350,6 +363,7 @@ async fn targets_get_the_client_address_and_each_client_keeps_its_target() {
     let mut upstream = to(&[targets[0].address, targets[1].address]);
     upstream["proxy_protocol"] = json!("v1");
     upstream["balance"] = json!({"maglev": {"by": "address"}});
+
     let gateway = start(
         with_listener(|_| {}),
         &[
@@ -373,11 +387,13 @@ async fn targets_get_the_client_address_and_each_client_keeps_its_target() {
         let announced = format!("PROXY TCP4 127.0.0.1 127.0.0.1 {from} {to}\r\n");
         wanted.push([announced.as_bytes(), &client_hello].concat());
     }
+
     let got = targets.each_ref().map(Target::received);
     assert!(
         got.contains(&wanted) && got.contains(&Vec::new()),
         "all went to one of the two"
     );
+
     // The PROXY header of the gateway is not counted.
     let bytes = (6 * client_hello.len()) as f64;
     assert_eq!(

@@ -37,11 +37,13 @@ async fn targets_can_send_first_and_half_closes_are_forwarded() {
         stream.shutdown().await.unwrap();
         assert_eq!(rest(&mut stream).await, (b"bye".to_vec(), true));
     }
+
     wait_until(|| gateway.ended_connections("closed") == 2.0).await;
     assert_eq!(
         gateway.metric("phalanx_tcp_bytes_total{direction=\"out\"}"),
         Some(2.0 * (11 + 4 + 3) as f64)
     );
+
     // The other way round: the target closes its side and can still receive.
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     put(
@@ -49,11 +51,13 @@ async fn targets_can_send_first_and_half_closes_are_forwarded() {
         &[(Kind::Upstream, "u", to(&[listener.local_addr().unwrap()]))],
     )
     .await;
+
     let mut client = open(gateway.tcp("one")).await;
     let (mut accepted, _) = with_timeout(listener.accept()).await.unwrap();
     accepted.write_all(b"all").await.unwrap();
     accepted.shutdown().await.unwrap();
     assert_eq!(rest(&mut client).await, (b"all".to_vec(), true));
+
     client.write_all(b"thanks").await.unwrap();
     client.shutdown().await.unwrap();
     assert_eq!(rest(&mut accepted).await, (b"thanks".to_vec(), true));
@@ -74,6 +78,7 @@ async fn idle_connections_are_closed_if_configured() {
     rest(&mut open(gateway.tcp("one")).await).await;
     wait_until(|| gateway.ended_connections("idle") == 1.0).await;
     put(&gateway, &[(Kind::TcpRoute, "r", route("0s"))]).await;
+
     let mut kept = open(gateway.tcp("one")).await;
     kept.write_all(b"here").await.unwrap();
     exact(&mut kept, "here").await;
@@ -107,6 +112,7 @@ async fn resets_are_forwarded_as_resets() {
         .unwrap();
     drop(target);
     assert_eq!(rest(&mut client).await, (Vec::new(), false));
+
     wait_until(|| gateway.ended_connections("target_reset") == 1.0).await;
     let client = open(gateway.tcp("one")).await;
     let (mut target, _) = with_timeout(listener.accept()).await.unwrap();
@@ -141,6 +147,7 @@ async fn a_slow_receiver_slows_down_the_sender_without_data_loss() {
         } else {
             (target, client)
         };
+
         // The sender writes until all buffers are full: sockets hold some megabytes, and the
         // gateway very little.
         let mut sent = 0;
@@ -150,6 +157,7 @@ async fn a_slow_receiver_slows_down_the_sender_without_data_loss() {
             sent += written.unwrap();
             assert!(sent < 64 << 20, "there is no end to it");
         }
+
         let sending = tokio::spawn(async move { from.shutdown().await.map(|()| from) });
         let mut got = 0;
         let mut buffer = vec![0; 1 << 20];
@@ -180,6 +188,7 @@ async fn connections_survive_the_deletion_of_their_route_and_upstream() {
     exact(&mut kept, "old").await;
     put(&gateway, &[(Kind::Upstream, "u", to(&[new.address]))]).await;
     exact(&mut open(gateway.tcp("one")).await, "new").await;
+
     let mut config = gateway.config.borrow().as_ref().clone();
     let gone = |kind, name: &str| Op::Delete {
         kind,
@@ -192,6 +201,7 @@ async fn connections_survive_the_deletion_of_their_route_and_upstream() {
     });
     install(&gateway, config).await;
     assert_eq!(rest(&mut open(gateway.tcp("one")).await).await.0, b"");
+
     kept.write_all(b"still here").await.unwrap();
     exact(&mut kept, "still here").await;
     kept.shutdown().await.unwrap();
@@ -223,6 +233,7 @@ async fn a_drain_waits_for_connections_and_cuts_off_the_remaining_ones() {
     let mut staying = open(address).await;
     exact(&mut ending, "hi").await;
     exact(&mut staying, "hi").await;
+
     let draining = tokio::spawn(gateway.inner.drain(Duration::from_secs(2)));
     wait_until(|| std::net::TcpStream::connect(address).is_err()).await;
     for stream in [&mut ending, &mut staying] {
@@ -236,6 +247,7 @@ async fn a_drain_waits_for_connections_and_cuts_off_the_remaining_ones() {
         (Vec::new(), false),
         "it has not ended, it was cut"
     );
+
     with_timeout(draining).await.unwrap();
     let lines = std::fs::read_to_string(log).unwrap();
     let lines: Vec<Value> = lines

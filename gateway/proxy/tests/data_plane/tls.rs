@@ -83,12 +83,14 @@ async fn a_client_that_has_closed_its_sending_side_gets_its_response_unless_it_l
         let mut client = connect(gateway.tls(), "a.example", config).await.unwrap();
         client.write_all(GET.as_bytes()).await.unwrap();
         client.shutdown().await.unwrap();
+
         let (mut target, _) = with_timeout(listener.accept()).await.unwrap();
         let mut beginning = [0; 9];
         with_timeout(client.read_exact(&mut beginning))
             .await
             .unwrap();
         assert_eq!(&beginning, b"HTTP/1.1 ");
+
         let mut rest = String::new();
         if leaves {
             socket2::SockRef::from(client.get_ref().0)
@@ -143,6 +145,7 @@ async fn the_certificate_is_selected_by_server_name() {
             );
             assert!(send(&mut stream, GET).await.ends_with("hello"));
         }
+
         // A client that requests no host or an unknown one gets the default certificate, and must
         // check that itself.
         let refused = connect(
@@ -163,6 +166,7 @@ async fn the_certificate_is_selected_by_server_name() {
         Some("https")
     );
     assert_eq!(gateway.metric("phalanx_tls_handshakes_total"), Some(6.0));
+
     let expiry = gateway
         .metric("phalanx_certificate_expiry_timestamp_seconds{certificate=\"wild\"}")
         .unwrap();
@@ -175,6 +179,7 @@ async fn a_certificate_can_require_new_tls_versions() {
     let certificate = self_signed(&["a.example"]);
     let mut spec = certificate.spec();
     spec["min_version"] = json!("1.3");
+
     let gateway = start_with_upstream(over_tls(), &origin, &[("a", spec)]);
     let config = |version| client_config(&[&certificate], &[], &[version]);
     assert!(
@@ -199,6 +204,7 @@ async fn without_a_certificate_there_is_an_alert_and_a_metric() {
         .await
         .unwrap_err();
     assert!(error.to_string().contains("alert"), "{error}");
+
     wait_until(|| gateway.metric("phalanx_tls_no_certificate_total") == Some(1.0)).await;
     assert!(connect(gateway.tls(), "a.example", config()).await.is_ok());
     // A client that does not use TLS gets no HTTP response.
@@ -232,6 +238,7 @@ async fn certificates_change_while_connections_stay() {
     with_timeout(installed.wait_for(|installed| installed.revision == revision))
         .await
         .unwrap();
+
     let after = connect(
         gateway.tls(),
         "a.example",
@@ -247,6 +254,7 @@ async fn certificates_change_while_connections_stay() {
             .1,
         "hello"
     );
+
     let mut config: Config = (**gateway.config.borrow()).clone();
     config.remove(Kind::Certificate, &Name::new("a").unwrap());
     config.revision = config.revision.next();
@@ -314,6 +322,7 @@ async fn sessions_can_be_resumed_at_another_gateway_with_the_same_secret() {
                 kinds.push(stream.get_ref().1.handshake_kind());
             }
         }
+
         let resumed = kinds
             .iter()
             .map(|kind| *kind == Some(HandshakeKind::Resumed))
@@ -347,6 +356,7 @@ async fn a_handshake_that_spans_a_rotation_gets_no_ticket_of_the_new_secret() {
             .unwrap();
     };
     let config = Arc::new(client_config(&[&certificate], &["http/1.1"], &[&TLS13]));
+
     // Returns once the gateway has answered the ClientHello.
     let begin = || {
         let mut client =
@@ -368,6 +378,7 @@ async fn a_handshake_that_spans_a_rotation_gets_no_ticket_of_the_new_secret() {
         };
     rotate(1).await;
     assert!(!is_resumed(begin()));
+
     let spanning = begin();
     rotate(2).await;
     assert!(is_resumed(spanning));
@@ -404,12 +415,14 @@ async fn targets_get_the_same_request_from_http2_clients() {
             .try_append("cookie", crumb.parse().unwrap())
             .unwrap();
     }
+
     let (head, body) = read_response(streams.send_request(request)).await;
     assert_eq!(
         (head.status.as_u16(), &*body),
         (200, "GET /b~?c=%20 HTTP/1.1")
     );
     assert!(head.headers.get("connection").is_none());
+
     let got = origin.last().head;
     for (name, value) in [
         ("host", "a.example"),
@@ -419,6 +432,7 @@ async fn targets_get_the_same_request_from_http2_clients() {
     ] {
         assert_eq!(header(&got, name), Some(value), "{got}");
     }
+
     let body = Full::new("hello".into());
     let request = http::Request::post("https://a.example/")
         .body(body)
@@ -428,6 +442,7 @@ async fn targets_get_the_same_request_from_http2_clients() {
         200
     );
     assert_eq!(origin.last().body, "hello");
+
     let (head, _) = read_response(streams.send_request(get("https://a.example/away"))).await;
     assert_eq!(head.headers["location"], "https://a.example/b");
     let many = (0..100).map(|_| read_response(streams.send_request(get("https://a.example/"))));
@@ -467,6 +482,7 @@ async fn http2_without_tls_can_be_enabled() {
         header(&origin.last().head, "x-forwarded-proto"),
         Some("http")
     );
+
     // The port also accepts HTTP/1.1, even if a request starts with the same byte as the HTTP/2
     // preface.
     let mut client = gateway.client().await;
@@ -475,6 +491,7 @@ async fn http2_without_tls_can_be_enabled() {
         .write("OST / HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n\r\nhi")
         .await;
     assert_eq!(client.response().await.body, "hello");
+
     let other = start_with_upstream(settings(), &origin, &[]);
     let mut client = other.client().await;
     client.write("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await;
@@ -510,6 +527,7 @@ async fn http2_requests_are_refused_for_the_same_reasons() {
             "{uri}"
         );
     }
+
     let mut long = get("https://a.example/");
     *long.uri_mut() = format!("https://a.example/{}", "a".repeat(17 << 10))
         .parse()
@@ -518,6 +536,7 @@ async fn http2_requests_are_refused_for_the_same_reasons() {
         read_response(streams.send_request(long)).await.0.status,
         414
     );
+
     let connect = http::Request::connect("a.example:443")
         .body(Full::default())
         .unwrap();
@@ -542,6 +561,7 @@ async fn a_stalled_upload_only_ends_its_own_stream() {
     let certificate = self_signed(&["a.example"]);
     let mut settings = over_tls();
     settings.limits.stall_timeout = Duration::from_millis(100);
+
     let gateway = start_with_upstream(settings, &origin, &[("a", certificate.spec())]);
     let stream = connect(
         gateway.tls(),
@@ -552,6 +572,7 @@ async fn a_stalled_upload_only_ends_its_own_stream() {
     .unwrap();
     let (sender, connection) = h2::client::handshake(stream).await.unwrap();
     tokio::spawn(connection);
+
     let request = |method| {
         http::Request::builder()
             .method(method)
@@ -560,6 +581,7 @@ async fn a_stalled_upload_only_ends_its_own_stream() {
             .unwrap()
     };
     let mut sender = sender.ready().await.unwrap();
+
     // The request announces a body, but never sends it.
     let (stalled, _body) = sender.send_request(request("POST"), false).unwrap();
     let error = with_timeout(stalled).await.unwrap_err();
@@ -582,6 +604,7 @@ async fn an_unread_response_only_ends_its_own_stream() {
     let certificate = self_signed(&["a.example"]);
     let mut settings = over_tls();
     settings.limits.stall_timeout = Duration::from_millis(300);
+
     let gateway = start_with_upstream(settings, &origin, &[("a", certificate.spec())]);
     let stream = connect(
         gateway.tls(),
@@ -592,12 +615,14 @@ async fn an_unread_response_only_ends_its_own_stream() {
     .unwrap();
     let (sender, connection) = h2::client::handshake(stream).await.unwrap();
     tokio::spawn(connection);
+
     let request = |path: &str| {
         http::Request::get(format!("https://a.example{path}"))
             .body(())
             .unwrap()
     };
     let mut sender = sender.ready().await.unwrap();
+
     // The client never enlarges the window of the stream.
     let (large, _) = sender.send_request(request("/large"), true).unwrap();
     let mut body = with_timeout(large).await.unwrap().into_body();
@@ -640,6 +665,7 @@ async fn a_drain_completes_http2_requests() {
         with_timeout(listener.accept()).await.unwrap().0,
     ));
     target.head().await;
+
     let drained = tokio::spawn(gateway.inner.drain(Duration::from_secs(20)));
     // The client gets a GOAWAY frame, and its response.
     let goaway = async {
@@ -651,6 +677,7 @@ async fn a_drain_completes_http2_requests() {
     };
     with_timeout(goaway).await;
     target.write(ok("hello")).await;
+
     let mut body = with_timeout(response).await.unwrap().into_body();
     assert_eq!(with_timeout(body.data()).await.unwrap().unwrap(), "hello");
     drop(body);
@@ -668,6 +695,7 @@ async fn a_flood_of_continuations_only_ends_its_own_connection() {
         let length = u32::try_from(payload.len()).unwrap().to_be_bytes();
         [&length[1..], &[kind, 0, 0, 0, 0, id], payload].concat()
     };
+
     // HEADERS that never end: one literal field, repeated in CONTINUATION frames.
     let field = [&[0, 1, b'a', 126][..], &[b'b'; 126]].concat();
     let begin = [
@@ -677,6 +705,7 @@ async fn a_flood_of_continuations_only_ends_its_own_connection() {
     ]
     .concat();
     let flood = frame(9, 1, &field);
+
     // If the client's reset arrives before the gateway has reported the flood, it counts as a lost
     // connection.
     let flooding = async {
@@ -705,6 +734,7 @@ async fn connections_end_with_a_close_notify_alert() {
         if !drained {
             settings.limits.idle_timeout = Duration::from_millis(100);
         }
+
         let gateway = start_with_upstream(settings, &origin, &[("a", certificate.spec())]);
         let config = client_config(&[&certificate], &["http/1.1"], &[&TLS13]);
         let mut stream = connect(gateway.tls(), "a.example", config).await.unwrap();
@@ -712,6 +742,7 @@ async fn connections_end_with_a_close_notify_alert() {
             .write_all(b"GET / HTTP/1.1\r\nHost: a.example\r\n\r\n")
             .await
             .unwrap();
+
         let mut response = Vec::new();
         while !response.ends_with(b"hello") {
             assert_ne!(
@@ -719,6 +750,7 @@ async fn connections_end_with_a_close_notify_alert() {
                 0
             );
         }
+
         let mut rest = Vec::new();
         let reading = with_timeout(stream.read_to_end(&mut rest));
         // Without the `close_notify` alert, reading would fail (RFC 8446, section 6.1).

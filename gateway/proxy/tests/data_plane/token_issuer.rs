@@ -110,6 +110,7 @@ async fn ask(gateway: &TestGateway, credentials: Option<(&str, &str)>, form: &st
         form.len()
     );
     client.write(request).await;
+
     let response = client.response().await;
     assert_eq!(header(&response.head, "cache-control"), Some("no-store"));
     (
@@ -294,6 +295,7 @@ async fn clients_find_the_issuer_by_its_documents_on_its_host_only() {
             "https://api.example/.auth/tokens/keys"
         );
     }
+
     let keys: Value =
         serde_json::from_str(&get("api.example", "/.auth/tokens/keys").await.body).unwrap();
     assert_eq!(keys["keys"][0]["kid"], "r1");
@@ -304,6 +306,7 @@ async fn clients_find_the_issuer_by_its_documents_on_its_host_only() {
     let challenge = "Bearer \
                      resource_metadata=\"https://api.example/.well-known/oauth-protected-resource/mcp\", scope=\"read\"";
     assert_eq!(header(&refused.head, "www-authenticate"), Some(challenge));
+
     let metadata = get("api.example", "/.well-known/oauth-protected-resource/mcp").await;
     let metadata: Value = serde_json::from_str(&metadata.body).unwrap();
     assert_eq!(
@@ -311,6 +314,7 @@ async fn clients_find_the_issuer_by_its_documents_on_its_host_only() {
         "https://api.example/.auth/tokens"
     );
     assert_eq!(metadata["scopes_supported"], json!(["read"]));
+
     // Mistyped requests with credentials must not reach a target.
     assert_eq!(get("api.example", "/.auth/tokens/token/").await.status, 404);
     // On other hosts, the paths belong to the routes of the config.
@@ -353,6 +357,7 @@ async fn open_streams_end_when_their_caller_loses_the_access() {
             )],
         )
         .await;
+
         let (_, acme) = ask(&gateway, Some(("acme", &credential(1))), GRANT).await;
         let (_, rich) = ask(&gateway, Some(("rich", &credential(2))), GRANT).await;
         let mut clients = Vec::new();
@@ -373,11 +378,13 @@ async fn open_streams_end_when_their_caller_loses_the_access() {
             }
             clients.push(client);
         }
+
         let mut config = Config::clone(&gateway.config.borrow());
         config.remove(Kind::Key, &Name::new("k1").unwrap());
         config.revision = config.revision.next();
         install(&gateway, config).await;
         assert_eq!(clients[0].rest().await, "", "the stream has an end");
+
         // The other client is still connected.
         let read = clients[1].0.get_ref().try_read(&mut [0]);
         assert_eq!(read.unwrap_err().kind(), ErrorKind::WouldBlock);
@@ -403,6 +410,7 @@ async fn an_upload_ends_when_its_caller_loses_the_access() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let upstream = json!({"targets": [{"address": listener.local_addr().unwrap().to_string()}]});
     put(&gateway, &[(Kind::Upstream, "u", upstream)]).await;
+
     let (_, granted) = ask(&gateway, Some(("acme", &credential(1))), GRANT).await;
     let token = granted["access_token"].as_str().unwrap();
     let mut client = gateway.client().await;
@@ -412,6 +420,7 @@ async fn an_upload_ends_when_its_caller_loses_the_access() {
             "{head}Transfer-Encoding: chunked\r\n\r\n5\r\nhello\r\n"
         ))
         .await;
+
     let (mut target, _) = listener.accept().await.unwrap();
     target.read_u8().await.unwrap();
     let mut config = Config::clone(&gateway.config.borrow());
@@ -419,6 +428,7 @@ async fn an_upload_ends_when_its_caller_loses_the_access() {
     config.revision = config.revision.next();
     install(&gateway, config).await;
     assert_eq!(client.response().await.status, 403);
+
     let mut received = String::new();
     target.read_to_string(&mut received).await.unwrap();
     assert!(
@@ -439,6 +449,7 @@ async fn revoked_keys_are_refused_although_the_rest_of_the_config_can_not_be_ins
     );
     config.remove(Kind::Key, &Name::new("k1").unwrap());
     gateway.config.send_replace(Arc::new(config));
+
     let mut installed = gateway.inner.installed();
     installed
         .wait_for(|installed| installed.error.is_some())

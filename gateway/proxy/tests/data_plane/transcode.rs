@@ -61,6 +61,7 @@ async fn serve(
             &"application/grpc".parse().unwrap()
         )
     );
+
     let received = body.collect().await.unwrap().to_bytes().slice(5..);
     let has = |id: &str| received.windows(id.len()).any(|part| part == id.as_bytes());
     let frames = match head.uri.path() {
@@ -168,6 +169,7 @@ async fn a_grpc_service_is_a_json_api() {
         response.contains("no such item") && response.contains(r#""grpc_status":"NOT_FOUND""#),
         "{response}"
     );
+
     for (line, expected, text) in [
         (
             "GET /v1/items/7?size=1",
@@ -184,11 +186,13 @@ async fn a_grpc_service_is_a_json_api() {
             "{line}: {response}"
         );
     }
+
     let response = ask(&gateway, "PUT /v1/items/7", kind, r#"{"price": "much"}"#).await;
     assert!(
         status(&response) == "400" && response.contains("price"),
         "{response}"
     );
+
     let response = ask(&gateway, "HEAD /v1/items/7", "", "").await;
     assert!(
         status(&response) == "200" && response.ends_with("\r\n\r\n"),
@@ -245,6 +249,7 @@ async fn a_stream_has_the_form_that_the_client_accepts() {
             "{response}"
         );
     }
+
     // An early error has its own status, and a late one ends the connection.
     let response = ask(&gateway, "GET /items?id=missing", "", "").await;
     assert_eq!(status(&response), "404");
@@ -268,6 +273,7 @@ async fn clients_of_the_service_can_use_the_same_route() {
             .await
             .unwrap();
     tokio::spawn(connection);
+
     let body = Full::new(Bytes::from_static(b"\0\0\0\0\x03\x0a\x017"));
     let request = Request::post("http://a.example/shop.Shop/Get")
         .header("content-type", "application/grpc")
@@ -308,6 +314,7 @@ async fn grpc_calls_are_refused_by_default() {
             assert!(!is_passed(&gateway, path, kind).await, "{path} {kind}");
         }
     }
+
     let response = ask(
         &gateway,
         "POST /shop.Shop/Get",
@@ -389,6 +396,7 @@ async fn a_rule_for_one_name_of_a_field_holds_for_the_other() {
         gateway
             .put(&[(Kind::Policy, "edit", edit), route("edit")])
             .await;
+
         let response = ask(&gateway, "PUT /items/7", kind, &body).await;
         assert!(response.ends_with("{\"id\":\"7\"}"), "{response}");
         let check = (
@@ -403,6 +411,7 @@ async fn a_rule_for_one_name_of_a_field_holds_for_the_other() {
                 route("check"),
             ])
             .await;
+
         let response = ask(&gateway, "PUT /items/7", kind, &body).await;
         assert!(
             status(&response) == "400" && response.contains("spelled"),
@@ -525,6 +534,7 @@ fn a_change_warns_of_rules_that_clients_can_bypass() {
             "{warnings:?}"
         );
     }
+
     for (shares, except, expected) in [
         (
             vec!["/shop.Shop/Get"],
@@ -558,6 +568,7 @@ fn a_change_warns_of_rules_that_clients_can_bypass() {
             "{warnings:?}"
         );
     }
+
     // The gRPC calls have their own route.
     for (share, calls, expected) in [
         (
@@ -594,6 +605,7 @@ async fn conversions_have_limits() {
         json!({"type": "transcode", "schema": "shop", "max": "256KiB"}),
     )
     .await;
+
     // These are too much work for the worker thread, although they are short.
     let parts = format!(r#"{{"parts":[{}{{}}]}}"#, "{},".repeat(15_000));
     for (line, count) in [("POST /wipe", 1), ("POST /watch", 2)] {
@@ -604,11 +616,13 @@ async fn conversions_have_limits() {
             "{line}"
         );
     }
+
     let zeros = format!(r#"{{"meta":[{}0]}}"#, "0,".repeat(100_000));
     assert_eq!(
         status(&ask(&gateway, "POST /wipe", "", &zeros).await),
         "413"
     );
+
     let deep = format!(r#"{{"meta":{}{}}}"#, "[".repeat(60), "]".repeat(60));
     assert_eq!(status(&ask(&gateway, "POST /wipe", "", &deep).await), "400");
     assert_eq!(

@@ -54,11 +54,13 @@ fn disguises() -> Vec<Vec<u8>> {
                 .concat(),
             );
         }
+
         all.push([b"X: y", one, one, NAME.as_bytes(), b": chunked"].concat());
         all.push([NAME.as_bytes(), b": chunked", one, b"identity"].concat());
         all.push([NAME.as_bytes(), b": chun", one, b"ked"].concat());
         all.push([NAME.as_bytes(), one, b" chunked"].concat());
     }
+
     let names = [
         "Transfer Encoding",
         "Transfer_Encoding",
@@ -138,6 +140,7 @@ fn disguises() -> Vec<Vec<u8>> {
                 .map(|value| format!("{NAME}{separator}{value}").into_bytes()),
         );
     }
+
     all.sort();
     all.dedup();
     all
@@ -149,6 +152,7 @@ async fn targets_never_get_a_disguised_transfer_encoding() {
     let gateway = start_with_target(target.address);
     let disguises = disguises();
     assert!(disguises.len() > 1_768, "{}", disguises.len());
+
     for line in &disguises {
         let shown = String::from_utf8_lossy(line);
         for order in [
@@ -163,6 +167,7 @@ async fn targets_never_get_a_disguised_transfer_encoding() {
             .concat();
             let mut client = gateway.client().await;
             client.write([&request[..], b"0\r\n\r\n"].concat()).await;
+
             let response = client.head().await;
             let seen = target.take();
             for seen in &seen {
@@ -173,6 +178,7 @@ async fn targets_never_get_a_disguised_transfer_encoding() {
                     "{shown:?}: {seen:?}"
                 );
             }
+
             match status(&response) {
                 "200" => {
                     let lines: Vec<_> = seen
@@ -215,10 +221,12 @@ async fn clients_never_get_a_disguised_transfer_encoding() {
                     "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 0\r\nConnection: close\r\n\r\n",
                 )
                 .await;
+
             let mut target = Client(BufReader::new(
                 with_timeout(listener.accept()).await.unwrap().0,
             ));
             target.head().await;
+
             let lines = order.join(&b"\r\n"[..]);
             let response = [
                 b"HTTP/1.1 200 OK\r\nConnection: close\r\n",
@@ -226,6 +234,7 @@ async fn clients_never_get_a_disguised_transfer_encoding() {
                 b"\r\n\r\n0\r\n\r\n",
             ]
             .concat();
+
             // The gateway may close the connection before everything is sent.
             let _ = target.0.get_mut().write_all(&response).await;
             drop(target);
@@ -241,6 +250,7 @@ async fn clients_never_get_a_disguised_transfer_encoding() {
                 [] as [String; 0],
                 "{shown:?}: {seen:?}"
             );
+
             match status(&seen.line()) {
                 "200" => assert_eq!(seen.body, b"0\r\n\r\n", "{shown:?}"),
                 "502" => {}

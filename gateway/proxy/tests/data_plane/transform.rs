@@ -72,6 +72,7 @@ async fn requests_and_responses_are_changed_on_their_way() {
         );
         assert!(answer.body.contains("1.50"), "{}", answer.body);
         assert_eq!(header(&answer.head, "x-price"), Some("1.50 EUR"));
+
         let tag = header(&answer.head, "etag").unwrap();
         assert!(tag.starts_with("W/\"1;s"), "{tag}");
         let got = origin.last();
@@ -95,6 +96,7 @@ async fn requests_and_responses_are_changed_on_their_way() {
             ),
             (Some("2"), Some("identity"))
         );
+
         // The target gets its own ETag back.
         client
             .write(format!(
@@ -118,6 +120,7 @@ async fn long_and_compressed_bodies_are_changed_without_delaying_others() {
     let mut client = gateway.client().await;
     let long = json!({"items": vec!["x".repeat(100); 2_000]}).to_string();
     client.write(post(&long)).await;
+
     let changed: Value = serde_json::from_str(&client.response().await.body).unwrap();
     assert_eq!(
         (&changed["in"], &changed["out"]),
@@ -210,6 +213,7 @@ async fn errors_of_the_gateway_and_other_types_are_not_changed() {
         let answer = client.response().await;
         assert_eq!((answer.status, &*answer.body), (status, body), "{path}");
     }
+
     let head = gateway
         .send("HEAD /json HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n")
         .await;
@@ -217,6 +221,7 @@ async fn errors_of_the_gateway_and_other_types_are_not_changed() {
         !head.contains("content-length"),
         "the length is that of the unchanged body: {head}"
     );
+
     client
         .write("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 0\r\n\r\n")
         .await;
@@ -226,6 +231,7 @@ async fn errors_of_the_gateway_and_other_types_are_not_changed() {
         "{}",
         answer.body
     );
+
     wait_until(|| {
         gateway.metric("phalanx_refusals_total{reason=\"no_route\",code=\"no_route\"}") == Some(1.0)
     })
@@ -254,6 +260,7 @@ async fn headers_of_a_route_contain_expressions() {
     client
         .write("GET /users/a%20b HTTP/1.1\r\nHost: a\r\nX-Caller: forged\r\n\r\n")
         .await;
+
     let answer = client.response().await;
     assert_eq!(header(&answer.head, "x-status"), Some("200 for GET"));
     let got = origin.last().head;
@@ -283,12 +290,14 @@ async fn the_path_for_the_target_contains_expressions() {
                 "GET /customers/7?{query} HTTP/1.1\r\nHost: a\r\n\r\n"
             ))
             .await;
+
         let answer = client.response().await;
         assert_eq!(
             answer.status,
             if target.is_some() { 200 } else { 400 },
             "{query}"
         );
+
         if let Some(target) = target {
             assert!(
                 origin
@@ -315,6 +324,7 @@ async fn an_incomplete_body_is_not_shown_unchanged() {
             .await
             .unwrap();
     });
+
     let objects = [
         (Kind::Upstream, "u", targets),
         (
@@ -350,6 +360,7 @@ async fn a_condition_without_the_body_is_decided_before_the_body_is_read() {
     let gateway = with_route(&origin, &[("p", policy)], json!({}));
     let mut client = gateway.client().await;
     client.write(post("[1, 2, 3")).await;
+
     let answer = client.response().await;
     assert_eq!(
         (answer.status, &*answer.body, &*origin.last().body),
@@ -433,18 +444,21 @@ async fn unchanged_files_of_the_route_can_be_validated_and_personal_responses_ar
     let gateway = with_route(&origin, &[("p", policy)], json!({}));
     let mut client = gateway.client().await;
     client.write("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
+
     let first = client.response().await;
     assert_eq!(header(&first.head, "accept-ranges"), Some("bytes"));
     assert_eq!(
         header(&first.head, "cache-control"),
         Some("max-age=9, private")
     );
+
     let tag = header(&first.head, "etag").unwrap();
     client
         .write(format!(
             "GET / HTTP/1.1\r\nHost: a\r\nIf-None-Match: {tag}\r\n\r\n"
         ))
         .await;
+
     let second = client.head().await;
     assert!(second.starts_with("HTTP/1.1 304"), "{second}");
     assert_eq!(header(&second, "etag"), Some(tag));
@@ -477,12 +491,14 @@ async fn metrics_show_times_failed_expressions_and_memory() {
     ] {
         assert_eq!(gateway.metric(metric), Some(count), "{metric}");
     }
+
     let memory = || {
         gateway
             .metric(r#"phalanx_body_memory_bytes{budget="requests"}"#)
             .unwrap()
     };
     wait_until(|| memory() == 0.0).await;
+
     let mut slow = gateway.client().await;
     slow.write(post("[1, 2]").trim_end_matches(']')).await;
     wait_until(|| memory() > 0.0).await;
@@ -523,6 +539,7 @@ async fn a_body_that_has_grown_must_fit_into_the_memory_for_bodies() {
     let route = json!({"policies": ["p"], "respond": {"status": 200}});
     let mut settings = settings();
     settings.limits.body_memory = 400_000;
+
     let gateway = start(
         settings,
         &[(Kind::Policy, "p", policy), (Kind::Route, "r", route)],
@@ -642,6 +659,7 @@ async fn a_changed_etag_matches_on_a_route_without_the_policy() {
         let head = gateway.send(read).await;
         let tag = header(&head, "etag").unwrap();
         assert_ne!(tag, "\"1\"");
+
         gateway
             .send(format!(
                 "DELETE / HTTP/1.1\r\nHost: write\r\nIf-Match: {tag}\r\nConnection: close\r\n\r\n"

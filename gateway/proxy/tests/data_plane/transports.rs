@@ -65,6 +65,7 @@ async fn the_certificate_of_a_target_is_verified() {
     )
     .await;
     assert_eq!(status(&gateway).await, 502, "signed by another");
+
     change(
         &gateway,
         upstream(
@@ -74,6 +75,7 @@ async fn the_certificate_of_a_target_is_verified() {
     )
     .await;
     assert_eq!(status(&gateway).await, 502, "for another name");
+
     change(&gateway, upstream(origin.address, json!({"ca": ca.pem}))).await;
     assert_eq!(status(&gateway).await, 502, "not for its address");
     assert!(gateway.metric(&format!("{FAILURES}{{reason=\"target_certificate\"}}")) >= Some(3.0));
@@ -88,6 +90,7 @@ async fn the_certificate_of_a_target_is_verified() {
         change(&gateway, upstream(origin.address, good.clone())).await;
         assert_eq!(status(&gateway).await, 200, "{good}");
     }
+
     let names: Vec<_> = origin
         .tls_connections()
         .into_iter()
@@ -142,6 +145,7 @@ async fn connections_are_only_reused_for_the_same_server_name() {
             .await;
         assert_eq!(client.response().await.status, want, "{host}");
     }
+
     let names: Vec<_> = origin
         .tls_connections()
         .into_iter()
@@ -165,6 +169,7 @@ async fn connections_to_targets_resume_tls_sessions() {
     first
         .write("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 1\r\n\r\n")
         .await;
+
     // This request occupies the first connection. Session tickets only arrive with its response.
     wait_until(|| origin.tls_connections().len() == 1).await;
     first.write("x").await;
@@ -241,6 +246,7 @@ async fn targets_can_get_a_proxy_header() {
             assert_eq!(client.response().await.status, 200);
         }
     }
+
     let seen: Vec<_> = proxy_headers
         .lock()
         .unwrap()
@@ -285,12 +291,14 @@ async fn targets_can_request_a_client_certificate() {
     let gateway =
         crate::support::start(settings(), &[upstream(&spec), certificate(&clients), route]);
     assert_eq!(status(&gateway).await, 200);
+
     // A changed certificate applies to all new requests, so connections with the old one are not
     // reused.
     put(&gateway, &[certificate(&ca)]).await;
     assert_eq!(status(&gateway).await, 502);
     put(&gateway, &[certificate(&clients)]).await;
     assert_eq!(status(&gateway).await, 200);
+
     spec.as_object_mut().unwrap().remove("certificate");
     put(&gateway, &[upstream(&spec)]).await;
     assert_eq!(status(&gateway).await, 502);

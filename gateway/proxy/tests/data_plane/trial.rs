@@ -67,6 +67,7 @@ async fn a_trial_shows_what_the_target_and_the_client_get() {
         .await
         .unwrap();
         assert_eq!(trial.route, Some(Name::new("r").unwrap()));
+
         let call = &trial.calls[0];
         assert_eq!(
             (trial.calls.len(), &*call.target, call.upstream.as_str()),
@@ -81,6 +82,7 @@ async fn a_trial_shows_what_the_target_and_the_client_get() {
         assert_eq!(call.received.as_ref().unwrap().body, "{\"a\": 1}");
         assert_eq!(trial.response.status, Some(200), "no limit counts trials");
     }
+
     let got = origin.last().head;
     assert_eq!(
         (
@@ -162,6 +164,7 @@ async fn a_trial_shows_what_the_target_and_the_client_get() {
         (true, asked),
         "POST may change something"
     );
+
     let trial = trial::run(
         settings(),
         policies_standard::standard(),
@@ -199,6 +202,7 @@ async fn a_trial_without_a_route_and_one_with_a_wrong_step_say_so() {
     .await
     .unwrap();
     assert_eq!((trial.route, trial.response.status), (None, Some(404)));
+
     let response = TrialResponse {
         status: 200,
         headers: Vec::new(),
@@ -261,6 +265,7 @@ async fn trials_and_explanations_refuse_more_headers_than_the_proxy() {
             .collect();
         let explanation = crate::explain::explain(&gateway, &lines).await;
         assert_eq!(explanation.reason.as_deref(), Some("headers_too_large"));
+
         let request = TrialRequest {
             headers,
             ..request("GET")
@@ -276,6 +281,7 @@ async fn trials_and_explanations_refuse_more_headers_than_the_proxy() {
         .to_string();
         assert!(error.contains("at most 100 are allowed"), "{error}");
     }
+
     let headers = (0..25_000)
         .map(|number| (format!("h{number}"), "v".to_owned()))
         .collect();

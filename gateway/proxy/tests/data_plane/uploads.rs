@@ -44,6 +44,7 @@ async fn a_body_with_a_content_length_above_the_limit_is_not_read() {
         .write("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\n\r\nhello")
         .await;
     assert_eq!(client.response().await.status, 200);
+
     // The rest of the body is small, so the gateway reads it and keeps the connection.
     client
         .write(format!(
@@ -51,11 +52,13 @@ async fn a_body_with_a_content_length_above_the_limit_is_not_read() {
             "x".repeat(2000)
         ))
         .await;
+
     let response = client.response().await;
     assert_eq!(
         (response.status, header(&response.head, "connection")),
         (413, None)
     );
+
     let problem: Value = serde_json::from_str(&response.body).unwrap();
     assert_eq!(
         (&problem["code"], &problem["detail"]),
@@ -64,6 +67,7 @@ async fn a_body_with_a_content_length_above_the_limit_is_not_read() {
             &json!("The request body may have at most 1KiB.")
         )
     );
+
     client
         .write("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 2000\r\nExpect: 100-continue\r\n\r\n")
         .await;
@@ -86,6 +90,7 @@ async fn a_chunked_body_above_the_limit_is_cut_off() {
     client
         .write("POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n")
         .await;
+
     let chunk = format!("190\r\n{}\r\n", "x".repeat(400));
     client.write(format!("{chunk}{chunk}")).await;
     let (mut target, _) = with_timeout(listener.accept()).await.unwrap();
@@ -97,6 +102,7 @@ async fn a_chunked_body_above_the_limit_is_cut_off() {
         got.extend_from_slice(&buffer[..count]);
     }
     client.write(&chunk).await;
+
     let response = client.response().await;
     assert_eq!(
         (response.status, header(&response.head, "connection")),
@@ -108,6 +114,7 @@ async fn a_chunked_body_above_the_limit_is_cut_off() {
         response.body
     );
     assert_eq!(client.rest().await, "");
+
     // The connection ends without the last chunk, so the target can see that the body is
     // incomplete.
     let _ = with_timeout(target.read_to_end(&mut got)).await;
@@ -131,6 +138,7 @@ async fn the_limit_of_the_node_applies_to_every_route() {
         )
         .await;
     assert!(response.starts_with("HTTP/1.1 413"), "{response}");
+
     let response = gateway
         .send(
             "POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\nb\r\n\
@@ -138,6 +146,7 @@ async fn the_limit_of_the_node_applies_to_every_route() {
         )
         .await;
     assert!(response.starts_with("HTTP/1.1 413"), "{response}");
+
     let response = gateway
         .send(
             "POST / HTTP/1.1\r\nHost: a\r\nConnection: close\r\nTransfer-Encoding: chunked\r\n\
@@ -164,10 +173,12 @@ async fn a_delayed_request_delays_no_other() {
     slow.write("GET / HTTP/1.1\r\nHost: a\r\nX-Slow: 1\r\n\r\n")
         .await;
     wait_until(|| gateway.metric("phalanx_fault_delays_total") == Some(1.0)).await;
+
     let mut other = gateway.client().await;
     other.write("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
     assert_eq!(other.response().await.status, 200);
     assert_eq!(origin.count(), 1);
+
     // A delayed request ends when its client disconnects.
     drop(slow);
     wait_until(|| gateway.metric("phalanx_connections") == Some(1.0)).await;
@@ -214,6 +225,7 @@ async fn the_unread_body_of_a_half_closed_client_is_forwarded_after_a_wait() {
     let head = "POST / HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 20000";
     client.write(format!("{head}\r\n\r\n{body}")).await;
     client.0.get_mut().shutdown().await.unwrap();
+
     let response = client.rest().await;
     assert!(
         response.contains("HTTP/1.1 200 OK\r\n") && response.ends_with("hello"),
@@ -235,6 +247,7 @@ async fn a_delayed_request_is_forwarded_afterwards() {
     client.write("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
     assert_eq!(client.response().await.status, 200);
     assert_eq!(gateway.metric("phalanx_fault_delays_total"), Some(1.0));
+
     let failing = json!({"type": "fault", "delay": {"duration": "1ms"}, "abort": {"status": 418}});
     let gateway = with_policy(origin.address, failing);
     let mut client = gateway.client().await;
@@ -250,6 +263,7 @@ async fn slow_uploads_of_one_network_leave_memory_for_others() {
     let mut settings = settings();
     settings.limits.body_memory = 400_000;
     settings.options.trusted_proxies = vec!["127.0.0.0/8".parse().unwrap()];
+
     let policy =
         json!({"type": "transform", "request": {"headers": {"set": {"x-size": "{body.size()}"}}}});
     let gateway = start(
@@ -282,6 +296,7 @@ async fn slow_uploads_of_one_network_leave_memory_for_others() {
         while status(&gateway.send(upload("203.0.113.1", 20_000)).await) != "503" {}
     })
     .await;
+
     // Two networks are rarely counted together, three never in a test.
     let mut others = Vec::new();
     for client in ["203.0.113.2", "203.0.113.3"] {
@@ -313,6 +328,7 @@ async fn unauthenticated_uploads_leave_memory_for_known_callers_and_for_small_bo
     ];
     let mut config = with(&Config::default(), &objects);
     config.cluster_secrets = Some(Arc::new(Secrets::single(PEPPER)));
+
     let mut settings = settings();
     settings.limits.body_memory = 16 * BYTES;
     settings.options.trusted_proxies = vec!["127.0.0.0/8".parse().unwrap()];
@@ -333,6 +349,7 @@ async fn unauthenticated_uploads_leave_memory_for_known_callers_and_for_small_bo
             .await;
         slow.push(client);
     }
+
     let used = || gateway.metric(r#"phalanx_body_memory_bytes{budget="requests"}"#);
     wait_until(|| used() == Some(7.0 * 99_999.0)).await;
     for (path, bytes, wanted) in [
@@ -411,6 +428,7 @@ async fn the_limit_holds_for_a_body_that_a_policy_decompresses() {
                 .write(format!("{head}\r\nContent-Length: {}\r\n\r\n", body.len()))
                 .await;
             client.write(body).await;
+
             let response = client.response().await;
             assert_eq!(
                 (response.status, response.body.contains("10KiB")),
@@ -427,6 +445,7 @@ async fn the_time_of_an_upload_is_no_latency() {
     let upstream = json!({"targets": [{"address": listener.local_addr().unwrap().to_string()}]});
     let mut counting = settings();
     counting.traffic = Some(sender);
+
     let gateway = start(
         counting,
         &[
@@ -438,6 +457,7 @@ async fn the_time_of_an_upload_is_no_latency() {
     client
         .write("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 9\r\n\r\nhalf")
         .await;
+
     let mut target = listener.accept().await.unwrap().0;
     let mut received = Vec::new();
     while !received.ends_with(b"half") {
@@ -448,6 +468,7 @@ async fn the_time_of_an_upload_is_no_latency() {
         .await
         .unwrap();
     assert_eq!(client.response().await.status, 204);
+
     drop(client);
     let mut counts = traffic::Counts::default();
     while counts.totals().stats.tally.requests == 0 {
@@ -467,6 +488,7 @@ async fn an_aborted_upload_ends_a_response_that_has_begun() {
     client
         .write("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 9\r\n\r\nhalf")
         .await;
+
     let (mut target, _) = listener.accept().await.unwrap();
     target.read_u8().await.unwrap();
     target
@@ -487,6 +509,7 @@ async fn a_target_that_answers_early_and_reads_late_gets_the_whole_body() {
     socket.set_recv_buffer_size(4_096).unwrap();
     socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let listener = socket.listen(1).unwrap();
+
     // The policy reads the body first. It is larger than any send buffer.
     let length = 8 << 20;
     let objects = [
@@ -519,6 +542,7 @@ async fn a_target_that_answers_early_and_reads_late_gets_the_whole_body() {
         ))
         .await;
     client.write(vec![0; length]).await;
+
     let (mut target, _) = listener.accept().await.unwrap();
     target.read_u8().await.unwrap();
     target
@@ -526,6 +550,7 @@ async fn a_target_that_answers_early_and_reads_late_gets_the_whole_body() {
         .await
         .unwrap();
     assert_eq!(client.response().await.status, 204);
+
     let mut received = Vec::new();
     with_timeout(target.read_to_end(&mut received))
         .await

@@ -57,6 +57,7 @@ async fn a_refusal_names_the_request_but_not_the_rule() {
         "{problem}"
     );
     assert!(!answer.body.contains("942100"), "{problem}");
+
     let id = problem["request_id"].as_str().unwrap();
     let reports = gateway.attacks().explain(id);
     let [report] = &*reports else {
@@ -71,6 +72,7 @@ async fn a_refusal_names_the_request_but_not_the_rule() {
         (942_100, "ARGS:q")
     );
     assert_eq!(origin.count(), 1);
+
     let metric = |name: &str| gateway.metric(name);
     wait_until(|| {
         metric("phalanx_policy_requests_total{policy=\"p\",outcome=\"refused\"}") == Some(1.0)
@@ -119,6 +121,7 @@ async fn bodies_are_inspected_before_the_target_gets_them() {
             .status,
         415
     );
+
     // Padding hides nothing: a helper thread inspects large bodies.
     let padded = |length: usize| [b"a=".as_slice(), &vec![b'x'; length], b"&b=<script>"].concat();
     let form = "application/x-www-form-urlencoded";
@@ -220,6 +223,7 @@ async fn a_compressed_body_is_refused_if_a_target_could_read_it_without_decompre
         gzip.write_all(body.as_bytes()).unwrap();
         gzip.finish().unwrap()
     };
+
     // The head of a stored block of deflate is also the beginning of JSON.
     let json = [
         &b" {\"\x84\xdd"[..],
@@ -245,6 +249,7 @@ async fn a_compressed_body_is_refused_if_a_target_could_read_it_without_decompre
             answer.body
         );
     }
+
     // With an exception, the content is still inspected.
     let except = json!([{"rules": [200_002], "target": "REQUEST_BODY"}]);
     let tolerant = with_policy(
@@ -287,6 +292,7 @@ async fn bodies_of_other_types_hide_nothing() {
     let attack = br#"{"a": "<script>"}"#;
     let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
     gzip.write_all(attack).unwrap();
+
     let gzip = gzip.finish().unwrap();
     for (kind, body, status) in [
         ("text/plain\r\nContent-Encoding: gzip", &*gzip, 403),
@@ -309,6 +315,7 @@ async fn bodies_of_other_types_hide_nothing() {
             "{kind}"
         );
     }
+
     let mut client = gateway.client().await;
     let head = "POST / HTTP/1.1\r\nHost: a\r\nContent-Type: text/plain\r\n\
                 Transfer-Encoding: chunked\r\n\r\n";
@@ -333,6 +340,7 @@ async fn bodies_with_the_type_of_grpc_must_be_grpc() {
     )
     .await;
     assert_eq!(origin.last().body, "\0\0\0\0\x02ab");
+
     for kind in ["application/grpc", "application/grpc-web"] {
         let answer = post(&mut gateway.client().await, kind, br#"{"a": "<script>"}"#).await;
         assert_ne!(answer.body, "hello", "{kind}");
@@ -367,6 +375,7 @@ async fn refusals_for_limits_have_explanations() {
     )
     .await;
     assert_eq!(found(answer), "413 200008 REQUEST_BODY_LENGTH");
+
     let get = async |first: &str| {
         let mut client = gateway.client().await;
         client
@@ -378,6 +387,7 @@ async fn refusals_for_limits_have_explanations() {
         client.response().await
     };
     assert_eq!(found(get("").await), "400 200002 REQUEST_LINE");
+
     let except = json!([{"rules": [200_002], "target": "REQUEST_LINE"}]);
     gateway
         .put(&[(

@@ -100,6 +100,7 @@ async fn the_rules_of_a_set_refuse_requests() {
         post(&mut client, "text/xml", "<a>drop table b</a>").await,
         403
     );
+
     // A helper thread inspects long bodies.
     let long = format!("a={}&b=drop+table", "x".repeat(100_000));
     assert_eq!(
@@ -138,6 +139,7 @@ async fn reported_findings_can_be_excepted() {
     client
         .write("GET /?q=drop+table&token=x HTTP/1.1\r\nHost: a\r\n\r\n")
         .await;
+
     let answer = client.response().await;
     let problem: Value = serde_json::from_str(&answer.body).unwrap();
     let reports = gateway
@@ -150,6 +152,7 @@ async fn reported_findings_can_be_excepted() {
         (report.outcome, report.score, report.threshold),
         (WafOutcome::Refused, 6, 2)
     );
+
     let found: Vec<_> = report
         .findings
         .iter()
@@ -223,6 +226,7 @@ async fn rules_see_the_syntax_and_the_framing_of_the_body() {
         post(&mut gateway.client().await, "text/xml", "<a/>").await,
         403
     );
+
     let mut client = gateway.client().await;
     client
         .write(
@@ -243,11 +247,13 @@ async fn a_policy_for_larger_bodies_has_more_time() {
     gateway
         .put(&[(Kind::RuleSet, "own", rule_set(&rules))])
         .await;
+
     let body = format!("\"{}\"", "x".repeat(200_000));
     assert_eq!(
         post(&mut gateway.client().await, "application/json", &body).await,
         400
     );
+
     gateway.put(&[(Kind::Policy, "p", policy("1MiB"))]).await;
     assert_eq!(
         post(&mut gateway.client().await, "application/json", &body).await,
@@ -307,12 +313,14 @@ async fn responses_with_leaks_do_not_reach_the_client() {
         .await,
         200
     );
+
     let head = origin.last().head;
     assert_eq!(
         (header(&head, "range"), header(&head, "accept-charset")),
         (None, None),
         "{head}"
     );
+
     for (codings, is_kept) in [
         ("gzip, br;q=0.5", true),
         ("gzip, compress", false),
@@ -330,12 +338,14 @@ async fn responses_with_leaks_do_not_reach_the_client() {
             "{codings}"
         );
     }
+
     client
         .write("GET /leak HTTP/1.1\r\nHost: a\r\nX-Client: a\r\n\r\n")
         .await;
     let answer = client.response().await;
     assert_eq!(answer.status, 502);
     assert!(!answer.body.contains("ORA"), "{}", answer.body);
+
     let problem: Value = serde_json::from_str(&answer.body).unwrap();
     let reports = gateway
         .attacks()
@@ -397,6 +407,7 @@ async fn a_response_that_breaks_off_is_not_made_complete() {
             b"HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nContent-Length: 8\r\n\r\nabc";
         client.write_all(response).await.unwrap();
     });
+
     let gateway = start(settings(), &objects);
     let response = gateway
         .send(format!("GET / HTTP/1.1\r\nHost: a\r\n{CLIENT}\r\n"))
@@ -440,6 +451,7 @@ async fn shadow_mode_inspects_streams_without_holding_them_back() {
     client
         .write(format!("POST / HTTP/1.1\r\nHost: a\r\n{CLIENT}{upload}"))
         .await;
+
     let (mut target, _) = with_timeout(listener.accept()).await.unwrap();
     let mut received = Vec::new();
     while !received.ends_with(b"drop table a") {
@@ -449,6 +461,7 @@ async fn shadow_mode_inspects_streams_without_holding_them_back() {
     while !received.ends_with(b"\r\n0\r\n\r\n") {
         received.push(with_timeout(target.read_u8()).await.unwrap());
     }
+
     let page = format!(
         "HTTP/1.1 200 OK\r\n{}",
         chunked("text/html", "ORA-00942\r\n")
@@ -537,6 +550,7 @@ async fn the_transformations_of_a_body_count_towards_body_memory() {
             ];
             let mut settings = settings();
             settings.limits.body_memory = memory;
+
             let gateway = start(settings, &objects);
             let mut client = gateway.client().await;
             let body = json!([request]).to_string();

@@ -51,11 +51,13 @@ async fn another_service_decides_about_each_request() {
              Content-Length: 4\r\n\r\nbody",
         )
         .await;
+
     let answer = client.response().await;
     assert_eq!(
         (&*answer.body, header(&answer.head, "set-cookie")),
         ("hello", Some("new=1"))
     );
+
     let asked = auth.last().head;
     assert!(asked.starts_with("GET /check?x=1 HTTP/1.1\r\n"), "{asked}");
     for (name, value) in [
@@ -125,6 +127,7 @@ async fn the_service_gets_only_some_headers_and_its_answer_finds_the_caller() {
     gateway
         .put(&[(Kind::Consumer, "ann", json!({"aliases": ["Ann A."]}))])
         .await;
+
     let mut client = gateway.client().await;
     let mut send = async |path: &str, headers: &str| {
         client
@@ -150,6 +153,7 @@ async fn the_service_gets_only_some_headers_and_its_answer_finds_the_caller() {
         assert_eq!(header(&got, "x_user"), None);
     }
     assert_eq!(auth.count(), 1, "the acceptance counts for equal requests");
+
     let asked = auth.last().head;
     assert_eq!(
         (header(&asked, "host"), header(&asked, "cookie")),
@@ -240,6 +244,7 @@ async fn a_service_behind_its_own_policy_is_not_asked_forever() {
     );
     let revision = config.revision;
     gateway.config.send_replace(std::sync::Arc::new(config));
+
     let installed = gateway.inner.installed();
     crate::support::wait_until(|| installed.borrow().revision == revision).await;
     let response = gateway

@@ -28,6 +28,7 @@ async fn start_test() -> Test {
     let mut settings = settings();
     settings.listen_tls = Some("127.0.0.1:0".parse().unwrap());
     settings.limits.idle_timeout = std::time::Duration::from_millis(100);
+
     let address = target.local_addr().unwrap().to_string();
     let gateway = start(
         settings,
@@ -81,6 +82,7 @@ impl Test {
             .unwrap();
         let (sender, connection) = h2::client::handshake(stream).await.unwrap();
         tokio::spawn(connection);
+
         let mut sender = with_timeout(sender.ready()).await.unwrap();
         with_timeout(async {
             while !sender.is_extended_connect_protocol_enabled() {
@@ -88,6 +90,7 @@ impl Test {
             }
         })
         .await;
+
         let request = http::Request::connect(format!("https://a.example{path}"))
             .header("sec-websocket-version", "13")
             .header("sec-websocket-protocol", subprotocols)
@@ -134,6 +137,7 @@ async fn data_is_forwarded_after_the_target_has_accepted() {
     let (response, mut sending) = test.ask("/chat", "websocket").await;
     let (mut target, head) = test.accept().await;
     assert!(head.starts_with("GET /chat HTTP/1.1\r\n"), "{head}");
+
     for (name, value) in [
         ("upgrade", "websocket"),
         ("connection", "upgrade"),
@@ -143,6 +147,7 @@ async fn data_is_forwarded_after_the_target_has_accepted() {
     ] {
         assert_eq!(header(&head, name), Some(value), "{head}");
     }
+
     let key = header(&head, "sec-websocket-key").unwrap();
     target.write(switching(&proof(key))).await;
     let response = with_timeout(response).await.unwrap();
@@ -152,12 +157,14 @@ async fn data_is_forwarded_after_the_target_has_accepted() {
         !response.headers().contains_key("sec-websocket-accept")
             && !response.headers().contains_key("upgrade")
     );
+
     let mut body = response.into_body();
     sending.send_data("hello".into(), false).unwrap();
     target.exact("hello").await;
     target.write("hi").await;
     assert_eq!(next(&mut body).await, "hi");
     assert_eq!(test.gateway.metric("phalanx_tunnels_total"), Some(1.0));
+
     // The tunnel stays open, while an idle connection is closed.
     let config = client_config(&[&test.certificate], &["h2"], &[&TLS13]);
     let mut idle = connect(test.gateway.tls(), "a.example", config)
@@ -174,6 +181,7 @@ async fn data_is_forwarded_after_the_target_has_accepted() {
     sending.send_data("still".into(), true).unwrap();
     target.exact("still").await;
     assert_eq!(target.rest().await, "", "the client's end is the target's");
+
     drop(target);
     while let Some(bytes) = with_timeout(body.data()).await {
         assert_eq!(bytes.unwrap(), "", "the target's end is the client's");
@@ -191,6 +199,7 @@ async fn a_reset_ends_the_tunnel_although_the_target_stays() {
         let address = test.target.local_addr().unwrap().to_string();
         let upstream = json!({"targets": [{"address": address}], "limits": {"requests": 1}});
         put(&test.gateway, &[(Kind::Upstream, "u", upstream)]).await;
+
         let (response, mut sending) = test.ask("/chat", "websocket").await;
         let (mut target, head) = test.accept().await;
         target
@@ -198,6 +207,7 @@ async fn a_reset_ends_the_tunnel_although_the_target_stays() {
                 header(&head, "sec-websocket-key").unwrap(),
             )))
             .await;
+
         let response = with_timeout(response).await.unwrap();
         assert_eq!(response.status(), 200);
         if is_half_closed {
@@ -205,6 +215,7 @@ async fn a_reset_ends_the_tunnel_although_the_target_stays() {
             assert_eq!(target.rest().await, "");
         }
         sending.send_reset(code);
+
         // Until the tunnel has ended, other requests get 503 and don't reach the target.
         let refused = async {
             loop {
@@ -238,6 +249,7 @@ async fn invalid_responses_open_no_tunnel() {
             "{said}"
         );
     }
+
     let (response, _sending) = test.ask("/", "websocket").await;
     let (mut target, _) = test.accept().await;
     target
@@ -248,6 +260,7 @@ async fn invalid_responses_open_no_tunnel() {
         403,
         "a refusal is the target's"
     );
+
     let (response, _sending) = test.ask("/fixed", "websocket").await;
     assert_eq!(with_timeout(response).await.unwrap().status(), 502);
     let (response, _sending) = test.ask("/", "other").await;
@@ -281,6 +294,7 @@ async fn a_token_in_a_subprotocol_is_hidden_and_the_client_gets_a_subprotocol_th
         ),
     ];
     put(&test.gateway, &objects).await;
+
     let parts = [
         json!({"alg": "HS256"}),
         json!({"iss": "i", "aud": "a", "exp": 4_000_000_000_u64}),
@@ -295,6 +309,7 @@ async fn a_token_in_a_subprotocol_is_hidden_and_the_client_gets_a_subprotocol_th
     let token = format!("{message}.{}", URL_SAFE_NO_PAD.encode(signature));
     let plain = format!("bearer.{token}");
     let encoded = format!("k8s.{}", URL_SAFE_NO_PAD.encode(&token));
+
     // The target selects `chat` if it is offered.
     for (offered, forwarded, selected) in [
         (format!("old, {plain}, chat"), Some("old, chat"), "chat"),
@@ -336,6 +351,7 @@ async fn a_token_in_a_subprotocol_is_hidden_and_the_client_gets_a_subprotocol_th
             Some(selected)
         );
     }
+
     for (offered, status) in [
         ("bearer.x".to_owned(), 401),
         (format!("{plain}, {encoded}"), 400),

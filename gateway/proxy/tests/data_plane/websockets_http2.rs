@@ -97,6 +97,7 @@ impl Target {
             "{protocol:?} {}",
             crate::support::tls::head(&request)
         ));
+
         let mut response = Response::new(Full::default());
         match request.uri().path() {
             "/refused" => {
@@ -114,6 +115,7 @@ impl Target {
                 response
                     .headers_mut()
                     .insert("content-length", "0".parse().unwrap());
+
                 let upgrade = hyper::upgrade::on(&mut request);
                 tokio::spawn(async move {
                     let mut stream = TokioIo::new(upgrade.await.unwrap());
@@ -171,6 +173,7 @@ async fn http1_clients_get_an_http1_response() {
         client.write(websocket_request("/chat?room=1")).await;
         let head = client.head().await;
         assert_eq!(status(&head), "101", "{head}");
+
         for (name, value) in [
             ("connection", Some("upgrade")),
             ("upgrade", Some("websocket")),
@@ -181,12 +184,14 @@ async fn http1_clients_get_an_http1_response() {
         ] {
             assert_eq!(header(&head, name), value, "{name}: {head}");
         }
+
         let requested = target.last_tunnel_request();
         assert!(
             requested
                 .starts_with("Some(\"websocket\") CONNECT http://a.example/chat?room=1 HTTP/2.0\n"),
             "{requested}"
         );
+
         for there in [
             "sec-websocket-version: 13\n",
             "sec-websocket-protocol: chat\n",
@@ -203,6 +208,7 @@ async fn http1_clients_get_an_http1_response() {
         ] {
             assert!(!requested.contains(gone), "{gone}: {requested}");
         }
+
         client.exact("welcome").await;
         client.write("hello").await;
         client.exact("hello").await;
@@ -210,6 +216,7 @@ async fn http1_clients_get_an_http1_response() {
             gateway.metric("phalanx_tunnels_total"),
             Some(f64::from(turn))
         );
+
         // Other requests use the same connection.
         let mut other = gateway.client().await;
         other.write("GET /other HTTP/1.1\r\nHost: a\r\n\r\n").await;
@@ -250,6 +257,7 @@ async fn http2_clients_get_an_http2_response() {
     let stream = TcpStream::connect(gateway.inner.address()).await.unwrap();
     let (sender, connection) = h2::client::handshake(stream).await.unwrap();
     tokio::spawn(connection);
+
     let mut sender = with_timeout(sender.ready()).await.unwrap();
     with_timeout(async {
         while !sender.is_extended_connect_protocol_enabled() {
@@ -257,6 +265,7 @@ async fn http2_clients_get_an_http2_response() {
         }
     })
     .await;
+
     let request =
         Request::connect("http://a.example/chat").extension(Protocol::from_static("websocket"));
     let (response, mut sending) = sender
@@ -271,6 +280,7 @@ async fn http2_clients_get_an_http2_response() {
         (200, &"chat".parse().unwrap())
     );
     assert!(!response.headers().contains_key("sec-websocket-accept"));
+
     sending.send_data("hello".into(), true).unwrap();
     let mut body = response.into_body();
     let mut all = Vec::new();
@@ -291,6 +301,7 @@ async fn targets_without_support_get_no_request_and_do_not_fail() {
             (502, "no_upgrade".to_owned())
         );
     }
+
     let mut client = gateway.client().await;
     client.write("GET /other HTTP/1.1\r\nHost: a\r\n\r\n").await;
     assert_eq!(client.response().await.body, "/other");
@@ -331,6 +342,7 @@ async fn invalid_websocket_requests_are_not_forwarded() {
         problem(&gateway, other).await,
         (502, "no_upgrade".to_owned())
     );
+
     let key = format!("Sec-WebSocket-Key: {KEY}\r\n");
     let second = format!("Sec-WebSocket-Key: {KEY}\r\nSec-WebSocket-Key: x\r\n");
     for (why, request) in [
@@ -361,6 +373,7 @@ async fn the_gateway_waits_for_the_settings_of_the_target() {
     let gateway = start_with_upstream(settings(), upstream(listener.local_addr().unwrap()));
     let mut client = gateway.client().await;
     client.write(websocket_request("/chat")).await;
+
     let (mut stream, _) = with_timeout(listener.accept()).await.unwrap();
     // An incomplete SETTINGS frame.
     stream.write_all(&[0, 0, 6, SETTINGS]).await.unwrap();
@@ -370,6 +383,7 @@ async fn the_gateway_waits_for_the_settings_of_the_target() {
         502,
         "the target closed the connection before its settings"
     );
+
     client.write(websocket_request("/chat")).await;
     let (stream, _) = with_timeout(listener.accept()).await.unwrap();
     target.serve(stream, true);
@@ -383,6 +397,7 @@ async fn settings_can_arrive_byte_by_byte() {
     let gateway = start_with_upstream(settings(), upstream(listener.local_addr().unwrap()));
     let mut client = gateway.client().await;
     client.write(websocket_request("/chat")).await;
+
     let (mut stream, _) = with_timeout(listener.accept()).await.unwrap();
     stream.set_nodelay(true).unwrap();
     // The setting is ENABLE_CONNECT_PROTOCOL (RFC 8441, section 3).
@@ -390,6 +405,7 @@ async fn settings_can_arrive_byte_by_byte() {
         stream.write_all(&[byte]).await.unwrap();
         tokio::task::yield_now().await;
     }
+
     let mut preface = [0; PREFACE.len()];
     with_timeout(stream.read_exact(&mut preface)).await.unwrap();
     while with_timeout(next(&mut stream))
@@ -408,11 +424,13 @@ async fn a_silent_target_fails_after_the_connect_timeout() {
     let gateway = start_with_upstream(settings(), upstream);
     let mut client = gateway.client().await;
     client.write(websocket_request("/")).await;
+
     let _silent = with_timeout(listener.accept()).await.unwrap();
     assert_eq!(client.response().await.status, 502);
     assert_eq!(gateway.metric("phalanx_upstream_failures_total"), Some(1.0));
     // A target that uses HTTP/2, but does not respond to the WebSocket request.
     client.write("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
+
     let mut frames = with_timeout(Frames::accept(&listener)).await;
     let stream = frames.request().await.unwrap();
     frames.ok(stream).await;
@@ -432,6 +450,7 @@ async fn a_tunnel_counts_as_in_flight_until_it_ends() {
         problem(&gateway, "GET /a HTTP/1.1\r\nHost: a\r\n\r\n").await,
         (503, "overflow".to_owned())
     );
+
     drop(client);
     wait_until(|| gateway.metric("phalanx_connections") == Some(0.0)).await;
     let mut other = gateway.client().await;

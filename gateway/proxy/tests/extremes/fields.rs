@@ -185,6 +185,7 @@ fn walk<'s>(
     if schema.get("enum").is_some() || schema.get("const").is_some() {
         return;
     }
+
     // Some variants only say which members are required.
     let is_form =
         |variant: &&Value| variant.get("type").is_some() || variant.get("required").is_none();
@@ -194,6 +195,7 @@ fn walk<'s>(
     if schema.get("type").is_none() && variants(schema).next().is_none() {
         found.push((path.to_vec(), Shape::Any, schema));
     }
+
     let below = |step: Step| [path, &[step]].concat();
     for name in types(schema) {
         let pattern = schema["pattern"].as_str().unwrap_or_default();

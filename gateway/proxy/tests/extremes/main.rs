@@ -55,6 +55,7 @@ async fn try_extremes(is_selected: fn(Shape) -> bool) {
         "the schema has only {} such fields",
         fields.len()
     );
+
     for field in &fields {
         let Some((example, ordinary)) = find_example(&mut rig, field) else {
             rig.failures.push(format!(

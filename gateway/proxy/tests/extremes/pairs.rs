@@ -56,6 +56,7 @@ fn add_policies(config: &mut Config, examples: &Value) -> Vec<String> {
         base: config.revision,
         ops: schemas.collect(),
     });
+
     let mut names = Vec::new();
     for kind in policies_standard::standard()
         .iter()
@@ -100,6 +101,7 @@ async fn all_pairs_of_policies_keep_the_rules_of_http() {
             &json!({"version": 1, "upstreams": {name: upstream}})
         ));
     }
+
     let catalog = policies_standard::standard();
     for name in &policies {
         let built = Compiler::check(&catalog, &config)
@@ -112,6 +114,7 @@ async fn all_pairs_of_policies_keep_the_rules_of_http() {
             "{name}"
         );
     }
+
     let mut routes: Vec<BTreeSet<&String>> =
         policies.iter().map(|one| BTreeSet::from([one])).collect();
     for (at, one) in policies.iter().enumerate() {
@@ -121,6 +124,7 @@ async fn all_pairs_of_policies_keep_the_rules_of_http() {
                 .map(|other| BTreeSet::from([one, other])),
         );
     }
+
     let count = routes.len();
     let routes = routes
         .into_iter()
@@ -148,6 +152,7 @@ async fn all_pairs_of_policies_keep_the_rules_of_http() {
     )
     .unwrap();
     assert_eq!(gateway.installed().borrow().error, None);
+
     let tokens = ["alice", "bob"].map(|person| format!("Bearer {}", rig::token(person)));
     let passwords = [(); 2].map(|()| format!("Basic {}", STANDARD.encode(format!("{NAME}:{key}"))));
     let mut failures = Vec::new();

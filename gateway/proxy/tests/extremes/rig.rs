@@ -78,15 +78,18 @@ impl Rig {
                 }
             }));
         });
+
         let (file, base, key) = load(start_origin().await);
         let mut settings = Settings::new("127.0.0.1:0".parse().unwrap());
         settings.options.workers = 1;
         settings.listen_tcp = vec![(Name::new(NAME).unwrap(), settings.listen)];
+
         let (configs, receiver) = watch::channel(Arc::new(base.clone()));
         let registry = Registry::new();
         let gateway =
             Gateway::start(settings, policies_standard::standard(), receiver, &registry).unwrap();
         assert_eq!(gateway.installed().borrow().error, None);
+
         let examples = file["examples"].clone();
         let requests = requests(&key);
         Self {
@@ -131,6 +134,7 @@ impl Rig {
         };
         let mut text = json!({"version": 1, "routes": {"x": route}});
         text[field.kind.plural()]["x"] = object.clone();
+
         let checked = panic::catch_unwind(AssertUnwindSafe(|| {
             // The valid parts of a document with errors are checked too.
             let (document, mut violations) = Document::read_leniently(&text.to_string());
@@ -152,6 +156,7 @@ impl Rig {
             }
         }));
         self.collect_panics(&label);
+
         let change = checked.unwrap_or(Err(Vec::new()))?;
         let mut config = self.base.clone();
         config.apply(&change);
@@ -179,10 +184,12 @@ impl Rig {
             installed.changed().await.is_ok(),
             "{label}: the installer has ended"
         );
+
         if let Some(error) = &installed.borrow().error {
             self.failures
                 .push(format!("{label}: passes the check, but {error:.300}"));
         }
+
         let address = if kind == Kind::TcpRoute {
             self.gateway.addresses_tcp()[0].1
         } else {
@@ -276,6 +283,7 @@ fn shared_objects(file: &Value, key: &str) -> Config {
         "users",
         json!({"value": format!("{NAME}:{key}")}),
     );
+
     let kubeconfig = json!({
         "current-context": NAME,
         "contexts": [{"name": NAME, "context": {"cluster": NAME}}],
@@ -286,6 +294,7 @@ fn shared_objects(file: &Value, key: &str) -> Config {
         "kubeconfig",
         json!({"value": kubeconfig.to_string()}),
     );
+
     let pair = EcdsaKeyPair::generate(&ECDSA_P256_SHA256_FIXED_SIGNING).unwrap();
     let value = hex(pair.to_pkcs8v1().unwrap().as_ref());
     put(
@@ -293,6 +302,7 @@ fn shared_objects(file: &Value, key: &str) -> Config {
         NAME,
         json!({"policy": "x", "algorithm": "ES256", "value": value, "used_from_s": 1}),
     );
+
     let served = rcgen::generate_simple_self_signed([NAME.to_owned()]).unwrap();
     let chain = served.cert.pem();
     let private = served.signing_key.serialize_pem();
@@ -312,6 +322,7 @@ fn shared_objects(file: &Value, key: &str) -> Config {
             );
         }
     }
+
     config.apply(&change);
     config.cluster_secrets = Some(Secrets::single(PEPPER).into());
     config

@@ -64,12 +64,14 @@ pub(crate) fn outside(field: &Field, ordinary: &Value) -> Vec<(Value, String)> {
             };
             return Some((json!(value), text.to_owned()));
         }
+
         let number = bound.as_i64().unwrap() + step;
         let value = match field.shape {
             Shape::Number => json!(number),
             Shape::Text => json!("a".repeat(usize::try_from(number).ok()?)),
             _ => collection(schema, ordinary, usize::try_from(number).ok()?),
         };
+
         // The parser has its own messages for negative numbers, and for empty names.
         let is_named = number > 0 || (number == 0 && field.shape == Shape::Number);
         Some((

@@ -34,6 +34,7 @@ pub(crate) async fn open_websocket(
         target,
     } = to;
     let connect_end_ms = next_check_ms(upstream.spec.timeout.connect, limits.end_ms);
+
     // The target must announce support for WebSockets first (RFC 8441, section 3). Its settings are
     // the first frame.
     let waiting = slot.supports_websockets();
@@ -61,17 +62,20 @@ pub(crate) async fn open_websocket(
             ));
         }
     }
+
     let mut head = http2::to_http2(
         &request,
         &target.authority,
         upstream.transport.tls.is_some(),
     );
     websocket::to_connect(&mut head);
+
     let Ok((sent, Some(sender))) =
         SentRequest::send_head(slot.connection(), head, false, caller.account(client))
     else {
         return Err(FailedAttempt::reset(request, true));
     };
+
     let until_ms = Some(next_check_ms(limits.response, limits.end_ms));
     let Some(received) = client
         .deadlines

@@ -102,6 +102,7 @@ pub(crate) fn record_failure(
     client.stats(upstream).failures.add(1);
     let Some(reason) = reason else { return };
     upstream.suspect_address(target);
+
     let rule = &upstream.spec.health.passive;
     let may_eject = || health::may_eject(upstream.endpoints.all(), rule);
     if health::record_failure(&target.state, rule, reason, may_eject) {

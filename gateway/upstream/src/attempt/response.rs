@@ -68,6 +68,7 @@ impl TargetResponse {
         {
             return;
         }
+
         task::spawn(Operation::Background, async move {
             let reading = async { while let Some(Ok(_)) = body.frame().await {} };
             // If the time runs out, the connection is closed.

@@ -140,6 +140,7 @@ pub(super) fn remaining_time(
     let Some(upload) = upload else {
         return Err(FailureKind::Timeout);
     };
+
     let since = match (upload.ended_at_ms(), unread_since_ms(upload)) {
         // A buffered body counts as ended while its bytes are still being written.
         (Some(ended), _) => ended.max(upload.moved_at_ms()),

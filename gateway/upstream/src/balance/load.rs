@@ -47,6 +47,7 @@ impl Load {
             Balance::P2c => true,
         };
         endpoint.state.load.in_flight.fetch_add(1, Relaxed);
+
         let request = InFlightRequest {
             state: endpoint.state.clone(),
             sent: is_timed.then(Instant::now),

@@ -102,6 +102,7 @@ fn retries_go_to_untried_endpoints_and_to_available_ones_first() {
             let mut first = [next(), next(), next()];
             first.sort_unstable();
             assert_eq!(first, [(1, false), (2, false), (4, false)], "{balance}");
+
             let mut then = [next(), next()];
             then.sort_unstable();
             assert_eq!(then, [(0, false), (3, false)], "{balance}");
@@ -125,6 +126,7 @@ fn hedges_go_to_available_endpoints_that_were_not_tried() {
         seen.sort_unstable();
         assert_eq!(seen, [0, 1, 3], "{balance}");
     }
+
     let one = upstream("p2c", &[1]);
     let mut choice = Choice::with_affinity(&one, Affinity::default());
     choice.pick();
@@ -141,6 +143,7 @@ fn an_upstream_may_have_no_endpoint_or_a_single_one() {
                 .pick()
                 .is_none()
         );
+
         let mut choice = Choice::with_affinity(&one, Affinity::default());
         assert_eq!(
             [
@@ -175,12 +178,14 @@ fn least_requests_balances_the_requests_in_flight_by_weight() {
             Load::begin(&upstream.spec.balance, endpoint)
         })
         .collect();
+
     // An endpoint falls behind while it is not among the two random candidates.
     assert!(
         in_flight().iter().all(|count| (96..=102).contains(count)),
         "{:?}",
         in_flight()
     );
+
     drop(held);
     assert_eq!(in_flight(), [0, 0, 0]);
     let two = self::upstream("least_requests", &[1, 3]);
@@ -206,11 +211,13 @@ fn p2c_prefers_fast_endpoints_and_avoids_failing_ones() {
     for (endpoint, took_us) in all.iter().zip([1_000, 1_000, 20_000]) {
         endpoint.state.load.latency.record(took_us, timer::now_ms());
     }
+
     let slow_gets_none = counts(&upstream, 1_000);
     assert_eq!(slow_gets_none[2], 0, "{slow_gets_none:?}");
     let mut load = Load::begin(&upstream.spec.balance, &all[0]);
     load.record_failure();
     drop(load);
+
     // It is only chosen if the other candidate is the slow endpoint.
     let failing_gets_less = counts(&upstream, 1_000);
     assert!(
@@ -298,6 +305,7 @@ fn keys_stay_at_their_endpoint_while_others_change_or_fail() {
         before,
         keys().map(|key| label(&same, key)).collect::<Vec<_>>()
     );
+
     let moved = keys()
         .zip(&before)
         .filter(|(key, before)| label(&nine, *key) != **before)
@@ -372,11 +380,13 @@ fn the_hash_key_is_read_from_the_request() {
         (of(""), read_affinity(&header, &[], None).hash),
         (None, None)
     );
+
     let cookie = by(json!({"cookie": "sid"}));
     let of = |cookies: &str| read_affinity(&cookie, &[("cookie", cookies)], None).hash;
     assert!(
         of("a=1; sid=2").is_some() && of("sid=2") == of("a=1; sid=2") && of("sid=") == of("a=1")
     );
+
     let query = by(json!({"query": "user"}));
     let of = |text: &str| read_affinity(&query, &[], Some(text)).hash;
     assert!(
@@ -411,18 +421,21 @@ fn a_sticky_cookie_leads_to_the_same_target_on_every_node() {
         !set.contains("10.0.0") && set.ends_with("; Path=/; HttpOnly"),
         "{set}"
     );
+
     for upstream in [&here, &there] {
         let affinity = read_affinity(upstream, &[("cookie", cookie)], None);
         for _ in 0..20 {
             assert_eq!(label(upstream, affinity), "10.0.0.2:80");
         }
     }
+
     let affinity = read_affinity(&here, &[("cookie", cookie)], None);
     assert_eq!(
         Choice::with_affinity(&here, affinity).cookie(endpoint),
         None,
         "the client already has this cookie"
     );
+
     eject(&here, 2);
     let mut choice = Choice::with_affinity(&here, affinity);
     let other = choice.pick().unwrap().endpoint;
@@ -439,11 +452,13 @@ fn a_target_with_weight_0_only_keeps_its_sticky_clients() {
         "targets": [{"address": "10.0.0.1:80"}, {"address": "10.0.0.2:80", "weight": 0}],
     }));
     assert_eq!(counts(&upstream, 100), [100, 0]);
+
     let bound = Affinity {
         hash: None,
         bound: Some(1),
     };
     assert_eq!(label(&upstream, bound), "10.0.0.2:80");
+
     eject(&upstream, 0);
     assert_eq!(
         counts(&upstream, 100),
@@ -495,6 +510,7 @@ fn a_new_target_gets_its_share_gradually() {
         [100, 0],
         "the new target is not in use yet"
     );
+
     since(1).store(0, Relaxed);
     assert_eq!(counts(&upstream, 100), [50, 50]);
     since(1).store(timer::now_ms() + 1_000, Relaxed);

@@ -207,12 +207,14 @@ pub(crate) async fn connect_raw(to: Destination<'_>) -> Result<Io, Reason> {
         let Some(tls) = &to.upstream.transport.tls else {
             return Ok(Io::Tcp(stream));
         };
+
         let name = match &tls.sni {
             Sni::Name(name) => Some(name.clone()),
             Sni::Target | Sni::Host => transport::server_name(&to.target.authority),
         };
         let mut config = (*tls.config).clone();
         config.alpn_protocols.clear();
+
         let connector = TlsConnector::from(Arc::new(config));
         let connecting = connector.connect(name.ok_or(ConnectError::NoServerName)?, stream);
         Ok(Io::Layered(Box::new(
@@ -282,6 +284,7 @@ pub(crate) fn report(to: Destination<'_>, pool: &Pool, error: &ConnectError) {
             .connect_failure
             .store(Some(Arc::new(error.to_failure())));
     }
+
     let upstream = &upstream.name;
     let target = &target.label;
     let needs_operator = !matches!(error, ConnectError::Refused(_) | ConnectError::Timeout);
@@ -313,6 +316,7 @@ async fn try_connect(
             .await
             .map_err(ConnectError::Refused)?;
     }
+
     let stream = Socket::new(stream);
     let only_http2 = upstream.transport.protocols == Protocols::Http2;
     let keep_alive = upstream.spec.timeout.keep_alive;
@@ -324,6 +328,7 @@ async fn try_connect(
             Ok(TargetConnection::Http1(connection))
         };
     };
+
     let name = match &tls.sni {
         Sni::Name(name) => Some(name.clone()),
         Sni::Target => transport::server_name(&target.authority),

@@ -73,6 +73,7 @@ pub(crate) async fn http2(
             let connection = open(to, pool, reservation, end_ms).await?;
             return Ok((connection, false));
         }
+
         let Some(opening) = connections.opening(reservation.as_deref(), limit) else {
             let guard = connections.open(reservation.as_deref());
             let opened = open(to, pool, reservation, end_ms).await;
@@ -135,6 +136,7 @@ async fn acquire(
     let _waiting =
         WaitingGuard::begin(connections, here, spec.limits.pending).ok_or(Reason::Overflow)?;
     make_room(to);
+
     let waiting = async {
         let mut acquiring = pin!(connections.acquire());
         loop {

@@ -160,6 +160,7 @@ impl AffinityRules {
             let message = "the cookie's name, path or attributes are not valid in a header";
             return Err(invalid("sticky", message.to_owned()));
         }
+
         let is_used = hash_key.is_some() || sticky.is_some();
         Ok(is_used.then(|| {
             Box::new(Self {
@@ -265,6 +266,7 @@ mod tests {
                 "{name}"
             );
         }
+
         for name in ["b", "f", "A", ""] {
             assert_eq!(base::cookie::get(&headers, name), None, "{name}");
         }

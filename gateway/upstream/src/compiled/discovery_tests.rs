@@ -112,12 +112,14 @@ fn terminating_instances_are_the_last_resort() {
         fixture.publish(&[(3, NotReady), (2, Terminating), (1, NotReady), (1, Ready)]),
         [1]
     );
+
     let expected = [
         "kubernetes prod:shop/orders/10.0.0.2:80 terminating",
         "kubernetes prod:shop/orders/10.0.0.3:80 not_ready",
         "kubernetes prod:shop/orders/10.0.0.1:80 in_use",
     ];
     assert_eq!(fixture.rows(), expected);
+
     fixture.context.drains.insert(name(), "10.0.0.1:80".into());
     fixture.compile();
     assert_eq!(fixture.refresh(), [2]);
@@ -135,12 +137,14 @@ fn requests_wait_for_the_first_answer_and_a_failure_keeps_the_last_one() {
         .publish(&service(), Err((NoInstance::Failure, "403\n".to_owned())));
     assert!(fixture.refresh().is_empty() && !fixture.upstream.is_resolving);
     assert_eq!(fixture.rows(), ["kubernetes prod:shop/orders unresolved"]);
+
     let report = targets_health(std::iter::once(&fixture.upstream), None);
     assert_eq!(
         report.items[0].why.as_deref(),
         Some("the registry has failed: 403 ")
     );
     assert!(report.empty.is_empty());
+
     fixture.publish(&[(1, Ready)]);
     fixture
         .context
@@ -158,11 +162,13 @@ fn an_empty_answer_holds_the_ready_targets_until_a_connection_fails() {
         fixture.upstream.targets_changed_ms, 0,
         "the first answer is no change"
     );
+
     fixture
         .upstream
         .drop_if_held(&fixture.upstream.endpoints.all()[0]);
     assert_eq!(fixture.publish(&[]), [1, 2]);
     assert!(fixture.context.sources.next_outdated_in().is_some());
+
     fixture
         .upstream
         .drop_if_held(&fixture.upstream.endpoints.all()[0]);
@@ -186,11 +192,13 @@ fn held_targets_and_an_empty_source_have_the_reason_of_the_registry() {
             Err((NoInstance::WrongPort, "two ports".to_owned())),
         );
         fixture.refresh();
+
         let report = targets_health(std::iter::once(&fixture.upstream), None);
         assert_eq!(
             fixture.upstream.why_held().as_deref(),
             (hold == "2m").then_some("two ports")
         );
+
         fixture.publish(&[(1, Ready)]);
         assert_eq!(fixture.upstream.no_instance("prod:shop/orders"), None);
         report
@@ -223,6 +231,7 @@ fn a_stored_hold_ends_at_its_original_time() {
     before.publish(&[]);
     let mut stored = serde_json::to_value(before.context.sources.take_unstored()).unwrap();
     assert!(before.context.sources.take_unstored().is_empty());
+
     for (age_ms, expected) in [(0, vec![1]), (120_000, Vec::new())] {
         stored[0][1]["vanished_ms"] = json!(clock::unix_ms() - age_ms);
         let mut after = Fixture::with_hold("2m");
@@ -271,6 +280,7 @@ fn the_addresses_of_host_names_are_stored() {
         .context
         .sources
         .publish(&service(), Ok(vec![instance(1, Ready), named.clone()]));
+
     let stored = json!(before.context.sources.take_unstored());
     after
         .context
@@ -315,6 +325,7 @@ fn only_leases_in_the_networks_are_targets() {
             .leases
             .insert(name(), address.parse().unwrap(), lease);
     }
+
     fixture.compile();
     assert_eq!(fixture.refresh(), [1, 2]);
     assert_eq!(fixture.upstream.held_targets(), ["registered/10.0.0.2:80"]);
@@ -322,11 +333,13 @@ fn only_leases_in_the_networks_are_targets() {
     let old = fixture.upstream.clone();
     fixture.context.leases = Leases::default();
     fixture.compile();
+
     let request = old.endpoints.all()[0].state.open_requests.begin();
     assert_eq!(
         fixture.rows(),
         ["registered registered/10.0.0.1:80 drained"]
     );
+
     drop(request);
     assert!(fixture.rows().is_empty());
     fixture.upstream.enforce_drains();

@@ -41,6 +41,7 @@ impl Drained {
             this.drain(endpoint.target(), Some(endpoint.address))
                 .is_some()
         };
+
         // Requests use the endpoints of `old` until this version is installed, so the idle ones
         // count too.
         let departed = old
@@ -104,6 +105,7 @@ impl CompiledUpstream {
                 .is_some();
             endpoint.state.is_drained.store(has_drain, Relaxed);
         }
+
         // A host stops as soon as its deregistration has found no open request.
         for endpoint in &self.drained.departed {
             if endpoint
@@ -114,6 +116,7 @@ impl CompiledUpstream {
                 endpoint.state.is_drained.store(true, Relaxed);
             }
         }
+
         for endpoint in self.endpoints.all() {
             if endpoint.state.is_drained.swap(false, Relaxed) {
                 // The slow start begins again.

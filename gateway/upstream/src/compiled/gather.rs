@@ -69,6 +69,7 @@ pub(crate) fn gather(
             (None, None) => collector.add_leases(target),
         }
     }
+
     if !violations.is_empty() {
         return Err(violations);
     }
@@ -86,6 +87,7 @@ pub(crate) fn gather(
             "the sources of targets have more addresses than an upstream can use"
         );
     }
+
     let hold = Hold::apply(&mut all, old, context);
     let drains = context.drains.get(upstream).cloned().unwrap_or_default();
     let drained = Drained::take_from(&mut all, spec, drains, old);
@@ -151,6 +153,7 @@ impl Collector<'_> {
         };
         let (subscription, resolution) = self.subscribe(target, Source::Dns(query));
         self.names.push(subscription);
+
         let Resolution::Resolved(addresses) = resolution else {
             return;
         };
@@ -182,6 +185,7 @@ impl Collector<'_> {
             }
             self.context.sources.mark_outdated_at(end_ms, self.upstream);
         }
+
         for instance in listing.instances.iter() {
             self.add_instance(target, instance, listing.vanished_ms.is_some());
         }
@@ -213,6 +217,7 @@ impl Collector<'_> {
         let zone = target.zone.clone().or_else(|| instance.zone.clone());
         endpoint.rank.is_other_zone = self.is_other_zone(zone.as_ref());
         endpoint.weight *= u32::from(instance.weight);
+
         let source = source_name(target);
         let readiness = instance.readiness;
         endpoint.discovery = Some(Box::new(Discovery {

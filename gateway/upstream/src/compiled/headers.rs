@@ -37,6 +37,7 @@ impl UpstreamHeaders {
         if spec.headers.is_empty() && !has_token {
             return Ok(None);
         }
+
         let mut violations = Violations::default();
         let mut replaced = if has_token {
             vec![header::AUTHORIZATION]
@@ -57,6 +58,7 @@ impl UpstreamHeaders {
                 replaced.push(header);
             }
         }
+
         violations.into_result()?;
         let has_secrets = spec.headers.values().any(|value| value.secret().is_some());
         Ok(Some(Box::new(Self {

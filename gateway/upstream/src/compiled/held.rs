@@ -32,6 +32,7 @@ impl Hold {
         if held.is_empty() {
             return None;
         }
+
         let old = old.and_then(|old| old.hold.as_ref());
         let dropped = old
             .map(|old| &*old.dropped.lock() & &held)

@@ -95,6 +95,7 @@ fn an_address_keeps_its_state_when_the_config_changes() {
     let new = upstream(text, Some(&old), &context);
     assert!(Arc::ptr_eq(&old.state, &new.state));
     assert_eq!(endpoints(&new), [("10.0.0.2:1", 3), ("10.0.0.3:1", 1)]);
+
     let old = old.endpoints.all();
     let new = new.endpoints.all();
     assert!(Arc::ptr_eq(&old[1].state, &new[0].state));
@@ -112,6 +113,7 @@ fn each_address_of_a_name_is_an_endpoint_that_keeps_its_state() {
         !resolving.is_resolving && !is_outdated(&context),
         "there is somewhere to go"
     );
+
     let question = DnsQuery::Host("a".into());
     answer(
         sources,
@@ -119,6 +121,7 @@ fn each_address_of_a_name_is_an_endpoint_that_keeps_its_state() {
         &[host("10.0.0.1"), host("fd00::2")],
     );
     assert!(is_outdated(&context));
+
     let old = upstream(text, Some(&resolving), &context);
     assert!(!is_outdated(&context));
     assert_eq!(
@@ -134,6 +137,7 @@ fn each_address_of_a_name_is_an_endpoint_that_keeps_its_state() {
         (IpAddr::from([0xfd00, 0, 0, 0, 0, 0, 0, 2]), 80).into()
     );
     assert_eq!(&*old.endpoints.all()[1].authority, "a:80");
+
     answer(sources, question, &[host("10.0.0.3"), host("fd00::2")]);
     let new = upstream(text, Some(&old), &context);
     assert_eq!(endpoints(&new)[0].0, "a:80/10.0.0.3:80");
@@ -173,6 +177,7 @@ fn srv_records_define_ports_and_weights() {
         DnsQuery::Service("_http._tcp.a".into()),
         &addresses,
     );
+
     let upstream = upstream(text, None, &context);
     assert_eq!(
         endpoints(&upstream),
@@ -241,6 +246,7 @@ fn the_priority_of_an_srv_record_counts_after_that_of_its_target() {
         DnsQuery::Service("_http._tcp.a".into()),
         &addresses,
     );
+
     let upstream = upstream(text, None, &context);
     let want = [
         ["_http._tcp.a/10.0.0.2:1"],

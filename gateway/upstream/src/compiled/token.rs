@@ -61,6 +61,7 @@ pub(crate) fn compile(
     if !violations.is_empty() {
         return Err(violations.into_vec());
     }
+
     // Secrets are not available while a config is checked. Missing ones are reported elsewhere.
     let secret = context
         .secrets
@@ -81,6 +82,7 @@ pub(crate) fn compile(
     {
         return Ok(Some(known.clone()));
     }
+
     let (sender, header) = watch::channel(None);
     let error = context
         .tokens
@@ -115,6 +117,7 @@ pub fn check(
     if let Some(Err(error)) = token.tls.ca.as_deref().map(roots::read_trusted) {
         violations.add(format!("upstreams.{name}.token.tls.ca"), error);
     }
+
     let mut form = "grant_type=client_credentials".to_owned();
     if !token.scopes.is_empty() {
         form += &format!(
@@ -125,6 +128,7 @@ pub fn check(
     if let Some(audience) = &token.audience {
         form += &format!("&audience={}", percent::encode_component(audience));
     }
+
     let path = format!("upstreams.{name}.token.parameters");
     let mut parameters = BTreeMap::new();
     for (name, value) in &token.parameters {
@@ -136,6 +140,7 @@ pub fn check(
         };
         parameters.insert(name.clone(), value.unwrap_or_default());
     }
+
     form + encode_parameters(
         &parameters,
         &["audience", "grant_type", "scope"],

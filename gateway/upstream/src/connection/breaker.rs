@@ -40,6 +40,7 @@ impl Connections {
         if let Some(old) = old.filter(|old| old.limit == limit) {
             return Some(old.clone());
         }
+
         let permits = |count: u32| {
             Arc::new(Semaphore::new(
                 usize::try_from(count).unwrap_or(Semaphore::MAX_PERMITS),
@@ -166,6 +167,7 @@ mod tests {
             .connections
             .unwrap();
         assert!(same.free.clone().try_acquire_owned().is_err());
+
         let more = upstream(
             &text.replace("\"connections\":1", "\"connections\":2"),
             Some(&old),
@@ -179,6 +181,7 @@ mod tests {
                 .is_ok()
         );
         assert!(!permit.is_needed_elsewhere(0));
+
         let here = Cell::new(0);
         let waiting = WaitingGuard::begin(&connections, Some(&here), 1).unwrap();
         assert!(
@@ -188,6 +191,7 @@ mod tests {
                 && connections.has_waiting_requests()
         );
         assert!(WaitingGuard::begin(&connections, Some(&here), 1).is_none());
+
         drop(waiting);
         assert!(!permit.is_needed_elsewhere(0) && !connections.has_waiting_requests());
         let connections = upstream(

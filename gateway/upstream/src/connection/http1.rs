@@ -273,6 +273,7 @@ impl Exchange {
             true,
             cx,
         );
+
         // A buffered body is one large chunk, so only the writes show its progress.
         if let Some(progress) = self
             .request
@@ -282,6 +283,7 @@ impl Exchange {
         {
             progress.record_movement();
         }
+
         self.sent |= outbox.written_bytes() > 0;
         let sent = ready!(sent);
         self.outbox = None;
@@ -502,6 +504,7 @@ impl Body for ResponseBytes {
         {
             frame = Poll::Ready(Some(Err(BodyError::Gateway(Box::new(error)))));
         }
+
         if matches!(frame, Poll::Ready(Some(Err(_)))) {
             this.exchange = None;
             this.is_broken = true;
@@ -541,6 +544,7 @@ mod tests {
             let (mut target, _) = listener.accept().await.unwrap();
             target.write_all(b"unasked").await.unwrap();
             client.readable().await.unwrap();
+
             let io = if layered {
                 Io::Layered(Box::new(client))
             } else {
@@ -551,6 +555,7 @@ mod tests {
             for number in 0..10_000 {
                 sender.send(number).unwrap();
             }
+
             let quiet = std::future::poll_fn(|cx| {
                 // Uses up the task's cooperative budget, so that tokio reports all sockets as
                 // pending.
@@ -604,11 +609,13 @@ mod tests {
                     .headers_mut()
                     .insert(header::CONTENT_LENGTH, content_length.parse().unwrap());
             }
+
             let connection =
                 Http1Connection::new(Io::Layered(Box::new(client)), None, None, Duration::ZERO);
             let mut exchange = Exchange::new(connection, Box::new(request), "a:1", false);
             let mut cx = Context::from_waker(noop_waker_ref());
             assert!(exchange.poll_head(1024, &mut cx).is_pending());
+
             drop(exchange);
             let mut text = String::new();
             target.read_to_string(&mut text).await.unwrap();

@@ -33,6 +33,7 @@ pub(crate) fn builder(limits: &Limits, spec: &Http2) -> client::Builder {
     client.initial_max_send_streams(STREAMS_UNKNOWN);
     client.max_header_list_size(u32::try_from(limits.head_bytes_max).unwrap_or(u32::MAX));
     client.enable_push(false);
+
     // Each of these limits would end all streams. The transport replaces them.
     client.max_local_error_reset_streams(None);
     client.data_frame_budget(usize::MAX);
@@ -48,6 +49,7 @@ pub(crate) fn to_http2(request: &Request<RequestBody>, target: &str, secure: boo
     let headers = head.headers_mut();
     headers.clone_from(request.headers());
     http2::remove_connection_headers(headers);
+
     let needs_length = matches!(
         *request.method(),
         Method::POST | Method::PUT | Method::PATCH
@@ -62,11 +64,13 @@ pub(crate) fn to_http2(request: &Request<RequestBody>, target: &str, secure: boo
             .entry(header::CONTENT_LENGTH)
             .or_insert_with(|| length.into());
     }
+
     let host = headers
         .remove(header::HOST)
         .and_then(|host| Authority::try_from(host.as_bytes()).ok());
     let mut parts = request.uri().clone().into_parts();
     parts.authority = host.or_else(|| target.parse().ok());
+
     // Without an authority, h2 adds the scheme, but only to a request of HTTP/1.1.
     if parts.authority.is_some() {
         parts.scheme = Some(if secure { Scheme::HTTPS } else { Scheme::HTTP });
@@ -75,6 +79,7 @@ pub(crate) fn to_http2(request: &Request<RequestBody>, target: &str, secure: boo
     parts
         .path_and_query
         .get_or_insert(PathAndQuery::from_static("/"));
+
     // Can't fail, because the parts fit together.
     *head.uri_mut() = Uri::from_parts(parts).unwrap_or_default();
     head
@@ -128,6 +133,7 @@ mod tests {
                     .headers_mut()
                     .insert(name, HeaderValue::from_str(value).unwrap());
             }
+
             let request = to_http2(&request, "b:1", true);
             let headers = request.headers();
             assert!(!headers.contains_key("host") && !headers.contains_key("connection"));

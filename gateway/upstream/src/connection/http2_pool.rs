@@ -301,6 +301,7 @@ impl Http2Connections {
         connections.retain(|connection| {
             connection.is_usable() && !(connection.is_idle() && connection.has_many_resets())
         });
+
         let is_good = |connection: &&Rc<Http2Connection>| {
             connection.has_room()
                 && !(has_permit
@@ -314,10 +315,12 @@ impl Http2Connections {
         if let Some(connection) = matching().find(is_good) {
             return Some(connection.slot());
         }
+
         let may_open = |open: usize| open + self.openings.borrow().len() < CONNECTIONS_MAX;
         if may_open(connections.len()) {
             return None;
         }
+
         // Evict idle connections with other reservations to make room.
         connections.retain(|connection| {
             !connection.is_idle() || connection.reservation.as_deref() == reservation
@@ -325,6 +328,7 @@ impl Http2Connections {
         if may_open(connections.len()) {
             return None;
         }
+
         let matching = || {
             connections
                 .iter()

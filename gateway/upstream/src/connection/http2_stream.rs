@@ -95,6 +95,7 @@ impl SentRequest {
             body,
             response_end,
         ));
+
         // The data that has already arrived leaves together with the head.
         if poll_fn(|cx| Poll::Ready(uploading.as_mut().poll(cx)))
             .await

@@ -91,11 +91,13 @@ mod tests {
             (waiting.as_mut().now_or_never(), settings.streams_max()),
             (None, 7)
         );
+
         settings.update(3);
         assert_eq!(
             (waiting.now_or_never(), settings.streams_max()),
             (Some(true), 3)
         );
+
         settings.update(usize::MAX);
         assert_eq!(settings.streams_max(), 20);
         settings.update(0);

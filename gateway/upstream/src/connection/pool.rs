@@ -233,17 +233,20 @@ impl Pool {
         {
             return;
         }
+
         // A client that is logging in needs this very connection.
         let protection = if connection.has_login() {
             connection.protect_login()
         } else {
             None
         };
+
         // Requests that wait for this target usually take priority, so that connections are reused.
         let is_wanted = protection.is_none() && connection.is_needed_elsewhere(waiting);
         if is_wanted && (waiting == 0 || returned_count.is_multiple_of(YIELD_INTERVAL)) {
             return;
         }
+
         let mut idle = self.idle.borrow_mut();
         if connection
             .reservation
@@ -257,6 +260,7 @@ impl Pool {
                 idle.remove(oldest);
             }
         }
+
         if idle.len() >= self.idle_max
             && let Some(oldest) = idle.first()
             && (connection.reservation.is_some() || oldest.connection.reservation.is_some())
@@ -265,6 +269,7 @@ impl Pool {
             // be needed.
             idle.remove(0);
         }
+
         if idle.len() < self.idle_max {
             idle.push(Idle {
                 connection,
@@ -338,6 +343,7 @@ mod tests {
             is_kept_for(20_000),
             "a connection that is closed at once says nothing"
         );
+
         find_closed_after(2_400);
         assert!(is_kept_for(700) && !is_kept_for(1_900));
         pools.sweep(now + 3_600_000);
@@ -358,11 +364,13 @@ mod tests {
         for connection in links {
             pool.put(connection);
         }
+
         let other = Reservation {
             login: Some(Logins::default().owner(CLIENT)),
             ..Reservation::default()
         };
         assert!(pool.take(Some(&other)).is_none() && pool.take(Some(&for_host("b"))).is_none());
+
         for reservation in &reservations {
             let taken = pool.take(reservation.as_ref()).unwrap();
             assert_eq!(taken.reservation.as_deref(), reservation.as_ref());
@@ -383,11 +391,13 @@ mod tests {
         pool.put(recent);
         pools.sweep(timer::now_ms());
         pool.clear();
+
         let kept = pool.take(Some(&login)).unwrap();
         pool.put(kept);
         for idle in pool.idle.borrow_mut().iter_mut() {
             idle.since_ms = 0;
         }
+
         let now = timer::now_ms();
         assert!(
             pool.idle
@@ -395,6 +405,7 @@ mod tests {
                 .iter()
                 .all(|idle| pool.should_close(idle, now + 30_001))
         );
+
         drop(client);
         pools.sweep(timer::now_ms());
         assert!(pool.idle.borrow().is_empty());
@@ -421,6 +432,7 @@ mod tests {
             }
         }
         assert_eq!(pool.idle.borrow().len(), 2 * IDLE_BY_CLIENT_MAX);
+
         let closed = std::iter::from_fn(|| pools.close_oldest().then_some(())).count();
         assert_eq!(
             (closed, pool.idle.borrow().len()),

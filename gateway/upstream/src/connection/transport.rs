@@ -118,6 +118,7 @@ impl Transport {
         if !by_host && self.proxy_protocol.is_none() && login.is_none() {
             return None;
         }
+
         let host = || {
             headers
                 .get(header::HOST)
@@ -155,6 +156,7 @@ impl Transport {
         {
             return Ok(transport.clone());
         }
+
         let protocols = match (spec.protocol, &spec.tls) {
             (Protocol::Http1, _) | (Protocol::Auto, None) => Protocols::Http1,
             (Protocol::Http2, _) => Protocols::Http2,
@@ -163,6 +165,7 @@ impl Transport {
         let proxy_protocol = spec.proxy_protocol;
         let http2 = spec.http2.as_deref().cloned().unwrap_or_default();
         static NEXT: AtomicU64 = AtomicU64::new(1);
+
         let Some(tls) = &spec.tls else {
             let is_plain = protocols == Protocols::Http1 && proxy_protocol.is_none();
             let id = if is_plain {
@@ -178,6 +181,7 @@ impl Transport {
                 proxy_protocol,
             }));
         };
+
         let tls =
             Tls::compile(tls, protocols, client_certificate).map_err(|(field, message)| {
                 vec![Violation {
@@ -192,6 +196,7 @@ impl Transport {
                  traffic to this upstream"
             );
         }
+
         let id = NEXT.fetch_add(1, Relaxed);
         Ok(Arc::new(Self {
             id,
@@ -256,12 +261,14 @@ impl Tls {
             }
         };
         http1.alpn_protocols = vec![HTTP1.to_vec()];
+
         let mut config = http1.clone();
         config.alpn_protocols = match protocols {
             Protocols::Http1 => vec![HTTP1.to_vec()],
             Protocols::Http2 => vec![HTTP2.to_vec()],
             Protocols::Both => vec![HTTP2.to_vec(), HTTP1.to_vec()],
         };
+
         let sni = match (&spec.sni, spec.sni_from) {
             (Some(sni), _) => Sni::Name(name("sni", sni)?),
             (None, SniFrom::Target) => Sni::Target,
@@ -345,6 +352,7 @@ mod tests {
             |_| None,
         );
         assert!(Arc::ptr_eq(&first, &again.unwrap()));
+
         let other = Transport::compile(
             &name,
             &spec(json!({"verify": false, "sni": "b"})),
@@ -352,11 +360,13 @@ mod tests {
             |_| None,
         );
         assert_ne!(first.id, other.unwrap().id);
+
         let mut with_other_http2 = before.clone();
         with_other_http2.http2 = Some(Box::new(Http2 {
             streams_max: 1,
             ..Http2::default()
         }));
+
         let other = Transport::compile(&name, &with_other_http2, Some((&before, &first)), |_| None)
             .unwrap();
         assert_eq!((first.id == other.id, other.http2.streams_max), (false, 1));

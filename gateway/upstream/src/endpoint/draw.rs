@@ -25,6 +25,7 @@ impl WeightedChoice {
             total += u64::from(weight);
             sums.push(total);
         }
+
         let count = sums.len();
         if weights.clone().all(|weight| weight == first) {
             return Self {

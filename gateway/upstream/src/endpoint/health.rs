@@ -73,18 +73,21 @@ pub(crate) fn record_failure(
     {
         target.problem.store(Some(Arc::new(reason.to_owned())));
     }
+
     let failures = target.failures.fetch_add(1, Relaxed).saturating_add(1);
     let is_rate_exceeded = rule.rate.percent > 0 && count_in_window(target, &rule.rate, true);
     let has_too_many_in_a_row = rule.failures > 0 && failures >= rule.failures;
     if !(is_rate_exceeded || has_too_many_in_a_row) || is_ejected(target) || !is_allowed() {
         return false;
     }
+
     let ejections = target.ejections.fetch_add(1, Relaxed);
     let eject_ms = timer::millis(rule.eject).saturating_mul(1 << ejections.min(DOUBLINGS_MAX));
     target.problem.store(Some(Arc::new(reason.to_owned())));
     let until_ms = timer::now_ms().saturating_add(eject_ms);
     target.ejected_until_ms.store(until_ms, Relaxed);
     target.in_use_since_ms.store(until_ms, Relaxed);
+
     // After the ejection, a single failure ejects the target again, for longer.
     target
         .failures
@@ -137,6 +140,7 @@ mod tests {
         };
         let target = TargetState::new();
         assert!(!record_test_failure(&target, &rule) && !record_test_failure(&target, &rule));
+
         record_success(&target, &rule);
         assert!(
             !record_test_failure(&target, &rule)

@@ -133,6 +133,7 @@ mod tests {
                 .sum::<u64>(),
             TOTAL_SHARE
         );
+
         shares
             .iter()
             .map(|share| ((share.part * 100 + (1 << 15)) >> 16, share.is_in_panic))
@@ -188,12 +189,14 @@ mod tests {
         };
         shares.refresh(0, health(100));
         assert_eq!((shares.pick(0), shares.pick(u64::MAX)), (0, 0));
+
         shares.refresh(0, health(0));
         assert_eq!(
             (shares.pick(0), shares.pick(u64::MAX)),
             (0, 0),
             "the shares are still cached"
         );
+
         shares.computed_ms.store(0, Relaxed);
         shares.refresh(0, health(0));
         assert_eq!((shares.pick(0), shares.pick(u64::MAX)), (1, 1));

@@ -95,6 +95,7 @@ fn entries<'a>(endpoints: impl Iterator<Item = (&'a str, u32)>) -> Box<[u16]> {
         })
         .collect();
     labelled.sort_unstable_by_key(|(label, _)| *label);
+
     let heaviest = labelled
         .iter()
         .map(|(_, turns)| turns.weight)
@@ -103,6 +104,7 @@ fn entries<'a>(endpoints: impl Iterator<Item = (&'a str, u32)>) -> Box<[u16]> {
     if heaviest == 0 {
         return Box::default();
     }
+
     let mut entries = vec![u16::MAX; SIZE];
     let mut filled = 0;
     // In each turn, an endpoint takes the next free entry of its own permutation. An endpoint with
@@ -121,6 +123,7 @@ fn entries<'a>(endpoints: impl Iterator<Item = (&'a str, u32)>) -> Box<[u16]> {
                     break;
                 }
             }
+
             filled += 1;
             if filled == SIZE {
                 return entries.into();

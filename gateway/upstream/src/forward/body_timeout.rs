@@ -46,10 +46,12 @@ impl BodyTimeout {
             self.waiting_since_ms = 0;
             return self.end_ms != u64::MAX && timer::now_ms() >= self.end_ms;
         }
+
         let now_ms = timer::now_ms();
         if self.waiting_since_ms == 0 {
             self.waiting_since_ms = now_ms;
         }
+
         let until_ms = self
             .waiting_since_ms
             .max(upload_at_ms)

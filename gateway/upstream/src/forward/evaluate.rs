@@ -86,6 +86,7 @@ impl<'a> Forwarding<'a> {
             headers.add_to(request.headers_mut(), &target.authority);
         }
         self.stats.attempts.add(1);
+
         let mut load = Load::begin(&upstream.spec.balance, target);
         let began = (!upstream.spec.health.passive.slow.is_zero()).then(Instant::now);
         // A hedged request abandons its slower attempts on purpose.
@@ -118,6 +119,7 @@ impl<'a> Forwarding<'a> {
                         self.record_success(counted, &mut answer);
                     }
                 }
+
                 if !(upstream.retry.allows_status(answer.status)
                     && self.repeat.allows(answer.status))
                 {
@@ -163,6 +165,7 @@ impl<'a> Forwarding<'a> {
         if self.repeat == Repeat::Never || !matches!(answer.response.body(), RawBody::Http2(_)) {
             return Ok(answer);
         }
+
         let wait = match (self.is_grpc_client, self.is_fully_sent()) {
             // Other clients get no head before the first message anyway.
             (false, _) => self.times.response(&self.upstream.spec.timeout),

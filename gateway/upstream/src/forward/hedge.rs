@@ -67,6 +67,7 @@ pub(super) async fn race<'a>(
         attempts: SmallVec::new(),
     };
     race.first(first, request);
+
     let retries_max = forwarding.upstream.spec.retry.attempts;
     let mut hedges_left = hedge
         .max
@@ -145,12 +146,14 @@ impl<'r, 'a> Race<'r, 'a> {
         if !forwarding.is_fully_sent() {
             return HedgeOutcome::NotYet;
         }
+
         let Some(in_flight) = admit_hedge(forwarding.upstream) else {
             return HedgeOutcome::Impossible;
         };
         let Some(index) = self.choice.next_untried() else {
             return HedgeOutcome::Impossible;
         };
+
         let saved_body = forwarding.saved_body.as_ref();
         let request = saved_body.and_then(|body| body.duplicate(retry::without_body(&self.head)));
         let Some(request) = request else {
@@ -161,6 +164,7 @@ impl<'r, 'a> Race<'r, 'a> {
             return HedgeOutcome::Impossible;
         }
         forwarding.stats.hedges.add(1);
+
         let target = self.choice.take(index).endpoint;
         record.trail.add_hedge(&target.label);
         let next = NextTarget {
@@ -202,6 +206,7 @@ impl<'r, 'a> Race<'r, 'a> {
                 .set(self.attempts.first().map(|oldest| oldest.target));
             return None;
         }
+
         let won = running.is_hedge && attempted.is_ok() && is_final;
         if won {
             self.forwarding.stats.hedges_won.add(1);
@@ -266,11 +271,13 @@ mod tests {
                 .unwrap()
         };
         assert!(matches!(admit_hedge(&upstream("")), Some(None)));
+
         let limited = upstream(r#""requests":2"#);
         let first_attempt = InFlight::begin(&limited.state, 2);
         let hedge = admit_hedge(&limited);
         assert!(matches!(hedge, Some(Some(_))));
         assert!(admit_hedge(&limited).is_none());
+
         drop(hedge);
         assert!(admit_hedge(&limited).is_some());
         drop(first_attempt);

@@ -80,6 +80,7 @@ impl Copies {
         {
             return None;
         }
+
         let mut to = SmallVec::<[MirroredRequest; 1]>::new();
         for (at, mirror) in mirrors.iter().enumerate() {
             if random::below(100) < u64::from(mirror.percent)
@@ -93,6 +94,7 @@ impl Copies {
                 });
             }
         }
+
         if to.is_empty() {
             return None;
         }
@@ -138,6 +140,7 @@ impl Copies {
             };
             *request.body_mut() = body;
             client.stats(&upstream).mirrors.add(1);
+
             let client = client.clone();
             let connection = connection.clone();
             task::spawn(Operation::Background, async move {
@@ -145,6 +148,7 @@ impl Copies {
                 let Ok(_in_flight) = admit(&client, &upstream) else {
                     return;
                 };
+
                 let times = Timeouts::new(&upstream.spec.timeout, &RouteTimeout::default());
                 let caller = Caller::gateway(&connection);
                 let mut record = ExchangeRecord::default();

@@ -81,6 +81,7 @@ fn save_body(client: &Client, body: &mut RequestBody, bytes_max: usize) -> Optio
     if bytes_max == 0 || body.size_hint().lower() > bytes_max as u64 {
         return None;
     }
+
     let replay = Replay::new(
         std::mem::replace(body, RequestBody::Empty),
         bytes_max,

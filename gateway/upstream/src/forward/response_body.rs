@@ -73,6 +73,7 @@ impl Body for TargetBody {
         if timeout.has_expired(frame.is_pending(), upload_at_ms, cx) {
             return Poll::Ready(Some(Err(BodyError::Timeout)));
         }
+
         let mut frame = ready!(frame);
         match &mut frame {
             Some(Ok(frame)) => {

@@ -74,6 +74,7 @@ pub async fn open(
         stats.attempts.add(1);
         record.attempts += 1;
         record.target = Some(target.label.clone());
+
         let began = Instant::now();
         let to = Destination {
             client,
@@ -82,6 +83,7 @@ pub async fn open(
         };
         let connected = attempt(to).await;
         record.took = Some(began.elapsed());
+
         let why = match connected {
             Ok((stream, load, permit)) => {
                 health::record_success(&target.state, &upstream.spec.health.passive);
@@ -105,6 +107,7 @@ pub async fn open(
         }
         client.counts.retries.add(1);
         stats.retried(why);
+
         // Another target can be tried at once. The same target needs a backoff.
         if !choice.has_untried() {
             tokio::time::sleep(retry::backoff(&upstream.spec.retry.backoff, retries)).await;

@@ -52,6 +52,7 @@ pub async fn run(
         })
         .await;
         timer::refresh();
+
         let now_ms = timer::now_ms();
         if all.by_id.is_empty() || now_ms.saturating_sub(listed_at_ms) >= LIST_INTERVAL_MS {
             listed_at_ms = now_ms;
@@ -63,6 +64,7 @@ pub async fn run(
                 checked.receive(from, result.is_healthy);
             }
         }
+
         let nodes = checks.nodes();
         for checked in all.by_id.values() {
             if running.get() >= RUNNING_MAX {
@@ -72,6 +74,7 @@ pub async fn run(
                 continue;
             }
             running.set(running.get() + 1);
+
             let client = client.clone();
             let checked = checked.clone();
             let checks = checks.clone();
@@ -105,6 +108,7 @@ impl CheckedTargets {
                 self.by_digest.insert(checked.digest(), id);
             }
         }
+
         self.by_id.retain(|id, checked| {
             let is_current = current.contains(id);
             if !is_current {
@@ -112,6 +116,7 @@ impl CheckedTargets {
             }
             is_current
         });
+
         let by_id = &self.by_id;
         let is_of = |digest: u64, id: &u64| {
             by_id
@@ -140,6 +145,7 @@ async fn check(
     )
     .await;
     timer::refresh();
+
     let result = result?;
     let stats = client.stats(&upstream);
     stats.checks.add(1);

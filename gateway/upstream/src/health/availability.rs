@@ -59,6 +59,7 @@ pub async fn is_down(
             default,
         ));
     }
+
     while let Some(has_passed) = checks.next().await {
         if has_passed {
             return false;

@@ -104,6 +104,7 @@ impl CheckHistory {
                 None
             }
         };
+
         // Only a changed result counts. Otherwise, while two nodes disagree about a target, the
         // repeated reports would let every single local failure flip its status.
         if result.is_healthy != unhealthy || before == Some(result.is_healthy) {
@@ -215,6 +216,7 @@ mod tests {
         history.receive(&active, false, result(2, true, 100));
         history.receive(&active, false, result(3, false, 200));
         assert_eq!(history.others(&active, 200), OtherNodes::Unhealthy);
+
         history.receive(&active, false, result(3, true, 300));
         assert_eq!(history.others(&active, 300), OtherNodes::Healthy);
         assert_eq!(

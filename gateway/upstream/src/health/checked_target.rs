@@ -182,6 +182,7 @@ impl CheckedTarget {
         {
             return false;
         }
+
         match self.history.borrow().others(active, now_ms) {
             OtherNodes::Healthy => true,
             OtherNodes::Unhealthy => false,
@@ -207,6 +208,7 @@ impl CheckedTarget {
                 .borrow_mut()
                 .record_own(active, before, found.is_ok());
             state.outcomes.record_check(found.is_ok());
+
             let target = &target.label;
             if let Err(failure) = found {
                 if !before && after {
@@ -228,6 +230,7 @@ impl CheckedTarget {
                     "a target gets requests again: its health checks succeed"
                 );
             }
+
             state.unhealthy.store(after, Relaxed);
             let current = NodeResult {
                 by: nodes.me,

@@ -165,6 +165,7 @@ fn diagnose(label: &str, state: &TargetState, is_last_resort: bool) -> Option<Fa
     if !is_unhealthy && !is_failing {
         return None;
     }
+
     let (fault, error) = find_fault(state);
     let served = elapsed(&outcomes.request_succeeded_ms);
     let passed = elapsed(&outcomes.check_passed_ms);
@@ -204,6 +205,7 @@ fn find_fault(state: &TargetState) -> (TargetFault, String) {
     let Some(failure) = connect_failure else {
         return (TargetFault::Response, problem);
     };
+
     let fault = match failure.reason {
         _ if failure.is_expired => TargetFault::ExpiredCertificate,
         Reason::ConnectRefused | Reason::ConnectTimeout => TargetFault::Unreachable,

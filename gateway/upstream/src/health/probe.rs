@@ -167,11 +167,13 @@ fn grpc_request(check: &GrpcCheck) -> Box<Request<RequestBody>> {
         }
         message.put_slice(service);
     }
+
     let mut body = BytesMut::new();
     // An uncompressed message with its length (grpc/doc/PROTOCOL-HTTP2.md).
     body.put_u8(0);
     body.put_u32(u32::try_from(message.len()).unwrap_or_default());
     body.put(message);
+
     let mut request = Box::new(Request::new(RequestBody::Full(Some(body.freeze()))));
     *request.method_mut() = http::Method::POST;
     *request.uri_mut() = http::Uri::from_static(GRPC_PATH);
@@ -231,6 +233,7 @@ mod tests {
         };
         assert_eq!(body(""), [0, 0, 0, 0, 0]);
         assert_eq!(body("ab"), [0, 0, 0, 0, 4, 0x0A, 2, b'a', b'b']);
+
         let long = body(&"s".repeat(200));
         assert_eq!(long[..8], [0, 0, 0, 0, 203, 0x0A, 200, 1]);
         assert_eq!(

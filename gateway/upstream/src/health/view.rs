@@ -40,6 +40,7 @@ pub fn targets_health<'u>(
     let mut empty = Vec::new();
     let rows = upstreams.flat_map(|upstream| list_rows(upstream, &mut empty));
     let rows = rows.filter(|row| only.as_deref().is_none_or(|address| row.matches(address)));
+
     // Each state is read once, because it may change during the sort.
     let mut rows: Vec<_> = rows.map(|row| (row.state(), row)).collect();
     let targets = rows.len();
@@ -47,6 +48,7 @@ pub fn targets_health<'u>(
     rows.sort_by(|(state, row), (other_state, other)| {
         (*state == "in_use", row.key()).cmp(&(*other_state == "in_use", other.key()))
     });
+
     let items = rows
         .iter()
         .take(LISTED_TARGETS_MAX)

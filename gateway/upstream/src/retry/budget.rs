@@ -78,6 +78,7 @@ mod tests {
         };
         let free = (0..100).filter(|_| budget.take(&config, 0, 5)).count();
         assert_eq!(free, 10, "ten seconds' worth");
+
         let of_requests = (1..=1_000)
             .filter(|requests| budget.take(&config, *requests, 5))
             .count();
@@ -101,10 +102,12 @@ mod tests {
             budget.take(&config, 100, 1),
             "100 requests allow 100 retries"
         );
+
         let later = (0..1_000)
             .filter(|_| budget.take(&config, 100, 20_000))
             .count();
         assert_eq!(later, 0);
+
         // A million requests in a hundred seconds: only the deposits of the last ten seconds are
         // left.
         let recent = (0..1_000_000)

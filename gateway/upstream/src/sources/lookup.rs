@@ -130,12 +130,14 @@ async fn keep_resolved(resolving: Rc<LookupContext>, watched: Weak<WatchedSource
         if schedule.take_failure() {
             urgent_queries = QUERIES_AFTER_FAILURE;
         }
+
         let resolved = panics::catch_future(resolve(&resolving, &name, &mut failures)).await;
         urgent_queries = if name.version() == version {
             urgent_queries.saturating_sub(1)
         } else {
             0
         };
+
         let delay = resolved.unwrap_or(BACKOFF.max);
         // Holding the name during the backoff would keep it in use.
         drop(name);
@@ -150,6 +152,7 @@ async fn keep_resolved(resolving: Rc<LookupContext>, watched: Weak<WatchedSource
             )
             .await;
     }
+
     resolving.sources.remove_unused();
     if failures > 0 {
         resolving.metrics.failing.dec();
@@ -169,6 +172,7 @@ async fn resolve(
     let Source::Dns(question) = &watched.source else {
         return BACKOFF.max;
     };
+
     let name = question.name();
     resolving.metrics.lookups.inc();
     match watched
@@ -202,6 +206,7 @@ async fn resolve(
                     "can't resolve a target's name; known addresses stay in use"
                 );
             }
+
             resolving.sources.store(watched, Resolution::Failed);
             let delay = BACKOFF.delay(*failures);
             *failures = failures.saturating_add(1);

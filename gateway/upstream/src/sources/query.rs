@@ -110,6 +110,7 @@ async fn resolve_service(
             }
         }
     }
+
     match failure {
         Some(error) if addresses.is_empty() => Err(error),
         _ => Ok((addresses, ttl)),

@@ -143,6 +143,7 @@ impl Sources {
         if matches!(answer, Err((NoInstance::Failure, _))) {
             return self.store(&entry, Resolution::Failed);
         }
+
         let new = Listing::new(answer.unwrap_or_default());
         self.update(&entry, |old| match old {
             Resolution::Listed(old) if new.instances.is_empty() => {

@@ -100,11 +100,13 @@ impl<'c> Compiler<'c> {
         if name == "secret" {
             return self.misplaced_secret(at);
         }
+
         let codes = self.arguments(name, arguments);
         if let Some(function) = function::global(name) {
             self.check_count(name, arguments.len(), function.counts, at);
             return Code::Call(function, codes, at);
         }
+
         let message =
             if function::method(name).is_some() || LOOPS.iter().any(|(known, ..)| *known == name) {
                 format!("write `{name}` after the value: VALUE.{name}(…)")
@@ -174,6 +176,7 @@ impl<'c> Compiler<'c> {
                 "`matches` needs one regular expression in quotes: matches('^a+$')",
             );
         };
+
         let mut builder = RegexBuilder::new(&pattern);
         builder
             .size_limit(REGEX_SIZE_MAX)
@@ -236,6 +239,7 @@ impl<'c> Compiler<'c> {
             return self.report_error(at, format!("at most {LOOPS_MAX} loops can be nested"));
         }
         self.loops += 1;
+
         let (condition, result) = match rest {
             [condition, result] => (
                 Some(self.compile_with_variables(&names, condition)),

@@ -10,6 +10,7 @@ impl Compiler<'_> {
         let after = &self.text[at.end.into()..];
         let start = before.trim_end_matches(is_in_word).len();
         let end = self.text.len() - after.trim_start_matches(is_in_word).len();
+
         // The whole word, such as `first-name`, which the parser reads as a subtraction.
         let word = &self.text[start..end];
         if let Some(object) = before[..start].strip_suffix('.')
@@ -20,6 +21,7 @@ impl Compiler<'_> {
                 .map_or(0, |at| at + 1)..];
             return format!("names with a hyphen need brackets: write {object}['{word}']");
         }
+
         let names = self.scope.names();
         let roots = names.iter().map(Name::root);
         // A bare `id` is more often a variable of the path than the id of the request.
@@ -29,6 +31,7 @@ impl Compiler<'_> {
         if let Some(meant) = nearest(name, self.variables.iter().copied().chain(roots)).or(member) {
             return format!("unknown name `{name}`; did you mean `{meant}`?");
         }
+
         let has_member = after.starts_with(['.', '[']);
         if self.embedding == Embedding::Field && !has_member {
             return if looks_like_unquoted_string(self.text) && self.names.is_empty() {

@@ -175,6 +175,7 @@ impl<'c> Compiler<'c> {
                 false => Resolution::Value(Code::Fact(self.name(name.index(), None), at)),
             });
         }
+
         let is_group = |name: &str| {
             name.strip_prefix(full)
                 .is_some_and(|rest| rest.starts_with('.'))

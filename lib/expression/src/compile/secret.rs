@@ -51,6 +51,7 @@ impl<'c> Compiler<'c> {
                     .to_owned(),
             );
         };
+
         let name = match arguments {
             [
                 Tree {
@@ -60,6 +61,7 @@ impl<'c> Compiler<'c> {
             ] => value.as_text(),
             _ => None,
         };
+
         // Only these secrets are references in the config, which the rules for trials and freezes
         // read.
         let referenced = find_names(self.text);

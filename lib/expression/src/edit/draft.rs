@@ -255,6 +255,7 @@ impl<'d> Container<'d> {
         let document = view.document();
         let count = view.children().count() / if start == b'{' { 2 } else { 1 };
         cost.spend_fixed_memory(count * size_of::<Entry<'_>>())?;
+
         let mut entries = Vec::with_capacity(count);
         let (first, end) = view.range();
         let mut last = first + 1;
@@ -276,6 +277,7 @@ impl<'d> Container<'d> {
             });
             last = end;
         }
+
         Ok(Self {
             start,
             entries,
@@ -363,6 +365,7 @@ impl<'d> Entry<'d> {
         } else {
             &self.before[..from]
         };
+
         // Entries may have been removed or added before this one.
         match space.iter().position(|byte| *byte == b',') {
             Some(comma) if is_first => json.extend_from_slice(&space[comma + 1..]),
@@ -372,6 +375,7 @@ impl<'d> Entry<'d> {
             }
             _ => json.extend_from_slice(space),
         }
+
         if !is_element {
             match &self.new_name {
                 Some(name) => write_text(name.as_bytes(), json),

@@ -43,12 +43,14 @@ pub fn parse(path: &str) -> Result<Vec<Step>, Problem> {
             rest = after;
             continue;
         }
+
         if !steps.is_empty() {
             let Some(after) = rest.strip_prefix('.') else {
                 return wrong(rest, "expected `.`, `[]` or `['NAME']`");
             };
             rest = after;
         }
+
         let end = rest.find(['.', '[', ']', '\'', '"']).unwrap_or(rest.len());
         if end == 0 {
             return wrong(rest, "expected a name");
@@ -56,6 +58,7 @@ pub fn parse(path: &str) -> Result<Vec<Step>, Problem> {
         steps.push(Step::Member(rest[..end].into()));
         rest = &rest[end..];
     }
+
     if steps.is_empty() {
         wrong(rest, "the path is empty")
     } else {
@@ -78,6 +81,7 @@ mod tests {
             parse("[]['a.b'].x-y").unwrap(),
             [Step::Each, member("a.b"), member("x-y")]
         );
+
         for (path, column) in [
             ("", 1),
             ("a.", 3),

@@ -26,20 +26,24 @@ fn format(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
             rest = after;
             continue;
         }
+
         let precision = precision(&mut rest)?;
         let Some(verb) = rest.chars().next() else {
             return Err(Failure::invalid("the format ends with `%`"));
         };
         rest = &rest[verb.len_utf8()..];
+
         let Some(argument) = arguments.next() else {
             return Err(Failure::invalid(
                 "the list has too few values for this format",
             ));
         };
+
         let formatted = format_value(verb, precision, &argument, cost)?;
         cost.spend_memory(formatted.len())?;
         result.push_str(&formatted);
     }
+
     cost.spend_memory(rest.len())?;
     result.push_str(rest);
     Ok(result.into())

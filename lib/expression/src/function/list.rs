@@ -131,6 +131,7 @@ pub(crate) fn sort_by_keys(
         bytes = bytes.saturating_add(key.work_to_order(&key));
         sorted.push((key, value));
     }
+
     // Charges all comparisons up front, because the comparator can't fail. Each round compares each
     // key about once.
     let rounds = u64::from(pairs.len().max(1).ilog2()) + 1;

@@ -35,6 +35,7 @@ fn filter(values: &[Value], is_kept: bool, cost: &mut Cost<'_>) -> Result<Value,
     if of.list().is_none() && !of.is_object() {
         return Err(wrong_type(of, "an object, or a list of objects"));
     }
+
     let names = match names {
         [names] if names.list().is_some() => {
             cost.spend_memory(list(names)?.size() * size_of::<Value>())?;

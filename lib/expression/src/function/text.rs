@@ -182,6 +182,7 @@ fn split(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
         }
         return Ok(parts.into());
     }
+
     let count = own
         .matches(&*separator)
         .count()
@@ -204,6 +205,7 @@ fn substring(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
             "the start of the substring is after its end",
         ));
     }
+
     let part = &own[byte_position(&own, start)..byte_position(&own, end)];
     cost.spend_memory(part.len())?;
     Ok(part.into())

@@ -29,6 +29,7 @@ fn format_time(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> 
     if format.len() > FORMAT_MAX {
         return Err(Failure::invalid("the format is longer than 256 bytes"));
     }
+
     // A four-byte specifier such as `%99Y` can expand to 255 bytes.
     cost.spend_memory(format.len() * 64)?;
     let formatted = strtime::format(format.as_bytes(), &time.to_zoned(zone));

@@ -75,6 +75,7 @@ impl Run<'_, '_> {
                 ));
             }
         }
+
         let verb = match operation {
             Operation::Add => "added",
             Operation::Subtract => "subtracted",

@@ -93,6 +93,7 @@ impl<'r, 'f> Run<'r, 'f> {
             };
             self.variables.push(first);
             self.variables.extend(second);
+
             let is_wanted = repeat
                 .condition
                 .as_ref()

@@ -100,6 +100,7 @@ impl<'t> Lexer<'t> {
             self.at += symbol.len();
             return Ok(Kind::Symbol(symbol));
         }
+
         let hint = match rest.bytes().next() {
             Some(b'=') => "; to compare two values, write `==`",
             Some(b'&') => "; write `&&`",

@@ -20,6 +20,7 @@ pub(super) fn quoted(text: &str) -> Result<Option<(Value, usize)>, LiteralError>
     if prefix == 2 && !(is_raw && is_bytes) {
         return Ok(None);
     }
+
     let rest = &text[prefix..];
     let Some(quote) = ["'''", "\"\"\"", "'", "\""]
         .into_iter()
@@ -27,6 +28,7 @@ pub(super) fn quoted(text: &str) -> Result<Option<(Value, usize)>, LiteralError>
     else {
         return Ok(None);
     };
+
     let start = prefix + quote.len();
     let mut content = Vec::new();
     let mut at = start;
@@ -35,6 +37,7 @@ pub(super) fn quoted(text: &str) -> Result<Option<(Value, usize)>, LiteralError>
         if rest.starts_with(quote) {
             break;
         }
+
         let Some(character) = rest.chars().next() else {
             return Err((0, "the text has no closing quote"));
         };
@@ -48,6 +51,7 @@ pub(super) fn quoted(text: &str) -> Result<Option<(Value, usize)>, LiteralError>
         content.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
         at += character.len_utf8();
     }
+
     let value = if is_bytes {
         Value::from(Bytes::from(content))
     } else {
@@ -89,6 +93,7 @@ fn escape(text: &str, is_bytes: bool, content: &mut Vec<u8>) -> Result<usize, &'
     {
         return Err(INVALID);
     }
+
     let code = u32::from_str_radix(digits, radix).map_err(|_| INVALID)?;
     if is_bytes {
         content.push(u8::try_from(code).map_err(|_| INVALID)?);

@@ -15,11 +15,13 @@ pub(crate) fn parse(text: &str) -> Result<Tree, SourceError> {
             format!("an expression may have at most {} KiB", TEXT_MAX / 1024),
         ));
     }
+
     let mut lexer = Lexer::new(text);
     let token = lexer.next()?;
     if token.kind == Kind::End {
         return Err(SourceError::new(0, "the expression is empty"));
     }
+
     let mut parser = Parser {
         lexer,
         token,
@@ -140,6 +142,7 @@ impl<'t> Parser<'t> {
             return Err(too_deep(start));
         }
         self.levels += 1;
+
         let mut tree = self.binary(1)?;
         if self.skip("?")? {
             let yes = self.binary(1)?;
@@ -230,6 +233,7 @@ impl<'t> Parser<'t> {
             return Err(too_deep(start));
         }
         self.levels += 1;
+
         let operand = self.unary()?;
         self.levels -= 1;
         let below = operand.levels;
@@ -254,6 +258,7 @@ impl<'t> Parser<'t> {
                     return Err(self.unexpected("the name of a member"));
                 };
                 self.advance()?;
+
                 let name = name.to_owned();
                 let below = tree.levels;
                 if !is_optional && self.skip("(")? {

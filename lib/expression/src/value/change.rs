@@ -44,6 +44,7 @@ impl Value {
                 self.check_member(name, cost)?;
             }
         }
+
         let mut kept = Vec::new();
         let mut is_changed = false;
         for (key, value) in members {
@@ -55,6 +56,7 @@ impl Value {
                 is_changed = true;
             }
         }
+
         Ok(if is_changed {
             Self::from_members(kept)
         } else {
@@ -70,6 +72,7 @@ impl Value {
         };
         self.check_against(other, cost)?;
         other.check_against(self, cost)?;
+
         // The replacement values, by the index of their name. Each is taken when used.
         let mut names = Index::default();
         let mut values = Vec::new();
@@ -82,6 +85,7 @@ impl Value {
                 }
             }
         }
+
         let mut merged = Vec::new();
         for (key, value) in own {
             cost.spend_memory(MEMBER_SIZE)?;
@@ -91,6 +95,7 @@ impl Value {
                 None => merged.push((key, value)),
             }
         }
+
         cost.spend_memory(values.len() * MEMBER_SIZE)?;
         let new = names.into_values().into_iter().zip(values);
         merged.extend(new.filter_map(|(key, value)| Some((key, value?))));

@@ -29,6 +29,7 @@ impl Value {
             }
             return Ok(is_equal);
         }
+
         if self.is_number() && other.is_number() {
             let a = self.read_number(cost)?;
             let b = other.read_number(cost)?;
@@ -44,6 +45,7 @@ impl Value {
                 }
             }
         }
+
         if self.is_object() && other.is_object() {
             return self.has_equal_members(other, cost);
         }
@@ -70,12 +72,14 @@ impl Value {
         };
         self.check_against(other, cost)?;
         other.check_against(self, cost)?;
+
         let own_size = own.size();
         let other_size = others.size();
         cost.spend_search(own_size + other_size)?;
         if own_size != other_size {
             return Ok(false);
         }
+
         // Most equal objects have their members in the same order.
         let mut others = others;
         for (key, value) in own {
@@ -102,6 +106,7 @@ impl Value {
             cost.spend(ticks)?;
             return Ok(found);
         }
+
         let Kind::Object(members) = &self.0 else {
             return Ok(None);
         };

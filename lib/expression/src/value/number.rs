@@ -215,6 +215,7 @@ fn parse_long_number(raw: &[u8]) -> f64 {
             _ => {}
         }
     }
+
     let size: f64 = format!("{first_digits}e{exponent}")
         .parse()
         .unwrap_or(f64::NAN);

@@ -44,6 +44,7 @@ impl Value {
             return false;
         };
         json.push(b'{');
+
         let mut is_written = false;
         for (key, old) in members {
             if !is_named(&key, name) {

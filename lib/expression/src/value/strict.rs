@@ -87,6 +87,7 @@ impl Value {
         let Some(members) = self.object_members() else {
             return Ok(());
         };
+
         let wanted = name.text();
         let mut is_found = false;
         for (key, _) in members {
@@ -110,6 +111,7 @@ impl Value {
         let Some(members) = members else {
             return Ok(());
         };
+
         let mut names = HashSet::new();
         for (key, _) in members {
             let Some(name) = key.read_text(cost)? else {

@@ -67,6 +67,7 @@ fn reading_long_texts_and_numbers_again_and_again_is_stopped() {
         assert!(is_stopped(text, &body(&number, "1")), "{text}");
         assert!(!is_stopped(text, &body("9", "1")), "{text}");
     }
+
     for text in [
         "body.x == body.y",
         "body.x < body.y",
@@ -189,6 +190,7 @@ fn a_long_run_ends_soon_after_it_is_cancelled() {
         Reason::Cancelled
     );
     assert_eq!(client.0.get(), 3);
+
     let mut edit = Edit::default();
     edit.set("a", program).unwrap();
     let failure = edit.apply(

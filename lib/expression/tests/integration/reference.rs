@@ -51,6 +51,7 @@ fn every_example_of_a_function_gives_the_result_on_the_page() {
         .secrets(|_| Some(b"hush".to_vec()));
     let rows = rows("| function | example | result |");
     assert!(rows.len() > 70, "only {} examples were found", rows.len());
+
     for row in rows {
         let [_, example, result] = &*row else {
             panic!("{row:?} has not three cells")

@@ -85,6 +85,7 @@ pub(super) fn check(xml: &[u8]) -> Result<usize, InvalidXml> {
                     return Err(InvalidXml::new("it has too many namespaces"));
                 }
                 attributes += tag.attributes + tag.namespaces;
+
                 let mut words =
                     markup[..tag.length].split(|byte| matches!(byte, 0..=b' ' | b'/' | b'>'));
                 current.add_child(words.next().unwrap_or_default());
@@ -106,6 +107,7 @@ pub(super) fn check(xml: &[u8]) -> Result<usize, InvalidXml> {
         let Some(length) = length else { break };
         at += found + length;
     }
+
     // The parser preallocates one node for each `<`. With more nodes, it copies them to a larger
     // list.
     let copied_nodes = if nodes > markups { markups } else { 0 };
@@ -141,6 +143,7 @@ impl Tag {
             is_empty: false,
             length: markup.len(),
         };
+
         // The part of the tag before the next quote.
         let mut start = 0;
         let mut at = 1;
@@ -228,6 +231,7 @@ mod tests {
         }
         assert!(check(&format!("<!---->{nested}")).is_err());
         assert_eq!(check(&"<a></a>".repeat(200)), Ok(()));
+
         for unfinished in ["<", "<!", "<!--", "<a b='", "<a", "</", "<?"] {
             assert_eq!(check(unfinished), Ok(()), "{unfinished}");
         }

@@ -94,6 +94,7 @@ impl Converter<'_> {
             json.extend_from_slice(b"null");
             return Ok(());
         }
+
         let members = match self.content(element) {
             Content::Members(members) => members,
             Content::Text(text) => {
@@ -142,6 +143,7 @@ impl Converter<'_> {
         if !has_elements && attributes.peek().is_none() {
             return Content::Text(text);
         }
+
         let mut members = Members::new();
         for attribute in attributes {
             let name = self
@@ -152,6 +154,7 @@ impl Converter<'_> {
                 Part::Attribute(attribute.value()),
             );
         }
+
         for child in element.children() {
             if child.is_element() {
                 let name = child.tag_name();

@@ -132,6 +132,7 @@ impl Xml {
         let namespace = code.and_then(|code| {
             code.lookup_namespace_uri(Some(prefix).filter(|prefix| !prefix.is_empty()))
         });
+
         // Many services forget the prefix of a standard code.
         let is_standard = prefix.is_empty() || namespace == Some(version.namespace());
         // In version 1.1, a code can have several parts: `Client.Authentication`.

@@ -87,6 +87,7 @@ impl<'w> Writer<'w> {
         }
         self.write_attributes(value)?;
         self.push(">");
+
         let inside = self.bytes.len();
         self.write_content(value)?;
         if self.bytes.len() == inside {
@@ -179,6 +180,7 @@ impl<'w> Writer<'w> {
         if self.has_null && !self.xml.has_prefix("xsi") {
             declare("xsi", XSI);
         }
+
         let at = self.root_end.unwrap_or(self.bytes.len());
         self.bytes.splice(at..at, declarations);
         if self.bytes.len() > self.bytes_max {

@@ -77,6 +77,7 @@ fn faults_say_who_is_to_blame() {
             detail: Some(br#"{"n:id":"7"}"#.to_vec()),
         }
     );
+
     for (code, blames_client) in [
         ("Client", true),
         ("e:Server", false),
@@ -86,6 +87,7 @@ fn faults_say_who_is_to_blame() {
     ] {
         assert_eq!(v1_1(code).blames_client, blames_client, "{code}");
     }
+
     let v1_2 = |code: &str| {
         fault(&format!(
             "<e:Envelope \

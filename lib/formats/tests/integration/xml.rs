@@ -78,6 +78,7 @@ fn the_config_names_lists_numbers_and_booleans() {
     xml.number("item.count").unwrap();
     xml.number("price").unwrap();
     xml.boolean("item.@new").unwrap();
+
     let document = "<a><item new='true'><count> 02 </count></item><count>1</count>\
                     <price currency='1'>19.90</price></a>";
     assert_eq!(
@@ -104,6 +105,7 @@ fn nil_is_null_and_other_attributes_of_xsi_are_left_out() {
         read(&plain(), &format!("<a {XSI} xsi:nil='true'/>")),
         "null"
     );
+
     let mut xml = plain();
     xml.namespace("xsi", "http://www.w3.org/2001/XMLSchema-instance")
         .unwrap();
@@ -125,6 +127,7 @@ fn prefixes_are_those_of_the_config() {
         read(&plain(), document),
         r#"{"@id":"1","@xml:lang":"de","b":"","c":"","d":""}"#
     );
+
     let mut xml = Xml::new("n:a").unwrap();
     xml.namespace("n", "urn:o").unwrap();
     xml.namespace("", "urn:d").unwrap();
@@ -243,6 +246,7 @@ fn hostile_documents_are_refused_before_they_take_time() {
     let nested = |levels: usize| format!("{}{}", "<a>".repeat(levels), "</a>".repeat(levels));
     assert_eq!(read(&plain(), &nested(128)).matches('{').count(), 127);
     assert_eq!(message(nested(129)), "it has too many levels of elements");
+
     // Lists add levels to the JSON.
     let twins = (0..100).fold("x".to_owned(), |inner, _| format!("<a>{inner}</a><a/>"));
     assert_eq!(
@@ -257,11 +261,13 @@ fn hostile_documents_are_refused_before_they_take_time() {
         message(format!("<r>{}</r>", "<a/>".repeat(300_000))),
         "it has too many elements"
     );
+
     let attributes: String = (0..60_000).map(|number| format!(" a{number}=''")).collect();
     assert_eq!(
         message(format!("<a{attributes}/>")),
         "an element has too many attributes"
     );
+
     let declarations = |name: char| {
         (0..250)
             .map(|number| format!(" xmlns:{name}{number}='u'"))
@@ -272,6 +278,7 @@ fn hostile_documents_are_refused_before_they_take_time() {
         message(format!("<a{}>{children}</a>", declarations('a'))),
         "it has too many namespaces"
     );
+
     let outer = format!(
         "<a{}><a{}><a{}/></a></a>",
         declarations('a'),

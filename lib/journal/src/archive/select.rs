@@ -79,6 +79,7 @@ impl Selection {
         if let Err(error) = Sequential::new(file.clone()).read_to_end(&mut bytes) {
             return Some(Error::io(path, &error));
         }
+
         let mut at = 0;
         loop {
             let (payload, position) = match segment::next_frame(*number, &bytes, at) {

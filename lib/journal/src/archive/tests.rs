@@ -56,11 +56,13 @@ fn records_are_found_by_their_time_after_a_restart() {
     for time_s in 0..60 {
         archive.append(0, time_s, &record(time_s)).unwrap();
     }
+
     // The last day arrives late.
     [1_000, 1_300, 1_200]
         .iter()
         .for_each(|time_s| archive.append(1, *time_s, &record(*time_s)).unwrap());
     assert!(segments(&dir.path().join("minutes")).len() > 4);
+
     for mut archive in [archive, open(dir.path())] {
         assert_eq!(times(&archive, 0, 7..33), (7..33).collect::<Vec<_>>());
         assert_eq!(times(&archive, 1, 1_200..1_300), [1_200]);
@@ -127,17 +129,20 @@ fn if_the_archive_is_full_the_oldest_records_of_the_first_series_are_deleted() {
             "{bytes} bytes at {time_s}"
         );
     }
+
     let minutes = times(&archive, 0, 0..1_000);
     assert!(
         minutes.len() > 50 && minutes.iter().copied().eq(minutes[0]..1_000),
         "{minutes:?}"
     );
     assert_eq!(times(&archive, 1, 0..1_000).len(), 50);
+
     // Then the days fill the archive, but each series keeps its newest segment.
     for time_s in 1_000..2_000 {
         archive.append(1, time_s, &record(time_s)).unwrap();
     }
     assert!(times(&archive, 0, 0..1_000).contains(&999) && archive.bytes() <= BYTES_MAX);
+
     let refused = archive
         .append(0, 1_000, &vec![0; usize::try_from(BYTES_MAX / 16).unwrap()])
         .unwrap_err();
@@ -157,6 +162,7 @@ fn expired_records_are_deleted() {
         60,
         "the time of a record may be wrong"
     );
+
     archive.remove_expired(20_000).unwrap();
     // The newest segment also has some of the old records.
     assert_eq!(segments(&dir.path().join("minutes")).len(), 1);
@@ -170,11 +176,13 @@ fn damage_costs_only_the_records_behind_it_in_the_same_segment() {
     for time_s in 0..30 {
         archive.append(0, time_s, &record(time_s)).unwrap();
     }
+
     let damaged = segments(&dir.path().join("minutes")).remove(1);
     let mut bytes = fs::read(&damaged).unwrap();
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
     fs::write(&damaged, bytes).unwrap();
+
     let mut found = Vec::new();
     let errors = open(dir.path())
         .select(0, 0..30)

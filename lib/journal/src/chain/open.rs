@@ -77,6 +77,7 @@ impl Chain {
                 }
             }
         }
+
         while let Some(number) = next.filter(|number| numbers.contains(number)) {
             let segment = Segment::open(&*self.files, &self.folder, number)?;
             let head = segment

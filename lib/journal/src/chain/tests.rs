@@ -73,6 +73,7 @@ fn the_state_replaces_the_records_of_removed_segments() {
     for number in 0..120 {
         append(&mut chain, number);
     }
+
     let all = segments(dir.path()).len();
     assert!(all > 4);
     let second = open_in(dir.path())
@@ -85,6 +86,7 @@ fn the_state_replaces_the_records_of_removed_segments() {
         .unwrap();
     chain.remove_oldest(|segment| segment < second).unwrap();
     assert_eq!(segments(dir.path()).len(), all - 2);
+
     let (_, read) = open_in(dir.path()).unwrap();
     assert!(
         read.state.ends_with(&state(120 - read.records.len())),
@@ -109,10 +111,12 @@ fn bytes_after_an_incomplete_frame_are_never_read_as_records() {
     let mut chain = begin_in(dir.path());
     let [end, next, _] = [0, 1, 2].map(|number| append(&mut chain, number));
     drop(chain);
+
     let segment = segments(dir.path()).remove(0);
     let mut bytes = fs::read(&segment).unwrap();
     bytes[end..next].fill(0);
     fs::write(&segment, bytes).unwrap();
+
     let (mut chain, found) = open_in(dir.path()).unwrap();
     assert_eq!(found.records, [record(0)]);
     assert!(
@@ -123,6 +127,7 @@ fn bytes_after_an_incomplete_frame_are_never_read_as_records() {
         "{:?}",
         chain.end()
     );
+
     chain.begin(|| state(1)).unwrap();
     append(&mut chain, 3);
     drop(chain);
@@ -151,6 +156,7 @@ fn errors_name_damaged_segments() {
     for number in 0..60 {
         append(&mut chain, number);
     }
+
     let damaged = segments(dir.path()).remove(1);
     let written = usize::try_from(chain.segments[&1].end).unwrap();
     let good = fs::read(&damaged).unwrap();

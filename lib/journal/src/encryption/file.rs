@@ -234,6 +234,7 @@ impl OpenFile for EncryptedFile {
             .max(at);
         let bytes = &mut bytes[..offset(end - at)?];
         bytes.fill(0);
+
         let extents = self.index.lock().overlapping(at, end);
         for extent in extents {
             let from = extent.at.max(at);

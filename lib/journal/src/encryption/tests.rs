@@ -62,6 +62,7 @@ fn a_torn_write_ends_the_file_and_later_writes_never_return() {
     for (at, bytes) in [(0, b"one"), (3, b"two"), (6, b"six")] {
         file.write_at(bytes, at).unwrap();
     }
+
     let good = fs::read(&path).unwrap();
     let extent = good.len() / 3;
     for at in extent + MAGIC.len()..2 * extent {

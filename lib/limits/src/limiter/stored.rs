@@ -102,6 +102,7 @@ impl Limiter {
                 refunds: entry.refunds,
             });
         }
+
         if counts.is_empty() {
             return None;
         }

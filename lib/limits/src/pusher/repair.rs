@@ -201,6 +201,7 @@ impl Pusher {
                 break;
             }
         }
+
         if needs_position {
             self.outbox.push(Datagram::new(
                 Some(to),

@@ -199,6 +199,7 @@ fn a_snapshot_of_version_0_2_0_counts_until_the_end_of_its_window() {
         Err(Malformed),
         "a peer may refund"
     );
+
     for _ in 0..2 {
         restore_saved(&cluster, &bytes).unwrap();
     }

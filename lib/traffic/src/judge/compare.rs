@@ -263,6 +263,7 @@ impl<'r> Comparison<'r> {
                 }
             }
         }
+
         let sums = |responses, times_s: &Range<u64>| Sums::new(responses, times_s, &clients);
         let period = |times_s| {
             (
@@ -401,6 +402,7 @@ impl<'r> Comparison<'r> {
         let all = self.before.sum(Scope::default());
         let is_new =
             all.requests() < BASELINE_REQUESTS_MIN && all.good(Symptom::Errors) == all.requests();
+
         // Without a client there are fewer requests, and the harm is already known.
         let z_score_min = self.z_score_min - if scope.suspect == 0 { 0.0 } else { 0.75 };
         let has_risen = |(after, own): &(Sums, Option<Sums>)| {
@@ -414,6 +416,7 @@ impl<'r> Comparison<'r> {
                 .part(symptom)
                 .has_risen(symptom, usual, z_score_min)
         };
+
         // Any client can add client errors and redirects.
         let can_be_added = matches!(symptom, Symptom::ClientErrors | Symptom::Redirects);
         (!is_new || symptom == Symptom::Errors)
@@ -430,6 +433,7 @@ impl<'r> Comparison<'r> {
         let after = self.after.sum(scope);
         let [before_s, after_s] =
             [self.baseline, self.candidate].map(|side| side.seconds.max(1) as f64);
+
         // The change of a rate, or 0 if chance can explain it.
         let change = |before: u64, after: u64| {
             let z_score = z_score_of_count(after, before + after, after_s / (before_s + after_s));
@@ -439,6 +443,7 @@ impl<'r> Comparison<'r> {
                 after as f64 / after_s - before as f64 / before_s
             }
         };
+
         // A burst of errors also lowers the successes.
         let others = |sum: Outcomes| sum.good(symptom) + sum.bad(Symptom::Errors);
         let usual = others(before) as f64 / before_s;
@@ -450,6 +455,7 @@ impl<'r> Comparison<'r> {
             before.good(symptom) >= BASELINE_REQUESTS_MIN
                 && after.bad(symptom) > 2 * (after.good(symptom) + 1)
         };
+
         // Scanners send no preflights. Their failure has no status.
         let are_preflights = || {
             symptom == Symptom::Redirects
@@ -515,6 +521,7 @@ impl<'r> Comparison<'r> {
                     .add(key.symptom, *count);
             }
         }
+
         let [before_s, after_s] =
             [self.baseline, self.candidate].map(|side| side.seconds.max(1) as f64);
         let suspects = self.suspects();

@@ -221,6 +221,7 @@ impl History {
                     before.remove(excluded_s);
                 }
             }
+
             let trial = Trial {
                 before,
                 after: Responses::default(),
@@ -357,6 +358,7 @@ impl UsualLatency {
         {
             return;
         }
+
         // One client must not lower the limit with many fast requests.
         let found = std::mem::take(&mut self.durations)
             .iter()

@@ -62,6 +62,7 @@ impl Proportion {
         if bad * earlier_all <= earlier_bad * all {
             return 0.0;
         }
+
         let share = (bad + earlier_bad) / (all + earlier_all);
         let one = |bad: f64, all: f64| {
             g_test_term(bad, share * all) + g_test_term(all - bad, (1.0 - share) * all)

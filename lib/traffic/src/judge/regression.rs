@@ -57,6 +57,7 @@ impl Regression {
         let window = harm.select(&window);
         let find_start = || find_start(&series.slices(), harm.symptom, harm.slice_limit());
         let since_s = is_lasting(&harm.find_in_slices(&window)).then(find_start)?;
+
         // The regression may have begun before the window.
         let usual = series
             .during(&(0..since_s.min(from_s)))
@@ -102,12 +103,14 @@ impl Regression {
                 self.worst = now;
             }
         }
+
         if self.harm.share * 2.0 >= self.peak() + self.harm.usual
             && let Some(failure) =
                 find_failure(&series.during(&(0..self.since_s)), &since.last(9), symptom)
         {
             self.harm.failure = failure;
         }
+
         // One client can't keep the regression open by failures of its own.
         let failing = since
             .last(4)

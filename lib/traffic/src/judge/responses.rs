@@ -270,6 +270,7 @@ impl Responses {
                 sums.entry(value).or_default().add(key.symptom, *count);
             }
         }
+
         let mut found = Vec::new();
         for outcome in 0..=Symptom::ALL.len() {
             let counts = sums
@@ -279,6 +280,7 @@ impl Responses {
             ranked.sort_unstable();
             found.extend(ranked.into_iter().take(top).map(|(_, value)| value.clone()));
         }
+
         found.sort_unstable();
         found.dedup();
         found
@@ -297,6 +299,7 @@ impl Responses {
             key.address
                 .take_if(|address| addresses.binary_search(address).is_err());
         }
+
         self.keep_consumers(
             &self
                 .busiest(consumers_max, |key| key.consumer.clone())

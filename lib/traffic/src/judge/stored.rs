@@ -24,11 +24,13 @@ pub(super) fn responses<'c>(
         let Some(stats) = counts.route(name) else {
             continue;
         };
+
         let served = |tally: &Tally| {
             tally
                 .requests
                 .saturating_sub(tally.errors.saturating_add(tally.client_errors))
         };
+
         // Only the route's totals have statuses and durations.
         let own_part =
             |count: u64| count.saturating_mul(served(&caller.tally)) / served(&stats.tally).max(1);
@@ -52,6 +54,7 @@ pub(super) fn responses<'c>(
             refused,
             ..
         } = caller.tally;
+
         // Reasons and policies are not stored by their status.
         let unknown = (refused > client_errors / 2).then(|| Arc::from(OTHERS));
         let refusal = Failure {
@@ -103,6 +106,7 @@ pub(super) fn responses<'c>(
             .rows
             .extend(rows.into_iter().filter(|(_, count, _)| *count > 0).map(row));
     }
+
     found
         .values_mut()
         .for_each(|responses| responses.keep_busiest(1, CONSUMERS_MAX));
@@ -123,6 +127,7 @@ pub fn compare_stored(before: (&Counts, u64), after: (&Counts, u64)) -> BTreeMap
                 baseline.merge(unrouted);
             }
         }
+
         let candidate = new.get(route).or(new.get(NONE))?;
         let harms = compare(
             (&baseline, Baseline::Earlier),

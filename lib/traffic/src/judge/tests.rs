@@ -251,11 +251,13 @@ fn a_regression_lasts_until_the_recovery_and_is_no_baseline() {
             .watch(&mut found, 7_200, bad)
             .watch(&mut found, 600, &[]);
         assert_eq!((found.harm.share, found.ended_s), (1.0, None));
+
         route.watch(&mut found, 15, GOOD);
         assert_eq!(
             (found.harm.share, found.peak(), found.ended_s),
             (0.0, 1.0, Some(START_S + 7_275))
         );
+
         route.history.exclude(ROUTE, found.since_s..START_S + 7_275);
         route.serve(15, bad);
         let earlier = found.since_s..START_S + 7_275;

@@ -57,6 +57,7 @@ impl View {
             harms.retain(|harm| is_in_most_slices(harm, &candidate));
             return harms;
         }
+
         let mut harms = compare((baseline, relation), &candidate, &[], Z_SCORE_OF_TOTALS);
         for harm in harms
             .iter_mut()
@@ -128,6 +129,7 @@ impl Trial {
                 periods: Vec::new(),
             }];
         };
+
         let whole = candidate.during(&(self.from_s.max(1)..now_s / SLICE_S * SLICE_S));
         let view = |periods: Vec<Range<u64>>| {
             Some(View {
@@ -166,11 +168,13 @@ impl Trial {
                 .unwrap_or_default();
             return self.judge_against(&before, Baseline::Shares, &canary, None, now_s);
         }
+
         let views = self.views(&canary, now_s);
         let mut harms: Vec<Harm> = views
             .iter()
             .flat_map(|view| view.compare((&stable, Baseline::Concurrent), &canary))
             .collect();
+
         // The stable side may have failed just now.
         for slices in OUTAGE_SLICES {
             let is_excused =
@@ -197,6 +201,7 @@ impl Trial {
             if found.is_empty() {
                 continue;
             }
+
             let candidate = after.during(&view.times_s);
             // A revert leads back to the end of the baseline. If that was bad, the change must be
             // worse.
@@ -224,6 +229,7 @@ impl Trial {
                     }
                 }
             }
+
             for harm in &mut found {
                 if control.is_some_and(|control| control.fails_alike(after, &view, harm)) {
                     harm.doubt.get_or_insert(Doubt::Alike);
@@ -245,6 +251,7 @@ impl Trial {
             &[],
             Z_SCORE_OF_DOUBTS,
         );
+
         // The only client that these nodes have now is evidence too.
         let counts = |alike: &&Harm| match &alike.doubt {
             Some(Doubt::OneClient(client)) => {

@@ -108,6 +108,7 @@ impl Query {
                 groups.entry(group).or_default().merge(stats);
             }
         }
+
         let mut callers = HashMap::<(&str, u32), u64>::default();
         for ((route, consumer), caller) in &counts.callers {
             // The first ids are "none" and "others".
@@ -118,6 +119,7 @@ impl Query {
                 *sum = sum.saturating_add(caller.tally.requests);
             }
         }
+
         let mut busiest = HashMap::<&str, (u64, &str)>::default();
         for ((group, consumer), requests) in callers {
             let caller = (requests, counts.consumers.name(consumer));
@@ -126,6 +128,7 @@ impl Query {
                 .and_modify(|first| *first = caller.max(*first))
                 .or_insert(caller);
         }
+
         let rows = groups.into_iter().map(
             |(
                 group,
@@ -172,6 +175,7 @@ impl Query {
             };
             groups.entry(key).or_default().merge(caller);
         }
+
         let rows = groups
             .into_iter()
             .map(|((group, consumer), Caller { tally, last_s })| Row {

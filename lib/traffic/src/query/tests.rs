@@ -41,11 +41,13 @@ fn sum() -> Sum {
                     code,
                     ..Record::default()
                 });
+
                 if !target.is_empty() {
                     counts.count_attempt(route, "u", target, Some((status, 2_000)));
                 }
             }
         }
+
         counts.sampled.addresses.add("10.0.0.7", 23);
         counts.sampled.paths.add("/users/{id}", 1);
         sum.add(node, &counts.summary(from_s, from_s + 60, Parts::ALL));
@@ -125,6 +127,7 @@ fn filters_and_the_number_of_rows_apply() {
         rows("status", |query| query.route = Some("unknown".into())),
         []
     );
+
     let answer = ask("route", |query| query.top = 1).unwrap();
     assert_eq!((answer.rows.len(), answer.more), (1, 2));
     assert!(
@@ -205,6 +208,7 @@ fn rows_have_the_columns_of_their_kind() {
             requests: 20
         })
     );
+
     let Columns::Consumer {
         average_us, last_s, ..
     } = first("consumer")
@@ -212,6 +216,7 @@ fn rows_have_the_columns_of_their_kind() {
         panic!()
     };
     assert_eq!((average_us, last_s), (4_000, 67));
+
     let Columns::Part { errors, times, .. } = first("target") else {
         panic!()
     };

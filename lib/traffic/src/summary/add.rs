@@ -49,6 +49,7 @@ impl Counts {
                 .failures
                 .add_to(&mut self.failures, &mut self.keys, |_| true);
         }
+
         if let Some(targets) = &summary.targets {
             targets.add_to(&mut self.targets, &mut self.keys, |_| true);
         }

@@ -30,6 +30,7 @@ fn busiest<'a, K: Ord + Copy, T: Mergeable>(
             sums.entry(others(key)).or_default().merge(row);
         }
     }
+
     // The counts may already contain "others" rows.
     rows.retain(|(key, row)| match sums.get_mut(key) {
         Some(sum) => {
@@ -38,6 +39,7 @@ fn busiest<'a, K: Ord + Copy, T: Mergeable>(
         }
         None => true,
     });
+
     let rows = rows.into_iter().map(|(key, row)| (key, Cow::Borrowed(row)));
     let mut rows: Vec<_> = rows
         .chain(sums.into_iter().map(|(key, sum)| (key, Cow::Owned(sum))))
@@ -74,6 +76,7 @@ impl<'a> StatsWriter<'a> {
             .map(|(code, count)| (self.names.name(code), count))
             .collect();
         codes.sort_unstable();
+
         let codes = codes
             .into_iter()
             .map(|(name, count)| (self.position(name), count))
@@ -160,6 +163,7 @@ impl Counts {
             part.consumers.push(consumer);
             *entry = position;
         }
+
         let mut last_route = None;
         for ((route, consumer), caller) in &rows {
             if last_route.replace(*route) != Some(*route) {
@@ -174,6 +178,7 @@ impl Counts {
             part.tallies.push(&caller.tally);
             part.idle_s.push(to_s.saturating_sub(caller.last_s));
         }
+
         part.tallies.finish();
         clear_if_all_zero(&mut part.idle_s);
         part

@@ -107,6 +107,7 @@ mod tests {
             #[prost(uint64, repeated, tag = "3")]
             counts: Vec<u64>,
         }
+
         let mut histograms = [
             Histogram::default(),
             Histogram::default(),
@@ -114,6 +115,7 @@ mod tests {
         ];
         histograms[0].merge_counts(5, &[300_u64, 0, 1]);
         histograms[2].add(7, u64::MAX);
+
         let mut column = Histograms::default();
         histograms
             .iter()
@@ -125,6 +127,7 @@ mod tests {
                 .counts,
             [300, 0, 1, u64::MAX]
         );
+
         for (row, histogram) in column.rows().zip(histograms) {
             let mut read = Histogram::default();
             row.add_to(&mut read);

@@ -27,6 +27,7 @@ fn counts() -> Counts {
             (number % 7 != 0).then_some((200, 50 * number)),
         );
     }
+
     counts.sampled.addresses.add("10.0.0.7", 100);
     counts.sampled.paths.add("/users/{id}", 3);
     counts.install(42, 30);
@@ -51,6 +52,7 @@ fn use_summary(summary: &Summary) {
     ] {
         Query::new(by).answer(&sum, |_| None).unwrap();
     }
+
     let _ = crate::compare_stored((&counts(), 60), (sum.counts(), 60));
     crate::History::default().restore(sum.counts(), 60, 60);
     let again = sum
@@ -102,6 +104,7 @@ fn only_the_chosen_parts_are_read() {
         size: 1,
         compressed: vec![7],
     });
+
     let bytes = envelope.encode_to_vec();
     let routes = Parts {
         routes: true,
@@ -122,6 +125,7 @@ fn a_newer_format_and_a_part_that_is_too_large_are_rejected() {
     envelope.format = 2;
     let refused = Summary::decode(&envelope.encode_to_vec(), Parts::ALL);
     assert_eq!(refused, Err(InvalidSummary::Newer(2)));
+
     envelope.format = 1;
     let zeros = vec![0; PART_BYTES_MAX + 1];
     let compressed = zstd::bulk::compress(&zeros, LEVEL).unwrap();

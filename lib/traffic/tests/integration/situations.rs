@@ -340,6 +340,7 @@ impl Situation {
                 response = incident.response;
             }
         }
+
         let slowdown = if at_s >= self.change_s && side != Variant::Stable {
             self.slowdown
         } else {
@@ -383,6 +384,7 @@ impl Situation {
                     let node = (first_node + usize::from(sender.host) + spread as usize) % NODES;
                     let (response, mut record) = self.respond(&sender, at_s);
                     nodes[node].name(&mut record, &sender, response);
+
                     let ended_ms =
                         at_s * 1000 + (offset_s * 1e3) as u64 + record.duration_us / 1000;
                     record.ended_ms = start_s * 1000 + ended_ms;
@@ -425,6 +427,7 @@ impl Situation {
                 node.history.add(now_s, Some(&node.recorder.take()));
             }
         }
+
         for node in &mut nodes {
             node.history.flush();
         }
@@ -530,6 +533,7 @@ fn measure(
             ));
         }
     }
+
     let percent = 100.0 * offenders.len() as f64 / runs as f64;
     println!("{title}: {percent:.2} % of {runs} runs (at most {percent_max} %) {kinds:?}");
     for offender in offenders.iter().take(5) {
@@ -655,6 +659,7 @@ fn a_hostile_address_does_not_revert_a_harmless_change() {
                 Rollout::OneNodeFirst,
                 Rollout::Canary,
             ]);
+
             let after = it.after_change(20);
             let before = 0..after.start;
             let error = it.random.pick(&[Status(500), Timeout]);
@@ -715,6 +720,7 @@ fn a_hostile_address_does_not_hide_a_lockout() {
             let after = it.after_change(0);
             let lockout = it.random.pick(&[NoKey, NoKey, Forbidden, Redirect]);
             it.add_incident(after.clone(), Victims::All, 1.0, lockout);
+
             let failure = it.random.pick(&[lockout, Status(500)]);
             let success = it.random.pick(&[Success, Fast]);
             let (kind, attacks) = match seed % 6 {
@@ -754,6 +760,7 @@ fn a_harmless_change_is_kept() {
             it.rollout = it
                 .random
                 .pick(&[Guard, Guard, Guard, OneNodeFirst, Canary, LastStep]);
+
             let after = it.after_change(40);
             let kind = match seed % 6 {
                 0 => "nothing happens",
@@ -834,6 +841,7 @@ fn the_lockout_of_a_small_consumer_is_found() {
                 consumer: Some("small".to_owned()),
                 ..sender
             });
+
             let after = it.after_change(0);
             it.add_incident(after, Victims::Host(100), 1.0, Response::Forbidden);
             (kind, it)

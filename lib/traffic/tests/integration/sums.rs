@@ -164,6 +164,7 @@ fn beyond_the_limit_the_quietest_consumers_count_as_others_of_their_route() {
             }
         }
     }
+
     let mut sum = traffic::Sum::default();
     sum.add("one", &stored(&counts.summary(0, 60, Parts::ALL)));
     let query = traffic::Query {
@@ -171,6 +172,7 @@ fn beyond_the_limit_the_quietest_consumers_count_as_others_of_their_route() {
         ..traffic::Query::new("route,consumer".parse().unwrap())
     };
     let rows = query.answer(&sum, |_| None).unwrap().rows;
+
     // 100 consumers of `search`, 19,900 of `orders`, and the others of both.
     assert_eq!(rows.len(), SUMMARY_ROWS_MAX + 2);
     for (route, requests) in [
@@ -204,6 +206,7 @@ fn ids_of_an_earlier_epoch_count_as_others() {
         recorder.consumer_id(&number.to_string());
     }
     counts.add_batch(&recorder.take());
+
     // There was no room for new names, so all ids have become invalid.
     assert_ne!(recorder.epoch(), epoch);
     let search = Record {
@@ -211,6 +214,7 @@ fn ids_of_an_earlier_epoch_count_as_others() {
         ..Record::default()
     };
     assert_eq!(search.route, orders.route);
+
     recorder.record(epoch, orders);
     recorder.record(recorder.epoch(), search);
     counts.add_batch(&recorder.take());
@@ -252,6 +256,7 @@ fn ten_million_requests_on_three_nodes_have_exact_sums_and_close_quantiles() {
                 durations.push(duration_us);
                 errors += u64::from(status == 502);
             }
+
             hour.add(&stored(&counts.summary(
                 60 * minute,
                 60 * (minute + 1),
@@ -260,6 +265,7 @@ fn ten_million_requests_on_three_nodes_have_exact_sums_and_close_quantiles() {
         }
         sum.add(node, &stored(&hour.summary(0, 3_600, Parts::ALL)));
     }
+
     let requests = durations.len();
     for by in ["route", "consumer", "route,consumer", "node", "status"] {
         let rows = traffic::Query::new(by.parse().unwrap())
@@ -272,11 +278,13 @@ fn ten_million_requests_on_three_nodes_have_exact_sums_and_close_quantiles() {
             "by {by}"
         );
     }
+
     let stats = &sum.counts().totals().stats;
     assert_eq!(
         (stats.tally.errors, stats.tally.duration_us),
         (errors, durations.iter().sum())
     );
+
     let found = traffic::Quantiles::from_durations(&stats.durations).unwrap();
     for (percent, found) in [(50, found.p50), (95, found.p95), (99, found.p99)] {
         let exact = *durations.select_nth_unstable(requests * percent / 100).1 as f64;

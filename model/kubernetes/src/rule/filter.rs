@@ -54,6 +54,7 @@ pub(super) fn for_rule(
             _ => add_change(&mut route, filter)?,
         }
     }
+
     if !policies.is_empty() {
         route["policies"] = policies.into();
     }
@@ -140,6 +141,7 @@ fn path(modifier: &Value) -> Result<Value, String> {
             return Err("a new path needs replacePrefixMatch or replaceFullPath".to_owned());
         }
     };
+
     // Encoded, these characters begin no expression and no query.
     let text = text
         .replace('{', "%7B")
@@ -196,6 +198,7 @@ fn cors(filter: &Value) -> Value {
     ] {
         set(&mut policy, field, filter[from].clone());
     }
+
     set(
         &mut policy,
         "max_age",

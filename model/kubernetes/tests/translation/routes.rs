@@ -205,11 +205,13 @@ fn the_rules_of_a_route_share_a_budget_for_regular_expressions() {
         let matches = json!([{"path": {"type": "RegularExpression", "value": regex}}]);
         json!({"matches": matches, "backendRefs": [orders()]})
     };
+
     // The estimate counts each \w, but the compiler merges them, which keeps this test fast.
     let large = rule(&format!("/[{}]", r"\w".repeat(100)));
     let mut cluster = Cluster::new();
     let route = route("shop/a", json!([large, large, rule("/a+")]));
     cluster.apply(std::slice::from_ref(&route));
+
     let exists = |name: &str| cluster.generated(Kind::Route, name).is_object();
     assert_eq!(
         ["shop.a.http-0", "shop.a.http-1", "shop.a.http-2"].map(exists),
@@ -235,6 +237,7 @@ fn a_reference_heals_when_its_grant_arrives() {
         cluster.generated(Kind::Upstream, "other.orders.8080"),
         Value::Null
     );
+
     cluster.apply(&[grant("other/shop")]);
     let targets = json!([{"registry": "prod", "service": "other/orders", "port": "web"}]);
     assert_eq!(
@@ -257,6 +260,7 @@ fn a_service_with_a_tls_policy_never_gets_plain_text() {
         500
     );
     assert_eq!(accepted(&cluster, 0), "False NoValidCACertificate");
+
     cluster.apply(&[authority("shop/ca")]);
     assert_eq!(
         cluster.generated(Kind::Upstream, "shop.orders.8080")["tls"]["sni"],
@@ -299,6 +303,7 @@ fn a_tls_route_without_its_backend_keeps_its_hosts() {
         gateway("shop/main", json!([passthrough("db.example")])),
         route,
     ]);
+
     let generated = cluster.generated(Kind::TcpRoute, "shop.a.tls-0");
     assert_eq!(generated["hosts"], json!(["db.example"]));
     assert_eq!(generated["upstream"], "k8s.prod.shop.unresolved");
@@ -315,6 +320,7 @@ fn only_changed_routes_are_checked() {
     let rules = json!([{"backendRefs": [orders()]}]);
     let first = route("shop/a", rules.clone());
     cluster.apply(std::slice::from_ref(&first));
+
     let status = cluster.translation.statuses[&key(&first)].clone();
     cluster.phalanx.checks.set(0);
     cluster.apply(&[

@@ -55,6 +55,7 @@ fn a_new_generation_is_programmed_only_when_it_is_served() {
     let first = cluster.status(&route);
     route["metadata"]["generation"] = json!(2);
     cluster.apply(std::slice::from_ref(&route));
+
     let second = cluster.translation.statuses[&key(&route)]
         .merge(&first, false, LATER)
         .unwrap();
@@ -62,6 +63,7 @@ fn a_new_generation_is_programmed_only_when_it_is_served() {
         condition(&second["parents"][0], "Programmed"),
         "False Pending"
     );
+
     let accepted = &second["parents"][0]["conditions"][0];
     assert_eq!(accepted["observedGeneration"], 2);
     assert_eq!(accepted["lastTransitionTime"], NOW);
@@ -76,6 +78,7 @@ fn a_generation_keeps_its_status_until_the_new_translation_is_served() {
         json!([{"backendRefs": [{"name": "late", "port": 8080}]}]),
     );
     cluster.apply(std::slice::from_ref(&late));
+
     let before = [&late, &main].map(|object| (key(object), cluster.status(object)));
     // The first route gets its backend, and the Gateway gets a second route.
     cluster.apply(&[

@@ -88,6 +88,7 @@ pub(super) fn read_kubeconfig(text: &str) -> Result<kube::Config, String> {
         user.client_certificate = None;
         user.client_key = None;
     }
+
     for cluster in file
         .clusters
         .iter_mut()

@@ -113,6 +113,7 @@ impl Subscription {
         {
             return Err(health::HIDDEN.to_owned());
         }
+
         let instances = health::resolve(entries, &self.agent.resolver).await?;
         self.wait = if instances.iter().all(|one| one.is_resolved) {
             WAIT
@@ -162,6 +163,7 @@ impl Subscription {
                 .as_deref()
                 .map(|name| format!("dc={}", encode_component(name))),
         );
+
         let base = &self.agent.url;
         let service = encode_component(&self.service);
         let url = format!("{base}{path}{service}?{}", parameters.join("&"));

@@ -79,6 +79,7 @@ pub(super) fn read(response: &Response<Bytes>) -> Result<(u64, Vec<Entry>), Stri
             text.trim()
         ));
     }
+
     let header = |name: &str| {
         response
             .headers()
@@ -107,6 +108,7 @@ pub(super) async fn resolve(
     for entry in entries {
         lookups.push(entry.into_instance(resolver));
     }
+
     let mut results = stream::iter(lookups).buffered(LOOKUPS_MAX);
     let mut instances = Vec::new();
     let mut failure = None;
@@ -206,6 +208,7 @@ pub(super) fn select(
             None => lost.push((instance.readiness, host)),
         }
     }
+
     // The DNS must not take the last ready instance from a service, nor make it look empty.
     if let Some((readiness, host)) = lost.into_iter().min()
         && selected.iter().all(|one| one.readiness > readiness)
@@ -215,6 +218,7 @@ pub(super) fn select(
             format!("the DNS has no address for the instance at {host}"),
         ));
     }
+
     if instances.is_empty() {
         return Err((
             NoInstance::Empty,
@@ -277,6 +281,7 @@ mod tests {
                 .1
                 .contains("`tags`")
         );
+
         let texts: Vec<_> = selected
             .iter()
             .map(|one| format!("{} {:?} {}", one.address, one.readiness, one.weight))

@@ -108,10 +108,12 @@ fn find_steps(config: &Config, registry: &Name, wanted: &WantedObjects) -> Vec<S
             ));
         }
     }
+
     for (kind, name) in owned_objects(config, registry).filter(|key| !wanted.contains_key(key)) {
         let source = stored_source(config, kind, &name);
         changed.push((Op::Delete { kind, name }, source));
     }
+
     let mut steps = BTreeMap::<String, Step>::new();
     for (op, source) in changed {
         let (kind, name) = op.target();
@@ -129,6 +131,7 @@ fn find_steps(config: &Config, registry: &Name, wanted: &WantedObjects) -> Vec<S
         step.phase = step.phase.min(phase);
         step.ops.push(op);
     }
+
     let mut steps: Vec<Step> = steps.into_values().collect();
     steps.sort_by_key(|step| step.phase);
     steps
@@ -181,6 +184,7 @@ fn describe(steps: &[Step]) -> String {
     }
     sources.sort_by_key(|source| (!source.contains("Route "), *source));
     sources.dedup();
+
     let mut message = String::new();
     for (index, source) in sources.iter().enumerate() {
         if message.len() + source.len() + MESSAGE_END_BYTES > MESSAGE_BYTES_MAX {
@@ -239,6 +243,7 @@ impl<'a> Proposer<'a> {
         if !others.is_empty() {
             batches.push_front(&others);
         }
+
         let mut revision = config.revision;
         let mut refused = BTreeMap::new();
         while let Some(batch) = batches.pop_front() {
@@ -262,6 +267,7 @@ impl<'a> Proposer<'a> {
                     (Err(rejection), _) => return Err(rejection),
                 }
             }
+
             let (first, second) = batch.split_at(batch.len() / 2);
             batches.push_front(second);
             batches.push_front(first);

@@ -107,6 +107,7 @@ impl<'a> Reconciler<'a> {
                 self.translator = Translator::new(self.name.clone(), self.registry);
             }
             self.config = config;
+
             // The watcher runs in this task and writes to the store, so the borrow must end before
             // the next `await`.
             let translated = self.translate(&store.borrow_and_update());
@@ -198,6 +199,7 @@ impl<'a> Reconciler<'a> {
             Some(reason) => self.reporter.fail(reason),
             None => self.reporter.recover(),
         }
+
         // After a conflict, the next round begins at once.
         if result != Err(Rejection::Outdated) {
             proposed.send_replace(Statuses {
@@ -232,6 +234,7 @@ pub(super) async fn mark_served(
                 proposed.mark_changed();
             }
         }
+
         let is_served = statuses.revision.is_some() && statuses.revision <= served;
         if is_served && !lost_requests.is_empty() {
             Arc::make_mut(&mut statuses.translation).add_lost_requests(&lost_requests);

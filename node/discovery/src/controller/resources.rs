@@ -25,6 +25,7 @@ pub(super) fn collection(kind: ResourceKind, namespace: Option<String>) -> Colle
     };
     let field_selector = (kind == ResourceKind::Secret).then_some("type=kubernetes.io/tls");
     let is_optional = group == GATEWAY_GROUP;
+
     // The CRDs before 1.4 have only this version. Without its policies, requests would lack TLS.
     let older_version = (kind == ResourceKind::BackendTlsPolicy).then_some("v1alpha3");
     Collection {
@@ -53,6 +54,7 @@ pub(super) fn collections(registry: &Registry) -> Vec<(ResourceKind, Collection)
             collections.push((kind, collection(kind, None)));
             continue;
         }
+
         let mut namespaces: BTreeSet<&str> = registry.namespaces.iter().map(Name::as_str).collect();
         namespaces.extend(
             load_balancer

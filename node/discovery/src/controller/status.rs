@@ -240,6 +240,7 @@ impl Writer {
         let status = wanted.translation.statuses.get(key)?;
         let is_served = wanted.is_served && !wanted.refused.contains(&key.to_string());
         observed.compared = Some((status.clone(), is_served));
+
         let now = jiff::Timestamp::from_second(clock::unix_s().try_into().ok()?).ok()?;
         let merged = status.merge(&observed.status, is_served, &now.to_string())?;
         let write = (self.send)(key, &observed.resource_version, merged);

@@ -235,6 +235,7 @@ fn generated_routes_need_a_controller_even_without_their_registry() {
         )])
         .is_empty()
     );
+
     let dotted = put(Kind::Registry, "prod.shop", &json!({"type": "kubernetes"}));
     assert_eq!(
         find(&[dotted, put(Kind::Route, "k8s.prod.shop.a", &route("a"))]),
@@ -261,6 +262,7 @@ async fn objects_are_deleted_only_with_complete_lists_and_a_class() {
                 &class("1"),
             );
         }
+
         let store = watch::Sender::new(store);
         let reporter = Failures::default().reporter(&prod, "test");
         let reconciler = Reconciler::new(&cluster, &prod, &registry, cluster.current(), reporter);
@@ -315,6 +317,7 @@ async fn a_status_is_written_until_it_succeeds_and_never_again() {
     );
     let mut store = Store::default();
     classes.apply(Event::Listed(vec![class("1")]), &mut store, &mut writer);
+
     let translation =
         Translator::new(prod, &registry()).translate(&store.objects, &FakeCluster::new(&[]));
     let statuses = Statuses {

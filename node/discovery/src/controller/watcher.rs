@@ -119,6 +119,7 @@ pub(super) async fn run(
                 .boxed(),
         );
     }
+
     loop {
         let (index, event) = tokio::select! {
             Some(next) = events.next() => next,

@@ -159,6 +159,7 @@ impl Table {
             let why = "no EndpointSlice belongs to this Service; check its namespace and name";
             return Err((NoInstance::Empty, why.to_owned()));
         };
+
         let slices: Vec<&Slice> = all
             .values()
             .flatten()
@@ -185,6 +186,7 @@ impl Table {
                 );
             }
         }
+
         if found.iter().all(Option::is_none)
             && (!found.is_empty() || all.values().any(Option::is_none))
         {
@@ -193,6 +195,7 @@ impl Table {
                 "an EndpointSlice of this Service can't be read".to_owned(),
             ));
         }
+
         if slices.is_empty() {
             return Err((NoInstance::Empty, "the Service has no endpoints".to_owned()));
         }
@@ -207,10 +210,12 @@ impl Table {
             };
             return Err((NoInstance::WrongPort, why));
         }
+
         let mut instances: Vec<Instance> = found.into_iter().flatten().collect();
         if instances.iter().any(|instance| instance.address.is_ipv4()) {
             instances.retain(|instance| instance.address.is_ipv4());
         }
+
         // An address can be in two slices while it moves. The best state sorts first.
         instances.sort_unstable();
         instances.dedup_by_key(|instance| instance.address);
@@ -320,6 +325,7 @@ mod tests {
                 "{why}"
             );
         }
+
         let scaled_to_zero = Table::new(&[slice("a", json!([]), json!([]))]);
         assert_eq!(
             answer(&scaled_to_zero, Some("grpc")).unwrap_err().0,

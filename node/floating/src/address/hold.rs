@@ -92,6 +92,7 @@ impl Hold {
         if self.announced_at.is_some_and(|at| now < at + interval) {
             return;
         }
+
         // The probe finds a machine that has the address, but does not announce it.
         if self.announced_at.is_some() {
             send(Packet::Probe);

@@ -64,6 +64,7 @@ fn simulate(seed: u64) {
         world.run(wait_ms);
         inject_fault(&mut world);
     }
+
     let wait_ms = world.below(6_000);
     world.run(wait_ms);
     end_faults(&mut world);
@@ -88,6 +89,7 @@ fn simulate(seed: u64) {
         }
         world.step();
     }
+
     let loads = world.loads();
     assert!(
         loads[loads.len() - 1] - loads[0] <= 1,

@@ -225,6 +225,7 @@ impl World {
         let timeout_ms = self.timeout_ms;
         let node = self.nodes.get_mut(&id).unwrap();
         node.kernel.retain(|_, expires_at| now < *expires_at);
+
         let Some(machine) = node.machine.as_mut().filter(|_| !node.is_paused) else {
             return;
         };
@@ -250,6 +251,7 @@ impl World {
                     machine.record_drained(ip, now);
                 }
             }
+
             machine.set_better_nodes(node.better.clone());
             let before = machine.report().clone();
             packets = machine.tick(
@@ -262,6 +264,7 @@ impl World {
             if before != *machine.report() {
                 node.heartbeat_at = now;
             }
+
             let held_before = |ip: &IpAddr| {
                 before
                     .entries
@@ -278,6 +281,7 @@ impl World {
             node.kernel
                 .extend(machine.held_by(id).map(|ip| (ip, now + timeout_ms)));
         }
+
         let report = (now >= node.heartbeat_at).then(|| machine.report().clone());
         if report.is_some() {
             node.heartbeat_at = now + HEARTBEAT_MS;
@@ -290,6 +294,7 @@ impl World {
                 .iter()
                 .for_each(|(ip, packet)| self.send(id, to, Message::Arp(*ip, *packet)));
         }
+
         for (ip, packet) in packets {
             match packet {
                 Packet::Probe if self.foreign.contains(&ip) => {

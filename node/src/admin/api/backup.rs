@@ -36,10 +36,12 @@ async fn backup(node: Arc<Node>, call: Call<GetBackup>) -> Answer<()> {
             "this node is already sending two backups. Try again later, or at another node";
         return Err(Refusal::from_code(model::Code::Exhausted, reason));
     };
+
     let member = &*node.member()?;
     if call.parameters.stale != Some(true) {
         catch_up(member, &call, WriteOptions::read(&call)?.timeout()).await?;
     }
+
     let backup = member.consensus.backup().await?;
     call.caller.check_credential(member)?;
     audit::record(member, &call, String::new()).await?;
@@ -50,6 +52,7 @@ async fn backup(node: Arc<Node>, call: Call<GetBackup>) -> Answer<()> {
         revision = %backup.revision,
         "backup"
     );
+
     // Boxed, because the future is large.
     let exported = Box::pin(traffic::backup::export(
         &node.traffic,
@@ -83,6 +86,7 @@ async fn backup(node: Arc<Node>, call: Call<GetBackup>) -> Answer<()> {
                 Frame::data(Bytes::from(part))
             });
             let failed = read.is_err();
+
             // Close the connection if the client stalls. The client can detect the truncation from
             // the content length.
             let Ok(Ok(permit)) = tokio::time::timeout(STALL_TIMEOUT, parts.reserve()).await else {
@@ -94,6 +98,7 @@ async fn backup(node: Arc<Node>, call: Call<GetBackup>) -> Answer<()> {
             }
         }
     }));
+
     let reply = Reply::raw(StreamBody::new(ReceiverStream::new(body)).boxed_unsync());
     let reply = reply
         .with_header(header::CONTENT_LENGTH, length)

@@ -93,6 +93,7 @@ pub(super) fn add_facts(spec: &mut Value) {
     {
         fields.insert("leaf".to_owned(), facts);
     }
+
     let Some(client) = fields.get_mut("client").and_then(Value::as_object_mut) else {
         return;
     };
@@ -186,6 +187,7 @@ mod tests {
         let created = model::Revision(1);
         let changed = model::Revision(2);
         assert!(lacks_key(&mut spec));
+
         keep_key(
             &mut spec,
             &StoredObject {
@@ -199,6 +201,7 @@ mod tests {
             json!({"chain": made.cert.pem(), "key": "hush", "default": true})
         );
         assert!(!lacks_key(&mut spec));
+
         let mut unreadable = json!({"chain": 7});
         add_facts(&mut unreadable);
         assert_eq!(unreadable, json!({"chain": 7}));

@@ -59,6 +59,7 @@ pub(super) async fn propose(
         outcome = ?outcome,
         "cluster"
     );
+
     outcome_to_result(outcome?)?;
     // The change is committed, so it's done even if this node takes longer to apply it.
     let _ = member.consensus.read_barrier(APPLY_TIMEOUT).await;
@@ -119,6 +120,7 @@ async fn remove_member(
     if node_id != member.identity.node_id || !member.consensus.was_removed_itself() {
         check_still_allowed(member, call)?;
     }
+
     let author = &call.caller.label;
     let action = options.action();
     let key = options.idempotency_key();
@@ -184,6 +186,7 @@ async fn transfer(node: Arc<Node>, call: Call<TransferLeadership>) -> Answer<Tra
     let member = &*node.member()?;
     // A transfer is not a log entry, so the leader does not check the token.
     catch_up(member, &call, options.timeout()).await?;
+
     let leader = member
         .consensus
         .transfer(call.body.to, options.timeout())

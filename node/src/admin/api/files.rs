@@ -57,6 +57,7 @@ async fn put(
             "files is empty: write {\"files\": {\"NAME\": \"TEXT\"}}",
         ));
     }
+
     let set = gateway_proxy::pack(&files).map_err(Refusal::invalid)?;
     let doc = document::canonical(&json!(FileSet {
         skip_unsupported,
@@ -69,6 +70,7 @@ async fn put(
             "the files have {mebibytes} MiB after compression, but may have at most {most} MiB"
         )));
     }
+
     let expect = write::expect(&call.headers, kind, &name)?;
     let ops = vec![Op::Put {
         kind,

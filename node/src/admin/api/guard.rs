@@ -74,6 +74,7 @@ pub(super) async fn prepare(
     else {
         return Ok(Prepared::default());
     };
+
     let duration_ms = base::clock::millis(duration);
     let Some(first) = first else {
         // The leader reports violations, because its config is the newest.
@@ -88,6 +89,7 @@ pub(super) async fn prepare(
             unprotected,
         });
     };
+
     let first = find_healthy(member, first).await?;
     let status = member.consensus.status();
     // A write that will be refused must not disturb an open change or the steps of canaries.
@@ -103,6 +105,7 @@ pub(super) async fn prepare(
     if status.leader == Some(first) && status.voters.len() > 1 && can_succeed() {
         member.consensus.transfer(None, timeout).await?;
     }
+
     let Checked {
         process,
         preview,
@@ -299,6 +302,7 @@ async fn check_change(node: Arc<Node>, question: CheckChange) -> Result<Checked,
         .read_barrier(FETCH_TIMEOUT)
         .await
         .map_err(|error| error.to_string())?;
+
     let process = member.process();
     let ops = question.into_ops().map_err(|error| error.to_string())?;
     let routing_ops = warnings::routing_ops(&ops);
@@ -333,6 +337,7 @@ async fn preview(node: &Node, ops: Vec<Op>) -> Result<Preview, Vec<Violation>> {
     if !violations.is_empty() {
         return Err(violations);
     }
+
     let effects = reroutes::find(node, &config, ops).await.unwrap_or_default();
     Ok(Preview {
         moves: group_moves(&effects.reroutes),
@@ -353,6 +358,7 @@ fn group_moves(reroutes: &[Reroute]) -> Vec<Vec<String>> {
         joined.extend(connected.into_iter().flatten());
         sets.push(joined);
     }
+
     let sort = |set: BTreeSet<String>| {
         let (none, routes): (Vec<_>, Vec<_>) = set.into_iter().partition(|route| route == NO_ROUTE);
         [routes, none].concat()
@@ -407,6 +413,7 @@ mod tests {
             base: config.revision,
             ops,
         });
+
         let disable = || put(Kind::Consumer, r#"{"disabled":true}"#);
         for (ops, is_guarded) in [
             (vec![disable(), delete(Kind::Key)], false),

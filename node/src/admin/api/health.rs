@@ -56,6 +56,7 @@ async fn undrain(node: Arc<Node>, call: Call<UndrainTarget>) -> Answer<UndrainRe
         propose(member, &call, ClusterChange::Undrain { upstream, address }).await?;
         return reply::json(&UndrainResult { was_drained: true });
     }
+
     let mut drains = find_target(member, &upstream, &address)
         .await?
         .into_iter()

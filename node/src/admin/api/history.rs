@@ -150,6 +150,7 @@ async fn list(node: Arc<Node>, call: Call<ListChanges>) -> Answer<HistoryReport>
     {
         return Err(Refusal::unknown_object(&past.config, kind, name));
     }
+
     let objects = object.map(|(kind, name)| find_related(&node, &past.config, kind, name));
     let is_wanted = |event: &Event| {
         event
@@ -234,6 +235,7 @@ impl Undo {
                 past.between(past.config.revision, revision)?,
             ));
         }
+
         let ops = past.revert(revision)?;
         // A later change may already have undone part of this one.
         let is_open = |change: &Difference| {
@@ -326,6 +328,7 @@ async fn undo(
         let (mut ops, differences) = undo.plan(&past, revision)?;
         keys::delete_expired(&past.config, &mut ops);
         undo.check_keys(&past.config, &ops, revision)?;
+
         let (counts, steps) =
             steps::compare(View::new(node, &call.caller, &past.config), &differences);
         if dry_run {
@@ -348,6 +351,7 @@ async fn undo(
             };
             return reply::json(&planned);
         }
+
         let unconfirmed = past.history.unconfirmed().map(|change| change.revision);
         let edit = Edit {
             ops,
@@ -454,6 +458,7 @@ pub(super) fn check_reversible(option: &str, ops: &[Op]) -> Result<(), Refusal> 
     let Some(op) = ops.iter().find(is_lost) else {
         return Ok(());
     };
+
     let kinds: Vec<&str> = Kind::ALL
         .into_iter()
         .filter(|kind| kind.is_in_documents())

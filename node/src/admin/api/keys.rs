@@ -37,6 +37,7 @@ async fn issue(node: Arc<Node>, call: Call<IssueKey>) -> Answer<NewKey> {
         body: request,
         ..
     } = call;
+
     // Another node may have just imported the same key.
     let config = match request.import {
         Some(_) => objects::newest(&node, &call).await?,
@@ -46,6 +47,7 @@ async fn issue(node: Arc<Node>, call: Call<IssueKey>) -> Answer<NewKey> {
         .cluster_secrets
         .clone()
         .ok_or_else(Refusal::not_in_cluster)?;
+
     // This node may not have received the consumer yet.
     if config.get(Kind::Consumer, &request.consumer).is_none() {
         let newest = objects::newest(&node, &call).await?;
@@ -57,6 +59,7 @@ async fn issue(node: Arc<Node>, call: Call<IssueKey>) -> Answer<NewKey> {
             ));
         }
     }
+
     if request.label.len() > 256 {
         return Err(Refusal::invalid("label may have at most 256 bytes"));
     }
@@ -69,6 +72,7 @@ async fn issue(node: Arc<Node>, call: Call<IssueKey>) -> Answer<NewKey> {
     if ttl.is_some_and(|ttl| ttl.is_zero() || ttl.as_secs() > TTL_S_MAX) {
         return Err(Refusal::invalid("ttl must be from 1s to 3650d"));
     }
+
     let is_imported = request.import.is_some();
     let credential = match request.import {
         Some(credential) => {
@@ -133,6 +137,7 @@ async fn rotate(node: Arc<Node>, call: Call<RotateKey>) -> Answer<NewKey> {
     if overlap_s > TTL_S_MAX {
         return Err(Refusal::invalid("overlap must be at most 3650d"));
     }
+
     let config = objects::newest(&node, &call).await?;
     let secrets = config
         .cluster_secrets
@@ -144,6 +149,7 @@ async fn rotate(node: Arc<Node>, call: Call<RotateKey>) -> Answer<NewKey> {
         Refusal::invalid(format!("this version can't read the key {old_id}: {error}"))
     })?;
     let credential = tokens::issue_key();
+
     // The new key is valid for as long as the old one was.
     let ttl_s = old
         .expires_at_s
@@ -159,6 +165,7 @@ async fn rotate(node: Arc<Node>, call: Call<RotateKey>) -> Answer<NewKey> {
         old.expires_at_s
             .map_or(overlap_end_s, |expires_s| expires_s.min(overlap_end_s)),
     );
+
     let id = tokens::object_id('k');
     let ops = vec![put(&id, &key), put(&old_id, &old)];
     let expect = vec![Expect {
@@ -237,6 +244,7 @@ fn imported(
             key::PREFIX,
         )));
     }
+
     let peppers = std::iter::once(&secrets.pepper).chain(&secrets.old_peppers);
     let digests: BTreeSet<[u8; 32]> = peppers
         .map(|pepper| tokens::key_digest(pepper, credential))
@@ -267,6 +275,7 @@ fn warnings(catalog: &Catalog, config: &Config) -> Vec<String> {
             declared => accepting.extend(declared.map(|_| name)),
         }
     }
+
     let mut used = config
         .routes
         .values()
@@ -274,6 +283,7 @@ fn warnings(catalog: &Catalog, config: &Config) -> Vec<String> {
     if used.any(|name| accepting.contains(name)) {
         return Vec::new();
     }
+
     let text = "no route asks for keys, so everybody can call them all: add a policy of the type \
                 api-key to a route";
     vec![text.to_owned()]
@@ -286,6 +296,7 @@ pub(super) async fn add_last_use(node: &Node, keys: &mut [Object]) -> Result<Vec
     let (Some(first), Some(last)) = (names().min(), names().max()) else {
         return Ok(Vec::new());
     };
+
     let question = GetKeyUses {
         first: first.clone(),
         last: last.clone(),
@@ -332,6 +343,7 @@ pub(super) fn delete_expired(config: &Config, ops: &mut Vec<Op>) {
     if consumers.is_empty() {
         return;
     }
+
     let now_s = clock::unix_s();
     let expired = config
         .keys

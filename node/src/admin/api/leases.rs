@@ -29,11 +29,13 @@ async fn register(node: Arc<Node>, call: Call<RegisterTarget>) -> Answer<Registe
     if !TTL_RANGE.contains(&ttl) {
         return Err(Refusal::invalid("ttl must be from 2s to 1h"));
     }
+
     let member = &*node.member()?;
     let timeout = WriteOptions::read(&call)?.timeout();
     // A renewal is not a log entry, so only this proves the quorum and that the token still exists.
     catch_up(member, &call, timeout).await?;
     check_admitted(&upstream, &*find_upstream(member, &upstream)?, address)?;
+
     let leader = member
         .consensus
         .status()
@@ -74,6 +76,7 @@ async fn deregister(node: Arc<Node>, call: Call<DeregisterTarget>) -> Answer<Der
     let member = &*node.member()?;
     catch_up(member, &call, WriteOptions::read(&call)?.timeout()).await?;
     find_upstream(member, upstream)?;
+
     let was_registered = member
         .consensus
         .cluster()
@@ -92,6 +95,7 @@ async fn deregister(node: Arc<Node>, call: Call<DeregisterTarget>) -> Answer<Der
         )
         .await?;
     }
+
     reply::json(&DeregisterResult {
         was_registered,
         pending: find_pending(member, upstream, address).await,

@@ -66,6 +66,7 @@ async fn used(node: Arc<Node>, call: Call<GetLimits>) -> Answer<LimitReport> {
             .iter_mut()
             .for_each(|item| content::hide_in_counter(&mut item.by));
     }
+
     reply::json(&LimitReport {
         node_id: view.me(),
         nodes: view.limiter.nodes(),

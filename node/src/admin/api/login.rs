@@ -59,6 +59,7 @@ async fn list(node: Arc<Node>, call: Call<ListLoginProviders>) -> Answer<LoginPr
         });
         discoveries.push(checker.authorization_url(&entry.spec, address(&call)));
     }
+
     let urls = join_all(discoveries).await;
     for (provider, url) in providers.iter_mut().zip(urls) {
         provider.authorization_url = url;
@@ -75,6 +76,7 @@ async fn log_in(node: Arc<Node>, call: Call<LogIn>) -> Answer<NewLogin> {
     let member = node.member()?;
     let proof = read_proof(body)?;
     check_still_allowed(&member, &call)?;
+
     let is_person = matches!(proof, Proof::Code { .. });
     let client = address(&call);
     let admit_code = || node.logins.codes.admit(client.map(network), Instant::now());
@@ -96,6 +98,7 @@ async fn log_in(node: Arc<Node>, call: Call<LogIn>) -> Answer<NewLogin> {
         let text = "there are too many logins, or too many with this JWT: try again in a minute";
         return Err(Refusal::from_code(Code::Exhausted, text));
     }
+
     let lifetime = entry.spec.lifetime.unwrap_or(if is_person {
         PERSON_LIFETIME
     } else {
@@ -121,6 +124,7 @@ async fn log_in(node: Arc<Node>, call: Call<LogIn>) -> Answer<NewLogin> {
         },
     )
     .await?;
+
     let reply = reply::json(&NewLogin {
         token: token.text(),
         label,
@@ -207,6 +211,7 @@ fn label(sso: &Name, who: &str) -> String {
     if label.len() <= LABEL_BYTES_MAX {
         return label;
     }
+
     let digest = tokens::sha256_hex(label.as_bytes());
     format!(
         "{}%%{}",

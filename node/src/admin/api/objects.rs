@@ -112,6 +112,7 @@ fn with_required_policies(config: &Config, object: Object) -> Object {
     else {
         return object;
     };
+
     let policies = config.policies_of(&route.spec);
     let required = policies
         .names()
@@ -189,6 +190,7 @@ async fn list(node: Arc<Node>, call: Call<ListObjects>) -> Answer<Objects> {
             "a sorted list has only one page: leave out after, and raise limit",
         ));
     }
+
     let (mut used, mut silent) = match last {
         Some(_) => {
             let period = TrafficPeriod {
@@ -202,6 +204,7 @@ async fn list(node: Arc<Node>, call: Call<ListObjects>) -> Answer<Objects> {
     };
     let _memory = memory::for_list().await?;
     let (names, total) = search.page(&config, &node.catalog, &used, after, limit + 1);
+
     // Lists don't show the contents of files.
     let bytes = |name: &Name| {
         config
@@ -225,6 +228,7 @@ async fn list(node: Arc<Node>, call: Call<ListObjects>) -> Answer<Objects> {
     if has_last_use {
         silent = keys::add_last_use(&node, &mut items).await?;
     }
+
     let page = Objects {
         revision: config.revision,
         items,
@@ -232,6 +236,7 @@ async fn list(node: Arc<Node>, call: Call<ListObjects>) -> Answer<Objects> {
         next,
         silent,
     };
+
     // Traffic and last use change without a new revision, so the response has no ETag.
     match has_last_use || last.is_some() {
         true => reply::json(&page),
@@ -268,6 +273,7 @@ async fn put(node: Arc<Node>, call: Call<PutObject>) -> Answer<WriteResult> {
         // Use a fixed message, because a parser error could echo the secret.
         return Err(Refusal::invalid("write the secret as {\"value\": \"…\"}"));
     }
+
     let mut expect = write::expect(&call.headers, kind, &name)?;
     let lacks_key = kind == Kind::Certificate && certificates::lacks_key(&mut value);
     let lacks_crl = kind == Kind::Certificate && certificates::lacks_crl(&mut value);
@@ -291,6 +297,7 @@ async fn put(node: Arc<Node>, call: Call<PutObject>) -> Answer<WriteResult> {
             }
         }
     }
+
     if kind == Kind::Certificate {
         certificates::begin_order(&mut value).map_err(Refusal::invalid)?;
     }
@@ -322,6 +329,7 @@ async fn put(node: Arc<Node>, call: Call<PutObject>) -> Answer<WriteResult> {
     )
     .await?;
     hide_secrets(kind, &mut value);
+
     let view = View::new(&node, &call.caller, &here);
     steps::add_one(
         &mut applied,
@@ -355,6 +363,7 @@ async fn delete(node: Arc<Node>, call: Call<DeleteObject>) -> Answer<WriteResult
             "the cluster deletes this key itself; to rotate it: gwctl issuer rotate",
         ));
     }
+
     let expect = write::expect(&call.headers, kind, &name)?;
     let mut before = config(&node, &call).await?.get(kind, &name);
     // A mistyped name is an error, but this node may not have received the object yet.
@@ -365,6 +374,7 @@ async fn delete(node: Arc<Node>, call: Call<DeleteObject>) -> Answer<WriteResult
             return Err(Refusal::unknown_object(&newest, kind, &name));
         }
     }
+
     let mut ops = vec![Op::Delete {
         kind,
         name: name.clone(),
@@ -379,6 +389,7 @@ async fn delete(node: Arc<Node>, call: Call<DeleteObject>) -> Answer<WriteResult
     } else {
         keys::delete_expired(&here, &mut ops);
     }
+
     if dry_run == Some(true) {
         return preview(
             &node,
@@ -391,6 +402,7 @@ async fn delete(node: Arc<Node>, call: Call<DeleteObject>) -> Answer<WriteResult
         )
         .await;
     }
+
     let mut applied = write::change(&node, &call, ops, expect, None).await?;
     steps::add_one(
         &mut applied,
@@ -418,6 +430,7 @@ async fn preview(
     if !violations.is_empty() {
         return Err(Refusal::violations(violations));
     }
+
     let (counts, steps) = steps::describe(View::new(node, &call.caller, config), &change.ops);
     let mut warnings = warnings::deleted_routes(config, &change.ops);
     // This is no error, so that users can plan a copy of a served file before they save it.
@@ -460,6 +473,7 @@ async fn apply(node: Arc<Node>, call: Call<Apply>) -> Answer<WriteResult> {
         let all = violations::all(&node.catalog, &config, &document, found);
         return Err(Refusal::violations(all));
     }
+
     let requested_base = write::if_match(&call.headers)?;
     let mut tries = 0;
     loop {
@@ -481,6 +495,7 @@ async fn apply(node: Arc<Node>, call: Call<Apply>) -> Answer<WriteResult> {
             }
             return preview(&node, &call, &config, change).await;
         }
+
         let (counts, steps) = steps::describe(View::new(&node, &call.caller, &config), &change.ops);
         // With prune, objects that were created in the meantime would stay. So the config must not
         // have changed since the plan.
@@ -511,6 +526,7 @@ async fn export(node: Arc<Node>, call: Call<ExportConfig>) -> Answer<Value> {
             .flatten()
             .for_each(|(_, spec)| view.hide_credentials(kind, spec));
     }
+
     if call.parameters.format != Some(ExportFormat::Yaml) {
         return reply::tagged(&document, config.revision, config.revision);
     }

@@ -26,6 +26,7 @@ async fn report(node: Arc<Node>, call: Call<GetPolicyStats>) -> Answer<PolicySta
     {
         return Err(Refusal::not_found(format!("there is no policy {name}")));
     }
+
     let member = &*node.member()?;
     let Answers { answers, silent } = member.ask(&GetPolicyCounts { policy }).await;
     let mut report = PolicyStatsReport {

@@ -76,10 +76,12 @@ async fn purge(node: &Node, call: &Context, purges: Vec<Purge>) -> Result<PurgeR
             "purging needs the role operator; nothing was purged",
         ));
     }
+
     let options = WriteOptions::read(call)?;
     let member = &*node.member()?;
     write::check_still_allowed(member, call)?;
     options.check(member)?;
+
     let author = &call.caller.label;
     let count = purges.len();
     let change = ClusterChange::Purge { purges };
@@ -95,6 +97,7 @@ async fn purge(node: &Node, call: &Context, purges: Vec<Purge>) -> Result<PurgeR
         outcome = ?purged,
         "purged"
     );
+
     let number = match purged? {
         ClusterOutcome::Purged(number) => number,
         ClusterOutcome::Refused { code, reason } => return Err(Refusal::from_code(code, reason)),

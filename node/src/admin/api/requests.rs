@@ -40,6 +40,7 @@ async fn get(node: Arc<Node>, call: Call<GetFailedRequest>) -> Answer<FailedRequ
     if !found.items.is_empty() {
         return reply::json(&found);
     }
+
     let member = node.member()?;
     let silent: Vec<String> = found.silent.iter().map(|id| member.name_of(*id)).collect();
     let result = if silent.is_empty() {
@@ -101,6 +102,7 @@ fn check(filter: &ListFailedRequests) -> Result<(), Refusal> {
             "an id or a name has at most {FILTER_BYTES_MAX} bytes"
         )));
     }
+
     if status
         .as_deref()
         .is_some_and(|status| StatusPattern::parse(status).is_none())
@@ -109,6 +111,7 @@ fn check(filter: &ListFailedRequests) -> Result<(), Refusal> {
             "status must be a status such as 429, or a class such as 5xx",
         ));
     }
+
     let known: Vec<&str> = Reason::all()
         .map(Reason::as_str)
         .chain([traffic::TARGET_ERROR])

@@ -37,6 +37,7 @@ pub(crate) async fn find(node: &Node, config: &Config, ops: Vec<Op>) -> Result<E
     let Some(member) = node.member.get() else {
         return Ok(Effects::default());
     };
+
     let answers = member
         .ask_within(&GetRecentRequests(names), ANSWER_TIMEOUT)
         .await
@@ -52,6 +53,7 @@ pub(crate) async fn find(node: &Node, config: &Config, ops: Vec<Op>) -> Result<E
         );
         return Err(raft::Error::Unconfirmed(detail).into());
     }
+
     let (reroutes, unprotected) = plan.effects(config, &after, &requests);
     Ok(Effects {
         reroutes,
@@ -73,6 +75,7 @@ pub(super) async fn find_unprotected(
     let Some(plan) = node.with_gateway(Gateway::plan).ok().filter(|_| can_lose) else {
         return Vec::new();
     };
+
     // The committed config saves parsing the change again, unless it has other changes too.
     let committed = node
         .member
@@ -82,6 +85,7 @@ pub(super) async fn find_unprotected(
         committed.filter(|new| new.revision == revision && revision == before.revision.next());
     let old = before.clone();
     let new = committed.unwrap_or_else(|| Arc::new(before.with_ops(&ops)));
+
     // Most writes lose nothing, and must not wait for other nodes. So this node looks first.
     let requests = node
         .traffic

@@ -49,10 +49,12 @@ async fn reset(
             "a reset needs consumer, by, or all with policy; nothing was reset",
         ));
     }
+
     let options = WriteOptions::read(call)?;
     let member = &*node.member()?;
     // The number of resets must be the newest, or the reset would have no effect.
     write::catch_up(member, call, options.timeout()).await?;
+
     let keys = find_keys(member, selection, of_quotas).await;
     let Some(last) = keys.last() else {
         limits::check_names(member, selection)?;
@@ -65,6 +67,7 @@ async fn reset(
             }
         }));
     };
+
     let author = &call.caller.label;
     for keys in keys.chunks(KEYS_MAX) {
         let count = keys.len();
@@ -85,6 +88,7 @@ async fn reset(
         );
         outcome?;
     }
+
     member.consensus.read_barrier(options.timeout()).await?;
     let committed = member.consensus.usage().borrow().clone();
     if keys.iter().any(|key| committed.get(key.key).is_none()) {
@@ -92,6 +96,7 @@ async fn reset(
                       again in two days";
         return Err(Refusal::from_code(Code::Exhausted, detail));
     }
+
     let goal = Goal::Reset {
         key: last.key,
         resets: last.resets,
@@ -106,6 +111,7 @@ async fn reset(
     );
     lagging.sort_unstable();
     lagging.dedup();
+
     let items = keys.iter().take(limits::TOP).map(|key| ResetKey {
         policy: key.policy.clone(),
         limit: key.limit_name.clone(),

@@ -45,6 +45,7 @@ async fn add(node: Arc<Node>, call: Call<RevokeTokens>) -> Answer<Created> {
     if !(1..=DURATION_S_MAX).contains(&duration_s) {
         return Err(Refusal::invalid("ttl must be from 1s to 3650d"));
     }
+
     let config = objects::config(&node, &call).await?;
     let (issuer, is_own) = find_issuer(&node.catalog, &config, &request.issuer)?;
     let now_s = clock::unix_s();
@@ -131,6 +132,7 @@ async fn rotate_issuer(node: Arc<Node>, call: Call<RotateIssuer>) -> Answer<Writ
             "there is no policy {name} of the type token-issuer"
         )));
     }
+
     let now_s = clock::unix_s();
     let is_waiting = |key: &RotatingKey| key.policy == name && key.used_from_s > now_s;
     if !request.now
@@ -145,6 +147,7 @@ async fn rotate_issuer(node: Arc<Node>, call: Call<RotateIssuer>) -> Answer<Writ
         );
         return Err(Refusal::from_code(Code::Conflict, text));
     }
+
     let ops = rotation::rotate(&catalog, &config, |one| *one == name, request.now);
     let applied = write::change(&node, &call, ops, Vec::new(), None).await?;
     reply::tagged(&applied, applied.revision, applied.revision)

@@ -97,6 +97,7 @@ async fn move_canary(
                 None => Refusal::unknown_object(&config, Kind::Route, route),
             });
         };
+
         let progress =
             change(progress).map_err(|detail| Refusal::from_code(Code::Conflict, detail))?;
         let status = progress.status(route);
@@ -151,6 +152,7 @@ async fn change_default(node: &Node, mut call: Context, guard: Option<DefaultGua
             duration::format(guard.duration)
         )
     });
+
     let member = &*node.member()?;
     cluster::propose(member, &call, ClusterChange::SetDefaultGuard { guard }).await?;
     // The node that receives a write applies the default.

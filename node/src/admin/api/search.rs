@@ -43,6 +43,7 @@ fn texts<'c>(
                         ("path", text.as_str())
                     }),
             );
+
             for (field, wanted) in [("upstream", Kind::Upstream), ("policy", Kind::Policy)] {
                 let objects = used.iter().filter(|(kind, _)| *kind == wanted);
                 texts.extend(objects.map(|(_, name)| (field, name.as_str())));
@@ -148,6 +149,7 @@ impl<'q> Search<'q> {
                 check_traffic(field)?;
             }
         }
+
         let order = sort.map(|sort| {
             sort.strip_prefix('-')
                 .map_or((sort, false), |field| (field, true))
@@ -166,6 +168,7 @@ impl<'q> Search<'q> {
             }
             check_traffic(field)?;
         }
+
         Ok(Self {
             kind,
             conditions,
@@ -193,6 +196,7 @@ impl<'q> Search<'q> {
                 config.count(self.kind),
             );
         }
+
         let names = self.run(config, catalog, traffic);
         let total = names.len();
         (
@@ -252,6 +256,7 @@ impl<'q> Search<'q> {
                 found.push((number(name, field), text, name));
             }
         }
+
         if let Some((_, is_descending)) = self.order {
             found.sort_by(|one, other| {
                 let ordering = one.0.total_cmp(&other.0).then(one.1.cmp(&other.1));
@@ -272,6 +277,7 @@ fn condition(kind: Kind, word: &str) -> Condition<'_> {
     let Some(at) = word.find([':', '=', '<', '>']) else {
         return text;
     };
+
     let field = &word[..at];
     let value = &word[at + 1..];
     let has_text = ListObjects::text_fields(kind).contains(&field);
@@ -372,6 +378,7 @@ mod tests {
             ops: routes.map(put).into(),
         });
         assert_eq!(config.routes.len(), 3);
+
         let row = |requests, errors| TrafficRow {
             requests,
             errors: Some(errors),

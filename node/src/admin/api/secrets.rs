@@ -39,6 +39,7 @@ async fn rotate(node: Arc<Node>, call: Call<RotateSecrets>) -> Answer<RotateSecr
     let deadline = Instant::now() + WriteOptions::read(&call)?.timeout().min(RENEWAL_TIMEOUT);
     // A node that lags would miss the newest keys.
     write::catch_up(member, &call, APPLY_TIMEOUT).await?;
+
     // The CA comes last. If something fails before that, the caller still trusts the nodes and can
     // repeat the request.
     rotation::rotate_all(
@@ -48,6 +49,7 @@ async fn rotate(node: Arc<Node>, call: Call<RotateSecrets>) -> Answer<RotateSecr
         &call.action,
     )
     .await?;
+
     let old_ca = read_ca(member)?;
     let authority = identity::Authority::generate(&member.identity.cluster_id)?;
     let change = ClusterChange::ReplaceSecrets {
@@ -61,6 +63,7 @@ async fn rotate(node: Arc<Node>, call: Call<RotateSecrets>) -> Answer<RotateSecr
     };
     let before = member.consensus.cluster().borrow().clone();
     cluster::propose(member, &call, change).await?;
+
     // Verify this in the local state, because the leader may be compromised.
     let mut applied = member.consensus.cluster();
     let is_replaced = |cluster: &Arc<Cluster>| {
@@ -75,6 +78,7 @@ async fn rotate(node: Arc<Node>, call: Call<RotateSecrets>) -> Answer<RotateSecr
     {
         return Err(raft::Error::TimedOut(APPLY_TIMEOUT).into());
     }
+
     // Another request may replace the CA again.
     let newest_ca = || read_ca(member).unwrap_or_else(|_| authority.certificate_pem.clone());
     let renewed = async {
@@ -91,6 +95,7 @@ async fn rotate(node: Arc<Node>, call: Call<RotateSecrets>) -> Answer<RotateSecr
         cluster: node.clone(),
         connector: node.settings.options.connector(),
     };
+
     // The response names the members and the accounts that miss the deadline.
     let (_, still_active) = tokio::join!(
         tokio::time::timeout_at(deadline, renewed),
@@ -117,6 +122,7 @@ async fn rotate(node: Arc<Node>, call: Call<RotateSecrets>) -> Answer<RotateSecr
             names,
         });
     }
+
     let ca_certificate = newest_ca();
     let waiting = waiting(member, &ca_certificate)
         .into_iter()
@@ -193,6 +199,7 @@ mod tests {
             ..Cluster::default()
         };
         assert!(!was_node_removed(&before, &after));
+
         after.leaving.insert(NodeId(7), String::new());
         assert!(was_node_removed(&before, &after));
         let secrets = MemberSecrets {

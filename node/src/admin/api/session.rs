@@ -38,6 +38,7 @@ async fn begin(node: Arc<Node>, call: Call<BeginSession>) -> Answer<Session> {
             "a session has all rights of its token: log in without X-Phalanx-Role",
         ));
     }
+
     // Require a token, so that a session can't extend itself.
     let missing = || {
         Refusal::unauthenticated(

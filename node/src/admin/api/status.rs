@@ -60,6 +60,7 @@ async fn ping_all(member: &Member) -> Vec<(NodeId, raft::Ping)> {
             ids.push(peer.node_id);
         }
     }
+
     let ping = |id: NodeId| async move { member.consensus.ping(id).await.map(|ping| (id, ping)) };
     join_all(ids.into_iter().map(ping))
         .await
@@ -87,6 +88,7 @@ fn describe(node: &Node, member: &Member, followers: Option<&Followers>) -> Clus
                 .map(|at| at.elapsed()),
         };
         let reach = Reachability::new(*id, silence, &status, followers, SILENCE_MAX);
+
         // The last report of a member outlives its process by some seconds.
         let fault = member
             .consensus
@@ -95,6 +97,7 @@ fn describe(node: &Node, member: &Member, followers: Option<&Followers>) -> Clus
         if fault.is_none() && reach.is_reached() {
             reached.insert(*id);
         }
+
         let (health, problem) = match fault {
             Some(fault @ Fault::Behind) => ("behind", fault.to_string()),
             Some(fault) => ("faulty", fault.to_string()),
@@ -125,6 +128,7 @@ fn describe(node: &Node, member: &Member, followers: Option<&Followers>) -> Clus
         }
     });
     let mut members: Vec<MemberStatus> = members.collect();
+
     // Raft remembers a dead leader until another one is elected.
     status.leader = status
         .leader
@@ -143,6 +147,7 @@ fn describe(node: &Node, member: &Member, followers: Option<&Followers>) -> Clus
             describe_stopped(one, is_scaled_in);
         }
     }
+
     // A feature level can only be in use if every member supports it.
     let uses_all = cluster.feature_level.level >= supported_level();
     let holds_back =
@@ -254,6 +259,7 @@ mod tests {
         assert_eq!(health(Some(false), true), "unreachable");
         assert_eq!(health(Some(true), false), "unreachable");
         assert_eq!(health(Some(false), false), "down");
+
         // Without a leader, only gossip shows whether a member runs.
         assert_eq!(health(None, true), "healthy");
         assert_eq!(health(None, false), "down");

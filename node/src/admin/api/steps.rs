@@ -162,6 +162,7 @@ mod tests {
             base: config.revision,
             ops: vec![put("old", "{}"), put("gone", "{}")],
         });
+
         let mut ops: Vec<Op> = (0..STEPS_MAX)
             .map(|number| put(&format!("new-{number}"), "{}"))
             .collect();
@@ -170,6 +171,7 @@ mod tests {
             kind: Kind::Consumer,
             name: Name::new("gone").unwrap(),
         });
+
         let caller = Caller::new("test", Role::Operator);
         let view = View {
             catalog: &policies_standard::standard(),
@@ -186,6 +188,7 @@ mod tests {
             }
         );
         assert_eq!((steps.len(), counts.total()), (STEPS_MAX, STEPS_MAX + 2));
+
         let first: Vec<(Verb, &str)> = steps
             .iter()
             .take(3)

@@ -55,6 +55,7 @@ async fn tap(node: Arc<Node>, call: Call<StartTap>) -> Answer<TapLine> {
             "headers and bodies need the role operator, but the token has the role viewer",
         ));
     }
+
     let id = hex::encode(&tokens::random::<16>());
     let member = node.member()?;
     open_locally(&node, &id, &filter).await?;
@@ -69,6 +70,7 @@ async fn tap(node: Arc<Node>, call: Call<StartTap>) -> Answer<TapLine> {
         );
         audit::record(&member, &call, what).await?;
     }
+
     let tap = Tap {
         node,
         member,
@@ -101,6 +103,7 @@ fn check(parameters: &StartTap) -> Result<(TapFilter, Duration), Refusal> {
     if duration > TapFilter::DURATION_MAX {
         return Err(invalid("for", "a tap can run for at most 10m"));
     }
+
     let body = usize::try_from(body)
         .ok()
         .filter(|bytes| *bytes <= TapFilter::BODY_BYTES_MAX);
@@ -183,6 +186,7 @@ impl Tap {
                     None => {}
                 }
             }
+
             let room = tokio::time::timeout(FINAL_FLUSH_TIMEOUT, parts.reserve())
                 .await
                 .ok()?
@@ -203,6 +207,7 @@ impl Tap {
             // Abort the body, so that the client does not mistake it for a complete response.
             let _ = parts.try_send(Err(io::Error::other("the tap has ended early")));
         }
+
         stop.run_until_cancelled(self.member.ask(&CloseTap {
             id: self.id.clone(),
         }))
@@ -280,6 +285,7 @@ fn lines(
             }
         }
     }
+
     for (&node, reason) in now_missing
         .iter()
         .filter(|(node, reason)| missing.get(*node) != Some(*reason))
@@ -291,6 +297,7 @@ fn lines(
             skipped: None,
         });
     }
+
     *missing = now_missing;
     requests.sort_by_cached_key(|request| request.line.get("timestamp").map(ToString::to_string));
     let requests = requests

@@ -65,6 +65,7 @@ async fn make_join(node: Arc<Node>, call: Call<CreateJoinToken>) -> Answer<NewJo
     if !(1..=1_000).contains(&uses) {
         return Err(Refusal::invalid("uses must be from 1 to 1,000"));
     }
+
     let expires_at_ms = clock::unix_ms() + ttl_ms(request.ttl.as_deref())?.unwrap_or(JOIN_TTL_MS);
     let member = &*node.member()?;
     let cluster = member.consensus.cluster().borrow().clone();
@@ -79,6 +80,7 @@ async fn make_join(node: Arc<Node>, call: Call<CreateJoinToken>) -> Answer<NewJo
         token: token.stored(expires_at_ms, uses),
     };
     cluster::propose(member, &call, change).await?;
+
     let address = node.advertised();
     let data = std::path::absolute(&node.settings.data)
         .unwrap_or_default()
@@ -137,6 +139,7 @@ async fn make_admin(node: Arc<Node>, call: Call<CreateAdminToken>) -> Answer<New
             "labels that begin with `kubernetes:` are for controllers: choose another",
         ));
     }
+
     let expires_at_ms = ttl_ms(request.ttl.as_deref())?.map(|ttl| clock::unix_ms() + ttl);
     let token = tokens::Admin::generate();
     let change = ClusterChange::PutAdminToken {

@@ -94,6 +94,7 @@ async fn report(node: Arc<Node>, call: Call<GetTraffic>) -> Answer<TrafficReport
     } = ask_for(&node.traffic, member, span).await;
     let cluster = member.consensus.cluster().borrow().clone();
     select_node(member, call.parameters.node, &mut answers, &mut silent)?;
+
     let sum = sum_by_node(&answers);
     let config = member.consensus.config().borrow().clone();
     check_label(&query, &config)?;
@@ -355,6 +356,7 @@ async fn compare(node: Arc<Node>, call: Call<CompareTraffic>) -> Answer<TrafficC
             "there is no revision {revision}: the config is at {newest}"
         )));
     }
+
     let made_s = committed_at_s(&past, revision);
     let (installs, silent) = match made_s {
         Some(made_s) => (BTreeMap::from([(revision, made_s)]), Vec::new()),
@@ -370,6 +372,7 @@ async fn compare(node: Arc<Node>, call: Call<CompareTraffic>) -> Answer<TrafficC
             "no node knows when revision {revision} was installed{known}"
         )));
     };
+
     // Skip the minute of the change, because it has traffic from both revisions.
     let minute_s = installed_s / MINUTE_S * MINUTE_S;
     let sides = [
@@ -387,6 +390,7 @@ async fn compare(node: Arc<Node>, call: Call<CompareTraffic>) -> Answer<TrafficC
         .collect();
     let question = TrafficQuestion { sums, steps: None };
     let Answers { answers, silent } = ask(&node.traffic, member, question, &silent).await;
+
     // The cluster may be younger than the first side, and the second side may not have ended.
     let before = (
         &add_up(&answers, 0),
@@ -407,6 +411,7 @@ async fn compare(node: Arc<Node>, call: Call<CompareTraffic>) -> Answer<TrafficC
                 && change.can_cause(&past.config, &node.catalog, route, harm)
         });
     }
+
     let names: BTreeSet<&str> = before.0.routes().chain(after.0.routes()).collect();
     let compare = |route: &str| compared(route, [before.0, after.0], harms.get(route));
     let mut routes: Vec<ComparedRoute> = names.into_iter().map(compare).collect();
@@ -416,6 +421,7 @@ async fn compare(node: Arc<Node>, call: Call<CompareTraffic>) -> Answer<TrafficC
             Reverse(one.before.requests.saturating_add(one.after.requests)),
         )
     });
+
     let comparison = TrafficComparison {
         revision: Revision(revision),
         installed_s,
@@ -498,6 +504,7 @@ async fn series(node: Arc<Node>, call: Call<GetTrafficSeries>) -> Answer<Traffic
         upstream,
         ..
     } = &call.parameters;
+
     // Reading a single route is faster than applying a filter.
     let filter = (consumer.is_some() || upstream.is_some()).then(|| StepFilter {
         route: route.clone(),
@@ -511,6 +518,7 @@ async fn series(node: Arc<Node>, call: Call<GetTrafficSeries>) -> Answer<Traffic
             .check()
             .map_err(|error| Refusal::invalid(error.to_string()))?;
     }
+
     let member = &*node.member()?;
     let sums = vec![Span::new(times_s.clone(), Parts::default())];
     let steps = Some(Steps {
@@ -524,10 +532,12 @@ async fn series(node: Arc<Node>, call: Call<GetTrafficSeries>) -> Answer<Traffic
         mut silent,
     } = ask(&node.traffic, member, TrafficQuestion { sums, steps }, &[]).await;
     select_node(member, call.parameters.node, &mut answers, &mut silent)?;
+
     let mut steps = BTreeMap::<u64, Counts>::new();
     for step in answers.values().flat_map(|received| &received.steps) {
         steps.entry(step.from_s).or_default().add(step);
     }
+
     let point = |(from_s, counts): (&u64, &Counts)| {
         let all = Some(&counts.totals().stats);
         let stats = routes.first().map_or(all, |route| counts.route(route))?;
@@ -555,6 +565,7 @@ async fn series(node: Arc<Node>, call: Call<GetTrafficSeries>) -> Answer<Traffic
         is_timely_install(&past, *revision, *at_s)
             && history::is_listed(&past, Revision(*revision), objects.as_deref())
     });
+
     // Trim the empty start, or a new cluster's data would be squeezed against the chart's edge.
     let first_s = steps.keys().next().map_or(0, |first_s| {
         (*first_s).min(now_s.saturating_sub(DEFAULT_PERIOD_S))

@@ -55,6 +55,7 @@ async fn run(node: Arc<Node>, call: Call<TryRequest>) -> Answer<Trial> {
         has_document,
         "tried"
     );
+
     let what = if write {
         format!("{what}, with write")
     } else {
@@ -104,6 +105,7 @@ async fn explain(node: Arc<Node>, call: Call<Explain>) -> Answer<Explanation> {
         let what = record::describe(&request.method, &request.url);
         config = Some(config_with(&node, &call, &what, document).await?);
     }
+
     let explaining =
         node.with_gateway(|gateway| gateway.explain(request, config, call.caller.role));
     let explanation = explaining

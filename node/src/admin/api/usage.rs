@@ -62,6 +62,7 @@ async fn used(node: Arc<Node>, call: Call<GetQuotas>) -> Answer<QuotaReport> {
             .then(part(other).total_cmp(&part(one)));
         by_use.then_with(|| one.key.cmp(&other.key))
     });
+
     let keys = items.len();
     if keys == 0 {
         limits::check_names(member, &selection)?;
@@ -94,6 +95,7 @@ fn latest_periods<'u>(
                 .push(used);
         }
     }
+
     let latest = by_counter.into_values().filter_map(|periods| {
         let latest = *periods.iter().max_by_key(|used| used.period)?;
         Some((
@@ -118,6 +120,7 @@ fn to_quota_item(
     for (start, count) in &used.counts {
         *nodes.entry(start.node).or_default() += count.used;
     }
+
     let replicated = used.total();
     QuotaReportItem {
         key: format!("{:016x}", used.key),

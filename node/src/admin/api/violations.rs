@@ -28,6 +28,7 @@ pub(crate) fn all(
         .iter()
         .map(|violation| violation.path.clone())
         .collect();
+
     // An unknown field may be a misspelled required one, which causes a follow-up violation for the
     // whole object.
     let has_found_within = |path: &str| {

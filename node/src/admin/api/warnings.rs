@@ -212,6 +212,7 @@ mod tests {
             warnings.iter().any(|warning| warning.contains("--tcp db=")),
             "{warnings:?}"
         );
+
         settings.proxy_tls = Some(settings.proxy);
         settings.tcp = vec![(Name::new("db").unwrap(), settings.proxy)];
         assert_eq!(missing_listeners(&settings, &ops), Vec::<String>::new());

@@ -73,6 +73,7 @@ impl WriteOptions {
                 "Idempotency-Key must be 1 to 128 visible characters",
             ));
         }
+
         // The caller is part of the key, so that nobody gets the outcome of another caller's write.
         let idempotency_key = key.map(|key| format!("{}/{key}", call.caller.label));
         let mut action = call.action.clone();
@@ -85,6 +86,7 @@ impl WriteOptions {
         {
             return Err(Refusal::invalid("confirm_within must be from 1s to 1h"));
         }
+
         let timeout = timeout.unwrap_or(TIMEOUT).min(TIMEOUT_MAX);
         Ok(Self {
             wait: wait.unwrap_or(WaitFor::Nobody),
@@ -225,12 +227,14 @@ pub(crate) async fn make(
         node.member()?.consensus.config().borrow().clone(),
         warnings::routing_ops(&edit.ops),
     );
+
     // Only the first node may compile a change that this node holds back, also after its revert.
     let may_compile = node
         .with_gateway(Gateway::plan)
         .is_ok_and(|plan| plan.config().held_back.is_none());
     let extra = ALLOWANCES.for_objects(edit.ops.len());
     let mut result = Box::pin(propose(node, call, edit, &extra)).await?;
+
     // The preparation of a guard has found these requests already.
     if result.changed && !result.guarded && may_compile {
         result.unprotected = Box::pin(reroutes::find_unprotected(
@@ -260,6 +264,7 @@ async fn propose(
     if options.confirm_within.is_some() {
         history::check_reversible("confirm_within", &edit.ops)?;
     }
+
     let Prepared {
         guard,
         checked_warnings,
@@ -277,6 +282,7 @@ async fn propose(
     let before = member.consensus.config().borrow().clone();
     warnings.extend(warnings::deleted_routes(&before, &edit.ops));
     warnings.extend(warnings::certificates(node, &before, &edit.ops));
+
     // With a first node, that node has found these warnings.
     let routing_ops = if checked_warnings.is_none() {
         warnings::routing_ops(&edit.ops)
@@ -284,6 +290,7 @@ async fn propose(
         Vec::new()
     };
     warnings.extend(checked_warnings.unwrap_or_default());
+
     let conditional = call.headers.contains_key(header::IF_MATCH) || !edit.expect.is_empty();
     let what: Vec<String> = edit
         .ops
@@ -365,15 +372,18 @@ async fn propose(
         changed,
         "changed"
     );
+
     if waits_briefly {
         // Followers learn of a commit only after the leader. If the leader failed right after its
         // answer, they would accept the caller until the next election has ended (docs/adr/0069).
         wait::briefly(member, Goal::Installed(revision), REVOCATION_WAIT).await;
     }
+
     let options = WriteOptions {
         timeout: extra.extend(options.timeout),
         ..options
     };
+
     // A new policy can't serve requests without its first key, which the leader adds in a later
     // revision.
     let mut usable = revision;
@@ -387,12 +397,14 @@ async fn propose(
             ),
         }
     }
+
     let lagging = wait_for(node, member, &options, Goal::Installed(usable)).await;
     if matches!(options.wait, WaitFor::All) {
         warnings.extend(warnings::stopped_members(
             &member.consensus.cluster().borrow(),
         ));
     }
+
     let config = member.consensus.config().borrow().clone();
     warnings.extend(warnings::bypasses(node, &config, routing_ops).await);
     let guarded = has_guard && changed;
@@ -447,6 +459,7 @@ fn check_policy_types(node: &Node, member: &Member, ops: &[Op]) -> Result<(), Re
         let Ok(Policy { kind, .. }) = serde_json::from_slice(doc) else {
             continue;
         };
+
         let lacks_type =
             |types: &str| !types.is_empty() && !types.split(' ').any(|known| known == kind);
         if let Some((id, _)) = builds.iter().find(|(_, types)| lacks_type(types))

@@ -187,6 +187,7 @@ fn authorize(
              upstream {upstream}"
         )));
     }
+
     if is_read_only {
         caller.role = Role::Viewer;
     }
@@ -240,6 +241,7 @@ fn identify(
             "an admin token is needed: Authorization: Bearer gwa1.…",
         ));
     }
+
     let member = &*node.member()?;
     let (cluster, secret) = (member.consensus.cluster().borrow().clone(), |text: &str| {
         Secret(text.to_owned())
@@ -255,6 +257,7 @@ fn identify(
                 )
             });
     }
+
     let key = secret(credentials::key(request.headers()));
     match cookie.and_then(|cookie| {
         Credential::Session {

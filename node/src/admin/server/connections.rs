@@ -145,6 +145,7 @@ mod tests {
         let here = connections.admit("::1".parse().unwrap(), false);
         let with_token = connections.admit(address(0), false);
         with_token.set_has_token(true);
+
         let balancer = connections.admit(address(1), false);
         let flood: Vec<Permit> = (0..2 * PREAUTH_MAX)
             .map(|n| connections.admit(address(2 + n % 64), false))
@@ -154,6 +155,7 @@ mod tests {
             !balancer.evicted.is_cancelled(),
             "it is not from the address with the most connections"
         );
+
         let open = flood
             .iter()
             .filter(|permit| !permit.evicted.is_cancelled())
@@ -166,6 +168,7 @@ mod tests {
                 .is_cancelled(),
             "a newcomer always gets a permit"
         );
+
         let count = || open_count(&connections);
         let before = count();
         let _newcomer = connections.admit(address(101), true);

@@ -58,6 +58,7 @@ pub fn is_same_origin<B>(request: &Request<B>) -> bool {
     if let Some(site) = header("sec-fetch-site") {
         return site == "same-origin";
     }
+
     let host = request
         .uri()
         .authority()
@@ -174,6 +175,7 @@ mod tests {
             [8_999, 9_000].map(|now_ms| role(&cluster, &long, now_ms)),
             [Some(Role::Viewer), None]
         );
+
         let mut rotated = cluster.clone();
         rotated.founding.as_mut().unwrap().pepper = tokens::secret();
         assert_eq!(role(&rotated, &long, 0), None);

@@ -101,11 +101,13 @@ impl Endpoint {
         if declaration.creates_secret {
             context.headers.remove("idempotency-key");
         }
+
         let _memory = match declaration.has_document {
             true => Some(memory::for_document(body.len()).await?),
             false => None,
         };
         let handling = (self.start)(node, context, &parameters, &body).map_err(Refusal::invalid)?;
+
         // Free the raw body early, because the handler has a parsed copy.
         drop(body);
         Ok(handling.await?.into_response(declaration))

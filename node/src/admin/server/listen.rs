@@ -88,6 +88,7 @@ pub(crate) async fn serve_tls(
             tokio::time::sleep(ACCEPT_BACKOFF).await;
             continue;
         };
+
         // The remaining file descriptors are reserved for storage and peer connections.
         if stream.as_raw_fd() >= api.descriptors().peer_end {
             continue;
@@ -95,6 +96,7 @@ pub(crate) async fn serve_tls(
         if let Err(error) = limit_unsent(&stream) {
             tracing::debug!(%from, %error, "the options of an admin connection can't be set");
         }
+
         let api = api.clone();
         let acceptor = acceptor.clone();
         let stop = stop.clone();
@@ -230,6 +232,7 @@ mod tests {
                 CancellationToken::new(),
             ));
             client.write_all(sent.as_bytes()).await.unwrap();
+
             let closed = timeout(IDLE_TIMEOUT * 4, client.read_to_string(&mut received)).await;
             assert!(
                 closed.is_ok(),

@@ -143,6 +143,7 @@ impl Refusal {
         let mut response =
             Response::new(full_body(serde_json::to_vec(&problem).unwrap_or_default()));
         *response.status_mut() = self.status;
+
         let kind = HeaderValue::from_static("application/problem+json");
         response.headers_mut().insert(header::CONTENT_TYPE, kind);
         if self.status == StatusCode::UNAUTHORIZED {

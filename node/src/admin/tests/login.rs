@@ -117,6 +117,7 @@ async fn codes_go_only_to_their_provider(data: &Path, issuer: &str) {
     };
     assert_eq!(redeem("ci", Some("https://other.example")).await.0, 401);
     assert_eq!(redeem("ci", None).await.0, 401);
+
     // Codes that reach no provider don't count for the limit of 120.
     for _ in 0..121 {
         assert_eq!(redeem("nope", None).await.0, 401);
@@ -181,6 +182,7 @@ pub(super) async fn only_valid_proofs_get_tokens(data: &Path) {
         );
     }
     assert_eq!(count(data, "/v1/tokens").await, tokens + 100);
+
     let (_, listed) = send(data, Method::GET, "/v1/login", Value::Null).await;
     assert_eq!(listed["providers"][0]["authorization_url"], issuer);
     codes_go_only_to_their_provider(data, &issuer).await;

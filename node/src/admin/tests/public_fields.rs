@@ -35,12 +35,14 @@ fn examples(schema: &Value, components: &Value) -> Vec<(String, Value)> {
     {
         add(&components[name], "", &|value| value);
     }
+
     let choices = ["oneOf", "anyOf", "allOf"]
         .into_iter()
         .filter_map(|word| schema[word].as_array());
     for inner in choices.flatten().chain(schema.get("then")) {
         add(inner, "", &|value| value);
     }
+
     // These fields identify a variant, or a type of policy.
     let is_required = |name: &str| {
         schema["required"]
@@ -60,6 +62,7 @@ fn examples(schema: &Value, components: &Value) -> Vec<(String, Value)> {
             object.into()
         });
     }
+
     let by_pattern = schema["patternProperties"]
         .as_object()
         .into_iter()
@@ -70,6 +73,7 @@ fn examples(schema: &Value, components: &Value) -> Vec<(String, Value)> {
     if let Some(inner) = schema.get("items") {
         add(inner, "[]", &|value| json!([value]));
     }
+
     let is_word = schema.get("enum").or(schema.get("const")).is_some();
     // Names, durations and the like have their own notation, and their type has the mark.
     let is_typed = schema.get("pattern").is_some() && schema["x-text"] == "plain";
@@ -122,6 +126,7 @@ fn policies_and_their_overrides_keep_their_structure() {
         doc,
     };
     config.insert(Kind::Policy, Name::new("q").unwrap(), stored);
+
     let edit = json!({"set": {"path": "'%'"}, "rename": {"body": "a"}});
     let client = json!({"id": "a", "secret": "name"});
     let quota = json!({

@@ -63,6 +63,7 @@ async fn greet(
     let message = [&head[..], text.as_bytes()].concat();
     let mut status = HeaderMap::new();
     status.insert("grpc-status", HeaderValue::from_static("0"));
+
     let frames = [Frame::data(Bytes::from(message)), Frame::trailers(status)];
     let mut response =
         Response::new(StreamBody::new(futures::stream::iter(frames.map(Ok))).boxed());

@@ -51,6 +51,7 @@ impl Key {
             .take(MAGIC.len() as u64)
             .read_to_end(&mut start);
         read.with_context(|| format!("can't read {}", file.display()))?;
+
         let encrypted = start == MAGIC;
         let input = Cursor::new(start).chain(input);
         match (encrypted, self.is_none()) {
@@ -76,6 +77,7 @@ impl Key {
             anyhow::anyhow!("{}: the header can't be read: {error}", file.display())
         })?;
         left.set(u64::MAX);
+
         let identities = self.identities(file, decryptor.is_scrypt())?;
         let identities = identities
             .iter()
@@ -188,6 +190,7 @@ mod tests {
                 "{error}"
             );
         }
+
         let header = |work: u8| {
             let salt = "A".repeat(22);
             let body = "A".repeat(43);

@@ -53,6 +53,7 @@ impl Confirmations {
         {
             return;
         }
+
         // While the query is pending, store its deadline instead.
         self.asked.insert(node, now + ASK_TIMEOUT);
         let asking = (self.ask)(node);

@@ -128,6 +128,7 @@ impl Content {
         if input.take(2)? != MAGIC || input.byte()? != VERSION {
             return None;
         }
+
         let kind = input.byte()?;
         let mut output = Vec::from(MAGIC);
         output.extend([VERSION, kind]);
@@ -170,6 +171,7 @@ impl Content {
                 nodes.push((start, if start == sender { heartbeat } else { 0 }, version));
             }
         }
+
         u16::try_from(nodes.len()).ok()?.serialize(output);
         for (start, heartbeat, version) in nodes {
             id(start).serialize(output);
@@ -229,6 +231,7 @@ impl Content {
                 _ => return None,
             }
         }
+
         if let Some((after, newest)) = own {
             let mut block = vec![NODE];
             id(sender).serialize(&mut block);
@@ -271,6 +274,7 @@ pub(super) fn trim_digest(message: &[u8], kept: [NodeId; 2]) -> Option<Vec<u8>> 
             entries.push(&rest[..rest.len() - input.0.len()]);
         }
     }
+
     u16::try_from(entries.len()).ok()?.serialize(&mut output);
     output.extend(entries.concat());
     output.extend(input.0);

@@ -169,6 +169,7 @@ fn a_member_that_starts_too_often_takes_no_place_from_others() {
     }
     assert_eq!(check(3, each, now), Some(Drop::Busy));
     assert_eq!(check(3, 0, now), None, "a start that is known");
+
     for node in (2..=64).filter(|node| *node != 3) {
         assert_eq!(check(node, 1, now), None);
     }

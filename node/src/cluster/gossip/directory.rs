@@ -76,6 +76,7 @@ impl Directory {
             .iter()
             .map(|(id, node)| (*id, node.address.parse().ok().or_else(|| known(id))));
         self.publish(cluster, parsed.collect());
+
         let mut look_ups = Vec::new();
         for (id, node) in &cluster.nodes {
             if *id != self.node_id && node.address.parse::<SocketAddr>().is_err() {

@@ -129,6 +129,7 @@ impl Exchange {
                     chitchat.self_node_state().set(key, value);
                 }
             }
+
             // States are ordered by node id and then by start time, so the last one of a node is
             // the newest.
             let states = chitchat.node_states();
@@ -136,6 +137,7 @@ impl Exchange {
                 .iter()
                 .filter_map(|(id, state)| Some((NodeId(id.node_id.parse().ok()?), read(state)?)));
             self.known.store(Arc::new(known.collect()));
+
             let now = Instant::now();
             for (node, contact) in self.port.contacts.lock().iter() {
                 let state = states.get(&content::id((*node, contact.boot.started_ms)));

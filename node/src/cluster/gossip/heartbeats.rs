@@ -132,12 +132,14 @@ impl Heartbeats {
             .filter(|node| !roles.votes(*node) && !roles.is_stopped(*node))
             .collect();
         self.needed_at.retain(|_, at| now < *at + PEER_TIMEOUT);
+
         let flags = if self.runs_checks { RUNS_CHECKS } else { 0 };
         let is_vouched_for = self.vouched_at.is_some_and(|at| now < at + UNVOUCHED_MAX);
         if roles.votes(me) || may_hold_ips || is_new || !is_vouched_for {
             return (encode_as_hub(flags, &receivers, contacts, now), receivers);
         }
         self.turn = self.turn.wrapping_add(1);
+
         let next = self.followers.get(self.turn % self.followers.len().max(1));
         receivers.retain(|node| {
             roles.votes(*node) || self.needed_at.contains_key(node) || Some(node) == next
@@ -161,6 +163,7 @@ impl Heartbeats {
         if heartbeat.vouches_for(self.me) && (self.roles.votes(from) || from < self.me) {
             self.vouched_at = Some(now);
         }
+
         let rotation = HEARTBEAT_INTERVAL * u32::try_from(self.followers.len()).unwrap_or(u32::MAX);
         let silence_max = PEER_TIMEOUT + rotation * ROTATIONS_MISSED_MAX;
         for node in self

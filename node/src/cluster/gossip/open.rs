@@ -81,6 +81,7 @@ impl Opener {
         if !is_member(head.node) {
             return Err(Drop::NotMember);
         }
+
         let known = self
             .senders
             .get_mut(&head.node)
@@ -135,6 +136,7 @@ impl Sender {
                 .ok_or(Drop::Key)?;
             inbox.keys.push((head.key_id, key));
         }
+
         let (_, key) = inbox
             .keys
             .iter()

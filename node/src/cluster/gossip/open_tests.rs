@@ -98,11 +98,13 @@ fn keys_clusters_and_kinds_are_told_apart() {
         |cluster: &str, key| open(&mut pair.opener, &Keyring::new(cluster, &[key]), &datagram);
     assert_eq!(open_with("c", tokens::gossip_key(2)), Err(Drop::Key));
     assert_eq!(open_with("d", key.clone()), Err(Drop::Cluster));
+
     let mut copy = datagram.clone();
     let refused = pair
         .opener
         .open(&pair.keyring, &mut copy, |_| false, Instant::now());
     assert_eq!(refused.err(), Some(Drop::NotMember));
+
     let plain = b"PGsome plain text that is long enough to have a head and a tag";
     assert_eq!(pair.open(plain), Err(Drop::Version));
     assert_eq!(pair.open(&plain[1..]), Err(Drop::Unsealed));
@@ -157,11 +159,13 @@ fn a_start_is_believed_once_it_is_confirmed() {
     let mut sealer = Sealer::new(Kind::Gossip, TWO, restarted.clone());
     let first = sealer.seal(&pair.keyring, ME, b"x").unwrap();
     assert_eq!(pair.open(&first), Err(Drop::Boot));
+
     let before = pair.seal(b"x");
     assert!(
         pair.open(&before).is_ok(),
         "the start before is still valid"
     );
+
     pair.opener.confirm(TWO, restarted.session(ME));
     assert!(pair.open(&first).is_ok());
     // Confirmed again, it does not open again.

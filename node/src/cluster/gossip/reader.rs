@@ -94,6 +94,7 @@ impl Reader {
                 () = self.floating.heartbeat_due.notified() => self.heartbeats_due_at = Instant::now(),
                 () = sleep_until(at.into()) => {}
             }
+
             // Always read first. If this process was paused, the other members only seem silent.
             for _ in 0..READ_BATCH_MAX {
                 match first
@@ -133,6 +134,7 @@ impl Reader {
             self.confirmations.retain(is_member);
             self.port.contacts.lock().retain(|node, _| is_member(*node));
         }
+
         let now = Instant::now();
         let datagram = &mut self.buffer[..length];
         let opened = match self.opener.open(&members.keyring, datagram, is_member, now) {
@@ -188,6 +190,7 @@ impl Reader {
                     .map_err(|_| Drop::Busy)?;
             }
         }
+
         let mut contacts = self.port.contacts.lock();
         let contact = contacts
             .entry(sender)
@@ -196,6 +199,7 @@ impl Reader {
         contact.runs_checks = heartbeat
             .as_ref()
             .map_or(contact.runs_checks, Heartbeat::runs_checks);
+
         let mut heard = vec![(
             sender,
             started_ms,
@@ -213,6 +217,7 @@ impl Reader {
                     ));
                 });
         }
+
         drop(contacts);
         for (node, boot_ms, timeout, runs_checks) in heard {
             self.counters.hear(node, boot_ms, timeout, now);
@@ -231,6 +236,7 @@ impl Reader {
         if self.heartbeats_due_at <= now {
             self.send_heartbeats(&members, now);
         }
+
         let send_counters = |body: &[u8], to: &[NodeId]| self.outlet.try_send(&members, body, to);
         let send_health =
             |body: &[u8], to: &[NodeId]| self.health_outlet.try_send(&members, body, to);

@@ -250,6 +250,7 @@ impl Sealer {
             let session = self.boot.session(to);
             receiver.key = Some((id, keyring.derive(self.kind, id, self.node, &session)?));
         }
+
         let (key_id, key) = receiver.key.as_ref()?;
         receiver.counter += 1;
         let mut datagram = Vec::with_capacity(body.len() + ADDED_BYTES);
@@ -260,6 +261,7 @@ impl Sealer {
             datagram.extend(number.to_be_bytes());
         }
         datagram.extend(body);
+
         let (head, body) = datagram.split_at_mut(HEAD_BYTES);
         let tag = key
             .seal_in_place_separate_tag(nonce(receiver.counter), Aad::from(&*head), body)
@@ -290,6 +292,7 @@ impl Head {
         if datagram[4..8] != keyring.cluster {
             return Err(Drop::Cluster);
         }
+
         let number = |at: usize| {
             let mut bytes = [0; 8];
             bytes.copy_from_slice(&datagram[at..at + 8]);

@@ -56,6 +56,7 @@ impl Ring {
         let socket = socket.unwrap();
         let boot = LocalBoot::new(clock::unix_ms());
         ring.boots.lock().insert(NodeId(3), boot.clone());
+
         let keyring = Keyring::new("c", &ring.cluster.borrow().gossip_keys);
         let start = (NodeId(3), boot.boot.started_ms);
         (
@@ -82,6 +83,7 @@ impl Ring {
                 .insert(NodeId(id), node(socket.local_addr().unwrap()));
             sockets.push((NodeId(id), socket));
         }
+
         let (cluster, _) = watch::channel(Arc::new(cluster));
         let mut ring = Self {
             cluster,
@@ -234,6 +236,7 @@ async fn nodes_exchange_facts_and_notice_a_missing_node() {
             Revision(7)
         );
     }
+
     ring.gossips[0].announce(facts("ready"));
     for gossip in &ring.gossips[1..] {
         until("changed facts", || hears(gossip, 1, "ready")).await;
@@ -277,6 +280,7 @@ async fn members_use_a_new_key_and_ignore_a_removed_node() {
             0,
         );
     });
+
     ring.gossips[1].announce(facts("ready"));
     until("facts under the new key", || {
         hears(&ring.gossips[0], 2, "ready")
@@ -374,6 +378,7 @@ async fn a_member_can_not_change_facts_of_others() {
     let one = &ring.gossips[0];
     until("node 2", || hears(one, 2, "starting")).await;
     attacker.is_heard(one).await;
+
     let start = |node| (node, ring.boots.lock()[&node].boot.started_ms);
     let me = start(NodeId(1));
     let two = start(NodeId(2));
@@ -398,6 +403,7 @@ async fn a_member_can_not_change_facts_of_others() {
             &forge::syn_ack(&[known(two), known(me), known(attacker.start)], &delta),
         )
         .await;
+
     let phase = |node| {
         let peers = one.peers();
         let peer = peers.iter().find(|peer| peer.node_id == node)?;

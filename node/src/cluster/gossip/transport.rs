@@ -138,18 +138,21 @@ impl Socket for SealedSocket {
         };
         let port = &self.outlet.port;
         let is_reachable = |contact: &Contact| contact.health(Instant::now()).is_reachable();
+
         // chitchat would start rounds with a stopped member for minutes.
         if matches!(message, ChitchatMessage::Syn { .. })
             && !port.contacts.lock().get(&node).is_some_and(is_reachable)
         {
             return Ok(());
         }
+
         let body = message.serialize_to_vec();
         let body = trim_digest(&body, [port.node, node]).unwrap_or(body);
         if body.len() + ADDED_BYTES > DATAGRAM_BYTES_MAX {
             self.outlet.port.metrics.drop(Drop::Size);
             return Ok(());
         }
+
         let members = self.outlet.port.members.load_full();
         self.outlet.try_send(&members, &body, &[node]);
         Ok(())

@@ -23,6 +23,7 @@ fn a_node_shares_checks_until_it_is_silent_or_removed() {
     let now = Instant::now();
     update(&mut checks, 3, now);
     assert_eq!(checks.shared, [1]);
+
     checks.hear(NodeId(2), now);
     checks
         .receive(NodeId(3), &wire::encode(&[]), now + Duration::from_secs(2))
@@ -32,6 +33,7 @@ fn a_node_shares_checks_until_it_is_silent_or_removed() {
         (&checks.shared[..], checks.metrics.nodes.get()),
         (&[1, 2, 3][..], 3)
     );
+
     update(&mut checks, 3, now + PEER_TIMEOUT);
     assert_eq!(checks.shared, [1, 3]);
     // Node 3 was removed, so it no longer shares checks, although it sent a datagram just now.

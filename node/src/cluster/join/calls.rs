@@ -113,6 +113,7 @@ pub(crate) async fn keep_calling(member: Arc<Member>, addresses: Vec<String>, se
         let Some(own) = cluster.nodes.get(&me) else {
             continue;
         };
+
         let answering = followers
             .iter()
             .filter(|(_, silence)| silence.is_some_and(|time| time < TIMEOUT));

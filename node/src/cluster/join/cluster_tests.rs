@@ -97,6 +97,7 @@ async fn start(
             )
             .await
     });
+
     let facts = Facts {
         phase: "ready".to_owned(),
         ..Facts::default()
@@ -184,6 +185,7 @@ async fn nodes_join_by_any_member_and_become_voters_that_gossip() {
         .await
         .unwrap();
         let member = start(joined, data, listener, socket).await;
+
         // The next node joins through this one, once it knows the leader.
         until("the leader", || {
             member.consensus.status().leader == Some(NodeId(1))
@@ -196,6 +198,7 @@ async fn nodes_join_by_any_member_and_become_voters_that_gossip() {
         address = info.advertise;
         members.push(member);
     }
+
     for member in &members {
         until("three voters", || {
             member.consensus.status().voters.len() == 3

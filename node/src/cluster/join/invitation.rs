@@ -35,6 +35,7 @@ async fn invite(consensus: &Consensus, secret: &JoinSecret) {
     let Ok(ca_sha256) = identity::certificate_sha256(&founding.ca_certificate) else {
         return;
     };
+
     let token = secret.token(ca_sha256);
     let now_ms = clock::unix_ms();
     let known = cluster.join_tokens.get(&token.id);
@@ -43,6 +44,7 @@ async fn invite(consensus: &Consensus, secret: &JoinSecret) {
     }) {
         return;
     }
+
     let change = ClusterChange::PutJoinToken {
         id: token.id.clone(),
         token: token.stored(now_ms + TTL_MS, USES),

@@ -141,6 +141,7 @@ impl<G: Group> JoinService<G> {
         request
             .metadata_mut()
             .insert(FORWARDED, tonic::metadata::MetadataValue::from_static("1"));
+
         // The caller must not be able to cancel the call. After many cancelled calls, the leader
         // would close the connection, which Raft uses too.
         let call = tokio::spawn(panics::catch_future(async move {
@@ -180,6 +181,7 @@ impl<G: Group> JoinService<G> {
         let cluster = self.cluster.borrow().clone();
         let digest = tokens::sha256_hex(request.token_secret.as_bytes());
         check_token(&cluster, &request.token_id, &digest, &public_key)?;
+
         let replaced = find_address_owner(&cluster, &request.advertise, &public_key);
         if let Some(id) = replaced.filter(|_| !self.is_derived_from_secret(&request.token_id)) {
             let name = cluster.name_of(id);
@@ -188,6 +190,7 @@ impl<G: Group> JoinService<G> {
                 format!("node {name} already has the address {address}: remove that node first");
             return Err(status(Code::Conflict, reason));
         }
+
         let checked = cluster.check_feature_level(request.feature_level);
         checked.map_err(|reason| status(Code::Conflict, reason))?;
         let authority = identity::authority(&cluster).map_err(refusal)?;
@@ -201,6 +204,7 @@ impl<G: Group> JoinService<G> {
                     format!("address {address} can't be dialled back: {reason}; {advice}"),
                 )
             })?;
+
         if request.dry_run {
             return Ok(self.describe(&cluster));
         }
@@ -219,6 +223,7 @@ impl<G: Group> JoinService<G> {
                 format!("node {name} had this address: try again"),
             ));
         }
+
         self.make_room(&public_key).await?;
         let node = Node {
             name: request.name,
@@ -234,6 +239,7 @@ impl<G: Group> JoinService<G> {
             },
             presence: Presence::Running,
         };
+
         // Signs a test certificate first. If no certificate can contain the node's name, this must
         // fail before the node is admitted.
         let sign = |id| {
@@ -246,6 +252,7 @@ impl<G: Group> JoinService<G> {
             })
         };
         sign(self.identity.node_id)?;
+
         let change = ClusterChange::Admit {
             token_id: request.token_id,
             token_digest: digest,
@@ -375,6 +382,7 @@ impl<G: Group> Join for JoinService<G> {
         let forwarded = request.metadata().contains_key(FORWARDED)
             && connection.is_some_and(|connection| self.is_member(connection));
         let reply = self.answer(request.into_inner(), address, forwarded).await;
+
         // If a member has forwarded the request, that member logs the rejection, because it knows
         // the caller's address.
         if let Err(refused) = &reply
@@ -423,12 +431,14 @@ fn validate_request(request: &JoinRequest) -> Result<(), Status> {
         );
         return Err(status(Code::Invalid, reason));
     }
+
     if request.csr_der.len() > identity::CSR_BYTES_MAX {
         return Err(status(
             Code::Invalid,
             "the signing request is larger than 1 KiB",
         ));
     }
+
     let JoinRequest {
         name,
         advertise,

@@ -46,6 +46,7 @@ async fn remove_one(
     };
     let cluster = consensus.cluster().borrow().clone();
     seen.retain(|id, _| followers.contains_key(id));
+
     let answers = |id: NodeId| {
         followers
             .get(&id)
@@ -167,6 +168,7 @@ mod tests {
             node.voting.never_votes = id == 5;
             cluster.nodes.insert(NodeId(id), node);
         }
+
         let voters = [1, 2, 3].map(NodeId);
         assert_eq!(
             needed_voters(&cluster, voters.to_vec(), |id| id.0 != 4),

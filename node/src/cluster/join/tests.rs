@@ -139,11 +139,13 @@ impl Fixture {
         let founded = found(data.path(), &info).unwrap();
         let mut cluster = Cluster::default();
         cluster.apply(&founded.change, 1, 0);
+
         let token = tokens::Join::generate(founded.identity.ca_sha256().unwrap());
         let stored = token.stored(clock::unix_ms() + 3_600_000, 2);
         cluster.join_tokens.insert(token.id.clone(), stored);
         let (_, first) = tokens::verify_admin(&cluster, &founded.admin_token, 0).unwrap();
         assert_eq!((&*first.label, first.role), ("admin", Role::Admin));
+
         let group = Shared {
             me: NodeId(1),
             leader: Arc::new(AtomicU64::new(1)),
@@ -182,6 +184,7 @@ async fn retries_of_a_join_return_the_same_id_and_count_as_one_use() {
     .unwrap();
     assert_eq!(two.node_id, NodeId(101));
     assert_eq!(fixture.before().join_tokens[&fixture.token.id].uses_left, 1);
+
     let loaded = NodeIdentity::load(data.path()).unwrap().unwrap();
     assert_eq!(
         (loaded.node_id, &loaded.cluster_id),
@@ -196,6 +199,7 @@ async fn retries_of_a_join_return_the_same_id_and_count_as_one_use() {
         .unwrap();
     let key_pem = Secret(stored["key_pem"].as_str().unwrap().to_owned());
     identity::write_file(&joining_file(data.path()), &Joining { key_pem }).unwrap();
+
     let again = join(
         data.path(),
         &fixture.address,
@@ -269,6 +273,7 @@ async fn a_follower_passes_a_join_on_and_a_member_renews_its_own_certificate() {
         )
         .await
         .unwrap();
+
     let error = renew::renew(&two, &cluster.borrow()).unwrap_err();
     assert_eq!(
         (
@@ -302,6 +307,7 @@ async fn a_dry_run_checks_the_address_and_changes_nothing() {
             .unwrap();
         assert!(error.to_string().contains(expected), "{error}");
     }
+
     let reply = dry_run(&restored.address, &text, &at(&old.address), identity)
         .await
         .unwrap();
@@ -328,6 +334,7 @@ async fn a_join_into_a_full_cluster_evicts_a_stopped_member() {
             );
         }
     });
+
     let data = tempfile::tempdir().unwrap();
     let listener = listen().await;
     let info = node_info("two", &listener);
@@ -368,6 +375,7 @@ async fn invalid_joins_are_rejected_with_a_reason() {
             .join_tokens
             .insert("late".to_owned(), late.stored(now - 1, 1));
     });
+
     let unknown = tokens::Join::generate(fixture.token.ca_sha256);
     let forged = tokens::Join {
         secret: unknown.secret.clone(),
@@ -387,6 +395,7 @@ async fn invalid_joins_are_rejected_with_a_reason() {
     };
     let other_server = Fixture::new().await;
     drop(elsewhere);
+
     let cases = [
         (unknown.text(), good.clone(), "the join token is unknown"),
         (forged.text(), good.clone(), "the join token is unknown"),
@@ -454,6 +463,7 @@ async fn without_a_leader_or_within_a_foreign_version_nobody_joins() {
     let listener = listen().await;
     let info = node_info("two", &listener);
     fixture.group.leader.store(0, Ordering::SeqCst);
+
     let text = fixture.token.text();
     let error = join(
         data.path(),

@@ -90,6 +90,7 @@ impl Timers {
                 .retain(|address, _| leases.find(upstream, *address).is_some());
             leases.get(upstream).is_some()
         });
+
         let mut due: BTreeMap<_, Vec<_>> = BTreeMap::new();
         if term.is_none() {
             return due;

@@ -190,6 +190,7 @@ fn refused_connections_are_a_problem_after_a_minute_and_until_they_end() {
             reported_s.push(elapsed_s);
         }
     }
+
     let expected_s: Vec<u64> = (63..=147).step_by(3).collect();
     assert_eq!(reported_s, expected_s);
     assert_eq!(clients.connections.len(), 30);

@@ -81,6 +81,7 @@ impl Incident {
             ..
         } = self;
         let pooled = regression.harm.usual;
+
         // Only the row's own routes add successes, so their share falls by the same factor in both
         // sums.
         let own = |share: f64| match *own_usual {
@@ -129,6 +130,7 @@ fn describe(incidents: &[&Incident]) -> Option<FoundProblem> {
                 .filter(|route| !routes.contains(route)),
         );
     }
+
     let impacts: Vec<Impact> = incidents.iter().map(|incident| incident.impact()).collect();
     // Each incident counts by its rate of requests.
     let weight = |one: &Impact| one.harmed_per_s.max(0.01) / (one.peak - one.usual).max(0.01);
@@ -168,6 +170,7 @@ fn describe(incidents: &[&Incident]) -> Option<FoundProblem> {
         },
         None => describe_own(first, route, &rise),
     };
+
     // The check of a broken dependency has better evidence about revisions than their time.
     let is_explained = problem.revision.is_some() || problem.severity == Severity::Critical;
     if let Some(change) = first
@@ -181,6 +184,7 @@ fn describe(incidents: &[&Incident]) -> Option<FoundProblem> {
         problem.next += &format!(". To undo it: gwctl revert {}", change.revision);
         problem.revision = Some(change.revision);
     }
+
     if first.is_of_canary {
         problem.next += &format!(". To return to the stable version: gwctl rollout abort {route}");
     }
@@ -266,6 +270,7 @@ pub(super) fn details(config: &Config, catalog: &Catalog, harm: &Harm, now_s: u6
     else {
         return String::new();
     };
+
     let used = Dependencies::new(config, catalog).used_by(Kind::Policy, &policy);
     let upstreams = used
         .iter()
@@ -292,6 +297,7 @@ pub(super) fn details(config: &Config, catalog: &Catalog, harm: &Harm, now_s: u6
             .filter(|key| key.consumer.as_str() == consumer && key.is_expired(now_s));
         names.extend(expired.map(|key| format!("expired key {}", key.id())));
     }
+
     if names.is_empty() {
         String::new()
     } else {

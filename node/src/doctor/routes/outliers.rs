@@ -45,6 +45,7 @@ pub(in crate::doctor) async fn find_outliers(doctor: &Doctor, node: &Node, membe
         .map(|one| one.regression.since_s)
         .min();
     let Some(since_s) = since_s else { return };
+
     let now_s = clock::unix_s();
     let times_s = since_s.max(now_s.saturating_sub(COMPARED_S))..now_s + 1;
     let answers = ask_for(
@@ -81,6 +82,7 @@ pub(in crate::doctor) async fn find_outliers(doctor: &Doctor, node: &Node, membe
         let Ok(answer) = query.answer(&sum, |_| None) else {
             continue;
         };
+
         let is_late = is_abandoned(incident.harm().failure.reason.as_deref());
         incident.only_targets = select(
             answer.rows,
@@ -142,6 +144,7 @@ fn select(rows: Vec<Row>, symptom: Symptom) -> Vec<String> {
     } else {
         None
     };
+
     // A timeout at one target, and a retry at another, also make a response slow.
     let outliers = slow.or_else(|| find_failing(&targets)).unwrap_or_default();
     let mut names: Vec<String> = outliers.iter().map(|one| one.target.clone()).collect();

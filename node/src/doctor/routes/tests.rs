@@ -174,6 +174,7 @@ fn a_composed_route_belongs_to_the_problem_of_its_upstream() {
         ]);
         incidents
             .find_upstreams_of_steps(|_| called.iter().map(|name| (*name).to_owned()).collect());
+
         let mut found = Vec::new();
         incidents.add_to(&mut found);
         found
@@ -187,6 +188,7 @@ fn a_composed_route_belongs_to_the_problem_of_its_upstream() {
                 .contains("upstream demo has no available target"),
             "{found:?}"
         );
+
         let help = gateway_proxy::Reason::NoTarget.help();
         assert!(
             found[0]

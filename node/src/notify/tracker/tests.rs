@@ -155,6 +155,7 @@ fn a_new_sink_gets_the_open_problems_that_it_does_not_ignore() {
         ignore: vec!["FewFiles".to_owned()],
     }];
     assert_eq!(sender.run(3), "1 Found TargetsOut/a");
+
     sender
         .ledger
         .prune(|sink| sink == "ops@9", 2 * RETENTION_MS);

@@ -34,6 +34,7 @@ impl Accounts {
         let acme = &*session.acme;
         let mut created = slot.lock().await;
         let config = session.handles.cluster.config();
+
         // The other stored accounts are probably gone as well.
         let stored = || find_stored(&config, acme).filter(|_| gone.is_none());
         if let Some(known) = created
@@ -43,6 +44,7 @@ impl Accounts {
         {
             return Ok(known);
         }
+
         let contact = contact(acme);
         let contact: Vec<&str> = contact.as_deref().into_iter().collect();
         let new = NewAccount {
@@ -135,6 +137,7 @@ pub(crate) async fn deactivate_accounts(
                 .push(name.clone());
         }
     }
+
     let mut deactivations = Vec::new();
     for (credentials, (acme, certificates)) in accounts {
         deactivations.push(async move {
@@ -203,6 +206,7 @@ fn external_key(config: &Config, acme: &Acme) -> anyhow::Result<Option<ExternalA
         .secrets
         .get(name)
         .with_context(|| format!("there is no secret {name}"))?;
+
     // Normalize the key, because authorities differ in Base64 alphabet and padding.
     let text = secret
         .spec
@@ -212,6 +216,7 @@ fn external_key(config: &Config, acme: &Acme) -> anyhow::Result<Option<ExternalA
         .trim_end_matches('=')
         .replace('+', "-")
         .replace('/', "_");
+
     // Discard the decoder's error, which would reveal a byte of the secret.
     let key = URL_SAFE_NO_PAD.decode(text).ok();
     let key = key.with_context(|| {

@@ -57,6 +57,7 @@ pub(super) async fn run(
     order.uses_tls ^= !error
         .downcast_ref::<instant_acme::Error>()
         .is_some_and(session::is_unavailable);
+
     let mut error = format!("{error:#}");
     let now_s = clock::unix_s();
     let wait_s = target.wait_s(&handles.consensus.cluster().borrow().orders, now_s);
@@ -65,6 +66,7 @@ pub(super) async fn run(
         "got no certificate; trying again in {}",
         model::duration::format(Duration::from_secs(backoff_s.max(wait_s)))
     );
+
     // Another leader may have replaced the certificate in the meantime.
     if Target::find(&handles.cluster.config(), name).is_none_or(|now| now.leaf != order.leaf) {
         return Ok(());
@@ -101,6 +103,7 @@ async fn replace(
             .record_wait(target.early_key.clone(), interval_s)
             .await;
     }
+
     // Keep the certificate until it is stored, because the authority limits duplicates.
     while let Err(error) = store(handles, target, &issued).await {
         if matches!(
@@ -116,6 +119,7 @@ async fn replace(
         );
         tokio::time::sleep(STORE_BACKOFF).await;
     }
+
     if let Some(new) = Target::find(&handles.cluster.config(), &target.name)
         && new.spec.chain == issued.chain
     {
@@ -143,6 +147,7 @@ async fn store(handles: &Handles, target: &Target, issued: &Issued) -> anyhow::R
     let Some(now) = Target::find(&config, name).filter(is_same) else {
         return Ok(());
     };
+
     let Issued {
         chain,
         key,

@@ -152,6 +152,7 @@ impl Records {
                 value,
             });
         }
+
         for txt in records {
             // The record may exist even if the response is lost.
             self.published.push(txt.clone());

@@ -96,6 +96,7 @@ pub(super) async fn order(
                 bail!("the order is {:?}", status.context("wait for the checks")?);
             }
         }
+
         let key = order.finalize().await.context("request the certificate")?;
         let chain = order
             .poll_certificate(&POLLING)
@@ -111,6 +112,7 @@ pub(super) async fn order(
     if let Some(records) = records {
         Box::pin(records.delete()).await;
     }
+
     let ordered = ordered.context("wait for the authority")?;
     // While polling, the authority has asked for a wait that is longer than an attempt.
     if let Err(error) = &ordered
@@ -183,6 +185,7 @@ async fn answer_challenges(
         if authorization.status == AuthorizationStatus::Valid {
             continue;
         }
+
         let host = authorization.identifier().to_string();
         let mut challenge = authorization
             .challenge(kind.clone())
@@ -196,6 +199,7 @@ async fn answer_challenges(
             },
         };
         let stored = distribute(handles, nodes.clone(), &AddChallenge(answer)).await;
+
         // A dead node would otherwise cost a timeout for each of up to 100 hosts.
         nodes.retain(|node| {
             stored.contains(node) || members.reachable.contains(node) || *node == members.me
@@ -221,6 +225,7 @@ async fn answer_by_dns(records: &mut Records, order: &mut Order) -> anyhow::Resu
             .with_context(|| format!("the authority does not check {host} by DNS"))?;
         values.push((host, challenge.key_authorization().dns_value()));
     }
+
     Box::pin(records.publish(values)).await?;
     Box::pin(records.wait_for_name_servers()).await;
     let mut authorizations = order.authorizations();

@@ -99,11 +99,13 @@ impl Relay {
         for (name, value) in headers {
             request = request.header(name, value);
         }
+
         let request = request.body(Bytes::from(body))?;
         ensure!(
             request.uri().scheme_str() == Some("https"),
             "the URLs of an authority must use https://"
         );
+
         let options = RequestOptions {
             ca: ca.as_deref(),
             timeout: REQUEST_TIMEOUT,

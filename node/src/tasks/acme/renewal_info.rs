@@ -96,6 +96,7 @@ async fn request(handles: &Handles, target: &Target) -> anyhow::Result<Advice> {
             "the authority asks for a renewal now"
         );
     }
+
     // The library rounds the interval down.
     let interval_s = (interval.as_secs() + 1).clamp(INTERVAL_MIN_S, INTERVAL_MAX_S);
     Ok(Advice {

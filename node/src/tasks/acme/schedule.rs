@@ -97,6 +97,7 @@ impl Schedule {
                 );
             }
         }
+
         for Running { target, cancel, .. } in self.running.values() {
             let Some(old) = target else { continue };
             if self
@@ -166,6 +167,7 @@ impl Schedule {
                 *counts.entry(target.acme.directory.as_str()).or_default() += 1;
             }
         }
+
         let is_free = |target: &Target| {
             counts
                 .get(target.acme.directory.as_str())

@@ -168,6 +168,7 @@ impl Session {
                 .iter()
                 .filter(|node| members.reachable.contains(node)),
         );
+
         let first = self.attempts % nodes.len();
         nodes.rotate_left(first);
         // Gossip may be blocked while TCP works.
@@ -177,6 +178,7 @@ impl Session {
                 .iter()
                 .filter(|node| !members.reachable.contains(node)),
         );
+
         let send = |node: NodeId| async move {
             match self.send_through(node, request).await? {
                 // A firewall or the authority blocks the address of this node.
@@ -231,6 +233,7 @@ impl HttpClient for ScopedClient {
             for (name, value) in response.headers {
                 head = head.header(name, value);
             }
+
             // The library needs the header in renewal information, and panics for a huge value.
             if let Some(wait_s) = response
                 .retry_after_s
@@ -262,6 +265,7 @@ impl ScopedClient {
                 "the authority has asked to wait for another {wait_s}s"
             ));
         }
+
         let (head, body) = request.into_parts();
         let Ok(body) = body.collect().await;
         let request = AcmeRequest {
@@ -280,6 +284,7 @@ impl ScopedClient {
         if status < 400 {
             return Ok(response);
         }
+
         let problem = serde_json::from_str::<Problem>(&response.body).ok();
         let kind = problem
             .as_ref()
@@ -297,6 +302,7 @@ impl ScopedClient {
             };
             handles.record_wait(key, wait_s).await;
         }
+
         Err(match problem.and_then(|problem| problem.detail) {
             Some(detail) => format!("the authority answers {status}: {detail}"),
             None => format!("the authority answers {status}"),

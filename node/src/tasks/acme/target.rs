@@ -52,6 +52,7 @@ impl Target {
         let mut hosts = spec.hosts.clone();
         hosts.sort();
         hosts.dedup();
+
         let mut leaf = String::new();
         let mut lifetime_s = 0;
         let mut due_at_s = 0;
@@ -71,6 +72,7 @@ impl Target {
             }
             leaf = info.fingerprint;
         }
+
         let settings = sha256_hex(json!([entry.created, hosts, acme]).to_string().as_bytes());
         let wait_keys = [Scope::Authority.key(&acme), Scope::Order(&hosts).key(&acme)];
         let early_key = Scope::EarlyOrder(&hosts).key(&acme);

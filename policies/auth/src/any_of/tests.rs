@@ -34,6 +34,7 @@ fn violations(ops: Vec<Op>) -> Vec<String> {
         base: config.revision,
         ops: policies,
     });
+
     let violations = gateway_proxy::check(
         KIT.catalog(),
         &config,

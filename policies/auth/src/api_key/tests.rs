@@ -69,11 +69,13 @@ fn deny_on_partition_refuses_all_requests_of_an_isolated_node() {
     let key = credential(1);
     let isolated = Err((Code::Unavailable, Reason::Isolated));
     assert_eq!(run(&plan, closed, &[("x-api-key", &key)]), isolated);
+
     // Requests without a key get the same response.
     assert_eq!(run(&plan, closed, &[]), isolated);
     let world = World::default();
     let lease = &world.lease;
     lease.confirm(Moment::now());
+
     let with_lease = |doc: &str| {
         let built = KIT.policy(doc).unwrap();
         let value = HeaderValue::from_str(&key).unwrap();
@@ -84,6 +86,7 @@ fn deny_on_partition_refuses_all_requests_of_an_isolated_node() {
             .map_err(|refusal| (refusal.code, refusal.reason))
     };
     assert_eq!(with_lease(closed), Ok(()));
+
     let refused = KIT
         .policy(r#"{"type":"api-key","on_partition":"deny","partition_after":"4s"}"#)
         .unwrap_err();
@@ -133,6 +136,7 @@ fn only_valid_keys_of_permitted_consumers_pass() {
         run(&plan, any, &[]),
         Err((Code::Unauthenticated, reasons::KEY_MISSING))
     );
+
     let one = credential(1);
     let other = credential(3);
     let twice = run(&plan, any, &[("x-api-key", &one), ("x-api-key", &other)]);
@@ -203,6 +207,7 @@ fn the_target_gets_the_consumer_but_not_the_key() {
             Ok(())
         );
     }
+
     let doc = r#"{"type":"api-key","in":{"query":"k"}}"#;
     let prepare =
         |exchange: &mut Exchange<'_>| exchange.query = Some(format!("a=1&%6b={key}&b").into());
@@ -211,6 +216,7 @@ fn the_target_gets_the_consumer_but_not_the_key() {
         run_in(&plan, &KIT.policy(doc).unwrap(), prepare, seen),
         Ok(())
     );
+
     let twice =
         |exchange: &mut Exchange<'_>| exchange.query = Some(format!("k={key}&%6b=x").into());
     let refusal = run_in(&plan, &KIT.policy(doc).unwrap(), twice, |_| ()).unwrap_err();
@@ -235,6 +241,7 @@ fn basic_accepts_only_the_keys_that_allow_names_and_none_if_it_has_users() {
         with(gold, "plain", 3),
         Err((Code::Denied, reasons::CONSUMER_NOT_ALLOWED))
     );
+
     let users = r#"{"type":"basic","users":{"secret":"s"}}"#;
     assert_eq!(
         with(users, "acme", 1),

@@ -46,6 +46,7 @@ impl Authorize {
             };
             return Err(Objection::Denied(Denial::Deny(at, doubt)));
         }
+
         let Some(allow) = &self.allow else {
             return Ok(());
         };
@@ -64,6 +65,7 @@ impl Authorize {
                 Some(_) => {}
             }
         }
+
         Err(Objection::Denied(
             missing.unwrap_or(Denial::NotAllowed(failed)),
         ))

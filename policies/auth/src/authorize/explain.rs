@@ -36,6 +36,7 @@ impl Authorize {
                 doubt.map(|doubt| format!(", because {}", doubt.describe(exchange, method)));
             return format!("`deny[{at}]` refuses it{}", doubt.unwrap_or_default());
         }
+
         let Some(allow) = &self.allow else {
             return "no rule of `deny` matches".to_owned();
         };
@@ -46,6 +47,7 @@ impl Authorize {
         if let Some(at) = reasons.iter().position(Option::is_none) {
             return format!("`allow[{at}]` accepts it");
         }
+
         let left_out = reasons.len().saturating_sub(RULES_MAX);
         let reasons = reasons.into_iter().flatten().take(RULES_MAX).enumerate();
         let reasons: Vec<String> = reasons

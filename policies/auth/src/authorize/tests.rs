@@ -79,6 +79,7 @@ fn deny_comes_first_and_a_missing_scope_is_named() {
         decide(rules, |exchange| exchange.caller = Some(caller())),
         Err(Reason::RuleDenied)
     );
+
     let policy = KIT.policy(
         r#"{"type": "authorize", "allow": [{"groups": ["x"]}, {"groups": ["ops"], "scopes": ["a", "b"]}]}"#,
     );
@@ -164,6 +165,7 @@ fn the_cause_names_the_rule_and_tells_a_failure_from_a_match() {
             },
         );
         assert_eq!(cause.is_some(), expected.is_some(), "{spec}");
+
         if let Some((cause, expected)) = cause.zip(expected) {
             assert!(
                 cause.contains(expected) && !cause.contains("hush"),

@@ -32,6 +32,7 @@ fn a_user_needs_the_own_password_and_a_hash_is_computed_once() {
         exchange,
         "ann:open-sesame"
     )));
+
     run_in(
         &plan,
         &policy,
@@ -43,6 +44,7 @@ fn a_user_needs_the_own_password_and_a_hash_is_computed_once() {
         exchange,
         "ann:open-sesame"
     )));
+
     for (credential, user) in [
         ("ann:open-sesame", Some("ann")),
         ("bob:a:b", Some("bob")),

@@ -130,6 +130,7 @@ impl Users {
                 "has a kind of hash that is not supported: create it with htpasswd -B (bcrypt)",
             );
         }
+
         let is_hash = ["$2a$", "$2b$", "$2x$", "$2y$"]
             .iter()
             .any(|start| password.starts_with(start));
@@ -137,6 +138,7 @@ impl Users {
         if is_hash && !password.parse::<bcrypt::HashParts>().is_ok_and(is_valid) {
             return Err("needs a complete bcrypt hash with a cost from 4 to 14");
         }
+
         // The issuer keeps users of different policies apart, for example in the cache.
         let issuer = format!("policy:{}", identity.name());
         let claims = Value::from_json(json!({"iss": issuer, "sub": name}).to_string());
@@ -181,6 +183,7 @@ impl Users {
         if self.decoy.is_none() {
             return Some(is_right == Some(true));
         }
+
         let penalties = self
             .penalties
             .get_or_init(|| Box::new([const { AtomicU64::new(0) }; _]));
@@ -237,6 +240,7 @@ impl Users {
             std::hint::black_box(self.decoy.as_deref().is_some_and(matches));
             return false;
         };
+
         let is_right = matches(hash);
         if is_right {
             digest.get_or_init(|| token::digest(password));

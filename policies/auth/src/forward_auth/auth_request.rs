@@ -100,6 +100,7 @@ impl Service {
             let text = "The service that checks requests is behind the same policy.";
             return Err(identity::unavailable(Reason::Loop, text));
         }
+
         let uri = match exchange.query_with_credentials() {
             Some(query) => format!("{path}?{query}"),
             None => path,
@@ -113,6 +114,7 @@ impl Service {
         insert(X_FORWARDED_PROTO, HeaderValue::try_from(scheme));
         insert(X_FORWARDED_URI, HeaderValue::try_from(uri));
         insert(X_REQUEST_ID, Ok(exchange.id.clone()));
+
         // `X-Forwarded-Host` is only present if a trusted proxy set it.
         let hosts = [X_FORWARDED_HOST, header::HOST].map(|name| exchange.headers.get(name));
         insert(
@@ -124,6 +126,7 @@ impl Service {
                 .cloned()
                 .unwrap_or(NO_HOST)),
         );
+
         match exchange.client.exact() {
             Some(client) => drop(insert(
                 X_FORWARDED_FOR,
@@ -147,6 +150,7 @@ impl Service {
             for name in OF_OTHER_PROXIES {
                 headers.remove(name);
             }
+
             // A service that echoes request headers would confirm a forged identity. It still needs
             // the credentials that it replaces.
             let is_identity =
@@ -156,6 +160,7 @@ impl Service {
             }
             return headers;
         };
+
         let mut headers = HeaderMap::new();
         // `Via` is needed for loop detection.
         for name in send.iter().chain(&[header::HOST, header::VIA]) {

@@ -78,6 +78,7 @@ impl Decisions {
             context.update(&bytes.len().to_le_bytes());
             context.update(bytes);
         };
+
         // The service always sees the scheme and host, so they are always part of the key.
         add(exchange
             .arrival
@@ -85,6 +86,7 @@ impl Decisions {
             .as_str()
             .as_bytes());
         add(exchange.host.as_bytes());
+
         let headers = exchange.headers_with_credentials();
         for part in &self.by {
             match part {
@@ -108,6 +110,7 @@ impl Decisions {
                 KeyPart::Address => add(exchange.client.exact()?.to_string().as_bytes()),
             }
         }
+
         let mut digest = RequestDigest::default();
         digest.copy_from_slice(context.finish().as_ref());
         has_header.then_some(digest)

@@ -133,6 +133,7 @@ impl Spec {
             );
             violations.add("path", message);
         }
+
         let mut names = |field: &str, names: &[String]| header_names(field, names, violations);
         let send = self.send.as_ref().map(|send| names("send", send));
         let take = names("take", &self.take);
@@ -176,6 +177,7 @@ impl CacheSpec {
             violations.add(format!("{path}.by"), message.to_owned());
             return None;
         };
+
         // Otherwise a decision that depends on a header would be reused for requests without it.
         let is_missing = |name: &&HeaderName| !by.contains(&KeyPart::Header((*name).clone()));
         match send {

@@ -67,6 +67,7 @@ fn the_service_decides_and_its_headers_replace_those_of_the_client() {
                     .headers
                     .insert(name, HeaderValue::from_static("forged"));
             }
+
             let (is_accepted, copy) = match &outcome {
                 Ok(response) => (response.status() == 204, Ok(copy(response))),
                 Err(reason) => (false, Err(*reason)),
@@ -82,6 +83,7 @@ fn the_service_decides_and_its_headers_replace_those_of_the_client() {
                     _ => None,
                 });
             assert_eq!(decided, want);
+
             if is_accepted {
                 let users: Vec<_> = exchange.headers.get_all("x-user").iter().collect();
                 assert_eq!(users, ["ann", "bob"]);
@@ -91,6 +93,7 @@ fn the_service_decides_and_its_headers_replace_those_of_the_client() {
                 );
                 return;
             }
+
             exchange
                 .headers
                 .insert("x-user", HeaderValue::from_static("forged"));
@@ -139,6 +142,7 @@ fn an_acceptance_counts_for_equal_requests_only() {
     let ann = digest(&[("cookie", "ann")], None);
     assert!(ann.is_some());
     assert_eq!(ann, digest(&[("x-other", "1"), ("cookie", "ann")], None));
+
     for (headers, query) in [
         (&[("cookie", "bob")][..], None),
         (&[("x-a", "ann")], None),

@@ -25,6 +25,7 @@ impl Binding {
         let [(name, value)] = &*members else {
             return Self::Unsupported;
         };
+
         let digest = value
             .as_text()
             .and_then(|text| URL_SAFE_NO_PAD.decode(&*text).ok());

@@ -22,6 +22,7 @@ impl Identity {
         {
             return Some(format!("`groups` has failed: {failure}"));
         }
+
         let named = self.claimed_groups(claims);
         let are_unknown = !named.is_empty()
             && named

@@ -102,11 +102,13 @@ impl Spec {
                 violations.add(field, format!("{url:?} {problem}"));
             }
         }
+
         let ca = self.tls.compile(violations);
         let credentials = self.client.credentials(context.config, violations)?;
         if !violations.is_empty() {
             return None;
         }
+
         let providers = Providers::from_context(context);
         let source = KeySource {
             ca,

@@ -40,11 +40,13 @@ impl Jwt {
                 .then_some(checked)
                 .ok_or(reasons::TOKEN_EXPIRED.into());
         }
+
         let check = |claims: &Claims| match is_refresh_or_event(&claims.0) {
             true => Err(reasons::TOKEN_UNSUPPORTED),
             false => claims.check(&self.rules.expected, now_s),
         };
         let token = Token::read(text)?;
+
         // Require `kid`, which the cluster always sets. Without it, a stream could outlive its key.
         let own_key_id = || {
             token

@@ -24,6 +24,7 @@ impl Jwt {
         {
             return Some(problem);
         }
+
         let text = credential_source::find(&self.rules.sources, exchange).ok()?;
         if text.len() > TOKEN_BYTES_MAX {
             return Some(format!(
@@ -31,12 +32,14 @@ impl Jwt {
                 text.len()
             ));
         }
+
         let Some((head, claims)) = decode(&text) else {
             return Some(
                 "the text is no JSON Web Token: one has three parts with dots in between"
                     .to_owned(),
             );
         };
+
         let expected = &self.rules.expected;
         Some(match reason {
             reasons::TOKEN_MALFORMED

@@ -74,11 +74,13 @@ mod tests {
             Ok(format!("api.example{path}"))
         );
         assert!(location("https://api.example/?a").is_err() && location("api.example").is_err());
+
         let parameter = challenge_parameters("https://api.example:8443/mcp", &[]).unwrap();
         assert_eq!(
             parameter,
             format!("resource_metadata=\"https://api.example:8443{path}/mcp\"")
         );
+
         let extended = |text| extend(&HeaderValue::from_static(text), "a=\"b\"").unwrap();
         assert_eq!(extended("Bearer"), "Bearer a=\"b\"");
         assert_eq!(

@@ -184,6 +184,7 @@ impl Spec {
             return;
         };
         check_internal_url(Some(internal), "internal_url", violations);
+
         let is_used = match (&self.issuer, &self.keys) {
             (IssuerSpec::Other(_), None) => true,
             (IssuerSpec::Other(issuer), Some(KeysSpec::Url(url))) => [issuer.as_str(), internal]
@@ -213,6 +214,7 @@ impl Spec {
         {
             violations.add("resource", problem.to_owned());
         }
+
         let scopes = &self.resource_scopes;
         if !scopes.is_empty() && self.resource.is_none() {
             violations.add("resource_scopes", "needs the field resource".to_owned());
@@ -226,6 +228,7 @@ impl Spec {
             violations.add("audience", message.to_owned());
         }
         self.check_internal_url(violations);
+
         let sources = self.sources.compile("in", violations);
         let (issuer, keys) = match self.issuer {
             IssuerSpec::Own(OwnIssuer { policy }) => {
@@ -253,6 +256,7 @@ impl Spec {
         if !violations.is_empty() {
             return None;
         }
+
         let audience = self.audience.into_iter().map(Box::from).collect();
         Some(Rules {
             expected: Expected {
@@ -298,6 +302,7 @@ fn own_issuer(
         );
         return None;
     };
+
     // The cluster creates the first key right after the policy.
     let published = published(config, policy).to_string();
     let keys = KeySet::read(published.as_bytes())
@@ -319,6 +324,7 @@ fn shared_secret(
         violations.add(path, format!("there is no secret {name}"));
         return None;
     };
+
     let keys = KeySet::shared(secret.spec.value.0.as_bytes());
     if keys.is_none() {
         violations.add(

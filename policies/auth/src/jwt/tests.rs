@@ -102,6 +102,7 @@ fn forged_tokens_are_refused() {
     let good = signer.token(json!({}));
     assert_eq!(send(&policy, &good), Ok(()));
     assert_eq!(send(&policy, &good), Ok(()), "the token is known now");
+
     let (message, _) = good.rsplit_once('.').unwrap();
     let own_key = other.sign(
         &json!({"alg": "ES256", "jwk": other.jwk("k")}),
@@ -275,12 +276,14 @@ fn a_token_is_found_in_its_source_and_removed() {
         send(&[], &format!("a=1&access_token={token}")),
         Ok(r#"{} Some("a=1")"#.to_owned())
     );
+
     let basic = (AUTHORIZATION, "Basic YTpi");
     assert_eq!(
         send(&[basic.clone(), (own.clone(), &token)], ""),
         Ok(r#"{"authorization": "Basic YTpi"} None"#.to_owned())
     );
     assert_eq!(send(&[basic], ""), Err(reasons::TOKEN_MISSING));
+
     for two in [
         [(AUTHORIZATION, &*bearer), (AUTHORIZATION, &*bearer)],
         [(AUTHORIZATION, &*bearer), (COOKIE, &cookie)],
@@ -347,6 +350,7 @@ fn claims_become_consumers_groups_and_headers() {
     .unwrap();
     assert_eq!((consumer.as_deref(), &*groups), (Some("acme"), "team,ops"));
     assert_eq!(headers, r#"{"x-consumer": "acme", "x-mail": "<a@b>"}"#);
+
     let by_alias = send(
         None,
         json!({"client": "7F9C 2a", "realm": {"roles": "Shop Admins"}}),
@@ -361,6 +365,7 @@ fn claims_become_consumers_groups_and_headers() {
         "team",
         "a missing claim means no groups"
     );
+
     for (earlier, more, want) in [
         (None, json!({}), reasons::CONSUMER_UNKNOWN),
         (None, json!({"client": "eve"}), reasons::CONSUMER_UNKNOWN),
@@ -373,6 +378,7 @@ fn claims_become_consumers_groups_and_headers() {
     ] {
         assert_eq!(send(earlier, more), Err(want));
     }
+
     let policy = signer.policy(json!({"groups": "claims.groups"}));
     let omitted = signer.token(json!({"_claim_names": {"groups": "src1"}}));
     assert_eq!(
@@ -391,6 +397,7 @@ fn a_token_bound_to_a_certificate_needs_this_certificate() {
         "Bearer {}",
         signer.token(json!({"cnf": {"x5t#S256": encode(digest)}}))
     );
+
     // Leaked, because exchanges borrow the certificate.
     let certificate = Some(&*Box::leak(Box::new(certificate)));
     let send = |certificate| {

@@ -279,6 +279,7 @@ impl AdminLogins {
                  cluster",
             ));
         }
+
         let url = endpoints.token.clone().ok_or_else(unavailable)?;
         if !admit_code() {
             return Err((
@@ -286,6 +287,7 @@ impl AdminLogins {
                 "there are too many logins: try again in a minute".to_owned(),
             ));
         }
+
         let response = party.send_code(url, &credentials, &code, client).await.ok();
         let grant = party
             .read_tokens(response.as_ref(), Some(nonce), client)

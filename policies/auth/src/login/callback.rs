@@ -59,6 +59,7 @@ impl Login {
                 Err(page::failed(text, "/"))
             };
         };
+
         // Keycloak sends this error if its login page was open for too long.
         if !self.is_from_this_browser(exchange, &state)
             || error.as_deref() == Some("temporarily_unavailable")
@@ -74,6 +75,7 @@ impl Login {
             let text = format!("The identity provider did not let you in ({error}).");
             return Err(page::failed(&text, &state.to.short));
         }
+
         self.with_endpoints(exchange, move |login, exchange, endpoints| {
             let is_right = endpoints.accepts_callback(&login.expected.issuer, issuer.as_deref());
             let (true, Some(code)) = (is_right, &code) else {
@@ -89,6 +91,7 @@ impl Login {
             ) else {
                 return Err(page::unavailable());
             };
+
             let client = exchange.client.single();
             let redirect_uri = login.callback_url(&site);
             let code = AuthorizationCode {
@@ -141,6 +144,7 @@ impl Login {
             Ok(mut session) => self.store(exchange, &mut session, &state.to.short),
         };
         self.counts.add(stored.is_ok());
+
         let mut cookies = stored?;
         cookies.extend(self.count_login(exchange));
         state

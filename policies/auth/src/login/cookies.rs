@@ -129,6 +129,7 @@ impl SplitCookie {
         let part_bytes = COOKIE_BYTES_MAX
             .checked_sub(overhead)
             .filter(|bytes| *bytes > 0)?;
+
         // All characters are ASCII.
         let parts: Vec<&str> = text
             .as_bytes()

@@ -38,6 +38,7 @@ impl Login {
         if exchange.is_cross_origin() {
             return Err(page::confirm_logout());
         }
+
         let Ok(open) = self.session(exchange) else {
             return self.finish_logout(exchange, None, true);
         };
@@ -80,6 +81,7 @@ impl Login {
                 );
                 return Err(refusal);
             }
+
             let Some(url) = url else {
                 return Ok(respond(page::logged_out(), cookies));
             };
@@ -168,6 +170,7 @@ impl Login {
         if !claims.is_for(&self.expected) {
             return Err(reasons::TOKEN_AUDIENCE);
         }
+
         // Some providers leave out `exp`.
         let issued_s = claims.time("iat")?.ok_or(reasons::TOKEN_MALFORMED)?;
         let is_old = issued_s.saturating_add(LOGOUT_TOKEN_S_MAX) < now_s;
@@ -181,6 +184,7 @@ impl Login {
         if issued_s > now_s.saturating_add(LEEWAY_S) {
             return Err(reasons::TOKEN_TOO_EARLY);
         }
+
         let event = claims
             .0
             .member("events")
@@ -188,6 +192,7 @@ impl Login {
         if event.is_none() || claims.0.member("nonce").is_some() {
             return Err(reasons::TOKEN_UNSUPPORTED);
         }
+
         let text = |name: &str| {
             let text = claims.0.member(name)?.as_text()?.into_owned();
             (1..=CLAIM_BYTES_MAX).contains(&text.len()).then_some(text)

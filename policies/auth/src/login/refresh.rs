@@ -86,6 +86,7 @@ impl Login {
         let Some((token, expires_s)) = refresh.filter(|_| is_possible) else {
             return self.admit_without_provider(exchange, open);
         };
+
         let refresh = TokenRefresh::new(&self.provider.source, &self.credentials, token, expires_s);
         let id = refresh.id();
         let client = exchange.client.single();

@@ -53,6 +53,7 @@ impl ReturnUrl {
                 Vec::new(),
             );
         }
+
         let path = url
             .split('?')
             .next()

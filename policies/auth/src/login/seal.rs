@@ -93,6 +93,7 @@ impl Sealer {
             .or(self.0.first())?;
         let mut nonce = [0; NONCE_LEN];
         rand::fill(&mut nonce).ok()?;
+
         let mut sealed = [&key.id[..], &nonce, text].concat();
         let (_, body) = sealed.split_at_mut(KEY_ID_BYTES + NONCE_LEN);
         let nonce = Nonce::assume_unique_for_key(nonce);
@@ -153,6 +154,7 @@ impl Key {
             .bytes()
             .filter(|_| key.algorithm == KeyAlgorithm::Session)?;
         let secret = Salt::new(HKDF_SHA256, DOMAIN).extract(&bytes);
+
         // A change of the provider invalidates the old sessions.
         let client = digest::digest(&digest::SHA256, format!("{issuer}\n{client}").as_bytes());
         let keys = Purpose::ALL.into_iter().map(|purpose| {

@@ -188,6 +188,7 @@ impl Session {
             .chain(self.earlier_sid.clone().map(RevokedTokens::Session));
         let own = own.map(|tokens| token_group(issuer, &tokens));
         token.groups = token.groups.iter().copied().chain(own).collect();
+
         // Revocations allow for clock skew, but this time is from our own clock. Cancel that
         // allowance, so that a new login is accepted at once.
         token.issued_s = self.started_s.saturating_add(CLOCK_DIFFERENCE_S - 1);
@@ -262,6 +263,7 @@ fn read_claims(grant: &Grant, rules: &Rules) -> Option<(Box<RawValue>, Option<To
         }
         return Some((to_raw_value(&claims).ok()?, None));
     }
+
     let claims = RawValue::from_string(payload).ok()?;
     // Parsing trims surrounding whitespace, and then the token can't be rebuilt.
     let is_whole = claims.get().len() == length;

@@ -217,6 +217,7 @@ impl Spec {
             "parameters",
             violations,
         );
+
         // Google uses a parameter instead of the `offline_access` scope.
         let is_offline = self.scopes.iter().any(|scope| scope == "offline_access")
             || self

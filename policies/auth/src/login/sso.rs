@@ -55,6 +55,7 @@ pub(super) fn check(name: &Name, sso: &Sso, violations: &mut Violations) {
                        and nonce: give pipelines another audience";
         violations.add(path("audience"), message.to_owned());
     }
+
     if let Some(Err(error)) = sso
         .tls
         .as_ref()
@@ -63,6 +64,7 @@ pub(super) fn check(name: &Name, sso: &Sso, violations: &mut Violations) {
     {
         violations.add(path("tls.ca"), error);
     }
+
     if sso.tls.is_some() && sso.issuer.starts_with("http://") {
         let message =
             "has no effect, because issuer begins with http://: delete it, or use https://";

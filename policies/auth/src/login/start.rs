@@ -59,6 +59,7 @@ impl Login {
         {
             return Err(page::outside_domain());
         }
+
         let to = return_url::requested(exchange);
         let is_recent =
             |browser: &Browser| exchange.now_s().saturating_sub(browser.since_s) < ATTEMPTS_S;
@@ -90,6 +91,7 @@ impl Login {
                 .to
                 .follow(&self.cookies.return_url, exchange.headers, Vec::new());
         }
+
         let is_recent = exchange.now_s().saturating_sub(state.since_s) < ATTEMPTS_S;
         let attempt = if is_recent {
             state.attempt.saturating_add(1)
@@ -124,6 +126,7 @@ impl Login {
             else {
                 return Err(page::unavailable());
             };
+
             let challenge = digest::digest(&digest::SHA256, proofs.verifier.as_bytes());
             let url = format!(
                 "{endpoint}{}response_type=code&client_id={}&redirect_uri={}&scope={}&state={state}&nonce={}&code_challenge={}&code_challenge_method=S256{}",

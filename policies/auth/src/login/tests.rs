@@ -58,6 +58,7 @@ fn a_sealed_text_can_only_be_read_for_its_purpose_host_and_provider() {
         ),
         None
     );
+
     for at in 0..sealed.len() {
         let other = if &sealed[at..=at] == "A" { "B" } else { "A" };
         let changed = format!("{}{other}{}", &sealed[..at], &sealed[at + 1..]);
@@ -131,6 +132,7 @@ fn a_session_has_up_to_three_cookies_and_targets_get_none_of_them() {
             set.iter()
                 .all(|cookie| cookie.len() < 4_096 && cookie.is_sensitive())
         );
+
         let mut headers = sent(&set, "theme=dark; caf\u{e9}=1");
         assert_eq!(cookies.session.read(&headers), Some(sealed));
         remove_cookies_with_prefix(&mut headers, cookies::PREFIX);
@@ -138,6 +140,7 @@ fn a_session_has_up_to_three_cookies_and_targets_get_none_of_them() {
             headers[header::COOKIE].as_bytes(),
             "theme=dark; caf\u{e9}=1".as_bytes()
         );
+
         remove_cookies_with_prefix(&mut headers, cookies::PREFIX);
         assert_eq!(
             headers[header::COOKIE].as_bytes(),
@@ -145,6 +148,7 @@ fn a_session_has_up_to_three_cookies_and_targets_get_none_of_them() {
         );
     }
     assert_eq!(cookies.session.store(&"a".repeat(12_100), 60, &none), None);
+
     // A smaller session removes the parts that it does not need.
     let large = sent(
         &cookies
@@ -162,6 +166,7 @@ fn a_session_has_up_to_three_cookies_and_targets_get_none_of_them() {
         (small.len(), removed, cookies.remove(&large).len()),
         (3, 2, 3)
     );
+
     for odd in ["", "0x", "4x", "9", "x", "1", "2x", "\u{e9}"] {
         let line = HeaderValue::try_from(format!("__Host-auth-shop.1={odd}")).unwrap();
         let headers = HeaderMap::from_iter([(header::COOKIE, line)]);
@@ -258,12 +263,14 @@ fn tokens_are_refreshed_before_they_expire() {
     let mut session = begin(&token, first, &rules, 1_000);
     assert!(!session.needs_refresh(1_039) && session.needs_refresh(1_040));
     assert!(!session.lacks_token(&rules, 1_049) && session.lacks_token(&rules, 1_050));
+
     // This provider keeps the refresh token.
     session.refresh(
         grant(json!({"access_token": "a2", "expires_in": 50})),
         &rules,
         1_040,
     );
+
     let tokens = session.tokens.unwrap();
     assert_eq!(
         (tokens.access.as_deref(), tokens.refresh.as_deref()),
@@ -288,6 +295,7 @@ fn violations_name_their_fields() {
             "policies.p.session.lifetime"
         ]
     );
+
     let bad = r#"{"type": "login", "issuer": "a", "client": {"id": "a", "secret": "s"}, "scopes": ["email"]}"#;
     assert_eq!(paths(bad), ["policies.p.issuer", "policies.p.scopes"]);
     let hidden = KIT

@@ -146,6 +146,7 @@ impl RelyingParty<'_> {
                 Err(self.invalid(reasons::TOKEN_MISSING))
             };
         };
+
         let claims = self.verify_id_token(token, nonce, client).await?;
         if self.lacks_claims(&claims) {
             grant.other_claims = self
@@ -170,17 +171,20 @@ impl RelyingParty<'_> {
         {
             return Ok(grant);
         }
+
         let error = serde_json::from_slice(response.body()).map(|GrantError { error }| error);
         let error = error
             .unwrap_or_default()
             .chars()
             .take(100)
             .collect::<String>();
+
         // Some providers refuse a refresh token with another error, or with none.
         let is_refused = is_refresh && response.status() == StatusCode::BAD_REQUEST;
         if error == "invalid_grant" || (is_refused && !GENERAL_ERRORS.contains(&&*error)) {
             return Err(GrantProblem::Ended);
         }
+
         let policy = self.name;
         let status = response.status().as_u16();
         if self.warnings.admit() {
@@ -191,6 +195,7 @@ impl RelyingParty<'_> {
                 "the identity provider grants no tokens; check the client and its secret"
             );
         }
+
         Err(if response.status().is_server_error() {
             GrantProblem::Unavailable
         } else {
@@ -263,6 +268,7 @@ impl RelyingParty<'_> {
         let token = grant.access_token.as_ref()?;
         let mut authorization = HeaderValue::try_from(format!("Bearer {token}")).ok()?;
         authorization.set_sensitive(true);
+
         let ask = || {
             let request = self
                 .provider
@@ -271,6 +277,7 @@ impl RelyingParty<'_> {
                 .send(request, client)
                 .map(|response| response.ok().map(Arc::new))
         };
+
         // All requests with the old cookies get the same new token.
         let response = match self.refreshes.filter(|_| is_refresh) {
             Some(refreshes) => refreshes.ask_once(token, ask).await?,
@@ -279,6 +286,7 @@ impl RelyingParty<'_> {
         let more = Value::from_json(response.body().clone())
             .ok()
             .filter(|_| response.status() == StatusCode::OK);
+
         // The subjects must match, or the claims could belong to another user (section 5.3.2).
         let subject = |claims: &Value| Some(claims.member("sub")?.to_text()?.into_owned());
         if more

@@ -117,6 +117,7 @@ impl Credentials {
             form.push_str(&self.fields);
             return None;
         }
+
         let mut value = HeaderValue::try_from(&self.authorization).ok()?;
         value.set_sensitive(true);
         Some(value)

@@ -105,6 +105,7 @@ impl Providers {
         let (providers, tasks) = Self::new();
         node.token_source = Some(providers.clone());
         node.state.insert(providers);
+
         let metrics = ProviderMetrics::new(node.registry)?;
         let client = node.http_client.clone();
         let mut shutdown = node.shutdown.clone();
@@ -202,6 +203,7 @@ async fn refresh_periodically(fetcher: Rc<Fetcher>, provider: Weak<Provider>) {
     let Some(first) = provider.upgrade() else {
         return;
     };
+
     let source = first.source.clone();
     let wake = first.wake.clone();
     let age = fetcher.load(&first, &mut known);
@@ -215,6 +217,7 @@ async fn refresh_periodically(fetcher: Rc<Fetcher>, provider: Weak<Provider>) {
         drop(provider);
         wait(&wake, delay).await;
     }
+
     let _ = fetcher
         .metrics
         .fetched
@@ -233,6 +236,7 @@ impl Fetcher {
         let url = request.url.clone();
         let failures = request.failures.clone();
         let response = self.client.post(request).await;
+
         // These are no failures of the provider: any client can cause them with an invalid or huge
         // token.
         let is_answer = |status: StatusCode| {

@@ -57,6 +57,7 @@ impl TokenSource for Providers {
             header,
             error,
         };
+
         // Fails only if the thread has ended. There are no tokens then.
         let _ = self.own_tokens.send(Arc::new(token));
         errors

@@ -181,6 +181,7 @@ impl Providers {
             refresh_token,
             ..
         } = refresh;
+
         // Only configured providers are accepted, so a peer can't make this node call arbitrary
         // URLs.
         let provider = self.known(&provider)?;

@@ -53,6 +53,7 @@ async fn a_late_answer_to_a_refresh_serves_the_next_request() {
         token: Some("https://idp/token".into()),
         ..Endpoints::default()
     }));
+
     let refresh = refresh::TokenRefresh::new(
         &provider.source,
         &Credentials::new("a", "b", None),
@@ -63,6 +64,7 @@ async fn a_late_answer_to_a_refresh_serves_the_next_request() {
         providers.refresh(refresh.clone()).await.is_none(),
         "the request gives up"
     );
+
     let (_, sender) = tasks.requests.try_recv().unwrap();
     sender.send(Ok(Response::new("tokens".into()))).unwrap();
     assert_eq!(*providers.refresh(refresh).await.unwrap().body(), "tokens");

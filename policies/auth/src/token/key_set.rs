@@ -144,6 +144,7 @@ impl KeySet {
         if document.keys.len() > KEYS_MAX {
             return Err(KeySetError::TooManyKeys(document.keys.len()));
         }
+
         let mut keys = Vec::new();
         let mut skipped = Vec::new();
         let mut known = HashSet::new();
@@ -161,6 +162,7 @@ impl KeySet {
                 }
             }
         }
+
         if keys.is_empty() {
             let first = skipped
                 .first()
@@ -260,6 +262,7 @@ impl Key {
         if jwk.d.is_some() {
             return Err("is a private key (it has the member `d`)");
         }
+
         let mut verifiers = jwk.verifiers()?;
         if let Some(name) = &jwk.alg {
             let algorithm = parse_algorithm(name).filter(|one| !is_symmetric(*one));
@@ -269,6 +272,7 @@ impl Key {
                 return Err("has an `alg` that does not fit its type");
             }
         }
+
         if let Some(id) = &jwk.kid {
             verifiers.retain(|(algorithm, _)| known.insert((id.clone(), *algorithm)));
             if verifiers.is_empty() {

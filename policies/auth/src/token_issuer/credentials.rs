@@ -60,6 +60,7 @@ fn basic(headers: &HeaderMap) -> Result<Option<(String, String)>, TokenError> {
     if !scheme.eq_ignore_ascii_case("basic") {
         return Err(TokenError::Client);
     }
+
     let decoded = STANDARD
         .decode(encoded.trim())
         .ok()

@@ -89,6 +89,7 @@ impl Terms {
         if requested.peek().is_none() {
             return Some(self.scopes.join(" "));
         }
+
         let granted: Option<Vec<&str>> = requested
             .map(|scope| {
                 self.scopes
@@ -137,15 +138,18 @@ impl Spec {
             let message = "must have only visible ASCII characters, without quotes and backslashes";
             violations.add(format!("scopes[{index}]"), message.to_owned());
         }
+
         if let Some(allow) = &self.allow {
             allow.check(&mut violations);
         }
         violations.into_result()?;
+
         let terms = |own: Override| Terms {
             scopes: own.scopes.unwrap_or_else(|| self.scopes.clone()),
             lifetime_s: own.lifetime.unwrap_or(self.lifetime).as_secs(),
         };
         let groups = config.into_iter().flat_map(|config| &config.groups);
+
         // Invalid overrides are reported when the policy's per-group variants are built.
         let by_group = groups.filter_map(|(group, entry)| {
             let fields = entry.spec.policies.get(name)?.clone();

@@ -24,6 +24,7 @@ pub fn is_unchanged(request: &HeaderMap, response: &HeaderMap) -> bool {
                 .any(|tag| tag == b"*" || Some(strip_weak_prefix(tag)) == stored)
         });
     }
+
     let Some(since_s) = date::from_header(request, &header::IF_MODIFIED_SINCE) else {
         return false;
     };
@@ -87,6 +88,7 @@ mod tests {
         ] {
             assert_eq!(is_unchanged(&headers(lines), &stored), want, "{lines:?}");
         }
+
         let untagged = headers(&[("date", OLD)]);
         assert!(!is_unchanged(
             &headers(&[("if-none-match", "\"a\"")]),

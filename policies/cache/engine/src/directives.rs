@@ -106,6 +106,7 @@ impl Directives {
         };
         lowercase.copy_from_slice(name);
         lowercase.make_ascii_lowercase();
+
         // An invalid duration, or two conflicting ones, make the response stale (RFC 9111, section
         // 4.2.1).
         let add_seconds = |to: &mut Option<u32>| {

@@ -114,6 +114,7 @@ pub fn age_s(headers: &HeaderMap, times: Times) -> u32 {
         (times.received_ms / 1000).saturating_sub(date_s)
     });
     let delay_s = times.received_ms.saturating_sub(times.requested_ms) / 1000;
+
     // Only the first value counts (RFC 9111, section 5.1).
     let reported_s = headers.get(header::AGE).and_then(|value| {
         let first = value

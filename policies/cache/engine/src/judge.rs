@@ -142,6 +142,7 @@ impl Rules {
         if !self.overrides && said.no_store && !(said.must_understand && is_known(status)) {
             return Err(Unstorable::NoStore);
         }
+
         // A private response stays private, unless the policy overrides the target.
         if said.private && !(self.overrides && self.is_public) {
             return Err(Unstorable::Private);
@@ -157,6 +158,7 @@ impl Rules {
             return Err(Unstorable::EventStream);
         }
         variant::names(headers).ok_or(Unstorable::Varies)?;
+
         let (lifetime_s, source) = self
             .lifetime(status, headers, times, (&said, is_cdn))
             .ok_or(Unstorable::NoLifetime)?;
@@ -200,6 +202,7 @@ impl Rules {
         if let Some(seconds) = said.s_maxage.or(said.max_age) {
             return Some((seconds, Source::Target));
         }
+
         let date_s = date::from_header(headers, &header::DATE).unwrap_or(times.received_ms / 1000);
         if !is_cdn && headers.contains_key(header::EXPIRES) {
             // A date that is not valid is in the past (RFC 9111, section 5.3).
@@ -230,6 +233,7 @@ impl Rules {
         if said.no_cache || said.must_revalidate || said.proxy_revalidate {
             return (0, 0);
         }
+
         // `s-maxage` forbids serving stale responses (RFC 9111, section 5.2.2.10), unless the
         // target explicitly allows it.
         let by_policy = if said.s_maxage.is_some() {

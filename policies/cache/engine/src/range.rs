@@ -60,6 +60,7 @@ fn parse(line: &str, length: u64) -> Option<Part> {
     if !unit.trim().eq_ignore_ascii_case("bytes") {
         return None;
     }
+
     let (first, last) = range.trim().split_once('-')?;
     let number = |text: &str| {
         let is_number = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());

@@ -39,6 +39,7 @@ pub fn read(headers: &HeaderMap, names: &[HeaderName]) -> Result<Vec<String>, Un
             }
         }
     }
+
     let is_long = tags.iter().any(|tag| tag.len() > TAG_BYTES_MAX);
     if is_long {
         Err(Unstorable::Tags)
@@ -125,6 +126,7 @@ mod tests {
             read(&headers, &names).unwrap(),
             ["a 1", "b", "c", "d", "e", "f"]
         );
+
         remove(&mut headers, &names);
         assert!(headers.contains_key("cache-groups") && headers.len() == 1);
         headers
@@ -134,6 +136,7 @@ mod tests {
             )
             .unwrap();
         assert_eq!(read(&headers, &names), Err(Unstorable::Tags));
+
         headers.remove("surrogate-key");
         headers
             .try_append("cache-groups", HeaderValue::from_static("\"c"))

@@ -32,6 +32,7 @@ pub fn names(response: &HeaderMap) -> Option<Vec<HeaderName>> {
             }
         }
     }
+
     // Many targets omit these two from `Vary`. Clients would then get an encoding that they can't
     // decode, or CORS headers meant for another origin (Fetch standard, section 3.3).
     if response.contains_key(header::CONTENT_ENCODING) {
@@ -56,6 +57,7 @@ pub fn write_values(names: &[HeaderName], request: &HeaderMap, out: &mut Vec<u8>
             continue;
         };
         out.push(1);
+
         let ignores_case = matches!(
             *name,
             header::ACCEPT
@@ -221,6 +223,7 @@ mod tests {
         for (at, one) in all.iter().enumerate() {
             assert!(!all[..at].contains(one), "{at}");
         }
+
         let list = values(&both, &[("a", "1, 2")]);
         assert_eq!(list, values(&both, &[("a", " 1 ,2"), ("other", "3")]));
         assert_eq!(list, values(&both, &[("a", "1"), ("a", "2")]));
@@ -241,6 +244,7 @@ mod tests {
         let german =
             language::of_response(&headers(&cause), &headers(&[("content-language", "De")]));
         assert_eq!(german.as_deref(), Some("de"));
+
         for (accepted, a, want) in [
             ("en, de", "1", true),
             ("en, de", "2", false),
@@ -272,6 +276,7 @@ mod tests {
             german.as_deref(),
             &headers(&[])
         ));
+
         // The page may reflect parts of the header that are not languages.
         let strange = headers(&[("accept-language", "de, <script>")]);
         assert_eq!(

@@ -35,6 +35,7 @@ impl NodeCache {
             !has_expired && KeyUrl::read(key).is_some_and(is_wanted)
         });
         let mut pages: Vec<_> = pages.collect();
+
         // Truncate by length only. Any other order would let a viewer guess a redacted query by
         // adding pages before it.
         pages.sort_by_key(|(key, _)| key.len());
@@ -138,6 +139,7 @@ fn find_obstacle(config: &Config, found: Explanation) -> (String, Option<NotStor
             }),
         );
     };
+
     // The explanation also has the required policies, but none if the route redirects to HTTPS.
     let names = route
         .spec

@@ -23,6 +23,7 @@ pub(super) fn check(config: &Config, request: &PurgeRequest) -> Result<(), Strin
             return Err(format!("the route {name} has no `cache` policy"));
         }
     }
+
     // Steps store responses under the URLs of their targets, which can have any host.
     if config
         .routes
@@ -31,6 +32,7 @@ pub(super) fn check(config: &Config, request: &PurgeRequest) -> Result<(), Strin
     {
         return Ok(());
     }
+
     let urls = request.urls.iter().map(|url| (url, false));
     for (url, is_prefix) in urls.chain(request.prefixes.iter().map(|prefix| (prefix, true))) {
         let PageAddress { host, paths } = PageAddress::parse(url)?;
@@ -45,6 +47,7 @@ pub(super) fn check(config: &Config, request: &PurgeRequest) -> Result<(), Strin
         if of_host.any(|route| takes_path(route) && has_cache(config, route)) {
             continue;
         }
+
         let hosts = || routes().flat_map(|route| &route.hosts).map(String::as_str);
         let similar = most_similar(&host, hosts()).filter(|similar| *similar != host);
         let advice = similar

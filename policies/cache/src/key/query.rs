@@ -66,6 +66,7 @@ impl QueryRules {
         if self.ignore.is_empty() && only.is_empty() && !self.sort {
             return Cow::Borrowed(query);
         }
+
         let is_kept = |pair: &&str| {
             let name = query_edit::name(pair);
             let is_in = |names: &[String]| names.iter().any(|pattern| matches(pattern, &name));
@@ -75,6 +76,7 @@ impl QueryRules {
         if is_unchanged {
             return Cow::Borrowed(query);
         }
+
         let mut kept: Vec<&str> = query.split('&').filter(is_kept).collect();
         // Don't sort long queries: a checked parameter could move past the target's limit.
         if self.sort && kept.len() <= PARAMETERS_READ_MIN {
@@ -110,12 +112,14 @@ mod tests {
         };
         assert_eq!(ignore.apply("a=1&utm_source=x&id&idx=2&utm_"), "a=1&idx=2");
         assert!(matches!(ignore.apply("a=1&b"), Cow::Borrowed("a=1&b")));
+
         let only = QueryRules {
             only: Some(list(&["page"])),
             ..QueryRules::default()
         };
         assert_eq!(only.apply("a=1&page=2&PAGE=3"), "page=2");
         assert_eq!(only.apply("a=1"), "");
+
         let sort = QueryRules {
             sort: true,
             ..QueryRules::default()

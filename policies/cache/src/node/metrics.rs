@@ -87,6 +87,7 @@ impl NodeCache {
         for (outcome, count) in policies.iter().flat_map(|(_, counts)| counts.requests()) {
             *requests.entry(outcome.to_owned()).or_default() += count;
         }
+
         let bytes = self.store.bytes();
         let pages = self.store.len();
         let evictions = self.store.evictions();
@@ -123,6 +124,7 @@ impl NodeCache {
                 by_outcome.collect()
             },
         )?;
+
         add(MetricType::COUNTER, SAVED, &["policy"], |cache| {
             let saved = cache
                 .policies
@@ -138,6 +140,7 @@ impl NodeCache {
                 });
             saved.collect()
         })?;
+
         add(MetricType::GAUGE, BYTES, &[], |cache| {
             vec![gauge(&[], cache.store.bytes() as f64)]
         })?;

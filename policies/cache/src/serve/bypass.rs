@@ -89,6 +89,7 @@ impl ResponseHook for Invalidate {
         if !(status.is_success() || status.is_redirection()) || facts.problem.is_some() {
             return;
         }
+
         let named = [header::LOCATION, header::CONTENT_LOCATION]
             .into_iter()
             .filter_map(|name| {

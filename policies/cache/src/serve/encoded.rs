@@ -79,6 +79,7 @@ impl EncodedBodies for StoredForms {
             return body;
         };
         self.content.encoded.insert(form, encoded.clone());
+
         let cache = self.cache.clone();
         let key = self.key.clone();
         let content = self.content.clone();

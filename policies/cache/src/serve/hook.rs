@@ -116,6 +116,7 @@ impl ResponseHook for StoreResponse {
             if self.is_in_background {
                 *answer.body_mut() = ResponseBody::empty();
             }
+
             let status = answer.status();
             let target = response.status();
             *response = answer;
@@ -261,11 +262,13 @@ impl StoreResponse {
             .complete(response, now_ms)
             .and_then(|()| self.judge(response.status(), response, now_ms));
         let settings = &self.policy.settings;
+
         // An uncached response keeps its cookies, or logins would break.
         if accepted.is_ok() && settings.rules.cookies == Cookies::Strip {
             response.headers_mut().remove(header::SET_COOKIE);
         }
         tags::remove(response.headers_mut(), &settings.tags);
+
         let stored = accepted.as_ref().map(drop).map_err(|reason| *reason);
         if let Some(facts) = facts {
             self.finish(response, facts, CacheOutcome::Miss, None, Some(stored));
@@ -326,6 +329,7 @@ impl StoreResponse {
         if !is_own_copy || response.extensions().get::<AddedPrivate>().is_none() {
             return Cow::Borrowed(headers);
         }
+
         let lines = headers
             .get_all(header::CACHE_CONTROL)
             .iter()
@@ -367,6 +371,7 @@ impl StoreResponse {
             vary.splice(..0, confirmed.vary.iter().cloned());
             tags::add_stored(&mut tags, &confirmed.tags)?;
         }
+
         // The target may treat `x_a` like `x-a`, so vary on such spellings too.
         let others: Vec<HeaderName> = other_spellings(&self.headers, &vary).cloned().collect();
         vary.extend(others);
@@ -398,6 +403,7 @@ impl StoreResponse {
         } = accepted;
         let mut selected_by = Vec::new();
         variant::write_values(&vary, &self.headers, &mut selected_by);
+
         let language = language::of_response(&self.headers, headers);
         let settings = &self.policy.settings;
         let is_stripped = |name: &HeaderName| {
@@ -458,10 +464,12 @@ impl StoreResponse {
         } else if let Some(reader) = content.reader(0, None) {
             *response.body_mut() = ResponseBody::stream(reader);
         }
+
         if !is_in_background {
             self.policy.offer_encoded(&self.request, &entry, response);
         }
         self.notify(Progress::Found(entry.clone()));
+
         let cache = self.policy.node.clone();
         let key = mem::take(&mut self.request.key);
         let fetch = self.fetch.take();

@@ -95,6 +95,7 @@ impl Cache {
             if fetch.is_some() || !self.may_share(&request, page.as_deref(), now_ms) {
                 break (page, stale, why);
             }
+
             let key = request.fetch_key(page.as_deref(), exchange.headers);
             let fetches = &self.node.fetches;
             let role = match can_be_shared(exchange, stale.as_deref()) {
@@ -136,6 +137,7 @@ impl Cache {
                 _ => Forwarded::VaryMiss,
             });
         };
+
         let usable = match entry.purged(&self.node.purges) {
             // Keep the entry until it is replaced. It shows that the page is public, so that
             // requests with cookies are collapsed too.
@@ -163,6 +165,7 @@ impl Cache {
                 return StoredResponse::Stale(entry.clone(), Forwarded::Request);
             }
         }
+
         match usable {
             Usable::AfterValidation => StoredResponse::Stale(entry.clone(), Forwarded::Stale),
             usable => StoredResponse::Usable(entry.clone(), usable),
@@ -235,6 +238,7 @@ impl Cache {
         let Ok(permit) = self.node.refreshes.clone().try_acquire_owned() else {
             return false;
         };
+
         let mut headers = exchange.headers.clone();
         update::add_validators(&mut headers, &entry.headers);
         let hook = StoreResponse {
@@ -288,6 +292,7 @@ impl Cache {
             _ if fetch.is_some() => update::remove_conditions(exchange.headers),
             _ => {}
         }
+
         let is_partial =
             *exchange.method == Method::GET && exchange.headers.contains_key(header::RANGE);
         let repeat = is_partial

@@ -29,6 +29,7 @@ impl StoreResponse {
         {
             return Ok(());
         }
+
         let (repeat, (part, length)) = self
             .repeat
             .take()
@@ -38,6 +39,7 @@ impl StoreResponse {
         if length > self.policy.settings.bytes_max {
             return Err(Unstorable::TooLarge);
         }
+
         let node = self.policy.node.clone();
         let page = node.store.get(&self.request.key);
         if let Some(Page::Unstorable {
@@ -49,6 +51,7 @@ impl StoreResponse {
         {
             return Err(*reason);
         }
+
         // From here, other requests wait for this fetch.
         let FetchRole::First(fetch) = node
             .fetches
@@ -56,6 +59,7 @@ impl StoreResponse {
         else {
             return Err(Unstorable::Filling);
         };
+
         // After `If-Range`, a 206 may lack headers such as `Content-Type` (RFC 9110, section
         // 15.3.7).
         let has_all_headers = !self.headers.contains_key(header::IF_RANGE);
@@ -68,11 +72,13 @@ impl StoreResponse {
             self.fetch = Some(fetch);
             return Ok(());
         }
+
         let Ok(permit) = node.refreshes.clone().try_acquire_owned() else {
             return Err(Unstorable::Status);
         };
         let mut headers = self.headers.clone();
         update::remove_conditions(&mut headers);
+
         let whole = Box::new(Self {
             policy: self.policy.clone(),
             request: self.request.clone(),

@@ -60,6 +60,7 @@ impl Cache {
         if effect.dependence > self.settings.dependence() {
             return Err(Unstorable::Personal);
         }
+
         // Neither the key nor a background request has a path or method that an earlier policy has
         // set.
         if exchange.body.is_some()
@@ -76,6 +77,7 @@ impl Cache {
         {
             return Err(Unstorable::Request);
         }
+
         // The target never sees these cookies, so they can't personalize the response.
         exchange.directory.remove_private_cookies(exchange.headers);
         if let Some(query) = &exchange.query {
@@ -102,6 +104,7 @@ impl Cache {
                 }
             }
         }
+
         let owners = &self.settings.owners;
         let mut key =
             key::key(exchange, effect.version, owners).ok_or(Unstorable::UnknownCaller)?;
@@ -127,6 +130,7 @@ impl Cache {
         if exchange.remaining.has_login() || has(header::COOKIE) {
             return true;
         }
+
         let is_own_copy = self.settings.dependence() == Dependence::Caller;
         match &exchange.caller {
             // The key includes the caller, but not an unverified `Authorization` meant for the

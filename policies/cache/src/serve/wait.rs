@@ -115,6 +115,7 @@ impl Cache {
         if request.needs_consent && !entry.is_public {
             return None;
         }
+
         let mut response = entry.respond(exchange.method, exchange.headers, now_ms)?;
         self.offer_encoded(request, &entry, &mut response);
         Some(self.respond(exchange, response, outcome, status))

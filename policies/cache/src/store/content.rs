@@ -231,6 +231,7 @@ impl Content {
                 self.push(part, bytes_max, &mut memory).await?;
             }
         }
+
         let mut arriving = self.arriving.lock();
         if self
             .announced
@@ -243,6 +244,7 @@ impl Content {
             arriving.memory = Some(memory);
             return Err(reason);
         }
+
         let parts = merge_small_parts(std::mem::take(&mut arriving.parts));
         let trailers = arriving.trailers.take();
         let complete = Complete {
@@ -251,6 +253,7 @@ impl Content {
             trailers,
             _memory: Some(memory),
         };
+
         // Only this task completes the body.
         let _ = self.complete.set(complete);
         Ok(())
@@ -360,6 +363,7 @@ fn merge_small_parts(parts: VecDeque<Part>) -> Box<[Part]> {
     if parts.len() <= 1 || length / parts.len() >= PART_BYTES_MIN {
         return parts.into_iter().collect();
     }
+
     let mut joined = Vec::with_capacity(length.div_ceil(PART_BYTES_MAX));
     let mut start = 0;
     let mut size = length.min(PART_BYTES_MAX);

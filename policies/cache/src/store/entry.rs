@@ -131,6 +131,7 @@ impl Entry {
                 .map(|(name, value)| (name.clone(), value.clone())),
         );
         headers.insert(header::AGE, HeaderValue::from(self.freshness.age_s(now_ms)));
+
         let mut status = self.status;
         let mut body = None;
         // Conditions and ranges apply only to a successful response (RFC 9110, section 13.2.1).
@@ -171,6 +172,7 @@ impl Entry {
                 }
             }
         }
+
         if status != self.status && status != StatusCode::NOT_MODIFIED {
             // Only these two describe the whole representation (RFC 9530, sections 2 and 3).
             let of_content = DIGEST_HEADERS
@@ -180,6 +182,7 @@ impl Entry {
                 headers.remove(name);
             }
         }
+
         let body = match body {
             Some(body) => body,
             None => self.content.whole()?,

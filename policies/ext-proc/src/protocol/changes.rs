@@ -98,10 +98,12 @@ impl Changes {
         if mutation.len() > MUTATION_BYTES_MAX {
             return Err(too_many);
         }
+
         let mutation = HeaderMutation::decode(mutation).map_err(|_| INVALID_HEADER)?;
         if mutation.set_headers.len() > SET_MAX {
             return Err(too_many);
         }
+
         let mut changes = Self::default();
         for name in &mutation.remove_headers {
             changes.removed.extend(read_name(name.as_bytes())?);
@@ -224,6 +226,7 @@ impl Immediate {
                 .entry(header::CONTENT_TYPE)
                 .or_insert(HeaderValue::from_static("text/plain"));
         }
+
         let grpc_status = response
             .grpc_status
             .map_or(default_grpc_status(status), |grpc| grpc.status);
@@ -248,6 +251,7 @@ impl Immediate {
                 &String::from_utf8_lossy(text),
             );
         }
+
         let mut response = Response::new(ResponseBody::full(self.body));
         *response.status_mut() = self.status;
         *response.headers_mut() = self.headers;

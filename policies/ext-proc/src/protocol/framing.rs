@@ -90,6 +90,7 @@ impl Decoder {
         if !self.fill(PREFIX_BYTES) {
             return Ok(None);
         }
+
         let Some(&[0, a, b, c, d]) = self.frame.first_chunk::<PREFIX_BYTES>() else {
             return Err(Fault::Processor("the answer is compressed, or is not gRPC"));
         };
@@ -105,6 +106,7 @@ impl Decoder {
         if !self.fill(PREFIX_BYTES + length) {
             return Ok(None);
         }
+
         let frame = ChargedFrame {
             bytes: std::mem::take(&mut self.frame),
             _permit: self.permit.take(),

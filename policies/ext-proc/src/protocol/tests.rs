@@ -226,6 +226,7 @@ fn an_answer_is_limited_and_charged_while_it_is_in_use() {
         client: None,
     };
     assert!(matches!(decode(5000, &budget), Err(Fault::Processor(_))));
+
     let message = decode(6000, &budget).unwrap().unwrap();
     assert_eq!(decode(6000, &budget), Err(Fault::NoMemory));
     drop(message);

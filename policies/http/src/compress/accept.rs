@@ -29,6 +29,7 @@ pub(super) fn accepted_encodings(request: &HeaderMap, offered: &[Encoding]) -> A
             }
         }
     }
+
     let weight = |encoding: Encoding| named[encoding as usize].or(others).unwrap_or(0);
     let least = identity.unwrap_or(0).max(1);
     let mut accepted: Accepted = offered
@@ -36,6 +37,7 @@ pub(super) fn accepted_encodings(request: &HeaderMap, offered: &[Encoding]) -> A
         .copied()
         .filter(|encoding| weight(*encoding) >= least)
         .collect();
+
     // A stable sort keeps the order of equal weights.
     accepted.sort_by_key(|encoding| std::cmp::Reverse(weight(*encoding)));
     accepted

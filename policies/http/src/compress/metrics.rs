@@ -34,6 +34,7 @@ pub(super) fn families(all: &[Arc<CompressCounts>]) -> Vec<Family> {
             Count::sum(all, |counts| &counts.bytes_out[encoding as usize]),
         );
     }
+
     let help = "Responses left uncompressed because `compression_memory` was used up.";
     let skipped = Count::sum(all, |counts| &counts.skipped);
     vec![

@@ -173,6 +173,7 @@ fn the_headers_match_the_compressed_body() {
     ] {
         assert_eq!(header_of(&encoded, name), value, "{name}");
     }
+
     let (bytes, _) = read(encoded);
     assert!(bytes.len() < 100);
     assert_eq!(decode("gzip", &bytes), [b'a'; 5000]);
@@ -186,6 +187,7 @@ fn the_headers_match_the_compressed_body() {
     ] {
         assert_eq!(header_of(&plain, name), value, "{name}");
     }
+
     let head = run(ALL, &HEAD, &[(header::ACCEPT_ENCODING, "gzip")], full());
     assert_eq!(
         (
@@ -279,6 +281,7 @@ fn available_data_is_sent_while_the_target_pauses() {
         let script = vec![data(events[0]), None, None, data(events[1]), None, None];
         let response = compress_for(encoding, response("text/event-stream", script));
         assert_eq!(header_of(&response, "content-encoding"), encoding);
+
         let mut body = response.into_body();
         let mut all = Vec::new();
         for event in 1..=2 {
@@ -288,6 +291,7 @@ fn available_data_is_sent_while_the_target_pauses() {
                     .poll_frame(&mut Cx::from_waker(Waker::noop()))
                     .is_pending()
             );
+
             let Poll::Ready(Some(Ok(frame))) =
                 Pin::new(&mut body).poll_frame(&mut Cx::from_waker(Waker::noop()))
             else {
@@ -353,11 +357,13 @@ fn trailers_and_errors_of_the_body_are_kept() {
             ))))
         }
     }
+
     impl BodyStream for Broken {
         fn inner(&mut self) -> Option<&mut ResponseBody> {
             None
         }
     }
+
     let mut broken = response("text/plain", vec![]);
     broken.body_mut().wrap(|_| Broken);
     let mut body = compress_for("zstd", broken).into_body();
@@ -402,6 +408,7 @@ fn without_enough_memory_a_cheaper_encoding_or_none_is_used() {
     responses
         .iter_mut()
         .for_each(|response| hook().respond(response, &facts));
+
     let encodings: Vec<&str> = responses
         .iter()
         .map(|response| header_of(response, "content-encoding"))
@@ -409,6 +416,7 @@ fn without_enough_memory_a_cheaper_encoding_or_none_is_used() {
     assert_eq!(encodings, ["gzip", "gzip", ""]);
     assert_eq!(counts.skipped.get(), 1);
     assert_eq!(read(responses.pop().unwrap()).0, b"text");
+
     drop(responses);
     let mut after = response("text/plain", vec![data(b"text")]);
     hook().respond(&mut after, &facts);

@@ -165,10 +165,12 @@ mod tests {
                 "{kind}"
             );
         }
+
         let all = types(&["*/*"], &mut violations);
         assert!(all.matches(&HeaderValue::from_static("image/png")));
         assert!(!all.matches(&HeaderValue::from_static("application/grpc+proto")));
         assert_eq!(violations.len(), 0);
+
         types(&["text", "*/html", "a/b c", "+"], &mut violations);
         let paths: Vec<String> = violations
             .into_vec()

@@ -137,6 +137,7 @@ fn parse(text: &str) -> Result<(String, String), &'static str> {
     if authority.contains(['/', '?', '#', '@']) {
         return Err("must only have a scheme, a host and a port");
     }
+
     let (host, port) = match authority.rsplit_once(':') {
         Some((host, port)) if !port.ends_with(']') => (host, Some(port)),
         _ => (authority, None),
@@ -153,6 +154,7 @@ fn parse(text: &str) -> Result<(String, String), &'static str> {
     if plain.is_empty() || (!is_address && !plain.bytes().all(is_host_byte)) {
         return Err("has no host");
     }
+
     // Browsers omit the default port.
     let port = port.filter(|port| !matches!((scheme, port), ("http", 80) | ("https", 443)));
     let port = port.map_or_else(String::new, |port| format!(":{port}"));

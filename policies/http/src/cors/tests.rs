@@ -66,11 +66,13 @@ fn a_preflight_gets_the_permitted_methods_and_headers() {
             "vary: origin"
         ]
     );
+
     let foreign = asks.replace("shop", "evil");
     assert_eq!(
         cors_headers(SHOP, &OPTIONS, &foreign, empty()),
         ["204", "vary: origin"]
     );
+
     // Both headers are needed for a preflight.
     assert_eq!(
         cors_headers(SHOP, &OPTIONS, "origin: https://evil.example", empty())[0],
@@ -153,6 +155,7 @@ fn all_origins_can_be_permitted_without_credentials() {
         everyone
     );
     assert_eq!(cors_headers(any, &GET, "", empty()), everyone);
+
     let asks =
         "origin: null\naccess-control-request-method: PUT\naccess-control-request-headers: x-a";
     assert_eq!(
@@ -185,6 +188,7 @@ fn with_credentials_an_asterisk_permits_the_requested_names() {
         allowed.last().unwrap(),
         "vary: origin|access-control-request-method|access-control-request-headers"
     );
+
     let odd = cors_headers(all, &OPTIONS, &asks.replace("x-b", "x b"), empty());
     assert!(
         !odd.iter()
@@ -207,6 +211,7 @@ fn requests_from_other_origins_can_be_refused() {
         "403"
     );
     assert_eq!(status(&GET, "origin: https://shop.example"), "200");
+
     // Pages of the same origin, and requests that come from no page.
     assert_eq!(
         status(&GET, "origin: https://h\nsec-fetch-site: same-origin"),

@@ -104,6 +104,7 @@ fn parse_template(text: &str) -> Result<Box<[Piece]>, String> {
             rest = after;
             continue;
         };
+
         let placeholder = match name {
             "status" => Piece::Status,
             "title" => Piece::Title,
@@ -201,6 +202,7 @@ mod tests {
             html.text(Format::Html, &EVIL).unwrap(),
             "<h1>404 Not Found</h1>no_route<p id=\"&lt;a href=&#39;\\&quot;&#39;&gt;&amp;\">{{"
         );
+
         let json = page(
             "json",
             r#"{"a":{"b":{"id":"{{request_id}}","s":{{status}}}}}"#,

@@ -38,6 +38,7 @@ fn replaced(
             .headers_mut()
             .insert(name, HeaderValue::from_static(value));
     }
+
     let prepare = |exchange: &mut Exchange<'_>| {
         exchange
             .headers
@@ -51,6 +52,7 @@ fn replaced(
         ),
         (status, &HeaderValue::from_static("7"))
     );
+
     let kind = response.headers()[header::CONTENT_TYPE]
         .to_str()
         .unwrap()
@@ -66,6 +68,7 @@ fn replaced(
         response.headers().contains_key(header::CONTENT_LENGTH),
         is_unchanged
     );
+
     (
         kind,
         if is_unchanged {
@@ -100,6 +103,7 @@ fn errors_of_the_gateway_are_replaced_in_the_preferred_format() {
         replaced(PAGES, 502, Some("bad_gateway"), "text/html"),
         page(HTML, "<p>Bad Gateway")
     );
+
     // The gateway's own error document stands for a JSON page.
     assert_eq!(
         replaced(PAGES, 502, Some("bad_gateway"), "*/*"),

@@ -53,6 +53,7 @@ where
         let Some(frame) = ready!(Pin::new(&mut self.inner).poll_frame(cx)).transpose()? else {
             return Poll::Ready(None);
         };
+
         let bytes = match frame.into_data() {
             Ok(data) => data,
             Err(frame) => match frame.into_trailers() {
@@ -60,6 +61,7 @@ where
                 Err(frame) => return Poll::Ready(Some(Ok(frame))),
             },
         };
+
         // Each part is encoded separately, with padding, so that the client can decode it without
         // waiting for the next.
         let bytes = if self.is_text {

@@ -96,6 +96,7 @@ async fn responses_are_converted_to_grpc_web() {
         )
     );
     assert!(!headers.contains_key("content-length"));
+
     for (kind, accept) in [
         ("application/grpc-web-text", None),
         (WEB, Some("application/grpc-web-text, */*")),

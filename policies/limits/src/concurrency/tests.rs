@@ -55,6 +55,7 @@ fn requests_in_flight_are_limited() {
         .unwrap();
     let mut held = node.in_flight(&built, 9);
     assert_eq!(held.len(), 4);
+
     let refusal = node.run(&built, |_| ()).unwrap_err();
     assert_eq!(
         (refusal.code, refusal.reason),
@@ -65,6 +66,7 @@ fn requests_in_flight_are_limited() {
         refusal.form.unwrap().members["violated-policies"],
         serde_json::json!(["p"])
     );
+
     // Another consumer has its own counter.
     let other = |exchange: &mut Exchange<'_>| exchange.caller = caller("other");
     assert!(node.run(&built, other).is_ok());
@@ -103,11 +105,13 @@ fn the_adaptive_limit_grows_while_targets_stay_fast() {
         .unwrap();
     let held = node.in_flight(&built, 5);
     assert_eq!(held.len(), 2);
+
     let refusal = node.run(&built, |_| ()).unwrap_err();
     assert_eq!(
         (refusal.code, refusal.reason),
         (Code::Unavailable, Reason::Overloaded)
     );
+
     drop(held);
     for round in 1..200 {
         let in_flight = node.in_flight(&built, 50);
@@ -119,6 +123,7 @@ fn the_adaptive_limit_grows_while_targets_stay_fast() {
         node.in_flight(&built, 100).len() > 20,
         "answers come as fast as ever"
     );
+
     // A change of the policy keeps the limit that was found.
     let narrower: model::Policy =
         serde_json::from_str(r#"{"type":"concurrency","adaptive":{"min":1,"max":30}}"#).unwrap();

@@ -67,6 +67,7 @@ impl BodyCostSpec {
                 violations.add(format!("{path}.from"), format!("{source:?}: {message}"));
             }
         }
+
         let (reserve, value) = reserve.zip(value)?;
         Some(BodyCost {
             reserve,
@@ -121,6 +122,7 @@ impl BodyCost {
                 );
             });
         }
+
         let cost = result.ok()?.as_double()?;
         #[expect(clippy::cast_possible_truncation, reason = "the cast saturates")]
         let rounded = cost.ceil() as u32;

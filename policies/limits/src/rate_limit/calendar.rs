@@ -121,6 +121,7 @@ impl Calendar {
             Length::Month => (today.first_of_month().ok()?, 1.month()),
         };
         let ends = begins.checked_add(length).ok()?;
+
         // In some time zones a day starts after midnight, when clocks go forward.
         let begins = begins.start_of_day().ok()?;
         let ends = ends.start_of_day().ok()?;
@@ -154,6 +155,7 @@ mod tests {
         let period = calendar.at(us(at));
         assert_eq!(calendar.at(period.begins_us), period);
         assert_eq!(calendar.at(period.ends_us - 1), period);
+
         let next = calendar.at(period.ends_us);
         assert_eq!(next.begins_us, period.ends_us);
         assert!(next.rule.period().unwrap().number > period.rule.period().unwrap().number);
@@ -161,6 +163,7 @@ mod tests {
             period.rule.period().unwrap().ends_at().as_micros(),
             period.ends_us
         );
+
         let text = |us: u64| {
             Timestamp::from_microsecond(us.try_into().unwrap())
                 .unwrap()
@@ -185,6 +188,7 @@ mod tests {
             "2026-11-28T00:00:00Z",
             "2026-11-29T00:00:00Z",
         );
+
         // The day on which clocks go back has 25 hours.
         is(
             Length::Day,
@@ -214,6 +218,7 @@ mod tests {
             "2026-11-23T00:00:00Z",
             "2026-11-30T00:00:00Z",
         );
+
         // This day has no midnight: clocks go from 24:00 to 01:00.
         is(
             Length::Day,

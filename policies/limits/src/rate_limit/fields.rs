@@ -67,6 +67,7 @@ impl PolicyHeader {
                 text.push(b':');
             }
         }
+
         static NEXT: AtomicU64 = AtomicU64::new(0);
         Self {
             id: NEXT.fetch_add(1, Relaxed),

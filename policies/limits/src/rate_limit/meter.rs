@@ -73,6 +73,7 @@ impl Meter {
             self.measured = Some(0);
             return;
         }
+
         let has_ended = match usage.last_event {
             // A client that leaves now has the whole response, and only outran its last chunk.
             LastEvent::Final => end != BodyEnd::Broken,
@@ -127,6 +128,7 @@ impl ResponseHook for Meter {
         let permit = facts.memory.reserve(self.client);
         let reader =
             format.map(|format| UsageReader::new(sources, format, permit, facts.memory.clone()));
+
         // A cache may go on reading the body after this exchange was logged.
         self.report(self.estimate.amount);
         let mut filter = UsageFilter {
@@ -157,6 +159,7 @@ fn readable_format(response: &Response<ResponseBody>) -> Option<Format> {
     {
         return None;
     }
+
     let kind = headers
         .get(header::CONTENT_TYPE)
         .map(|kind| media_type::essence(kind.as_bytes()));

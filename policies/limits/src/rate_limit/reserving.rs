@@ -66,6 +66,7 @@ impl Policy for ReservingLimit {
             Ok(Some(wait)) => return Ok(wait),
             Err(refusal) => return self.refuse(exchange, Estimate::default(), refusal),
         }
+
         match self.claim(endpoint, exchange) {
             Ok(Some(claim)) => self.reserve(claim, exchange),
             Ok(None) => Ok(Verdict::Pass),

@@ -361,6 +361,7 @@ impl<A> Spec<A> {
         if self.limit.is_some() != self.limits.is_empty() {
             violations.add("", "needs either limit or limits".to_owned());
         }
+
         let named = self
             .limits
             .iter()
@@ -376,6 +377,7 @@ impl<A> Spec<A> {
             let Some(span) = quota.span(amount, scope, policy, &path, &mut violations) else {
                 continue;
             };
+
             let name = Arc::new(LimitName {
                 policy: name.to_string(),
                 limit: which.map(Name::to_string),
@@ -387,6 +389,7 @@ impl<A> Spec<A> {
                 counts_tokens: tokens.is_some(),
             });
         }
+
         let counts_tokens = check_unit(&limits, context, &mut violations);
         limits.sort_by_key(|limit| std::cmp::Reverse(limit.order()));
         for pair in limits.windows(2) {
@@ -398,11 +401,13 @@ impl<A> Spec<A> {
                 violations.add("limits", message);
             }
         }
+
         if counts_tokens && !matches!(self.cost, CostSpec::Fixed(1)) {
             let message =
                 "is not possible with a limit of tokens: remove it, or write requests in the limit";
             violations.add("cost", message.to_owned());
         }
+
         let cost = if counts_tokens {
             Some(Cost::Tokens)
         } else {
@@ -414,6 +419,7 @@ impl<A> Spec<A> {
         {
             violations.add("cost", format!("can exceed {least}, the smallest limit"));
         }
+
         let refusal = self.refusal.compile("refusal", &mut violations);
         let (cost, refused) = violations.require(cost.zip(refusal))?;
         Ok(RateLimit {

@@ -140,6 +140,7 @@ fn requests_above_the_limit_are_refused_with_headers() {
     assert_eq!(first.header("ratelimit-policy"), r#""p";q=3;w=60"#);
     assert_eq!(first.header("ratelimit"), r#""p";r=2;t=60"#);
     assert_eq!(node.admits(&built, 5, |_| ()), 2);
+
     let last = node.run(&built, |_| ());
     let refusal = last.refused.as_ref().unwrap();
     assert_eq!(
@@ -149,6 +150,7 @@ fn requests_above_the_limit_are_refused_with_headers() {
     assert_eq!(last.header("retry-after"), "60");
     assert_eq!(last.header("ratelimit"), r#""p";r=0;t=60"#);
     assert_eq!(last.header("ratelimit-policy"), r#""p";q=3;w=60"#);
+
     let form = refusal.form.as_ref().unwrap();
     assert_eq!(form.members["violated-policies"], serde_json::json!(["p"]));
     assert_eq!(built.stats().sums(), [3, 4, 0]);
@@ -170,12 +172,14 @@ fn the_longest_exceeded_limit_is_reported_and_the_others_are_not_charged() {
         r#""p/day";r=2;t=86400, "p/burst";r=1;t=1"#
     );
     assert_eq!(node.admits(&built, 2, |_| ()), 1, "two a second");
+
     // The request that the limit per second refused was not charged to the limit per day.
     let later = Node {
         now_us: node.now_us + 2_000_000,
         ..node
     };
     assert_eq!(later.admits(&built, 1, |_| ()), 1);
+
     let refused = later.run(&built, |_| ());
     let violated = &refused
         .refused
@@ -207,6 +211,7 @@ fn requests_are_counted_separately_by_their_properties() {
     let built = by(r#""consumer""#);
     assert_eq!(node.admits(&built, 2, consumer("a")), 1);
     assert_eq!(node.admits(&built, 2, consumer("b")), 1);
+
     // Unknown callers are counted by address, even if a consumer has the same one.
     let from = |address: &'static str| {
         move |exchange: &mut Exchange<'_>| {
@@ -244,6 +249,7 @@ fn requests_are_counted_separately_by_their_properties() {
     assert_eq!(node.admits(&built, 2, of("one", "k")), 1);
     assert_eq!(node.admits(&built, 2, of("two", "k")), 1);
     assert_eq!(node.admits(&built, 2, of("two", "l")), 1);
+
     let pk = |outcome: Outcome| {
         outcome
             .header("ratelimit-policy")
@@ -282,6 +288,7 @@ fn a_burst_limits_the_requests_at_once() {
         r#""p";q=20;w=2"#
     );
     assert_eq!(node.admits(&built, 30, |_| ()), 19);
+
     let built = KIT
         .policy(r#"{"type":"rate-limit","limit":{"requests":1,"per":"1s","burst":20}}"#)
         .unwrap();
@@ -330,6 +337,7 @@ fn the_cost_is_fixed_or_read_from_a_header() {
         .unwrap()
     };
     assert_eq!(node.admits(&with_cost("4"), 5, |_| ()), 2);
+
     let node = Node::new();
     let built = with_cost(r#"{"request_header":{"name":"x-cost","default":2,"max":5}}"#);
     let of = |cost: &'static str| {
@@ -345,11 +353,13 @@ fn the_cost_is_fixed_or_read_from_a_header() {
             "{cost}"
         );
     }
+
     let node = Node::new();
     let built = with_cost(r#"{"response_header":{"name":"x-cost","max":8}}"#);
     let mut headers = HeaderMap::new();
     headers.insert("x-cost", "7".parse().unwrap());
     headers.insert("ratelimit", "\"theirs\";r=1".parse().unwrap());
+
     let response = node.respond(node.run(&built, |_| ()), &headers);
     assert!(
         !response.contains_key("x-cost"),
@@ -361,6 +371,7 @@ fn the_cost_is_fixed_or_read_from_a_header() {
             .header("ratelimit")
             .contains("r=2;")
     );
+
     headers.insert("x-cost", "0".parse().unwrap());
     node.respond(node.run(&built, |_| ()), &headers);
     assert!(
@@ -450,6 +461,7 @@ fn groups_have_their_own_limits_and_config_changes_keep_the_counts() {
     let plan = KIT.plan().install(&of(3, 5)).unwrap();
     assert_eq!(admits(&plan, &[], 9), 3);
     assert_eq!(admits(&plan, &["silver", "gold"], 9), 5);
+
     let plan = plan.install(&of(4, 8)).unwrap();
     assert_eq!(admits(&plan, &[], 9), 1);
     assert_eq!(admits(&plan, &["gold"], 9), 3);
@@ -523,6 +535,7 @@ fn reported_names_hide_credentials() {
             .insert("x-t", "t".repeat(100).parse().unwrap());
     };
     assert_eq!(node.admits(&built, 2, prepare), 1);
+
     let named = node.keys().remove(0).1.unwrap();
     assert_eq!(
         *named.limit,
@@ -569,6 +582,7 @@ fn all_errors_are_reported_with_their_field() {
         errors(r#"{"type":"rate-limit"}"#),
         ["policies.p: needs either limit or limits"]
     );
+
     let both = r#"{"type":"rate-limit","limit":{"requests":1,"per":"1s"},"limits":{"a":{"requests":1,"per":"1m"}}}"#;
     assert_eq!(errors(both), ["policies.p: needs either limit or limits"]);
     let dear = r#"{"type":"rate-limit","limit":{"requests":9,"per":"1s"},"cost":10}"#;
@@ -576,6 +590,7 @@ fn all_errors_are_reported_with_their_field() {
         errors(dear),
         ["policies.p.cost: can exceed 9, the smallest limit"]
     );
+
     for (bad, expected) in [
         (r#""cost":-1"#, "policies.p.cost: "),
         (
@@ -608,6 +623,7 @@ fn the_limit_recovers_with_time() {
         .policy(r#"{"type":"rate-limit","scope":"node","limit":{"requests":4,"per":"1m"}}"#)
         .unwrap();
     assert_eq!(node.admits(&built, 9, |_| ()), 4);
+
     node.now_us += MINUTE_US + MINUTE_US / 2;
     assert_eq!(node.admits(&built, 1, |_| ()), 1);
     // The headers describe the oldest request, and not the end of the minute.
@@ -636,12 +652,14 @@ fn a_quota_counts_by_calendar_period() {
         "{}",
         first.header("ratelimit-policy")
     );
+
     // The day with the number 20,000 is 2024-10-04, and this is its first second in UTC. October
     // has a day with 25 hours in Berlin.
     assert_eq!(
         first.header("ratelimit"),
         r#""p/month";r=2;t=2415600, "p/day";r=1;t=86400"#
     );
+
     let (month, named) = node
         .keys()
         .into_iter()
@@ -653,11 +671,13 @@ fn a_quota_counts_by_calendar_period() {
     );
     assert_eq!(named.unwrap().limit.limit.as_deref(), Some("month"));
     assert_eq!(node.admits(&built, 5, |_| ()), 1);
+
     let refused = node.run(&built, |_| ());
     assert_eq!(
         (refused.header("retry-after"), refused.header("ratelimit")),
         ("86400", r#""p/day";r=0;t=86400"#)
     );
+
     // The next day starts with an unused quota. The month continues.
     node.now_us += 86_400_000_000;
     assert_eq!(node.admits(&built, 5, |_| ()), 1);
@@ -695,6 +715,7 @@ fn errors_in_quotas_are_reported_with_their_field() {
             "{path} in {found:?}"
         );
     }
+
     let none = errors(r#"{"type":"quota","limit":{"requests":0,"per":"day"}}"#);
     assert!(
         none[0].starts_with("policies.p.limit.requests: "),

@@ -85,6 +85,7 @@ impl Estimate {
         {
             return Err(uncountable("a WebSocket"));
         }
+
         let default = (smallest_limit / OUTPUTS_PER_LIMIT).clamp(1, OUTPUT_DEFAULT);
         let length = exchange
             .raw_body()
@@ -106,15 +107,18 @@ impl Estimate {
             Endpoint::Media => return Ok(Some(Self::from_amount(default))),
             _ => {}
         }
+
         let body = RequestBody::new(exchange)?;
         let path = exchange.path.to_ascii_lowercase();
         if body.is_on("background") || path.contains("/batches") {
             return Err(uncountable("a batch or a background response"));
         }
+
         let media = body.media_bytes();
         let prompt = text.saturating_sub(saturate(
             media / BYTES_PER_TOKEN - media / MEDIA_BYTES_PER_TOKEN,
         ));
+
         // The size of stored context is unknown, so a small maximum does not make the request
         // small.
         let has_context = body.is_on("previous_response_id") || body.is_on("conversation");
@@ -156,6 +160,7 @@ impl Estimate {
         let total = largest_sum(usage, &[&["total_tokens"]]);
         let total = if total > 0 { total } else { input + output };
         let text = passed.tokens();
+
         // The usage must cover the output.
         if total > 0 && is_final && !usage.is_initial && (text == 0 || total > input) {
             // llama.cpp reports the usage of only one of several choices or prompts.
@@ -166,6 +171,7 @@ impl Estimate {
                 total
             });
         }
+
         let generated = match text {
             0 if self.amount == 0 => return saturate(total),
             // The output is in a form that the counter does not know.

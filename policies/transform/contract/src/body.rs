@@ -69,6 +69,7 @@ impl Body {
             Some(start) => own.starts_with(start),
             None => own == range,
         };
+
         // The most specific media range wins.
         let precision = |range: &str| {
             if range == "*/*" {
@@ -86,6 +87,7 @@ impl Body {
             let ranges: Vec<&str> = self.types.iter().map(|own| &*own.range).collect();
             return Err(format!("must be {}", ranges.join(" or ")));
         };
+
         let format = match &found.schema {
             None => Format::Other,
             Some(_) if self.is_always_json => Format::Json,
@@ -132,6 +134,7 @@ impl Body {
                 Vec::new()
             };
         }
+
         let (own, format) = match self.find(content_type) {
             Ok(found) => found,
             Err(expected) => return vec![Violation::new("headers.content-type", expected)],
@@ -164,10 +167,12 @@ fn read_form(body: &[u8], shape: &Shape, meter: &Meter<'_>) -> Result<Value, Vio
             format!("must have at most {FIELDS_MAX} fields"),
         ));
     }
+
     let brackets =
         (form.matches('[').count() + form.matches("%5").count()).min(fields::BRACKETS_MAX);
     let bytes = count * FIELD_BYTES + brackets * BRACKET_BYTES;
     meter.spend(bytes / 8);
+
     // Decoding copies each string.
     meter.reserve(bytes + 3 * form.len());
     fields::object(

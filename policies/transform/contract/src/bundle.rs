@@ -145,6 +145,7 @@ impl<'d> Bundle<'d> {
             };
             converted.insert(keyword.clone(), value);
         }
+
         // These forms belong to OpenAPI 3.0, but real documents keep them in 3.1.
         convert_limit(&mut converted, "minimum", "exclusiveMinimum");
         convert_limit(&mut converted, "maximum", "exclusiveMaximum");
@@ -174,6 +175,7 @@ impl<'d> Bundle<'d> {
                 .as_str()
                 .is_some_and(|name| self.is_excluded(schema, name, ALL_OF_DEPTH_MAX))
         };
+
         // Real documents repeat names, which JSON Schema does not allow.
         let mut seen = HashSet::new();
         names

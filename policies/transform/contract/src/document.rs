@@ -101,6 +101,7 @@ fn base(server: &Value) -> Option<String> {
             return None;
         }
     }
+
     let path = match url.split_once("://") {
         Some((_, after)) => after.find('/').map_or("", |at| &after[at..]),
         None => &url,

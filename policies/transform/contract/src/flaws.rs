@@ -40,6 +40,7 @@ pub(crate) fn remove(
                     .or_default()
                     .push((part, name.clone()));
             }
+
             let flaw = match missing.get(name).filter(|_| part == REFERRED) {
                 Some(problem) => Some(Flaw {
                     pointer: String::new(),
@@ -62,6 +63,7 @@ pub(crate) fn remove(
             open.extend(flaw.map(|flaw| (part, name.clone(), Arc::new(flaw))));
         }
     }
+
     let mut flaws = Flaws::new();
     while let Some((part, name, flaw)) = open.pop() {
         bundle[part][&name] = Value::Bool(false);

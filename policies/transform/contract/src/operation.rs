@@ -126,6 +126,7 @@ impl Operation {
                 "may occur only once",
             ));
         }
+
         violations.extend(check_parameters(
             &self.rules.parameters,
             &head,
@@ -227,6 +228,7 @@ impl Operation {
                 "must be one that the document has",
             )];
         };
+
         let head = Head::new(&[], "", headers);
         let mut violations = check_parameters(&rules.headers, &head, &responses.validators, budget);
         if let (Some(rules), Some(body)) = (responses.body(status), body) {
@@ -297,6 +299,7 @@ fn check_parameters(
         meter.spend(
             names * (head.query.len() + head.hidden_names.len() + name_bytes / 16) + value_bytes,
         );
+
         let mut values = Values::default();
         let added = parameters
             .iter()
@@ -318,6 +321,7 @@ fn check_parameters(
             let expected = "must have `&` before each parameter, and `%3B` for `;` in a value";
             violations.push(Violation::new("query", expected));
         }
+
         violations.truncate(VIOLATIONS_MAX);
         validators.check(values, meter, &mut violations);
         violations

@@ -192,6 +192,7 @@ impl Parameter {
         let Some(first) = texts.first() else {
             return Ok(None);
         };
+
         let parts = self.split(first);
         let is_list = self.shape.is_list
             && (texts.len() > 1 || parts.len() > 1 || !self.shape.allows_scalar());
@@ -205,6 +206,7 @@ impl Parameter {
                 .map(|part| self.shape.element_value(&self.decode(part)));
             return Ok(Some(elements.collect()));
         }
+
         if texts.len() > 1 {
             return Err("may occur only once".to_owned());
         }

@@ -56,24 +56,28 @@ pub(crate) fn check_chains(root: &Value, draft: Draft) -> Result<(), String> {
             continue;
         };
         order.push(ptr::from_ref(schema));
+
         let next = entry.insert(parts(schema).map(ptr::from_ref).collect());
         for inner in draft.subresources_of(schema).chain(parts(schema)) {
             let draft = draft.detect(inner);
             let inside = resolver.in_subresource(draft.create_resource_ref(inner));
             open.extend(inside.ok().map(|resolver| (inner, resolver, draft)));
         }
+
         let text = |keyword: &str| schema.get(keyword).and_then(Value::as_str);
         let targets = [
             text("$ref").map(|reference| resolver.lookup(reference)),
             text("$dynamicRef").map(|reference| resolver.lookup_dynamic_ref(reference)),
             text("$recursiveRef").map(|_| resolver.lookup_recursive_ref()),
         ];
+
         // A broken reference can only be in an unused schema, or compiling would have failed.
         for target in targets.into_iter().flatten().flatten() {
             next.push(ptr::from_ref(target.contents()));
             open.push(target.into_inner());
         }
     }
+
     // All cluster nodes must get the same result, so it must not depend on hash order.
     let mut lengths = HashMap::new();
     if order

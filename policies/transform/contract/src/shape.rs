@@ -70,6 +70,7 @@ impl Shape {
                 .for_each(|own| self.add_type(own)),
             _ => {}
         }
+
         let constants = schema
             .get("enum")
             .and_then(Value::as_array)
@@ -85,6 +86,7 @@ impl Shape {
                 Value::Object(_) => "object",
             });
         }
+
         for combined in ["allOf", "anyOf", "oneOf"] {
             let schemas = schema
                 .get(combined)
@@ -95,12 +97,14 @@ impl Shape {
                 self.add(schema, bundle, (levels, depth), left);
             }
         }
+
         for branch in ["then", "else"]
             .into_iter()
             .filter_map(|branch| schema.get(branch))
         {
             self.add(branch, bundle, (levels, depth), left);
         }
+
         let Some(levels) = levels.checked_sub(1) else {
             return;
         };
@@ -117,6 +121,7 @@ impl Shape {
                 .get_or_insert_default()
                 .add(other, bundle, (levels, depth), left);
         }
+
         for (name, property) in schema
             .get("properties")
             .and_then(Value::as_object)
@@ -243,6 +248,7 @@ mod tests {
                 "{schema} {text}"
             );
         }
+
         let object = Shape::new(
             &json!({"properties": {"a": {"type": "integer"}}, "items": {"type": "boolean"}}),
             &bundle,

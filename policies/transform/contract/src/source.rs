@@ -23,6 +23,7 @@ pub(crate) fn parse(text: &[u8]) -> Result<Value, String> {
             Err("the document is too large")
         }
     };
+
     // Real documents have integers with more than 64 bits.
     let reader = ValueBuilder {
         charge: &charge,

@@ -25,6 +25,7 @@ pub(crate) fn add_keyword(schema: &mut Map<String, Value>) {
     {
         return;
     }
+
     let mut names: BTreeSet<&str> = own_names(schema).collect();
     // A failing `if` or `not` stops before its own keyword, so its names are added here.
     let mut conditions: Vec<&Value> = ["if", "not"]
@@ -96,6 +97,7 @@ impl<'i> Keyword<'i, Metered> for Names {
                 mark.set(Mark::Declared);
                 continue;
             }
+
             // Most comparisons end at the first character. Only separators make them long.
             let separators = sent
                 .bytes()

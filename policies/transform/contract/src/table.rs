@@ -84,6 +84,7 @@ impl Table {
         {
             return Some(number);
         }
+
         let count = values.len();
         let number = self.patterns.iter().find_map(|(pattern, table)| {
             let found = pattern.read(segment, values) && !segment.is_empty();
@@ -93,6 +94,7 @@ impl Table {
             }
             number
         });
+
         // The shortest value wins, so `/branches/{name+}/lock` comes before `/branches/{name+}`.
         number.or_else(|| {
             let table = self.multi_segment.as_ref()?;

@@ -193,6 +193,7 @@ impl Tree {
             all.push(name);
             name = self.after(name + 1);
         }
+
         let names = &mut all[first..];
         names.sort_unstable_by_key(|name| self.text(*name));
         let is_unique = names

@@ -153,12 +153,14 @@ impl Validators {
             return;
         };
         tree.finish();
+
         let spelling = if has_fields {
             Spelling::Parameter
         } else {
             Spelling::Json
         };
         let check = Check::new(&tree, meter, spelling, ERROR_BYTES + self.size.copied_bytes);
+
         // A whole body is item 2, after the root object and the member name.
         let root = check.root(if self.is_whole { 2 } else { 0 });
         if validator.is_valid(root) {
@@ -259,6 +261,7 @@ impl SchemaSize {
                 _ => self.add(value, direction, path_bytes),
             }
         }
+
         if direction == Direction::Request {
             spelling::add_keyword(keywords);
         }

@@ -51,6 +51,7 @@ impl Transcode {
         if !self.allows_grpc {
             return denied("This route accepts only JSON requests, and no gRPC calls.");
         }
+
         let head = Head {
             method: exchange.method,
             host: exchange.host,
@@ -93,6 +94,7 @@ impl Operations for Transcode {
         if other.field_names == FieldNames::Unused || self.options.has_strict_names {
             return None;
         }
+
         let (field, json) = if other.field_names == FieldNames::Exact {
             ("page_size", "pageSize")
         } else {

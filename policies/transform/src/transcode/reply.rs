@@ -167,11 +167,13 @@ fn grpc_error(schema: &Schema, style: Style, headers: &HeaderMap) -> Option<Erro
     if code == 0 {
         return None;
     }
+
     let message = headers.get(GRPC_MESSAGE).map(|message| {
         percent_decode(message.as_bytes())
             .decode_utf8_lossy()
             .into_owned()
     });
+
     // Some libraries add padding.
     let details = headers
         .get(DETAILS)
@@ -195,6 +197,7 @@ fn grpc_error(schema: &Schema, style: Style, headers: &HeaderMap) -> Option<Erro
         form.members
             .insert("details".to_owned(), status.details.into());
     }
+
     let code = Code::from_http_status(http.as_u16());
     Some(ErrorResponse::refusal(
         code,
@@ -235,6 +238,7 @@ impl ResponseHook for ToJson {
             return None;
         }
         self.is_stream = self.streams(response);
+
         let messages = self
             .messages(response)
             .map_err(|error| self.error = Some(error))
@@ -272,6 +276,7 @@ impl ResponseHook for ToJson {
         GRPC_HEADERS
             .iter()
             .for_each(|name| drop(response.headers_mut().remove(name)));
+
         // `Accept` chooses the format of a stream, even of an empty one.
         if reply.has_format() {
             vary::add(response.headers_mut(), &header::ACCEPT);
@@ -289,6 +294,7 @@ impl ResponseHook for ToJson {
                 json: Vec::new(),
                 is_over: false,
             };
+
             // The first message has started to arrive. A `google.api.HttpBody` carries its own
             // content type.
             if let Poll::Ready(Err(error)) = stream.receive(&mut Context::from_waker(Waker::noop()))
@@ -296,6 +302,7 @@ impl ResponseHook for ToJson {
                 *response = self.unreadable(&error).response(facts.id);
                 return;
             }
+
             let kind = stream
                 .reply
                 .as_ref()
@@ -348,6 +355,7 @@ impl JsonStream {
             self.reply = Some(reply);
             return Poll::Ready(self.store_result(json));
         }
+
         let Some(reply) = self.reply.as_mut().filter(|reply| reply.is_ready()) else {
             return self.receive(cx);
         };

@@ -159,6 +159,7 @@ pub(super) fn is_data(headers: &HeaderMap) -> bool {
         "plain",
         "vtt",
     ];
+
     const FILES: [&str; 6] = [
         "javascript",
         "octet-stream",
@@ -167,6 +168,7 @@ pub(super) fn is_data(headers: &HeaderMap) -> bool {
         "xhtml+xml",
         "zip",
     ];
+
     const STREAMS: [&str; 3] = ["dash+xml", "mpegurl", "ogg"];
     let kind = headers
         .get(header::CONTENT_TYPE)
@@ -211,6 +213,7 @@ impl Converter {
                 xml.namespace(prefix, namespace),
             );
         }
+
         let mut add_each =
             |field: &str, names: &[String], add: &mut dyn FnMut(&str) -> Result<(), Problem>| {
                 violations.parse_each(&format!("{path}.{field}"), names, |name| {
@@ -323,6 +326,7 @@ impl Converter {
             Format::Form => (None, self.form.read(&decoded).into()),
         };
         drop(tree);
+
         // An edit copies the document.
         budget
             .map(|budget| budget.reserve(2 * json.len() + Value::json_memory(&json)))
@@ -348,6 +352,7 @@ impl Converter {
         budget
             .map(|budget| budget.reserve(Value::json_memory(&json) + 2 * json.len()))
             .transpose()?;
+
         let value = Value::from_json(json).map_err(MappingError::Json)?;
         if format == Format::Form {
             return self
@@ -359,6 +364,7 @@ impl Converter {
             let written = self.xml.write_envelope(version, &value, bytes_max);
             return written.map_err(|_| MappingError::LargeResult);
         }
+
         let root = self.root.as_deref().or_else(|| before?.root.as_deref());
         let written = match root {
             Some(root) => self.xml.write_named(root, &value, bytes_max),
@@ -453,6 +459,7 @@ mod tests {
             "p",
             &mut violations,
         );
+
         let paths: Vec<String> = violations
             .into_vec()
             .into_iter()

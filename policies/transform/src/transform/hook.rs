@@ -155,6 +155,7 @@ impl ResponseHook for TransformResponse {
                 return None;
             }
         }
+
         let mapping = self.mapping.clone();
         let request = self.request.clone();
         let headers = response.headers().clone();
@@ -182,6 +183,7 @@ impl ResponseHook for TransformResponse {
             %error,
             "a response can't be transformed"
         );
+
         // A response that can't be transformed is an error also in shadow mode.
         self.stats.refuse(false);
         Some(match error {
@@ -233,6 +235,7 @@ impl ResponseHook for TransformResponse {
                 None => version.change_tag(response.headers_mut()),
             }
         }
+
         if self.mapping.formats.is_negotiated() {
             vary::add(response.headers_mut(), &header::ACCEPT);
         }

@@ -180,6 +180,7 @@ impl Mapping {
                 "can't be combined with body: remove one of them".to_owned(),
             );
         }
+
         let edit = spec
             .edit
             .map(|edit| compile_edit(edit, scope, &format!("{path}.edit"), violations));
@@ -225,6 +226,7 @@ impl Mapping {
                 .collect();
             let reads_body = names.iter().any(|name| name.as_str() == "body");
             let changes_body = body.is_some() || edit.is_some() || formats.changes_format();
+
             // Edits cover all spellings of a name, but an expression reads exactly one member.
             let field_names = if reads_body {
                 FieldNames::Exact
@@ -307,6 +309,7 @@ impl Mapping {
         let Some(when) = self.when.as_ref().filter(|when| when.reads <= known) else {
             return Some(true);
         };
+
         let reads_caller = || {
             when.program
                 .names()
@@ -405,6 +408,7 @@ impl Mapping {
         };
         let value = body.as_ref().map(|body| &body.value);
         let is_request = facts.response.is_none();
+
         // If the body can stay as it is, the target must read it as the expressions do.
         let is_converted = input.to.is_some_and(|to| to != input.format);
         let may_stay =
@@ -412,6 +416,7 @@ impl Mapping {
         if is_request && may_stay && value.is_some() && input.is_type_ambiguous {
             return Err(MappingError::Type);
         }
+
         let facts = MessageFacts {
             body: value,
             ..facts
@@ -432,6 +437,7 @@ impl Mapping {
                 }
             }
         }
+
         // An envelope is sent even if the request has no body.
         let is_new = input.to == Some(Format::Soap);
         let changed = match (&self.body, value) {
@@ -458,6 +464,7 @@ impl Mapping {
                 .write(to, json, body.as_ref(), self.bytes_max, facts.budget)
         };
         let body = changed.map(write).transpose()?;
+
         // A JSON string can smuggle form fields.
         let needs_type = is_request && (input.is_type_ambiguous || input.is_assumed_json);
         let format = format.or(needs_type.then_some(input.format));
@@ -541,6 +548,7 @@ fn compile_edit(spec: EditSpec, scope: &Scope, path: &str, violations: &mut Viol
             None => add(path, edit.rename(member, name)),
         }
     }
+
     for (member, text) in &spec.set {
         let path = format!("{path}.set.{member}");
         match Program::compile(text, scope) {

@@ -101,6 +101,7 @@ pub(super) fn register(node: &StartContext<'_>) -> Result<(), prometheus::Error>
             failures
         },
     )?;
+
     node.registry
         .add(MetricType::HISTOGRAM, SECONDS, &["policy"], move || {
             let histograms = used_again().map(|(name, counts)| {

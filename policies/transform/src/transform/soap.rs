@@ -66,6 +66,7 @@ pub(super) fn problem(fault: &formats::Fault) -> ErrorResponse {
     };
     form.members
         .insert("fault".to_owned(), fault.code.clone().into());
+
     let detail = fault
         .detail
         .as_ref()

@@ -34,6 +34,7 @@ fn run_within(response: &Value, body: &str, cost_max: u64) -> Result<Changes, Ma
         &mut violations,
     );
     assert_eq!(violations.into_vec(), []);
+
     let headers = HeaderMap::from_iter([("x-a".parse().unwrap(), HeaderValue::from_static("1"))]);
     let request = RequestView {
         method: &Method::GET,
@@ -88,6 +89,7 @@ fn an_edit_changes_only_what_it_names() {
         changed.contains("19.90") && changed.contains("1e2"),
         "{changed}"
     );
+
     let want = json!({
         "total": 19.9,
         "customer": {"email": "a@b", "id": 7},
@@ -118,6 +120,7 @@ fn expressions_see_xml_as_json() {
     let written = "<?xml version=\"1.0\" encoding=\"UTF-8\"?><order><item><count>2</count></item>\
                    <note>a&lt;b</note><total>2</total></order>";
     assert_eq!(body(&edit, document), written);
+
     let to_json = json!({"to": "json", "xml": xml});
     assert_eq!(
         body(&to_json, document),
@@ -127,6 +130,7 @@ fn expressions_see_xml_as_json() {
         run(&to_json, "{}").unwrap().body.is_none(),
         "JSON stays unchanged"
     );
+
     let to_form = json!({"to": "form", "body": "{'a': body.id, 'b': [1, 2]}"});
     assert_eq!(body(&to_form, r#"{"id": "x y"}"#), "a=x+y&b=1&b=2");
     assert!(matches!(
@@ -143,12 +147,14 @@ fn only_a_failed_expression_for_the_body_fails_the_message() {
         run(&missing, "{}"),
         Err(MappingError::Expression(_))
     ));
+
     let others = json!({
         "status": "body.code",
         "headers": {"set": {"x-a": "{body.missing}", "x-b": "{request.headers['x-a']}!"}},
     });
     let changes = run(&others, "{}").unwrap();
     assert_eq!((changes.status, changes.body), (None, None));
+
     let mut headers =
         HeaderMap::from_iter([("x-a".parse().unwrap(), HeaderValue::from_static("old"))]);
     changes.headers.apply(&mut headers);
@@ -219,6 +225,7 @@ fn violations_name_their_fields() {
         ]
     );
     assert!(violations[4].message.contains("body"), "{violations:?}");
+
     let large = KIT
         .policy(r#"{"type": "transform", "request": {"max": "17MiB"}}"#)
         .unwrap_err();

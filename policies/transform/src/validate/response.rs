@@ -69,6 +69,7 @@ impl ResponseHook for CheckResponse {
         if facts.problem.is_some() || status == StatusCode::SWITCHING_PROTOCOLS {
             return None;
         }
+
         let body = match self.reads(response).then(|| response.body().content()) {
             None => None,
             Some(Ok(body)) => Some(body.clone()),
@@ -110,6 +111,7 @@ impl ResponseHook for CheckResponse {
             self.problem = outcome.unwrap_or_else(overloaded);
             return None;
         }
+
         let headers = response.headers().clone();
         let checking =
             budget::run_on_helper(facts.memory.clone(), move |budget| check(&headers, budget));

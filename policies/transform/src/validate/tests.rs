@@ -38,6 +38,7 @@ fn compiled_set(set: &FileSet, fields: &str) -> CompileResult {
         base: config.revision,
         ops,
     });
+
     let policy = serde_json::from_str(&format!(
         r#"{{"type": "validate", "schema": "shop"{fields}}}"#
     ))
@@ -127,6 +128,7 @@ fn requests_for_operations_that_are_left_out_are_refused() {
             .any(|violation| violation.message.contains("GET /admin")),
         "{found:?}"
     );
+
     let policy = compiled_set(
         &FileSet {
             skip_unsupported: true,

@@ -102,6 +102,7 @@ impl Rule {
         let Some(rule) = option.as_message() else {
             return Vec::new();
         };
+
         let more = rule.get_field_by_name("additional_bindings");
         let more = more
             .as_deref()

@@ -101,6 +101,7 @@ impl Call {
             if is_list {
                 json.next();
             }
+
             // The path and the query belong to the first message of a stream.
             let mut unused = Some(&parameters);
             while let Some(token) = json.next() {
@@ -136,6 +137,7 @@ impl Call {
                 &format!("`{}` in the path", variable.field),
             )?;
         }
+
         // Each two bytes of a dotted name can add a nested message.
         output.spend(query.len().saturating_mul(VALUE_WORK))?;
         for (name, value) in form_urlencoded::parse(query.as_bytes()) {

@@ -41,6 +41,7 @@ impl<'s> Rewriter<'s> {
         let previous = std::mem::replace(&mut self.previous, token);
         self.count += 1;
         self.is_edition |= self.count == 1 && token == "edition";
+
         let is_name =
             token.starts_with(|letter: char| letter.is_ascii_alphabetic() || letter == '_');
         let is_reserved_name = self.is_in_reserved && is_name;
@@ -90,6 +91,7 @@ impl Features {
             if let [feature] = inner {
                 self.set(&feature.name_part, option.identifier_value());
             }
+
             // The other form is `features = {field_presence: IMPLICIT}`.
             let is_separator = |letter: char| !letter.is_ascii_alphanumeric() && letter != '_';
             let words = option

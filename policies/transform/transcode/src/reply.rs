@@ -129,6 +129,7 @@ impl Reply {
             decoder.write(binding.output(), binding.reply, message)?;
             output.push(after)?;
         }
+
         self.frames.remove(length);
         self.count += 1;
         Ok(())

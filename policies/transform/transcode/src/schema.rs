@@ -101,12 +101,14 @@ impl Schema {
         let mut resolver = ChainFileResolver::new();
         resolver.add(Sources(files));
         resolver.add(GoogleFileResolver::new());
+
         let mut compiler = Compiler::with_file_resolver(resolver);
         compiler.include_imports(true);
         // Errors of any service can have these types.
         names.extend(
             ["google/rpc/status.proto", "google/rpc/error_details.proto"].map(str::to_owned),
         );
+
         // Only the `Debug` format has the file, line and column.
         let problems = names
             .iter()
@@ -115,6 +117,7 @@ impl Schema {
         if !problems.is_empty() {
             return Err(problems);
         }
+
         // Re-decodes the pool, because it otherwise lacks the `google.api.http` options.
         DescriptorPool::decode(&*compiler.encode_file_descriptor_set())
             .map_err(|error| vec![format!("{error:?}")])
@@ -154,6 +157,7 @@ impl Schema {
                 }
             }
         }
+
         // The requests for these paths must not reach a method with a less specific path.
         for rule in left_out {
             if let Ok(template) = Template::parse(&rule.path) {

@@ -40,6 +40,7 @@ pub(crate) fn parse(sources: &[(&str, &str)]) -> Result<HashMap<String, File>, V
             sources.len()
         )]);
     }
+
     let mut files = HashMap::<String, File>::new();
     let mut problems = Vec::new();
     let mut tokens = 0;
@@ -57,6 +58,7 @@ pub(crate) fn parse(sources: &[(&str, &str)]) -> Result<HashMap<String, File>, V
                 "the files have more than {TOKENS_MAX} tokens: leave out unused files"
             )]);
         }
+
         let file = scanned
             .map_err(|problem| format!("{name}:{}: {problem}", scanner.line()))
             // Only the `Debug` format has the file, line and column.
@@ -76,6 +78,7 @@ pub(crate) fn parse(sources: &[(&str, &str)]) -> Result<HashMap<String, File>, V
             Err(problem) => problems.push(problem),
         }
     }
+
     problems.extend(check_imports(&files).err());
     if problems.is_empty() {
         Ok(files)
@@ -113,6 +116,7 @@ impl Scanner<'_> {
                 self.offset += length;
                 continue;
             }
+
             let length = match first {
                 '"' | '\'' => string_length(rest.as_bytes())?,
                 _ if is_word(first) => rest.find(|letter| !is_word(letter)).unwrap_or(rest.len()),
@@ -130,6 +134,7 @@ impl Scanner<'_> {
                 '=' | ';' | ',' | ':' | '}' => dots = 0,
                 _ => {}
             }
+
             self.tokens += usize::from(!first.is_ascii_whitespace());
             if closers.len() > DEPTH_MAX {
                 return Err(format!(
@@ -144,6 +149,7 @@ impl Scanner<'_> {
                     "a file may have at most {FILE_TOKENS_MAX} tokens: split it"
                 ));
             }
+
             for letter in self
                 .rewriter
                 .rewrite(&rest[..length], &rest[length..])?
@@ -246,6 +252,7 @@ fn check_imports(files: &HashMap<String, File>) -> Result<(), String> {
             steps.insert(name, all);
         }
     }
+
     if let Some(name) = waiting.iter().map(|(name, _)| name).min() {
         return Err(format!(
             "{name}: its imports form a cycle, or are more than {DEPTH_MAX} levels deep"

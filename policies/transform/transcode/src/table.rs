@@ -65,6 +65,7 @@ impl Table {
                     if let Some(other) = table.tails.iter().find(is_same) {
                         return Err(other.end.number);
                     }
+
                     let before = template.segments[..at].iter().rev();
                     let wildcards_before = before
                         .take_while(|segment| **segment == Segment::One)
@@ -78,6 +79,7 @@ impl Table {
                 }
             };
         }
+
         if let Some(other) = table.ends.iter().find(|other| other.is_same(&end)) {
             return Err(other.number);
         }
@@ -111,6 +113,7 @@ impl Table {
             }
             search.verb = None;
         }
+
         self.search(&segments, &mut search)
             .map(|number| (number, segments))
             .ok_or(search.others)
@@ -321,6 +324,7 @@ mod tests {
             table.add("GET", &Template::parse("/a/b").unwrap(), 9),
             Err(0)
         );
+
         table
             .add("*", &Template::parse("/any").unwrap(), 4)
             .unwrap();

@@ -123,6 +123,7 @@ impl Template {
             .segments
             .iter()
             .position(|segment| *segment == Segment::Rest);
+
         // Segments after `**` are counted from the end.
         let position = |at: usize| match rest {
             Some(rest) if at > rest => (path.len() + at).saturating_sub(self.segments.len()),
@@ -137,6 +138,7 @@ impl Template {
                 .map(|part| decode(part).into_owned())
                 .unwrap_or_default();
         }
+
         // An escaped slash stays escaped, to distinguish it from a separator.
         let decoded = parts.iter().map(|part| {
             let parts = part.split("%2F").flat_map(|part| part.split("%2f"));

@@ -248,6 +248,7 @@ impl<'d, 'b> Decoder<'d, 'b> {
             {
                 continue;
             }
+
             let start = self.output.len();
             self.output.push_json(if self.style.has_proto_names {
                 &*field.name
@@ -272,6 +273,7 @@ impl<'d, 'b> Decoder<'d, 'b> {
             Shape::Map => (b"{", b"}"),
         };
         self.push(open)?;
+
         let start = self.output.len();
         for run in runs {
             let mut rest = run.bytes;
@@ -296,6 +298,7 @@ impl<'d, 'b> Decoder<'d, 'b> {
                 }
             }
         }
+
         let is_empty = self.output.len() == start;
         self.close(close)?;
         Ok(is_empty)

@@ -163,6 +163,7 @@ impl Message {
                 }
             };
         }
+
         let extensions = descriptor.extensions().map(|own| Field {
             name: own.json_name().into(),
             ..field!(own)
@@ -173,6 +174,7 @@ impl Message {
             .chain(extensions)
             .collect();
         fields.sort_by_key(|field| field.number);
+
         // If two fields have the same name, the name in JSON wins.
         let names = fields.iter().map(|field| field.name.clone()).zip(0..);
         let indexes = names

@@ -74,6 +74,7 @@ impl Arguments {
         if values.is_empty() {
             return self.push(name, b"");
         }
+
         let mut yielding = YieldPoints::default();
         for value in values {
             self.add_text(name, &value).await?;

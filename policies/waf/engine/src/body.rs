@@ -42,6 +42,7 @@ impl Request {
         if syntax == Syntax::Multipart {
             return self.read_multipart(&raw, usize::MAX).await.map(drop);
         }
+
         let charset = media_type
             .as_ref()
             .and_then(|media_type| media_type.parameter("charset"));

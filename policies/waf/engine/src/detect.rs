@@ -263,6 +263,7 @@ impl Section {
             name: b"",
             bytes,
         };
+
         // A field has two values: its name, and then its value.
         let from_field = |field: Option<(&'a [u8], &'a [u8])>, names, values| {
             let (name, value) = field?;
@@ -540,16 +541,19 @@ mod tests {
             ["941100 REQUEST_HEADERS:referer"]
         );
         assert_eq!(all("/", "", &[], "a=<script>"), ["941100 ARGS:a"]);
+
         let json = [("content-type", "application/json")];
         assert_eq!(
             all("/", "", &json, r#"{"a":["<script>"]}"#),
             ["941100 ARGS:json.a.0"]
         );
+
         let xml = [("content-type", "text/xml")];
         assert_eq!(
             all("/", "", &xml, "<a b='&lt;script>'>&lt;script></a>"),
             ["941100 XML:/*", "941100 XML://@*"]
         );
+
         let multipart = [("content-type", "multipart/form-data; boundary=x")];
         let file = "--x\r\nContent-Disposition: form-data; name=f; filename=\"<script>\"\r\n\r\n\
                     <script>\r\n--x--";

@@ -61,6 +61,7 @@ pub(crate) async fn values(text: &[u8]) -> Option<Vec<Vec<u8>>> {
                 continue;
             }
         };
+
         // The application may not know GraphQL. An attack on it could begin in one value, and
         // continue in later ones.
         match first_opening {
@@ -71,10 +72,12 @@ pub(crate) async fn values(text: &[u8]) -> Option<Vec<Vec<u8>>> {
             values.push(value);
         }
     }
+
     values.extend(span.map(<[u8]>::to_vec));
     if !grammar.is_complete() {
         return None;
     }
+
     // A quote or a comment can end the string of another language, and make code of the syntax
     // after it.
     let is_code = memchr::memchr2(b'"', b'#', text).is_some() && {
@@ -264,6 +267,7 @@ impl Grammar {
             (Next::Any, _) | (Next::Colon, Token::Sign(b':')) => Next::Any,
             _ => return None,
         };
+
         let is_outside = self.open.is_empty();
         let is_in_arguments = self.open.contains(&b')');
         match token {

@@ -78,6 +78,7 @@ impl Request {
                 value: value.into(),
             })
             .collect();
+
         let cookies = self
             .headers
             .iter()

@@ -100,6 +100,7 @@ impl SqlSearch {
             };
             fold.advance(work)
                 .inspect_err(|_| self.suspended = Some(Box::new(fold.suspend())))?;
+
             let folded = fold.folded();
             if is_attack(value, &folded)
                 && !(self.is_tolerant && is_ordinary_text(value, folded.tokens))
@@ -113,6 +114,7 @@ impl SqlSearch {
                     .unwrap_or_default();
                 return Ok(Some(start..end.max(start)));
             }
+
             self.context += if context.is_mysql || folded.depends_on_dialect {
                 1
             } else {
@@ -186,6 +188,7 @@ fn is_ordinary_text(value: &[u8], tokens: &[Token<'_>]) -> bool {
     {
         return value.iter().all(is_path);
     }
+
     let follows_quote = tokens
         .first()
         .is_some_and(|first| first.kind == Text && first.opening == 0);
@@ -194,6 +197,7 @@ fn is_ordinary_text(value: &[u8], tokens: &[Token<'_>]) -> bool {
         Function => follows_quote,
         _ => false,
     };
+
     // A value such as `'='` completes the statement with the application's closing quote.
     let ends_with_quote = matches!(value.trim_ascii_end().last(), Some(b'\'' | b'"'));
     !tokens.iter().any(is_specific)

@@ -123,6 +123,7 @@ impl RawBody {
         if passes_larger || self.is_truncated {
             decompression = decompression.partial(self.is_truncated);
         }
+
         let is_compressed = decompression.is_needed();
         let mut bytes =
             match turns::decompress(decompression, decompression_time_max(bytes_max)).await {
@@ -137,6 +138,7 @@ impl RawBody {
             bytes.truncate(bytes_max);
         }
         request.is_truncated = self.is_truncated || is_cut;
+
         // Large bodies have many values. If such bodies may pass, their number must not refuse
         // them.
         request.is_tolerant |= request.is_truncated || (is_long && passes_larger);
@@ -192,12 +194,14 @@ pub(super) fn check_compression(
     let encoding = headers
         .get(header::CONTENT_ENCODING)
         .filter(|_| is_compressed(headers))?;
+
     // A few bytes of Brotli can take more than 5 ms, in which the decoder can't yield.
     if encoding.as_bytes().trim_ascii().eq_ignore_ascii_case(b"br") {
         return Some(Unclear::Unsupported(
             "its body is compressed with Brotli; use gzip or zstd",
         ));
     }
+
     // Many frameworks ignore `Content-Encoding`, and would parse a field hidden in a gzip comment.
     let has_two_readings = match request.body_syntax().ok()? {
         Syntax::Form | Syntax::Multipart => true,

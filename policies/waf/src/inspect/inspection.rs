@@ -145,6 +145,7 @@ impl Inspection {
                         && !policy.is_shadow
                         && inspection.is_denied(policy));
             }
+
             if *is_complete && inspection.is_last_part {
                 if turn.is_over() {
                     return false;
@@ -180,6 +181,7 @@ impl Inspection {
         if !need.includes(&bytes) {
             return Part::Rest;
         }
+
         let is_too_large = bytes.len() > need.bytes_max;
         self.is_partial |= !is_whole && !is_too_large;
         if is_too_large {
@@ -189,6 +191,7 @@ impl Inspection {
             }
             bytes.truncate(need.bytes_max);
         }
+
         // Frameworks don't decode other encodings, such as the `snappy` of Prometheus.
         let mut encoding = BodyEncoding::default();
         if !need.is_guessed {
@@ -202,6 +205,7 @@ impl Inspection {
             }
             encoding = BodyEncoding::from_headers(headers);
         }
+
         Part::Body(RawBody {
             encoding,
             bytes,
@@ -303,6 +307,7 @@ impl Inspection {
                 return false;
             }
         }
+
         let progress = match &mut self.search {
             Search::BuiltIn(detection) => {
                 turn.advance(|work| detection.advance(&self.request, &policy.exceptions.all, work))

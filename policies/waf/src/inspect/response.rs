@@ -113,6 +113,7 @@ impl InspectResponse {
         if job.is_partial || job.lacks_memory {
             self.policy.attacks.count_uninspected();
         }
+
         let (score, findings) = collect_findings(&job.inspection);
         let outcome = self.policy.outcome(job.inspection.is_denied());
         self.policy
@@ -130,6 +131,7 @@ impl InspectResponse {
             };
             self.policy.attacks.add(inspection, findings);
         }
+
         if outcome != WafOutcome::Passed {
             self.policy.stats.refuse(self.policy.is_shadow);
         }
@@ -150,6 +152,7 @@ impl Job {
         let bytes_max = hook.policy.bytes_max;
         let inspection =
             rules::Inspection::new(hook.program.clone(), exceptions, hook.threshold.into());
+
         // No work limit: `max` bounds the time, and a leak late in the body must still be found.
         let mut inspection = inspection.with_work_factor(usize::MAX);
         inspection.begin(Phase::ResponseHead);
@@ -187,6 +190,7 @@ impl Job {
                 self.lacks_memory = true;
                 return true;
             }
+
             match progress {
                 Progress::More => return false,
                 Progress::TooMuch => {
@@ -195,6 +199,7 @@ impl Job {
                 }
                 Progress::Done => {}
             }
+
             let Some(reading) = &mut self.body else {
                 return true;
             };
@@ -277,11 +282,13 @@ impl ResponseHook for InspectResponse {
         if facts.problem.is_some() || status == StatusCode::SWITCHING_PROTOCOLS {
             return None;
         }
+
         let has_text = self.has_text(response);
         self.is_deferred = has_text && self.must_flow(response);
         if self.is_deferred {
             return None;
         }
+
         let (body, is_whole) = match has_text.then(|| response.body().content()) {
             None => (Bytes::new(), true),
             Some(Ok(body)) => (body.clone(), true),

@@ -69,6 +69,7 @@ fn requests_with_attacks_are_refused_from_the_threshold_on() {
         Some((reasons::ATTACK_FOUND, 0))
     );
     assert_eq!(run(&tolerant, ATTACK, FORM, b""), None);
+
     // The findings in the head and in the body count together.
     assert_eq!(
         run(&tolerant, ATTACK, FORM, b"a=<script>"),
@@ -106,6 +107,7 @@ fn bodies_that_can_not_be_inspected_are_refused() {
         run(&built, "", FORM, b"a=123456789"),
         Some((Reason::BodyTooLarge, 413))
     );
+
     // Other bodies are not inspected.
     let png = ("content-type", "image/png");
     assert_eq!(run(&built, "", png, b"\x89PNG<script>123"), None);
@@ -118,6 +120,7 @@ fn bodies_that_can_not_be_inspected_are_refused() {
         run(&built, "", png, b"a=<script>"),
         Some((reasons::ATTACK_FOUND, 0))
     );
+
     let passing = KIT
         .policy(r#"{"type": "waf", "shadow": false, "max": "10B", "larger": "pass"}"#)
         .unwrap();
@@ -136,6 +139,7 @@ fn in_shadow_mode_requests_are_only_counted_and_recorded() {
     assert_eq!(run(&built, ATTACK, FORM, b""), None);
     assert_eq!(run(&built, "", JSON, b"{"), None);
     assert_eq!(built.stats().sums(), [0, 0, 2]);
+
     let reports = attacks.explain("id");
     assert_eq!(reports.len(), 1, "both requests have the same id here");
     let found: Vec<_> = reports[0]
@@ -220,6 +224,7 @@ fn credentials_in_other_values_are_hidden() {
             threshold: 5,
         };
         attacks.add(inspection, vec![finding(target, value, matched)]);
+
         let found = attacks.explain("id").swap_remove(0).findings.swap_remove(0);
         assert_eq!(
             [found.value, found.matched, found.message],
@@ -289,10 +294,12 @@ fn errors_in_the_config_name_their_field() {
         error(r#"{"type": "waf", "shadow": true, "max": "17MiB"}"#).path,
         "policies.p.max"
     );
+
     for field in [r#""paranoia": 2"#, r#""responses": true"#] {
         let message = error(&format!(r#"{{"type": "waf", "shadow": true, {field}}}"#)).message;
         assert!(message.starts_with("needs `rules`"), "{message}");
     }
+
     let doc = r#"{"type": "waf", "shadow": true, "rules": "crs", "paranoia": 5}"#;
     assert_eq!(error(doc).path, "policies.p.paranoia");
     for except in [

@@ -26,6 +26,7 @@ impl RuleCounts {
             self.built_in[at].fetch_add(1, Relaxed);
             return;
         }
+
         let slots = self
             .slots
             .get_or_init(|| (0..RULES_MAX).map(|_| Default::default()).collect());

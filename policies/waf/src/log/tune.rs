@@ -41,6 +41,7 @@ impl AttackLog {
                 found.requests.insert(entry.inspection.id.clone());
             }
         }
+
         let mut suggested: Vec<SuggestedException> = by_target
             .into_iter()
             .map(|((policy, target), found)| SuggestedException {

@@ -30,6 +30,7 @@ pub(super) async fn watch(consensus: &Consensus) {
         let Some(contact) = followed_leader(consensus) else {
             continue;
         };
+
         let works = check(consensus, &contact, &mut received).await;
         let earlier = failing.filter(|(vote, _)| *vote == contact.vote);
         failing = (!works).then(|| earlier.unwrap_or((contact.vote, began)));
@@ -45,6 +46,7 @@ pub(super) async fn watch(consensus: &Consensus) {
             // This is not a message of the leader.
             false
         });
+
         if is_failing {
             stand_if_best(consensus, &contact).await;
         }

@@ -124,6 +124,7 @@ mod tests {
         };
         let start = Start::default().advance(at(None, 5, 1, 1));
         assert_eq!(start, Start::Unknown);
+
         let start = start
             .advance(at(Some(50), 5, 1, 1))
             .advance(at(Some(70), 55, 30, 20));

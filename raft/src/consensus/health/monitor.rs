@@ -112,6 +112,7 @@ impl Monitor<'_> {
             None if has_changed => tracing::info!("this node is healthy again"),
             _ => {}
         }
+
         let is_slow = status.role == Role::Leader
             && (fault.is_some() || consensus.disk_delay() >= SLOW_AFTER);
         self.slow_since = is_slow.then(|| self.slow_since.unwrap_or_else(Instant::now));
@@ -176,6 +177,7 @@ impl Monitor<'_> {
         {
             return;
         }
+
         // The first report makes a member probe its disk. Only later ones show the result.
         let is_fast = |report: &Report| {
             report.at >= since + INTERVAL
@@ -187,6 +189,7 @@ impl Monitor<'_> {
         if !status.has_majority(is_fast) {
             return;
         }
+
         let matched = consensus
             .inner
             .raft
@@ -211,6 +214,7 @@ impl Monitor<'_> {
             "the disk of this node is much slower than those of the other voters: it gives up the \
              leadership"
         );
+
         // This also ends the heartbeats, so an election follows even if the transfer fails. If
         // Raft's task hangs, it sends no heartbeats anyway.
         let _ = timeout(

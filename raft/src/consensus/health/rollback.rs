@@ -34,6 +34,7 @@ impl Rollbacks {
         self.acknowledged
             .retain(|node, _| matched.contains_key(node));
         self.lost.retain(|node, _| matched.contains_key(&node.0));
+
         let mut found = Vec::new();
         for (node, matched) in matched {
             let acknowledged = self.acknowledged.entry(*node).or_default();

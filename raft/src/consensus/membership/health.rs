@@ -49,6 +49,7 @@ impl Tracker {
             std::mem::replace(&mut self.term, metrics.current_term) == metrics.current_term;
         self.members
             .retain(|id, _| is_same_term && membership.get_node(id).is_some());
+
         let now = Instant::now();
         let last = metrics.last_log_index.unwrap_or_default();
         for (id, _) in membership.nodes() {

@@ -110,11 +110,13 @@ pub(super) fn check(
             refused.push((job, error));
             continue;
         }
+
         // A concurrent removal came first. The caller retries with a fresh quorum check.
         if !expected.keeps_quorum(&job) {
             drop(job.answer.send(Err(ForwardError::NotReady)));
             continue;
         }
+
         let (feature_level, after) = match expected.check_proposal(&job.proposal, levels) {
             Ok(checked) => checked,
             Err(error) => {
@@ -126,12 +128,14 @@ pub(super) fn check(
             refused.push((job, error));
             continue;
         }
+
         let feature_level = feature_level.max(expected.audit_level(&job.proposal, levels));
         // It is not known yet whether the new node supports a higher level. The caller retries.
         if admits_node && feature_level.level > cluster.feature_level.level {
             drop(job.answer.send(Err(ForwardError::NotReady)));
             continue;
         }
+
         let request = match &job.proposal {
             Proposal::Request(request) => expected.request(request),
             Proposal::Edit(edit) => Ok(expected.admit(edit, after)),
@@ -153,6 +157,7 @@ pub(super) fn check(
             Err(error) => refused.push((job, error)),
         }
     }
+
     Checked {
         admitted,
         refused,
@@ -217,6 +222,7 @@ impl ProjectedState<'_> {
                 reason,
             });
         }
+
         let is_member =
             |node| self.cluster.nodes.contains_key(&node) && !self.removed.contains(&node);
         let repeats_removal = removal_target(job).is_some_and(|node| !is_member(node));
@@ -281,6 +287,7 @@ impl ProjectedState<'_> {
                         reason,
                     });
                 }
+
                 let may_vote = |id: &NodeId| {
                     self.cluster
                         .nodes
@@ -361,6 +368,7 @@ impl ProjectedState<'_> {
         if !foreign.is_empty() {
             return Err(Error::Invalid(foreign));
         }
+
         // A certificate must not expire because admins have stopped their own changes.
         let is_renewal = self.is_renewal(edit);
         if let Some(ConfigFreeze { reason, by, .. }) = &self.cluster.freeze
@@ -377,16 +385,19 @@ impl ProjectedState<'_> {
                 reason,
             });
         }
+
         if !is_renewal {
             self.check_unconfirmed(edit)?;
         }
         self.check_expectations(edit)?;
+
         let change = Change {
             base: self.config.revision,
             ops: edit.ops.clone(),
         };
         let checked = catch_panic(|| edit.check(self.admission, &self.config, &change))?;
         let mut violations = checked.as_ref().err().cloned().unwrap_or_default();
+
         // A member that has joined in the meantime must not block an automatic revert.
         if edit.reverts_unconfirmed.is_none() {
             violations.extend(model::check::floating_ips_of_members(
@@ -412,6 +423,7 @@ impl ProjectedState<'_> {
             after: self.made_by,
         };
         let before = std::mem::replace(&mut self.config, after);
+
         // An edit that creates and deletes the same object produces a revision that can't be
         // reverted. Waiting for its confirmation would block all other changes.
         let mut targets = edit

@@ -138,12 +138,14 @@ impl Inbox {
                 "the message is too large: {reason}"
             )));
         };
+
         let id = new_id(from, upload)?;
         discard(&self.slots, |other, slot| *other == id && slot.kind != kind);
         let mut slots = self.slots.lock();
         let new = || self.new_slot(&id, kind, Content::Memory(Arc::default()), 0);
         let mut slot = slots.remove(&id).unwrap_or_else(new);
         make_room(&mut slots, from, bytes.max(slot.memory_bytes()));
+
         // A repeated upload of log entries may have further entries at its end.
         if let Content::Memory(data) = &mut slot.content
             && data.len() < bytes
@@ -153,6 +155,7 @@ impl Inbox {
             *data = Arc::new(longer);
             slot.total = upload.bytes;
         }
+
         slot.used = Instant::now();
         let received = slot.received.min(upload.bytes);
         slots.insert(id, slot);
@@ -250,6 +253,7 @@ impl Inbox {
             .await
             .map_err(not_stored)?
             .map_err(not_stored)?;
+
         let mut slots = self.slots.lock();
         let slot = slots.get_mut(&id).ok_or_else(unknown)?;
         // The upload may have restarted during the write.
@@ -362,6 +366,7 @@ fn make_room(slots: &mut Slots, from: NodeId, bytes: usize) {
         if own.len() < UPLOADS_MAX && used + bytes <= MEMORY_BYTES_MAX {
             return;
         }
+
         let oldest = own
             .into_iter()
             .min_by_key(|(_, slot)| (!slot.is_complete(), slot.used));
@@ -463,6 +468,7 @@ mod tests {
             begin(&inbox, &upload(0, MESSAGE_BYTES_MAX + 1)),
             Err(Code::OutOfRange)
         );
+
         begin(&inbox, &first).unwrap();
         for offset in [3, u64::MAX] {
             assert_eq!(

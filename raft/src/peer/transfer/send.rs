@@ -186,6 +186,7 @@ impl Uploader {
                 in_flight += bytes;
                 parts.push(async move { (bytes, in_flight, sending.await) });
             }
+
             let bytes = match timeout(STALL_TIMEOUT, parts.next()).await {
                 Ok(Some((bytes, sent_with, Ok(round_trip)))) => {
                     window.acknowledge(bytes, sent_with, round_trip);

@@ -224,11 +224,13 @@ impl Past {
                 reason,
             });
         }
+
         let conflict = |reason: String| Error::Refused {
             code: Code::Conflict,
             reason,
         };
         let first = (revision, Kind::ALL[0], Name::min());
+
         // The changes of each object from this revision on, with the version before each change.
         let mut changes = BTreeMap::<(Kind, Name), Vec<(Revision, Option<&StoredObject>)>>::new();
         for ((at, kind, name), old) in self.history.old.range(first..) {
@@ -237,6 +239,7 @@ impl Past {
                 changes.entry(object).or_default().push((*at, old.as_ref()));
             }
         }
+
         let mut versions = Versions::new();
         let mut undone_by = None;
         for ((kind, name), changes) in changes {
@@ -244,6 +247,7 @@ impl Past {
             let is_present = |version: Option<&StoredObject>| {
                 version.map(|stored| &stored.doc) == now.as_ref().map(|stored| &stored.doc)
             };
+
             // Find the first change that gave the object its current content. Later ones cancel
             // out.
             let at = changes
@@ -264,6 +268,7 @@ impl Past {
             }
             versions.insert((kind, name), before.cloned());
         }
+
         let ops = self.restore(versions);
         match undone_by.filter(|_| ops.is_empty()) {
             Some(later) => Err(conflict(format!(

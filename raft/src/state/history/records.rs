@@ -48,6 +48,7 @@ impl HistoryKey {
         if (*sort, rest) == (HEAD, &[]) {
             return Ok(Self::Head);
         }
+
         let (number, rest) = rest
             .split_first_chunk::<8>()
             .ok_or(journal::BadRecord::Short)?;

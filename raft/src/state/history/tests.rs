@@ -131,6 +131,7 @@ fn every_revision_can_be_restored_with_its_bytes_and_ages() {
         let revision = log.change(ops.collect());
         seen.insert(revision, contents(&log.config));
     }
+
     let past = log.past();
     for (revision, contents_then) in &seen {
         assert_eq!(
@@ -155,6 +156,7 @@ fn a_revert_keeps_later_changes_and_is_made_only_once() {
         put(Kind::Upstream, "a", 1),
         put(Kind::Upstream, "b", 1),
     ]);
+
     let second = log.change(vec![put(Kind::Upstream, "a", 2)]);
     let third = log.change(vec![
         put(Kind::Upstream, "b", 3),
@@ -165,11 +167,13 @@ fn a_revert_keeps_later_changes_and_is_made_only_once() {
     let fourth = log.change(ops);
     assert_eq!(contents(&log.config)[&name("a")], before[&name("a")]);
     assert_eq!(log.config.upstreams.len(), 3, "later changes stay");
+
     let refused = reason(log.past().revert(second));
     assert!(
         refused.ends_with(&format!("is already undone, by revision {fourth}")),
         "{refused}"
     );
+
     // A revert can be reverted, and a revert of a new object deletes it.
     let ops = log.past().revert(fourth).unwrap();
     log.change(ops);
@@ -200,6 +204,7 @@ fn the_advice_to_revert_a_later_change_first_leads_to_the_goal() {
         let ops = log.past().revert(revision).unwrap();
         log.change(ops);
     }
+
     let ops = log.past().revert(wrong).unwrap();
     log.change(ops);
     assert_eq!(contents(&log.config), before);
@@ -214,6 +219,7 @@ fn a_diff_lists_only_objects_that_differ() {
     ]);
     log.change(vec![put(Kind::Upstream, "a", 2)]);
     log.change(vec![put(Kind::Upstream, "a", 1), delete("b")]);
+
     let past = log.past();
     let changed = |from, to| {
         let found = past.between(Revision(from), Revision(to)).unwrap();
@@ -292,6 +298,7 @@ fn old_changes_and_events_are_dropped_and_the_records_follow() {
         records(&log.history),
         "the store has the same records as the memory"
     );
+
     // Events without old versions push out the events of dropped changes, but no others.
     let action = Action::of_cluster("GET", String::new());
     let applied = Applied {
@@ -308,6 +315,7 @@ fn old_changes_and_events_are_dropped_and_the_records_follow() {
         log.history.events.len() as u64,
         EVENTS_MAX + CHANGES_MAX as u64
     );
+
     let mut loaded = History::default();
     for (key, payload) in records(&log.history) {
         loaded.load(&key, &payload).unwrap();
@@ -317,6 +325,7 @@ fn old_changes_and_events_are_dropped_and_the_records_follow() {
         (loaded.bytes, &loaded.changes),
         (log.history.bytes, &log.history.changes)
     );
+
     for log_of in [&mut log.history, &mut loaded] {
         log_of.add_event(&applied, (Vec::new(), 0), None, &mut Vec::new());
     }
@@ -370,6 +379,7 @@ fn large_old_versions_are_dropped_early_but_never_the_newest() {
     log.change(vec![large(1)]);
     log.change(vec![large(2)]);
     assert_eq!(log.history.since(), Revision(0));
+
     log.change(vec![large(3)]);
     assert_eq!(log.history.since(), Revision(2));
     assert!(log.past().revert(Revision(3)).is_ok());
@@ -430,6 +440,7 @@ fn a_sink_has_a_position_in_the_audit_log_that_only_advances() {
             BTreeMap::from([(name("siem"), expected)])
         );
     }
+
     let mut loaded = History::default();
     for (key, payload) in records(&log.history) {
         loaded.load(&key, &payload).unwrap();
@@ -448,6 +459,7 @@ fn a_busy_controller_pushes_out_only_its_own_revisions() {
     for value in 1..=EVENTS_MAX + 5 {
         log.generate(value);
     }
+
     let past = log.past();
     assert_eq!(
         (past.history.since(), past.history.events().count()),
@@ -459,6 +471,7 @@ fn a_busy_controller_pushes_out_only_its_own_revisions() {
     assert_eq!(past.revert(second).unwrap(), [put(Kind::Upstream, "a", 1)]);
     assert_eq!(past.between(first, past.config.revision).unwrap().len(), 1);
     assert_eq!(past.changes_of(second).unwrap().len(), 1);
+
     let mut loaded = History::default();
     for (key, payload) in records(&log.history) {
         loaded.load(&key, &payload).unwrap();

@@ -147,6 +147,7 @@ impl History {
             touched.push(HistoryKey::Event(event.number));
             self.insert_event(event);
         }
+
         let rest = open.outlasts(request).then_some(Unconfirmed {
             guard: None,
             ..open

@@ -77,6 +77,7 @@ impl Index {
                     let reason = format!("entry {} follows entry {}", id.index, last.id.index);
                     return Err(BadRecord::Payload(reason));
                 }
+
                 let highest = self.highest.entry(position.segment).or_default();
                 *highest = id.index.max(*highest);
                 let offset = self.entries.back().map_or(0, Entry::next_offset);

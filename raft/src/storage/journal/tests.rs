@@ -79,6 +79,7 @@ fn ranges_of_entries_are_limited_in_bytes() {
     for index in 10..50 {
         append(&journal, 1, index..=index);
     }
+
     let one = journal.entry_bytes(10, 11);
     assert_eq!(
         (journal.entry_bytes(0, 99), journal.entry_bytes(20, 23)),
@@ -93,6 +94,7 @@ fn ranges_of_entries_are_limited_in_bytes() {
         [Some(29), Some(26), None]
     );
     assert!(journal.bytes() > 40 * one);
+
     journal.write(&[Record::Purged(id(1, 47))]).unwrap();
     journal.remove_purged_segments().unwrap();
     assert_eq!(journal.entry_bytes(0, 99), 2 * one);
@@ -114,6 +116,7 @@ fn entries_in_many_segments_are_read_back() {
         })])
         .unwrap();
     assert!(segments(dir.path()).len() > 3);
+
     for journal in [journal, begin_in(dir.path())] {
         assert_eq!(
             entries(&journal),
@@ -150,6 +153,7 @@ fn segments_of_purged_entries_are_removed_and_the_vote_remains() {
     journal.barrier().unwrap();
     journal.remove_purged_segments().unwrap();
     assert_eq!(segments(dir.path()).len(), 1);
+
     for journal in [journal, begin_in(dir.path())] {
         assert!(entries(&journal).is_empty());
         assert_eq!(
@@ -157,6 +161,7 @@ fn segments_of_purged_entries_are_removed_and_the_vote_remains() {
             (3, Some(id(1, 39)))
         );
     }
+
     // A snapshot may be newer than the whole log.
     let journal = begin_in(dir.path());
     journal.write(&[Record::Purged(id(2, 70))]).unwrap();
@@ -195,6 +200,7 @@ fn the_format_on_disk_does_not_change() {
     journal
         .write(&[Record::Vote(vote), Record::Purged(id(2, 6))])
         .unwrap();
+
     // The next segment begins with the vote and the purged entry.
     journal
         .write(&[Record::Entry(EntryV1 {
@@ -204,6 +210,7 @@ fn the_format_on_disk_does_not_change() {
             body: vec![9; 600],
         })])
         .unwrap();
+
     journal
         .write(&[Record::Entry(EntryV1 {
             term: 3,
@@ -212,12 +219,14 @@ fn the_format_on_disk_does_not_change() {
             body: b"body".to_vec(),
         })])
         .unwrap();
+
     journal.write(&[Record::Truncated(Some(id(3, 7)))]).unwrap();
     drop(journal);
     let [first, second] = &segments(dir.path())[..] else {
         panic!("two segments")
     };
     assert_eq!(written(second), bytes);
+
     fs::remove_file(first).unwrap();
     let journal = begin_in(dir.path());
     assert_eq!(

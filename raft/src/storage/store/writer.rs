@@ -179,6 +179,7 @@ impl StoreWriter {
                 .try_for_each(|step| open.store.write(step))?;
             open.store.flush()?;
         }
+
         open.state = state.clone();
         if open.unmeasured_bytes >= MEASURE_AFTER_BYTES {
             open.unmeasured_bytes = 0;
@@ -211,6 +212,7 @@ impl StoreWriter {
             state: state.clone(),
         });
         drop(store);
+
         let built = self.build(state);
         let backlog = self.backlog.lock().take();
         let open = open.insert(built?);

@@ -108,6 +108,7 @@ async fn a_member_that_announces_large_messages_only_delays_its_own_calls() {
     };
     let is_answered = async |node_id| timeout(LONG, call(node_id, 2)).await.is_ok();
     assert!(is_answered(second).await);
+
     for _ in 0..3 {
         call(second, MESSAGE_BYTES_MAX);
     }
@@ -155,6 +156,7 @@ async fn a_call_for_another_cluster_node_or_sender_is_refused() {
         ..leader.header(leader.identity().node_id)
     };
     assert!(crate::consensus::service::check(&leader, Some(&peer), Some(valid())).is_ok());
+
     for (peer, header, code) in [
         (Some(peer), None, Code::InvalidArgument),
         (
@@ -187,6 +189,7 @@ async fn a_call_for_another_cluster_node_or_sender_is_refused() {
             code
         );
     }
+
     let unknown = leader.channel(NodeId(99));
     assert!(matches!(
         unknown,
@@ -231,6 +234,7 @@ async fn changes_are_refused_behind_the_deletion_of_their_token() {
         )
         .await
         .unwrap();
+
     let action = Some(Action {
         token_id: "t".into(),
         ..Action::of_cluster("", String::new())
@@ -253,6 +257,7 @@ async fn changes_are_refused_behind_the_deletion_of_their_token() {
     let deletion = propose(cluster_request(ClusterChange::DeleteAdminToken {
         id: "t".into(),
     }));
+
     // The first four are in one batch.
     let (before, _, behind, edited) = tokio::join!(biased; change(), deletion, change(), leader.proposer().change(edit, Conditions::default(), LONG));
     before.unwrap();
@@ -296,6 +301,7 @@ async fn waiting_removals_of_a_member_do_not_delay_its_own_removal() {
         }
     };
     timeout(LONG, promoted).await.expect("all nodes vote");
+
     // While the stolen node is silent, each removal of the honest node waits for its heartbeat.
     group
         .net
@@ -303,6 +309,7 @@ async fn waiting_removals_of_a_member_do_not_delay_its_own_removal() {
     group
         .net
         .cut(&[stolen], &[leader.identity().node_id, honest]);
+
     let request = || cluster_request(ClusterChange::Remove { node_id: honest });
     let attacks = (0..30).map(|_| leader.commit_cluster_change(Some(stolen), request(), LONG));
     let removal = leader.remove(stolen, "test", None, None, Duration::from_secs(10));
@@ -327,6 +334,7 @@ async fn a_removal_is_checked_against_an_earlier_one_whose_caller_gave_up() {
         remove(second, Duration::from_secs(1)).await,
         Err(ForwardError::Lost)
     ));
+
     let last = remove(first, 2 * LONG).await;
     assert!(
         matches!(last, Err(ForwardError::NotReady | ForwardError::Failed(_))),

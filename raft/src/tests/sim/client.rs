@@ -134,6 +134,7 @@ impl Simulation {
             name: name(object),
             changed: *changed,
         });
+
         // Operations without an effect make some changes so large that they are uploaded.
         let padding = (0..if !revokes && percent(2) { 600 } else { 0 })
             .map(|number| op(&(format!("unused-{number:050}"), None)));
@@ -166,6 +167,7 @@ impl Simulation {
         let edit = self.some_edit(&write, revokes);
         let from_ms = self.group.now();
         let opens = edit.is_tentative();
+
         // A person must be quick to come before the verdict of a guard.
         let delay_ms_max = if edit.guard.is_some() { 2_000 } else { 5_000 };
         let mut answer = consensus.change(edit.clone(), timeout).await;
@@ -173,6 +175,7 @@ impl Simulation {
             self.group
                 .violate(format!("an open change has blocked {write:?}"));
         }
+
         // With an idempotency key, a client may retry at another node if the outcome is unknown.
         if edit.idempotency_key.is_some()
             && matches!(answer, Err(Error::TimedOut(_)))
@@ -187,11 +190,13 @@ impl Simulation {
                 other => other,
             };
         }
+
         if self.plant == Plant::LostAcknowledgement && answer.is_err() {
             answer = Ok(Outcome::Applied(Revision(
                 self.history.borrow().seen.len() as u64 + 1,
             )));
         }
+
         let result = match &answer {
             Ok(Outcome::Applied(revision)) => Answer::Done(*revision),
             Ok(Outcome::Unchanged(revision)) => Answer::Unchanged(*revision),
@@ -207,6 +212,7 @@ impl Simulation {
             }
         };
         self.group.log(format!("{write:?}: {result:?}"));
+
         let to_ms = self.group.now();
         if let (Ok(Outcome::Applied(revision)), true) = (&answer, opens) {
             tokio::time::sleep(ms(100, delay_ms_max)).await;
@@ -234,6 +240,7 @@ impl Simulation {
             self.group.log(format!("confirm {revision}: {confirmed:?}"));
             return;
         }
+
         let Ok(ops) = consensus.past().revert(revision) else {
             return;
         };

@@ -77,6 +77,7 @@ pub(super) async fn form(group: &Group, voters: usize) -> NodeId {
                 .iter()
                 .all(|set| set.len() == voters)
         };
+
         // Faults begin at a random time between two heartbeats.
         sleep(ms(1_000, 1_250)).await;
         if let Some(leader) = leader_among(group, &group.ids())
@@ -211,6 +212,7 @@ fn a_new_leader_is_elected_however_slow_the_disks_are() {
                 .values()
                 .for_each(|member| member.disk.set_sync_ms(sync_ms));
             group.end(leader, End::Power);
+
             let killed = Instant::now();
             let (_, survivor) = group.running().into_iter().next().expect("two nodes run");
             while survivor

@@ -234,6 +234,7 @@ impl Group {
         tokio::spawn(worker.simulate(alive.clone(), move || {
             disk.clone().wait_for_sync(watch.clone())
         }));
+
         let identity = {
             let address = self.members.borrow()[&id].address.clone();
             Identity {

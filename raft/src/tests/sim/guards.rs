@@ -101,6 +101,7 @@ impl Simulation {
             if open.guard.is_none() {
                 continue;
             }
+
             // The change may move on before the decision is proposed.
             tokio::time::sleep(ms(0, 300)).await;
             let revision = open.revision;
@@ -165,6 +166,7 @@ impl Simulation {
                 ));
             }
         }
+
         let held_back = on_one_node
             .filter(|open| open.first_node() != Some(process))
             .map(|open| open.revision);
@@ -174,6 +176,7 @@ impl Simulation {
                 config.revision, config.held_back
             ));
         }
+
         let Some(held_back) = held_back else {
             return if served == applied {
                 Ok(())
@@ -181,6 +184,7 @@ impl Simulation {
                 Err(format!("serves {served:?}"))
             };
         };
+
         let is_later_revocation = |(name, (changed, _)): &(String, (Revision, String))| {
             name.starts_with(REVOCATION) && *changed > held_back
         };
@@ -193,6 +197,7 @@ impl Simulation {
         {
             return Err(format!("of the later revocations, serves {later:?}"));
         }
+
         // The replay of all requests checks that this was the config before the change.
         self.history
             .borrow_mut()
@@ -214,6 +219,7 @@ impl Simulation {
                     "{watched:?} is watched, and the history has {event:?}"
                 ));
             }
+
             let Some(report) = report else { continue };
             let known = observed
                 .verdicts
@@ -260,6 +266,7 @@ impl Simulation {
                 ));
             }
         }
+
         let verdicts: Vec<_> = changes(&past.history)
             .filter_map(|(_, event)| event.action.guard.as_ref())
             .collect();

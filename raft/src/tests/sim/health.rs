@@ -89,6 +89,7 @@ fn a_leader_whose_disk_hangs_steps_down_and_is_outdated() {
             time_to_leader(group, followers)
         );
         assert!(took < Duration::from_secs(4), "{took:?}");
+
         within(5, "all know of the disk", || is_stalled(group, leader)).await;
         let stalled = node(group, leader);
         within(2, "it is outdated", || {
@@ -122,6 +123,7 @@ fn an_idle_disk_that_hangs_is_found_and_its_node_is_not_outdated_before_a_change
         })
         .await;
         assert_eq!(node(group, followers[0]).outdated(), None);
+
         let consensus = node(group, leader);
         let timeout = Duration::from_secs(10);
         assert!(!consensus.lacks_majority(None));
@@ -203,10 +205,12 @@ fn a_node_is_outdated_while_it_knows_of_newer_revisions_but_not_when_it_is_alone
         change(group, leader).await;
         sleep(Duration::from_secs(9)).await;
         assert_eq!(lagging.outdated(), None);
+
         let expected = Some(Outdated::Behind(revision(group, leader)));
         within(5, "it is outdated", || lagging.outdated() == expected).await;
         separate(group, &followers[..1], &others);
         within(12, "it serves alone", || lagging.outdated().is_none()).await;
+
         let gossip = || {
             let newest = revision(group, leader);
             let now = Instant::now().into_std();

@@ -112,6 +112,7 @@ fn a_large_change_reaches_a_node_behind_a_thin_link() {
         let leader = node(group, leader);
         let began = Instant::now();
         add(&leader, "large", BYTES).await;
+
         let revision = add(&leader, "small", 1).await;
         assert_eq!(half_received(&leader, far).await, TransferKind::Changes);
         // A linearizable read waits for the transfer.
@@ -207,6 +208,7 @@ fn a_follower_that_cannot_keep_up_does_not_let_the_log_of_the_leader_grow() {
                 )
                 .await
                 .unwrap();
+
             sleep(Duration::from_millis(100)).await;
             let usage = leader.disk_usage();
             assert!(usage.log_bytes < 2_500_000, "{usage:?}");
@@ -227,6 +229,7 @@ fn changes_and_reads_work_with_a_round_trip_of_600_ms() {
             },
         );
         sleep(Duration::from_secs(30)).await;
+
         let follower = node(group, follower);
         assert!(follower.ping(leader).await.unwrap().round_trip >= Duration::from_millis(600));
         assert!(
@@ -235,6 +238,7 @@ fn changes_and_reads_work_with_a_round_trip_of_600_ms() {
                 .await
                 .is_some()
         );
+
         for (prefix, bytes) in [("small", 1), ("large", BYTES)] {
             let revision = add(&follower, prefix, bytes).await;
             follower.read_barrier(TIMEOUT).await.unwrap();

@@ -32,6 +32,7 @@ impl Simulation {
                 self.group
                     .violate(format!("consensus has ended on node {id}: {why}"));
             }
+
             let status = process.consensus.status();
             if status.role == Role::Leader {
                 let leader = *self
@@ -50,12 +51,14 @@ impl Simulation {
                     ));
                 }
             }
+
             // No fault of these runs may lose an acknowledged entry.
             if process.consensus.fault(id) == Some(Fault::RolledBack) {
                 self.group.violate(format!(
                     "node {id} has lost entries that it had acknowledged"
                 ));
             }
+
             let state = process.consensus.state();
             self.check_state(id, &state);
             self.check_guards(process.id, &state);
@@ -70,6 +73,7 @@ impl Simulation {
                 }
                 _ => {}
             }
+
             let (revision, contents) = contents(&process.consensus);
             if let Err(wrong) = self.history.borrow_mut().record(revision, &contents) {
                 self.group.violate(format!("node {id}: {wrong}"));
@@ -108,6 +112,7 @@ impl Simulation {
             if !is_revert(event) {
                 continue;
             }
+
             let changes = match past.changes_of(revision) {
                 Ok(changes) => changes,
                 Err(error) => return self.group.violate(format!("revision {revision}: {error}")),

@@ -105,6 +105,7 @@ impl Group {
             return Err(Error::NoQuorum);
         };
         process.consensus.form(address, change).await?;
+
         let token = JoinToken {
             digest: "d".into(),
             expires_at_ms: u64::MAX,
@@ -150,6 +151,7 @@ impl Group {
                     .values()
                     .for_each(|member| member.disk.stop_failures());
             }
+
             let through = self
                 .running()
                 .into_iter()
@@ -163,6 +165,7 @@ impl Group {
             {
                 continue;
             }
+
             // Voters may have crashed, or a node was admitted and the answer was lost.
             for id in self.ids() {
                 self.restart(id, true).await;
@@ -210,6 +213,7 @@ impl Group {
             .into_iter()
             .max_by_key(|(_, process)| process.consensus.status().applied_index);
         let Some((_, newest)) = newest else { return };
+
         let nodes = newest.consensus.cluster().borrow().nodes.clone();
         let applied = newest.consensus.status().applied_index;
         for (id, member) in &mut *self.members.borrow_mut() {
@@ -222,6 +226,7 @@ impl Group {
             self.log(format!("node {id} turns out to be removed"));
             member.removed = true;
         }
+
         for (id, node) in nodes {
             if !self.members.borrow().contains_key(&id) {
                 self.log(format!("node {id} turns out to be admitted"));
@@ -253,6 +258,7 @@ impl Group {
         else {
             return;
         };
+
         let lost = running.iter().filter(|(id, process)| {
             let members = self.members.borrow();
             let mut announced = members[id].announced.keys().filter(|known| *known != id);
@@ -301,6 +307,7 @@ impl Group {
                     else {
                         return;
                     };
+
                     let change = ClusterChange::Update {
                         node_id,
                         node: Node {

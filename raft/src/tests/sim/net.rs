@@ -222,6 +222,7 @@ impl Net {
         } = dial;
         let from = *from;
         let listener = self.state.lock().listeners.get(address).cloned();
+
         // A refused connection is traffic too.
         if let Some(dead) = listener
             .as_ref()
@@ -230,6 +231,7 @@ impl Net {
         {
             queue.bytes += OVERHEAD_BYTES;
         }
+
         let Some(listener) = listener.filter(|listener| listener.alive.load(Ordering::SeqCst))
         else {
             let refused = io::Error::from(io::ErrorKind::ConnectionRefused);
@@ -239,6 +241,7 @@ impl Net {
             tokio::time::sleep(KEEPALIVE_FAILS_AFTER).await;
             return Err(failed("the keepalive got no answer"));
         }
+
         let (head, body) = request.into_parts();
         let body = body
             .collect()
@@ -246,11 +249,13 @@ impl Net {
             .map_err(|status| CallError(Box::new(status)))?
             .to_bytes();
         self.travel(from, listener.node, body.len()).await?;
+
         let mut request = Request::from_parts(head, Body::new(Full::new(body)));
         let dead = |alive: &AtomicBool| !alive.load(Ordering::SeqCst);
         if dead(alive) || dead(&listener.alive) {
             return Err(failed("the process ended"));
         }
+
         let certificate = Some(PeerCertificate {
             node_id: from,
             public_key: public_key.to_owned(),
@@ -260,6 +265,7 @@ impl Net {
             address,
             certificate,
         });
+
         let services = listener.services;
         // In a task of its own, because a server handles a request even if the client stops
         // waiting.

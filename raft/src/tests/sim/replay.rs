@@ -39,6 +39,7 @@ impl Write {
         if !fits || self.base.is_some_and(|wanted| wanted != base) {
             return None;
         }
+
         let mut after = contents.clone();
         let mut changed = false;
         for (name, value) in &self.ops {
@@ -86,10 +87,12 @@ impl History {
                 Answer::Refused => {}
             }
         }
+
         let mut used = vec![false; replay.unknown.len()];
         if replay.reaches_newest(Revision::default(), Contents::new(), &mut used) {
             return Ok(());
         }
+
         let next = replay.furthest.next();
         let result = if replay.tries > TRIES_MAX {
             "the search was stopped before it found an"
@@ -140,6 +143,7 @@ impl Replay<'_> {
             if at == self.newest {
                 return true;
             }
+
             let Some(write) = self.made.get(&at.next()) else {
                 break;
             };

@@ -69,6 +69,7 @@ fn a_rewrite_survives_a_crash_at_any_point_and_leaves_no_plain_file() {
             disk.set_fuse(Fuse::Operation(1 + below(30)));
         }
         disk.lose(End::Power);
+
         let files = start(&disk);
         let decrypted = encryption::layer(files.clone(), Some(cipher.clone()));
         assert_eq!(
@@ -76,6 +77,7 @@ fn a_rewrite_survives_a_crash_at_any_point_and_leaves_no_plain_file() {
             paths.len(),
             "seed {number}"
         );
+
         for path in &paths {
             assert!(
                 !String::from_utf8_lossy(&read(&*files, path)).contains("a secret"),

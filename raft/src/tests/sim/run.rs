@@ -139,6 +139,7 @@ impl Simulation {
                 .values()
                 .for_each(|member| member.disk.lie(liar));
         }
+
         let clients = futures::future::join_all((0..CLIENTS).map(|_| self.client()));
         let judges = futures::future::join_all((0..JUDGES).map(|_| self.judge()));
         let busy = async {
@@ -171,6 +172,7 @@ pub(super) fn simulate(number: u64, plant: Plant) -> RunResult {
     // Without this, tokio wakes waiting tasks in an order that doesn't depend on the seed.
     #[cfg(tokio_unstable)]
     runtime.rng_seed(tokio::runtime::RngSeed::from_bytes(&number.to_be_bytes()));
+
     let runtime = runtime.build().expect("a runtime");
     runtime.block_on(async {
         let simulation = Simulation::new(plant);
@@ -178,6 +180,7 @@ pub(super) fn simulate(number: u64, plant: Plant) -> RunResult {
         // Large clusters take too long for every test run.
         let nodes = read_number("PHALANX_NODES").unwrap_or(nodes);
         Box::pin(simulation.run(nodes)).await;
+
         let group = &simulation.group;
         group.net.close();
         let mut blown = Counts::new();
@@ -186,6 +189,7 @@ pub(super) fn simulate(number: u64, plant: Plant) -> RunResult {
                 *blown.entry(step).or_default() += count;
             }
         }
+
         let trace = group.trace();
         let history = simulation.history.borrow();
         let acknowledged = history

@@ -204,6 +204,7 @@ fn a_site_may_lose_first_its_link_and_then_its_power() {
             let leader = voters(&group).into_iter().find(|id| east.contains(id));
             let founder = group.running()[0].1.consensus.clone();
             founder.transfer(leader, PATIENCE).await.unwrap();
+
             let status = founder.status();
             let cluster = founder.cluster().borrow().clone();
             assert_eq!(status.tolerates_zone(&cluster, |_| true), Some(true));
@@ -211,6 +212,7 @@ fn a_site_may_lose_first_its_link_and_then_its_power() {
                 status.tolerates_zone(&cluster, |id| !west.contains(&id)),
                 Some(false)
             );
+
             group.net.cut(east, west);
             group.net.cut(west, east);
             sleep(Duration::from_secs(15)).await;
@@ -277,6 +279,7 @@ fn a_stopped_member_is_hardly_called_and_is_served_as_soon_as_it_starts() {
         let running = bytes_per_minute(&group, follower).await;
         group.shut_down(&[follower]).await;
         sleep(Duration::from_secs(30)).await;
+
         let stopped = bytes_per_minute(&group, follower).await;
         assert!(10 * stopped < running, "{stopped} of {running} bytes");
         group.start(follower).await;

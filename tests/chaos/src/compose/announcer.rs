@@ -63,6 +63,7 @@ impl Compose {
             "--cap-add",
             "NET_RAW",
         ]);
+
         command.args([
             "--read-only",
             "--security-opt",

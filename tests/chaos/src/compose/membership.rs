@@ -69,6 +69,7 @@ impl Compose {
         fs::write(&new, token)
             .and_then(|()| fs::rename(&new, &file))
             .expect("the folder is writable");
+
         let name = &self.ready_member(excluded).name;
         let plan = self
             .project

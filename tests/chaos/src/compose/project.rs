@@ -58,10 +58,12 @@ impl Project {
         let made = fs::DirBuilder::new().mode(0o700).create(&dir);
         made.and_then(|()| fs::create_dir(dir.join("shared")))
             .unwrap_or_else(|error| panic!("make {}: {error}", dir.display()));
+
         let environment = options
             .environment
             .iter()
             .map(|(key, value)| (key.clone(), json!(value)));
+
         // Processes start with different networks, to avoid conflicts.
         let net = std::process::id().to_le_bytes()[0];
         Self {
@@ -121,6 +123,7 @@ impl Project {
             "{}: the path is too long for a socket",
             socket.display()
         );
+
         fs::create_dir_all(&data).unwrap_or_else(|error| panic!("{}: {error}", data.display()));
         let advertise = match network {
             // Only the relay listens at this address.
@@ -298,6 +301,7 @@ impl Project {
                 .iter()
                 .map(|(key, value)| (key.clone(), json!(value))),
         );
+
         let (user, group) = self.owner();
         let mut service = json!({
             "image": self.image(index),

@@ -83,6 +83,7 @@ impl Shared {
                 .unwrap_or_else(PoisonError::into_inner)
                 .0;
         }
+
         match state.faults.fsync_error {
             Some(error) => {
                 state.counters.failed_fsyncs += 1;

@@ -61,12 +61,14 @@ fn a_power_loss_drops_changes_without_fsync() {
     file.sync_data().unwrap();
     file.write_all(b" and not").unwrap();
     assert_eq!(it.content("file"), b"synced and not");
+
     fs::write(it.at("name"), "the name is not synced").unwrap();
     File::open(it.at("name")).unwrap().sync_all().unwrap();
     drop(file);
     it.disk.lose_power(Loss::All);
     assert_eq!(it.content("file"), b"synced");
     assert!(!it.at("name").exists());
+
     let left: Vec<_> = fs::read_dir(it.disk.path())
         .unwrap()
         .map(|entry| entry.unwrap().file_name())
@@ -84,12 +86,14 @@ fn a_power_loss_restores_the_names_of_the_last_folder_sync() {
     fs::rename(it.at("new"), it.at("kept")).unwrap();
     fs::remove_file(it.at("removed")).unwrap();
     assert_eq!(it.content("kept"), b"new");
+
     it.disk.lose_power(Loss::All);
     assert_eq!(
         (it.content("kept"), it.content("new")),
         (b"old".to_vec(), b"new".to_vec())
     );
     assert_eq!(it.content("removed"), b"here");
+
     fs::rename(it.at("new"), it.at("kept")).unwrap();
     fs::remove_file(it.at("removed")).unwrap();
     it.sync_names();
@@ -117,6 +121,7 @@ fn the_last_writes_may_be_lost_or_torn() {
     }
     assert!(left.iter().any(|content| content == b"synced"));
     assert!(left.iter().any(|content| content == b"synced one"));
+
     let whole = [
         "synced",
         "synced one",
@@ -155,6 +160,7 @@ fn a_full_disk_accepts_writes_again_when_there_is_space() {
         file.write(b"89").unwrap_err().raw_os_error(),
         Some(libc::ENOSPC)
     );
+
     // Overwriting needs no space.
     let over = File::options().write(true).open(it.at("file")).unwrap();
     over.write_all_at(b"abcd", 0).unwrap();
@@ -175,15 +181,18 @@ fn an_fsync_takes_as_long_as_configured() {
     let file = it.file("file", b"1");
     let delay = Duration::from_millis(200);
     it.disk.set_fsync_delay(delay);
+
     let begun = Instant::now();
     file.sync_all().unwrap();
     assert!(begun.elapsed() >= delay);
     it.disk.set_fsync_delay(Duration::from_secs(3600));
+
     let before = it.disk.counters().fsyncs;
     let waiting = thread::spawn(move || file.sync_all());
     phalanx_tests::until("the fsync is waiting", || {
         (it.disk.counters().fsyncs > before).then_some(())
     });
+
     // Other requests are not blocked.
     fs::write(it.at("other"), "x").unwrap();
     assert_eq!(it.content("other"), b"x");
@@ -230,18 +239,22 @@ fn folders_sockets_locks_and_removed_files_work() {
         fs::metadata(&folder).unwrap().permissions().mode() & 0o7777,
         0o700
     );
+
     let socket = it.at("socket");
     let listener = UnixListener::bind(&socket).unwrap();
     let _client = UnixStream::connect(&socket).unwrap();
     listener.accept().unwrap();
+
     let one = it.file("lock", b"1");
     let other = it.file("lock", b"2");
     one.try_lock().unwrap();
     assert!(other.try_lock().is_err());
+
     drop(one);
     other.try_lock().unwrap();
     // A file can be truncated when it is opened, and used after its name was removed.
     drop(File::create(it.at("lock")).unwrap());
+
     let emptied = File::options()
         .read(true)
         .write(true)
@@ -249,6 +262,7 @@ fn folders_sockets_locks_and_removed_files_work() {
         .unwrap();
     fs::remove_file(it.at("lock")).unwrap();
     emptied.write_all_at(b"still there", 0).unwrap();
+
     let mut read = [0; 11];
     assert_eq!(emptied.read_at(&mut read, 0).unwrap(), read.len());
     assert_eq!(&read, b"still there");

@@ -211,6 +211,7 @@ impl Tree {
             }
             None => {}
         }
+
         self.change_names(
             folder,
             vec![(from.to_owned(), None), (to.to_owned(), Some(number))],

@@ -31,6 +31,7 @@ impl Experiment {
         self.impaired_periods
             .iter_mut()
             .for_each(|period| period.to_us = period.to_us.min(now_us));
+
         let extra = self
             .nodes
             .term()
@@ -50,6 +51,7 @@ impl Experiment {
         history
             .operations
             .sort_by_key(|operation| (operation.called_us, operation.returned_us));
+
         let final_reads = members
             .iter()
             .map(|member| watch::last_read(member, began, PREFIX))
@@ -73,6 +75,7 @@ impl Experiment {
         };
         let mut writes: Vec<u64> = write_latencies(&observed.history.operations).collect();
         writes.sort_unstable();
+
         let mut metrics = self.metrics;
         metrics.add(
             Metric::Failed,
@@ -95,6 +98,7 @@ impl Experiment {
                 std::time::Duration::from_micros(us).as_secs_f64() * 1_000.0,
             );
         }
+
         let violations = observed.violations();
         RunResult {
             metrics,

@@ -13,6 +13,7 @@ impl Experiment {
         if self.floating_ips.is_empty() {
             return;
         }
+
         let objects = self.floating_ips.iter().enumerate();
         let objects: Map<String, Value> = objects
             .map(|(number, ip)| (format!("ip{number}"), json!({"ip": ip.to_string()})))
@@ -57,6 +58,7 @@ impl Experiment {
                 .all(|state| state.serving_holder().is_some())
                 .then_some(())
         });
+
         let at_us = self.recording.now_us();
         self.floating_ip_states
             .borrow_mut()

@@ -113,11 +113,13 @@ fn make_adjustable(experiment: &mut Experiment) -> [usize; 2] {
             0,
             "the node shuts down gracefully"
         );
+
         for (name, value) in environment {
             experiment.nodes.set_variable(index, name, &value);
         }
         experiment.restart_node(index);
     }
+
     let to = serde_json::json!({"to": experiment.nodes.admin(indexes[0]).id()});
     until("the first of the two nodes leads again", || {
         let leader = experiment.nodes.leader();
@@ -130,6 +132,7 @@ fn make_adjustable(experiment: &mut Experiment) -> [usize; 2] {
         }
         (leader == indexes[0]).then_some(())
     });
+
     experiment.wait_for_writes();
     experiment.restart_measurements();
     indexes

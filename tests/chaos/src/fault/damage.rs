@@ -89,6 +89,7 @@ fn damage(experiment: &mut Experiment, what: &str, change: fn(&mut Vec<u8>, &mut
         if used_length(&original) == 0 {
             continue;
         }
+
         let mut bytes = original.clone();
         change(&mut bytes, &mut experiment.rng);
         fs::write(&path, bytes).expect("write the damaged file");
@@ -119,6 +120,7 @@ fn damage(experiment: &mut Experiment, what: &str, change: fn(&mut Vec<u8>, &mut
                 None => Vec::new(),
             },
         });
+
         if exit.is_some() {
             fs::write(&path, original).expect("restore the file");
         }

@@ -154,6 +154,7 @@ fn release(experiment: &mut Experiment, index: usize) {
             .find(|member| member["id"] == id)?;
         (member["health"] == "faulty" && !experiment.nodes.admin(index).is_ready()).then_some(())
     });
+
     let released = Instant::now();
     experiment
         .disks()
@@ -184,6 +185,7 @@ fn slow(experiment: &mut Experiment, ms: u64) {
     };
     let normal = median(experiment);
     delay(experiment, ms);
+
     let slowdown = median(experiment) / normal;
     experiment.metrics.add(Slowdown, slowdown);
     experiment.wait(MEASURED);

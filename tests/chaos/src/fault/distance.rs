@@ -84,6 +84,7 @@ fn thin_link(experiment: &mut Experiment) {
                 .set_link_quality(Protocol::Tcp, from, to, &quality);
         }
     }
+
     // The observers read all routes many times, so the admin API is busy too.
     let route = |number: usize| {
         let respond = json!({"status": 200, "body": "x".repeat(BODY_BYTES)});
@@ -104,6 +105,7 @@ fn thin_link(experiment: &mut Experiment) {
             .as_u64()
             .expect("a change has a revision")
     });
+
     until("the status shows the progress", || {
         let is_receiving = |member: &Value| member["transfer"]["done_bytes"].as_u64() > Some(0);
         any_member(experiment, leader, is_receiving).then_some(())

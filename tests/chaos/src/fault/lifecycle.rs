@@ -43,6 +43,7 @@ fn replace_machines(experiment: &mut Experiment) {
     let staying = 2;
     grow(experiment, replaced.len());
     restart_with_join_secret(experiment, &replaced);
+
     let cluster_id = experiment.nodes.admin(staying).status()["cluster_id"].clone();
     assert!(cluster_id.is_string(), "the node is in a cluster");
     let old_ids = replaced.map(|index| experiment.nodes.admin(index).id());
@@ -51,6 +52,7 @@ fn replace_machines(experiment: &mut Experiment) {
         experiment.begin_impairment(index, Impairment::Down);
     }
     assert_eq!(experiment.nodes.stop_all(&replaced), [0, 0]);
+
     for index in replaced {
         experiment.nodes.wipe(index);
     }
@@ -86,18 +88,21 @@ fn evict(experiment: &mut Experiment) {
             .nodes
             .set_variable(index, "PHALANX_REMOVE_AFTER", "5s");
     }
+
     restart_with_join_secret(experiment, &[0, 1, 2]);
     let leader = experiment.nodes.leader();
     let voter = until("a follower has a vote", || {
         other_voters(experiment, leader).pop()
     });
     let [voter_id, surplus_id] = [voter, surplus].map(|index| experiment.nodes.admin(index).id());
+
     // The voter is silent for longer, so it would be evicted first if its vote did not count.
     for index in [voter, surplus] {
         experiment.nodes.isolate(index);
         experiment.begin_impairment(index, Impairment::Isolated);
         experiment.wait_for_writes();
     }
+
     let status = until("the leader has evicted a member", || {
         let status = experiment.nodes.admin(leader).status();
         (status["members"].as_array()?.len() == size).then_some(status)
@@ -110,10 +115,12 @@ fn evict(experiment: &mut Experiment) {
         role(&status, surplus_id).is_none(),
         "the surplus member was not evicted: {status}"
     );
+
     experiment.end_impairments(voter);
     experiment.end_impairments(surplus);
     // The evicted node restarts itself.
     experiment.begin_impairment(surplus, Impairment::Down);
+
     let healed = Instant::now();
     experiment.nodes.heal();
     wait_for_rejoin(experiment, surplus, surplus_id);
@@ -130,12 +137,14 @@ fn recover(experiment: &mut Experiment) {
     let mut lost = until("the cluster has five voters", || {
         Some(other_voters(experiment, leader)).filter(|voters| voters.len() == 4)
     });
+
     // Clients write through the first nodes, so one of them stays.
     lost.remove(0);
     for index in &lost {
         experiment.begin_impairment(*index, Impairment::Down);
     }
     experiment.nodes.kill(&lost);
+
     let mut remaining = experiment.nodes.others(leader);
     remaining.retain(|index| !lost.contains(index));
     until("the leader has lost its quorum", || {
@@ -144,6 +153,7 @@ fn recover(experiment: &mut Experiment) {
     for index in &remaining {
         experiment.begin_impairment(*index, Impairment::Isolated);
     }
+
     let since = Instant::now();
     experiment.expect_elections(1);
     restore(experiment, leader);
@@ -178,6 +188,7 @@ fn move_node(experiment: &mut Experiment, index: usize, restored: usize) {
     let address = experiment.nodes.peer(restored);
     experiment.end_impairments(index);
     experiment.begin_impairment(index, Impairment::Down);
+
     let mut command = experiment.processes().gwctl_command();
     command.args(["cluster", "join", &address, "--token", token]);
     let joined = command
@@ -197,6 +208,7 @@ fn restart_with_join_secret(experiment: &mut Experiment, join: &[usize]) {
         .iter()
         .map(|index| experiment.nodes.peer(*index))
         .collect();
+
     // The newest node is first, so that its settings apply before any other node stops.
     for index in experiment.nodes.indexes().into_iter().rev() {
         experiment.begin_impairment(index, Impairment::Down);
@@ -205,6 +217,7 @@ fn restart_with_join_secret(experiment: &mut Experiment, join: &[usize]) {
             0,
             "the node shuts down gracefully"
         );
+
         experiment
             .nodes
             .set_variable(index, "PHALANX_BOOTSTRAP", "auto");

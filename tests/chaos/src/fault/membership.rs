@@ -30,6 +30,7 @@ pub(super) const FAULTS: &[Fault] = &[
             experiment.nodes.isolate(follower);
             experiment.begin_impairment(follower, Impairment::Isolated);
             let index = add(experiment);
+
             // The isolated follower can't reach the new node either.
             experiment.nodes.cut(follower, index);
             experiment.nodes.cut(index, follower);
@@ -38,6 +39,7 @@ pub(super) const FAULTS: &[Fault] = &[
             let id = join(experiment, index, via);
             wait_until_settled(experiment, &[via], id, since);
             experiment.end_impairments(follower);
+
             let healed = Instant::now();
             experiment.nodes.heal();
             experiment.measure_convergence(healed);
@@ -58,11 +60,13 @@ pub(super) const FAULTS: &[Fault] = &[
             experiment.expect_elections(1);
             let index = add(experiment);
             let id = join(experiment, index, others[0]);
+
             // It becomes a voter after about 200 ms as a learner.
             let moment = experiment.rng.ms(0..500);
             experiment.wait(moment);
             experiment.begin_impairment(leader, Impairment::Down);
             experiment.nodes.kill(&[leader]);
+
             let killed = Instant::now();
             // The new node may be a voter by now, and become the leader.
             experiment.measure_election(&[others.clone(), vec![index]].concat(), killed);
@@ -106,6 +110,7 @@ pub(super) const FAULTS: &[Fault] = &[
             experiment.nodes.kill(&[wiped]);
             experiment.nodes.wipe(wiped);
             experiment.nodes.start(wiped);
+
             let body = join_request(experiment, leader);
             let refused = experiment
                 .nodes
@@ -116,12 +121,14 @@ pub(super) const FAULTS: &[Fault] = &[
                 409,
                 "the old member still has this address"
             );
+
             let target = format!("/v1/cluster/members/{old}");
             request_twice(experiment, leader, "DELETE", &target, &Value::Null);
             let since = Instant::now();
             let id =
                 request_twice(experiment, wiped, "POST", "/v1/cluster/join", &body).expect("an id");
             assert!(id > old, "the id {id} is not higher than {old}");
+
             wait_until_settled(experiment, &[leader], id, since);
             experiment.wait_until_serving(wiped);
             experiment.end_impairments(wiped);
@@ -243,6 +250,7 @@ fn remove(experiment: &mut Experiment, index: usize) {
             .all(|member| member["id"] != id);
         (is_removed && status["leader"].is_u64() && status["leader"] != id).then_some(())
     });
+
     let removed = experiment.nodes.admin(index).clone();
     until("the node knows that it was removed", || {
         (removed.status()["removed"] == true || removed.status().is_null()).then_some(())

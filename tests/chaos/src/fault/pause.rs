@@ -24,11 +24,13 @@ pub(super) const FAULTS: &[Fault] = &[Fault {
         let others = experiment.nodes.others(leader);
         experiment.expect_elections(1);
         experiment.begin_impairment(leader, Impairment::Down);
+
         let held = Instant::now();
         experiment.nodes.pause(leader);
         experiment.measure_election(&others, held);
         experiment.observe_floating_ips();
         experiment.wait(PAUSE.saturating_sub(held.elapsed()));
+
         let resumed = Instant::now();
         experiment.nodes.resume(leader);
         until("the node is no longer the leader", || {

@@ -20,6 +20,7 @@ pub(super) const FAULTS: &[Fault] = &[Fault {
             .for_each(|index| experiment.begin_impairment(*index, Impairment::Down));
         experiment.lose_power(Loss::All);
         experiment.nodes.start_all(&indexes);
+
         // Measured from the start of each process, because docker starts one after another.
         let mut last = None;
         for index in indexes {

@@ -45,6 +45,7 @@ fn roll(experiment: &mut Experiment, builds: &[Option<String>]) {
                 0,
                 "the node shuts down gracefully"
             );
+
             load.wait_for_requests(100);
             experiment.observe_floating_ips();
             if let Some(build) = build {

@@ -23,12 +23,14 @@ pub(super) const FAULTS: &[Fault] = &[
             // Clients write through the first nodes, so one of them stays.
             let staying = experiment.nodes.follower();
             grow(experiment, count);
+
             let stopping: Vec<usize> = experiment
                 .nodes
                 .others(staying)
                 .into_iter()
                 .take(count)
                 .collect();
+
             // The leadership may first move to a node that has not announced its shutdown yet.
             experiment.expect_elections(2);
             for index in &stopping {
@@ -41,6 +43,7 @@ pub(super) const FAULTS: &[Fault] = &[
                     .iter()
                     .all(|code| *code == 0)
             );
+
             experiment.wait_for_writes();
             for index in stopping {
                 experiment.restart_node(index);
@@ -64,6 +67,7 @@ pub(super) const FAULTS: &[Fault] = &[
             let first = experiment.nodes.admin(killed[0]).id();
             experiment.begin_impairment(killed[0], Impairment::Down);
             experiment.nodes.kill(&killed[..1]);
+
             let since = Instant::now();
             until("the killed node has lost its vote", || {
                 let status = experiment.nodes.admin(leader).status();
@@ -73,6 +77,7 @@ pub(super) const FAULTS: &[Fault] = &[
                     .find(|member| member["id"] == first)?;
                 (member["role"] == "non-voter").then_some(())
             });
+
             experiment.measure(Settled, since);
             experiment.begin_impairment(killed[1], Impairment::Down);
             experiment.nodes.kill(&killed[1..]);

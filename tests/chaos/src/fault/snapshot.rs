@@ -49,6 +49,7 @@ pub(super) const FAULTS: &[Fault] = &[Fault {
                     .set_link_quality(Protocol::Tcp, from, to, &SLOW);
             }
         }
+
         let since = Instant::now();
         let id = membership::join(experiment, index, leader);
         membership::wait_until_settled(experiment, &[leader], id, since);

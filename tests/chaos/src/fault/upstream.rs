@@ -52,6 +52,7 @@ fn break_target(experiment: &mut Experiment, mode: TargetMode) {
     load.wait_for_requests(300);
     let broken = Instant::now();
     experiment.targets.set_mode(1, mode);
+
     // While the target is being detected as broken, every node receives requests that must not be
     // retried.
     for number in 0..POSTS {
@@ -70,6 +71,7 @@ fn break_target(experiment: &mut Experiment, mode: TargetMode) {
             )
         });
     }
+
     let last = until("the target is ejected", || {
         let last = experiment.targets.last_broken_request();
         last.is_none_or(|last| last.elapsed() > QUIET)
@@ -83,6 +85,7 @@ fn break_target(experiment: &mut Experiment, mode: TargetMode) {
         .metrics
         .add(Repeated, experiment.targets.repeated().into());
     experiment.targets.set_mode(1, TargetMode::Serves);
+
     let (_, failures) = load.stop();
     // Requests to a hanging target fail with 504, and are not retried.
     experiment.add_failures(

@@ -40,6 +40,7 @@ pub fn table(rows: &[Row], not_run: &[SkippedFault]) -> String {
             limits.join("; ")
         ));
     }
+
     for (fault, why) in not_run {
         table.push_str(&format!("| {} | not run: {why} | | | |\n", fault.name));
     }
@@ -54,6 +55,7 @@ fn cell(row: &Row, metric: Metric) -> Option<String> {
         .filter_map(|run| run.metrics.0.get(&metric).copied())
         .collect();
     values.sort_by(f64::total_cmp);
+
     let median = values.get(values.len() / 2)?;
     let worst = values.last()?;
     let text = |value: &f64| match metric {
@@ -88,6 +90,7 @@ mod tests {
         for (run, value) in runs.iter_mut().zip([1.0, 3.0, 2.0]) {
             run.metrics.add(Metric::CaughtUp, value);
         }
+
         let rows = [Row {
             fault,
             runs: runs.clone(),

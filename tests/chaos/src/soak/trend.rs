@@ -27,6 +27,7 @@ pub fn trend(values: &[u64]) -> Option<Trend> {
     if third < 3 {
         return None;
     }
+
     let lower_quartile = |part: &[u64]| {
         let mut sorted = part.to_vec();
         sorted.sort_unstable();
@@ -59,6 +60,7 @@ mod tests {
             })
             .collect();
         assert!(!trend(&saw).unwrap().grows);
+
         // A leak of half a percent per minute, with the same fluctuation.
         let leaks: Vec<u64> = saw
             .iter()
@@ -66,6 +68,7 @@ mod tests {
             .map(|(value, minute)| value * 200 + minute * 50)
             .collect();
         assert!(trend(&leaks).unwrap().grows);
+
         // Other load on the machine for a quarter of the time.
         let busy: Vec<u64> = (0..60)
             .map(|minute| if (40..55).contains(&minute) { 600 } else { 440 })

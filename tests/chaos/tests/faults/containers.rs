@@ -96,6 +96,7 @@ fn nodes_in_containers_can_be_controlled() {
         (compose.exit_code(leader), compose.pid(leader)),
         (Some(137), None)
     );
+
     until("the others elect a leader", || {
         compose.find_leader(&compose.others(&[leader]))
     });

@@ -42,15 +42,18 @@ fn test_broken_disks(
         until("the node has noticed", || {
             is_broken(disks.get(affected)).then_some(())
         });
+
         let new = nodes.leader_among(&others);
         recording.wait_for_writes(40);
         affected_load.wait_for_requests(100);
         affected_load.stop_without_failure();
+
         let read = nodes.admin(affected).ask("GET", "/v1/routes", &Value::Null);
         assert_eq!(read.expect("the node responds").status, 200);
         repair_disk(disks.get(affected));
         // The node exits, and must be restarted, as a supervisor would do.
         assert_ne!(nodes.wait_for_exit(affected), 0);
+
         nodes.start(affected);
         let (newest, _) = nodes.admin(new).routes();
         until("the node has caught up", || {

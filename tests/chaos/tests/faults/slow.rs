@@ -17,6 +17,7 @@ fn slow_syncs_cause_no_elections_and_no_failed_requests() {
     let load = Load::start(&nodes.proxies(), 2, 300, "/load");
     let recording = Recording::start(&nodes.members(), "r", 1, &Pace::BUSY);
     recording.wait_for_writes(20);
+
     let term = nodes.term();
     let set_sync_time = |ms| {
         disks
@@ -31,6 +32,7 @@ fn slow_syncs_cause_no_elections_and_no_failed_requests() {
     set_sync_time(0);
     recording.wait_for_writes(20);
     assert_eq!(history::judge(&recording.stop()), []);
+
     // Each write waits for several syncs, which takes longer than the timeout of the recorded
     // clients.
     set_sync_time(2_000);

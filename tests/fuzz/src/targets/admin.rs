@@ -24,6 +24,7 @@ pub(super) fn fuzz(data: &[u8]) {
             "{text:?}"
         );
     }
+
     let Ok(value) = serde_json::from_slice(data) else {
         return;
     };
@@ -37,6 +38,7 @@ pub(super) fn fuzz(data: &[u8]) {
             );
         }
     }
+
     check_bodies(data);
     if let Ok(request) = serde_json::from_slice(data) {
         explain(&request);
@@ -81,6 +83,7 @@ fn explain(request: &api::ExplainRequest) {
     });
     let explanation = plan.explain(request);
     assert_eq!(explanation.revision, plan.revision());
+
     if explanation.refused.is_some() {
         return assert!(
             explanation.route.is_none() && explanation.candidates.is_empty(),
@@ -92,6 +95,7 @@ fn explain(request: &api::ExplainRequest) {
         Ok(&*explanation.path),
         "the path is not normalised"
     );
+
     let is_match = |candidate: &&api::Candidate| candidate.failed.is_none();
     let winner = explanation
         .candidates

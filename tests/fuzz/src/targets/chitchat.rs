@@ -42,6 +42,7 @@ pub(super) fn fuzz(data: &[u8]) {
             messages.push_back((virtual_address(sender.0), message));
         }
     }
+
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .build()
@@ -79,6 +80,7 @@ async fn run(messages: VecDeque<(SocketAddr, ChitchatMessage)>, is_any: bool) {
             chitchat.node_states().len() <= 3,
             "chitchat knows nodes that are not members"
         );
+
         for (known, state) in chitchat.node_states() {
             for (name, value) in state.key_values() {
                 assert!(

@@ -10,6 +10,7 @@ pub(super) fn fuzz(data: &[u8]) {
     xml.list("a.b").expect("the path is valid");
     xml.number("a.@c").expect("the path is valid");
     xml.namespace("n", "urn:n").expect("the namespace is new");
+
     let _ = formats::declared_encoding(data);
     if let Ok((root, json)) = xml.read_named(data) {
         let value = Value::from_json(json).expect("a document becomes JSON");
@@ -22,6 +23,7 @@ pub(super) fn fuzz(data: &[u8]) {
             );
         }
     }
+
     if let Ok(Envelope::Body(json)) = xml.read_envelope(data) {
         assert!(Value::from_json(json).is_ok(), "an envelope becomes JSON");
     }
@@ -35,6 +37,7 @@ pub(super) fn fuzz(data: &[u8]) {
         fields.to_json(),
         "a form stays the same"
     );
+
     if let Ok(value) = Value::from_json(data.to_vec()) {
         if let Ok(written) = xml.write(&value, BYTES_MAX) {
             // Arrays add levels of XML nesting, so deeply nested values may become unreadable.

@@ -33,6 +33,7 @@ pub(super) fn fuzz(data: &[u8]) {
         return;
     };
     assert!(valid, "invalid JSON was accepted");
+
     let message = Message(body);
     let scope = Scope::new().request().value("body").value("now");
     let _ = Template::compile(text, &scope)
@@ -40,6 +41,7 @@ pub(super) fn fuzz(data: &[u8]) {
     let Ok(program) = Program::compile(text, &scope) else {
         return;
     };
+
     // The space keeps the brace apart from a leading brace in the expression. A comment in the
     // expression can hide the closing brace.
     if let Ok(template) = Template::compile(&format!("/a/{{ {text}}}/b"), &scope)
@@ -51,6 +53,7 @@ pub(super) fn fuzz(data: &[u8]) {
             "{path:?} is another path"
         );
     }
+
     // Writing JSON directly has a different cost than building the value first.
     let json = program.run_json(&message, COST_ON_HELPER);
     if let Ok(json) = &json {
@@ -66,6 +69,7 @@ pub(super) fn fuzz(data: &[u8]) {
             "both ways to run it must agree"
         );
     }
+
     let mut edit = Edit::default();
     edit.remove("a").expect("the path is valid");
     edit.rename("items[].a", "b").expect("the path is valid");

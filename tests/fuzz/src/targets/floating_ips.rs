@@ -20,6 +20,7 @@ pub(super) fn fuzz(data: &[u8]) {
             "the target is at its position"
         );
     }
+
     let Ok(report) = Report::decode(data) else {
         return;
     };

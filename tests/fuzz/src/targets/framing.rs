@@ -145,6 +145,7 @@ fn compare(stream: &[u8], items: &[Item]) {
             panic!("httparse finds no head at byte {begin}")
         };
         begin += length;
+
         let rest = &stream[begin..];
         let (want, length) = match body {
             Body::Length(length) => {
@@ -166,6 +167,7 @@ fn compare(stream: &[u8], items: &[Item]) {
             );
             return;
         }
+
         // An empty chunked body is returned as empty data.
         assert_eq!(data, want, "the bodies after byte {begin} differ");
         match length {
@@ -187,6 +189,7 @@ fn head(stream: &[u8]) -> Option<(usize, Body)> {
     let httparse::Status::Complete(length) = request.parse(stream).ok()? else {
         return None;
     };
+
     let values = |name: &str| {
         let of = request
             .headers
@@ -241,6 +244,7 @@ fn chunks(body: &[u8]) -> Option<(Vec<u8>, usize)> {
         if size == 0 {
             break;
         }
+
         let size = usize::try_from(size).ok()?;
         let end = body.get(at.checked_add(size)?..)?.get(..2)?;
         if end != b"\r\n" {
@@ -249,6 +253,7 @@ fn chunks(body: &[u8]) -> Option<(Vec<u8>, usize)> {
         data.extend_from_slice(&body[at..at + size]);
         at += size + 2;
     }
+
     loop {
         let line = body[at..].windows(2).position(|pair| pair == b"\r\n")?;
         at += line + 2;

@@ -164,6 +164,7 @@ impl World {
             .expect("there is a key");
         from.counter += 1;
         assert_eq!(datagram.len(), body.len() + seal::ADDED_BYTES);
+
         let boot = from.boot.session(RECEIVER).boot;
         let counter = from.counter;
         let key = self.keys[0].id;
@@ -217,6 +218,7 @@ impl World {
         else {
             return;
         };
+
         let expected = self.expected(&sent);
         let opened = self.open(&sent.datagram);
         match (&opened, &expected) {

@@ -211,12 +211,14 @@ fn request(before: &HeaderMap, trust: Trust) {
         upgrade, trailers, ..
     } = headers::clean_request(&mut after, trust);
     assert_is_subset(&after, before);
+
     let tokens = tokens(before);
     assert_eq!(
         upgrade,
         tokens.iter().any(|token| token == "upgrade") && before.contains_key("upgrade")
     );
     assert!(!trailers || before.contains_key("te"));
+
     for name in before.keys().map(HeaderName::as_str) {
         let hop = HOP_BY_HOP.contains(&name) && !(upgrade && name == "upgrade");
         let named = removes_header(name) && tokens.iter().any(|token| token == name);
@@ -227,6 +229,7 @@ fn request(before: &HeaderMap, trust: Trust) {
             "{name}, {trust:?}, of {before:?}"
         );
     }
+
     // A second call must not change anything. `Upgrade` is removed first, because its `Connection`
     // header is already gone.
     let mut again = after.clone();
@@ -258,6 +261,7 @@ fn forwarded(mut headers: HeaderMap, trusted: bool) {
         trusted || before.is_empty(),
         "the X-Forwarded-For header of an untrusted client was forwarded"
     );
+
     before.push(peer.as_bytes().to_vec());
     let chain: Vec<_> = headers.get_all("x-forwarded-for").iter().collect();
     assert_eq!(chain.len(), 1);
@@ -311,6 +315,7 @@ fn response(before: &HeaderMap, upgrade: bool) {
             "{name} in a response"
         );
     }
+
     let lengths: Vec<_> = before.get_all(header::CONTENT_LENGTH).iter().collect();
     let encodings: Vec<_> = before.get_all(header::TRANSFER_ENCODING).iter().collect();
     let plain = match (&lengths[..], &encodings[..]) {

@@ -35,12 +35,14 @@ pub(super) fn fuzz(data: &[u8]) {
             "another number of bytes is read for pieces of {piece} bytes"
         );
     }
+
     let Ok(host) = found else { return };
     let (message, end) = message(stream).expect("the stream contains a complete message");
     assert_eq!(
         read, end,
         "bytes after the ClientHello were read, or too few"
     );
+
     if let Some(host) = host {
         let named = find_server_name(&message).expect("the ClientHello contains a host name");
         // rustls removes the dot at the end of an absolute name.
@@ -59,17 +61,20 @@ fn check_ticket(bytes: &[u8]) {
         None,
         "a forged ticket was accepted"
     );
+
     let [at, bits, session @ ..] = &bytes[..bytes.len().min(64)] else {
         return;
     };
     let mut ticket = TICKETER.encrypt(session).expect("the secret is set");
     assert_eq!(TICKETER.decrypt(&ticket).as_deref(), Some(session));
+
     let at = usize::from(*at) % ticket.len();
     assert_eq!(
         TICKETER.decrypt(&ticket[..at]),
         None,
         "a part of a ticket was accepted"
     );
+
     ticket[at] ^= (*bits).max(1);
     assert_eq!(
         TICKETER.decrypt(&ticket),

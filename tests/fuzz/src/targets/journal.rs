@@ -31,6 +31,7 @@ fn check_continuation(segments: &Segments) {
         Ok(&before),
         "opening the journal for writing changed its content"
     );
+
     let last = before.entries.last().map(|(id, _)| *id).or(before.purged);
     let next = match last {
         None => (1, 0),
@@ -40,6 +41,7 @@ fn check_continuation(segments: &Segments) {
     segments
         .write(SEGMENT_BYTES, &[Step::Entry(next, b"next".to_vec())])
         .expect("the journal accepts the next entry");
+
     let mut after = before;
     after.entries.push((next, b"next".to_vec()));
     assert_eq!(
@@ -113,6 +115,7 @@ fn check_damage(input: &mut Input<'_>) {
     segments
         .write(SEGMENT_BYTES, &[])
         .expect("an empty journal can be created");
+
     // The content after each step, with the number of the newest segment.
     let mut states = vec![(0, Contents::default())];
     let mut model = Contents::default();
@@ -127,12 +130,14 @@ fn check_damage(input: &mut Input<'_>) {
             .write(SEGMENT_BYTES, std::slice::from_ref(&step))
             .expect("a valid step is accepted");
         apply_step(&mut model, &step);
+
         let read = segments.read().expect("the written journal can be read");
         // The vote is stored as a message, so its value is taken from the journal.
         assert_eq!(
             (&read.purged, &read.entries),
             (&model.purged, &model.entries)
         );
+
         model.vote = read.vote;
         let newest = segments
             .all()
@@ -141,6 +146,7 @@ fn check_damage(input: &mut Input<'_>) {
             .unwrap_or_default();
         states.push((newest, model.clone()));
     }
+
     let all = segments.all();
     let (number, sound) = &all[usize::from(place) % all.len()];
     let newest = all.last().map(|(number, _)| *number).unwrap_or_default();
@@ -152,6 +158,7 @@ fn check_damage(input: &mut Input<'_>) {
         bytes[at] ^= flip;
     }
     segments.put(*number, &bytes);
+
     let Ok(read) = segments.read() else { return };
     // The last state before the newest segment began is also acceptable.
     let mut before = states.iter().rev().skip_while(|(of, _)| *of == newest);
@@ -160,6 +167,7 @@ fn check_damage(input: &mut Input<'_>) {
         .iter()
         .filter(|(of, _)| *of == newest)
         .map(|(_, state)| state);
+
     // If the head of the only segment is damaged, the journal seems empty. The high-water mark
     // detects this.
     let nothing = (all.len() == 1).then(Contents::default);

@@ -23,10 +23,12 @@ pub(super) fn fuzz(data: &[u8]) {
         !logins.has_session(cookies),
         "a forged session was accepted"
     );
+
     if let Ok(state) = std::str::from_utf8(state) {
         assert!(!logins.is_state(state), "a forged state was accepted");
     }
     check_changed_state(logins, state);
+
     // A session must survive alongside any other cookies, and targets get only those others.
     let Some((session, others)) = logins.with_session(cookies) else {
         return;
@@ -51,11 +53,13 @@ fn check_changed_state(logins: &Logins, bytes: &[u8]) {
         !logins.is_accepted_elsewhere(&state),
         "a state was accepted for another purpose or host"
     );
+
     let at = state.len() - 1 - usize::from(*from_end) % state.len();
     let before = &state[..at];
     let old = &state[at..=at];
     let after = &state[at + 1..];
     let new = char::from(*new);
+
     // Don't compare whole states: libFuzzer would copy a valid one into later inputs.
     let replaced = (!old.starts_with(new)).then(|| format!("{before}{new}{after}"));
     let others = [

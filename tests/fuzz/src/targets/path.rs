@@ -26,6 +26,7 @@ pub(super) fn fuzz(data: &[u8]) {
             .all(|byte| byte.is_ascii_graphic() && !b"\\#?".contains(&byte)),
         "{normal:?}"
     );
+
     let is_hidden_dot = |segment: &str| {
         let name = segment
             .replace("%3B", ";")
@@ -38,6 +39,7 @@ pub(super) fn fuzz(data: &[u8]) {
         !normal.split('/').any(is_hidden_dot),
         "{normal:?} has a dot segment with a parameter"
     );
+
     check_escapes(&normal);
     assert_eq!(
         normalise(&normal).as_deref(),
@@ -66,6 +68,7 @@ fn check_escapes(normal: &str) {
             !byte.is_ascii_alphanumeric() && !b"-._~".contains(&byte),
             "{normal:?}"
         );
+
         let after = normal.get(at + 3..at + 5).unwrap_or_default();
         let twice =
             byte == b'%' && after.len() == 2 && after.bytes().all(|byte| byte.is_ascii_hexdigit());
@@ -100,6 +103,7 @@ fn remove_dots(path: &[u8]) -> Vec<u8> {
             _ => kept.push(segment),
         }
     }
+
     // The path ends with a slash unless its last segment is a name.
     let folder = matches!(segments.last(), Some(&b"" | &b"." | &b".."));
     kept.retain(|segment| !segment.is_empty());

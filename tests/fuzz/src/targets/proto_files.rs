@@ -19,6 +19,7 @@ pub(super) fn fuzz(data: &[u8]) {
     else {
         return;
     };
+
     let sources = sources.split('\x0c').enumerate();
     let files: Vec<_> = sources
         .map(|(number, source)| (format!("{number}.proto"), source))

@@ -45,6 +45,7 @@ fn contains(header: &[u8], source: SocketAddr) -> bool {
         };
         return address.parse() == Ok(source.ip()) && port == source.port().to_string();
     }
+
     let octets = match source {
         SocketAddr::V4(source) => source.ip().octets().to_vec(),
         SocketAddr::V6(source) => source.ip().octets().to_vec(),

@@ -35,6 +35,7 @@ fn record(input: &mut Input<'_>) {
             "sealing the payload again changes the record"
         );
     }
+
     let sealed = fuzzing::seal_record(key, payload);
     assert_eq!(fuzzing::open_record(key, &sealed), Ok(payload));
     // The checksum covers key and payload concatenated, so only keys of equal length are compared.
@@ -51,6 +52,7 @@ fn record(input: &mut Input<'_>) {
             "the record opens with another key"
         );
     }
+
     let mut damaged = sealed.clone();
     let at = at % damaged.len();
     damaged[at] ^= flip.max(1);
@@ -97,6 +99,7 @@ fn log(input: &mut Input<'_>) {
         }
         let _ = machine.apply(&bytes);
     }
+
     let records = machine.records();
     survives_a_snapshot(&machine);
     let restarted = machine.restarted().expect("the store can be loaded");
@@ -116,6 +119,7 @@ fn state(input: &mut Input<'_>) {
         let payload = input.long_part();
         let _ = machine.load(space, rest, payload);
     }
+
     let (_, records) = machine.records();
     let mut again = Machine::default();
     for (space, rest, payload) in &records {

@@ -38,6 +38,7 @@ static GATEWAYS: LazyLock<[Gateway; 2]> = LazyLock::new(|| {
         settings.options.workers = 1;
         settings.options.http2_plain = true;
         settings.limits.cache_memory = 16 << 20;
+
         // One gateway writes its log as text, and the other one as JSON.
         settings.access_log = Some(AccessLog {
             to: Destination::File("/dev/null".into()),
@@ -47,6 +48,7 @@ static GATEWAYS: LazyLock<[Gateway; 2]> = LazyLock::new(|| {
             settings.options.trusted_proxies =
                 vec!["127.0.0.0/8".parse().expect("a valid network")];
         }
+
         let (_, configs) = watch::channel(config.clone());
         let gateway = Gateway::start(
             settings,

@@ -24,6 +24,7 @@ pub(super) fn fuzz(data: &[u8]) {
         whole,
         "the result differs if the stream arrives in pieces"
     );
+
     let mut begin = 0;
     while let Some((length, status)) = head(&stream[begin..]) {
         begin += length;
@@ -40,6 +41,7 @@ pub(super) fn fuzz(data: &[u8]) {
             Some(true),
             "the head ends before byte {begin}"
         );
+
         if !is_interim {
             return;
         }

@@ -31,6 +31,7 @@ fn check_spool(input: &mut Input<'_>) {
         bytes.extend(input.long_part());
         files.put(&fuzzing::path(folder, number), &bytes);
     }
+
     // Opening fails if the confirmed position has exhausted the segment numbers.
     let Ok(mut spool) = Spool::open(files, folder) else {
         return;

@@ -50,6 +50,7 @@ fn check_summary(bytes: &[u8]) {
             .answer(&sum, |_| None)
             .expect("a query without filters");
     }
+
     let again = sum
         .counts()
         .summary(summary.from_s, summary.to_s, Parts::ALL);
@@ -79,6 +80,7 @@ fn check_archive(input: &mut Input<'_>, is_sealed: bool) {
         bytes.extend(input.long_part());
         files.put(&fuzzing::path(&folder, number), &bytes);
     }
+
     let open = || {
         Archive::open(files.clone(), Path::new(FOLDER), &[SERIES], BYTES_MAX)
             .expect("files in memory")
@@ -101,6 +103,7 @@ fn check_archive(input: &mut Input<'_>, is_sealed: bool) {
         );
     }
     assert_eq!(records(&open()), expected, "a restart changes the records");
+
     let listed = files.list(&folder).expect("files in memory");
     let size = listed.iter().map(|path| files.bytes(path).len() as u64);
     assert_eq!(archive.bytes(), size.sum::<u64>());

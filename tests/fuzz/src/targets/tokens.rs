@@ -51,6 +51,7 @@ fn check_text(text: &str, at: usize, to: u8) {
             )
         }
     }
+
     if let Ok(token) = tokens::Admin::parse(text) {
         assert_eq!(token.text(), text.trim(), "the printed token differs");
         for other in damaged.iter() {
@@ -61,6 +62,7 @@ fn check_text(text: &str, at: usize, to: u8) {
         }
         check_admin_token(&token, text);
     }
+
     if model::key::is_well_formed(text) {
         assert!(text.len() == 44 && text.is_ascii());
         let damaged = self::damaged(text, at, to);
@@ -129,6 +131,7 @@ fn check_session(bytes: &[u8], at: usize, to: u8) {
         token.id.clone(),
         token.stored(Role::Admin, "ana".into(), None),
     );
+
     let is_valid =
         |cookie: &str, key: &str| credentials::verify(&cluster, cookie, key, 0).is_some();
     let credentials::Issued { cookie, key } =
@@ -137,6 +140,7 @@ fn check_session(bytes: &[u8], at: usize, to: u8) {
     assert!(damaged(&cookie, at, to).is_none_or(|other| !is_valid(&other, &key)));
     assert!(damaged(&key, at, to).is_none_or(|other| !is_valid(&cookie, &other)));
     assert!(!is_valid(&String::from_utf8_lossy(bytes), &key));
+
     let Ok(value) = HeaderValue::from_bytes(bytes) else {
         return;
     };
@@ -150,6 +154,7 @@ fn check_session(bytes: &[u8], at: usize, to: u8) {
     ] {
         request.headers_mut().insert(name, value.clone());
     }
+
     let headers = request.headers();
     assert!(!credentials::is_same_origin(&request));
     assert!(

@@ -51,6 +51,7 @@ fn check_request(data: &[u8]) {
         let Some(frames) = to_frames(&call, query, body).filter(|_| path != "/files") else {
             continue;
         };
+
         let copy = find_call("/copy");
         if let Ok(json) = to_json(&copy, &frames, false, usize::MAX) {
             assert!(
@@ -82,6 +83,7 @@ pub(super) fn check_message(call: &Call, message: &[u8], is_whole: bool) {
             serde_json::from_slice::<IgnoredAny>(&json).is_ok(),
             "a message becomes JSON"
         );
+
         // prost-reflect writes NaN and infinity as `null` in a `FloatValue` or `DoubleValue`.
         let is_finite = !json.windows(3).any(|word| word == b"NaN" || word == b"Inf");
         if is_whole

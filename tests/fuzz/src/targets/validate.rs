@@ -38,6 +38,7 @@ fn check_messages(target: &str, body: &[u8]) {
     let Some(operation) = API.find("POST", path) else {
         return;
     };
+
     let mut headers =
         HeaderMap::from_iter([(header::CONTENT_TYPE, HeaderValue::from_static(JSON))]);
     headers.extend(
@@ -45,11 +46,13 @@ fn check_messages(target: &str, body: &[u8]) {
             .ok()
             .map(|value| (header::COOKIE, value)),
     );
+
     let json = operation.check_body(Some(JSON), body, &Unlimited);
     assert!(
         !json.is_empty() || serde_json::from_slice::<Value>(body).is_ok(),
         "only JSON passes"
     );
+
     for violations in [
         json,
         operation.check_head(Some(query), &headers, &Unlimited),
@@ -75,6 +78,7 @@ fn compare(schema: &[u8], body: &[u8], violations: &[Violation]) {
     ) else {
         return;
     };
+
     // Skip keywords for which our rules differ. Without a budget, references could also be slow.
     let has_own_keyword = [
         "openapi", "format", "pattern", "content", "ref", "Ref", "<<", "\\",

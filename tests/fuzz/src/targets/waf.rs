@@ -73,6 +73,7 @@ fn read(content_type: &[u8], target: &str, body: &[u8]) -> Option<Request> {
             .iter()
             .all(|finding| !finding.target.is_empty() && finding.score > 0)
     );
+
     // The gateway reads bodies of other types in this way.
     let _ = run_to_end(request.clone().read_hidden_body(body.to_vec()));
     run_to_end(request.read_body(body.to_vec())).ok()?;
@@ -96,6 +97,7 @@ pub(super) fn fuzz(data: &[u8]) {
         return;
     };
     inspect(&request, false);
+
     // The second run reuses the cached regex states and recent names.
     let mut scratch = Scratch::default();
     let paused = run_rules(&request, 70, &mut scratch);
@@ -104,6 +106,7 @@ pub(super) fn fuzz(data: &[u8]) {
         run_rules(&request, usize::MAX, &mut scratch),
         "pauses change the findings"
     );
+
     // Content before and after an attack in the same document does not hide the attack.
     match request.body.syntax {
         waf_engine::request::Syntax::Json if request.body.arguments.len() < 900 => {

@@ -74,6 +74,7 @@ impl Knot {
             .replace("DIR", dir.path().to_str().unwrap());
         fs::write(dir.path().join("knot.conf"), config).unwrap();
         fs::write(dir.path().join("zone"), ZONE).unwrap();
+
         let child = Command::new("knotd")
             .arg("-c")
             .arg(dir.path().join("knot.conf"))
@@ -141,6 +142,7 @@ fn start_webhook() -> String {
             .unwrap();
         let mut body = vec![0; length.parse().unwrap()];
         stream.read_exact(&mut body)?;
+
         let request: Value = serde_json::from_slice(&body).unwrap();
         if !head.contains("authorization: Bearer hush") {
             return stream
@@ -236,16 +238,19 @@ fn a_wildcard_is_issued_at_the_first_attempt() {
                     issued["leaf"]["hosts"].to_string().contains("*.a.example"),
                     "{issued}"
                 );
+
                 wait_for_clean_zone();
                 let refused =
                     cluster
                         .admin(0)
                         .ask("DELETE", &format!("/v1/secrets/{secret}"), &Value::Null);
                 assert!(refused.unwrap().status >= 400, "the secret is in use");
+
                 cluster
                     .admin(0)
                     .must("DELETE", "/v1/certificates/shop", &Value::Null);
             }
+
             let log = cluster.nodes[0].log_text();
             assert!(
                 !log.contains("got no certificate") && !log.contains(TSIG_SECRET),

@@ -81,12 +81,14 @@ impl Front {
             };
             let mut body = vec![0; header("content-length").parse().unwrap_or(0)];
             stream.read_exact(&mut body)?;
+
             let mut words = head.split(' ');
             let method = words.next().unwrap();
             let path = words.next().unwrap();
             let Some(answer) = self.answer(method, path, header("host"), &body)? else {
                 continue;
             };
+
             let mut text = format!(
                 "HTTP/1.1 {} X\r\ncontent-length: {}\r\n",
                 answer.status,
@@ -140,6 +142,7 @@ impl Front {
                 _ => {}
             }
         }
+
         let mut pebble = connect_with_tls((self.pebble, "127.0.0.1", self.ca.as_str()), false)?;
         let headers = [
             ("host", host),

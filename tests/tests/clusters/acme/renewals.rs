@@ -112,6 +112,7 @@ fn orders_run_side_by_side_through_any_node_and_a_wait_outlasts_all_processes() 
     for node in cluster.nodes.iter_mut() {
         node.start();
     }
+
     let other = cluster.others(cluster.leader())[0];
     until("another node leads", || {
         let request = json!({"to": cluster.admin(other).id()});
@@ -123,11 +124,13 @@ fn orders_run_side_by_side_through_any_node_and_a_wait_outlasts_all_processes() 
             == 200)
             .then_some(())
     });
+
     let (code, errors) = renew(&cluster, "limited");
     assert!(
         code == Some(6) && errors.contains("asked for a wait"),
         "{errors}"
     );
+
     // Without the wait, the leader would begin with the earlier request.
     assert_eq!(renew(&cluster, "shop"), (Some(0), String::new()));
     assert_eq!(front.orders("limited.example").len(), 1);
@@ -152,6 +155,7 @@ fn a_certificate_is_replaced_when_its_renewal_information_says_so() {
             .into_iter()
             .find(|order| order["replaces"].is_string())
     });
+
     // Pebble does not confirm the field, so the order is repeated without it.
     until("two certificates are stored", || {
         let log = cluster.nodes[0].log_text();

@@ -66,11 +66,13 @@ impl Http2Client {
                 .with_root_certificates(roots)
                 .with_no_client_auth();
         config.alpn_protocols = vec![b"h2".to_vec()];
+
         let session =
             ClientConnection::new(Arc::new(config), ServerName::try_from(HOST).unwrap()).unwrap();
         let stream = TcpStream::connect(address).unwrap();
         stream.set_read_timeout(Some(http::TIMEOUT)).unwrap();
         stream.set_nodelay(true).unwrap();
+
         let tls = StreamOwned::new(
             session,
             RecordingStream {
@@ -128,6 +130,7 @@ impl Http2Client {
             let length = u32::from_be_bytes([0, head[0], head[1], head[2]]);
             let mut payload = vec![0; usize::try_from(length).unwrap()];
             self.tls.read_exact(&mut payload).unwrap();
+
             let kind = head[3];
             let flags = head[4];
             match kind {

@@ -116,6 +116,7 @@ fn no_request_fails_while_all_nodes_restart_in_turn() {
                 site.nodes[index].start();
                 site.wait_until_whole();
             }
+
             wait_until_spread(&site, ips);
             load.wait_for_requests(50);
             load.stop_without_failure();

@@ -84,6 +84,7 @@ impl Connection {
             // No frame is longer than 16 KiB, so the first byte of the length is 0.
             let mut payload = vec![0_u8; usize::from(u16::from_be_bytes([head[1], head[2]]))];
             self.stream.read_exact(&mut payload)?;
+
             let kind = head[3];
             let flags = head[4];
             match kind {
@@ -100,6 +101,7 @@ impl Connection {
                 DATA => body.extend_from_slice(&payload),
                 _ => {}
             }
+
             if matches!(kind, DATA | HEADERS) && flags & END_STREAM != 0 {
                 return Ok(body);
             }

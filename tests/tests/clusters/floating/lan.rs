@@ -65,6 +65,7 @@ impl Machine {
         let namespace = machine.path("net");
         let mac = machine.mac();
         File::create(&namespace).unwrap();
+
         let namespace = namespace.display();
         run(&format!("unshare --net={namespace} true"));
         let peer = format!("name eth0 address {mac} netns {namespace}");
@@ -150,6 +151,7 @@ impl Machine {
             SocketAddr::new(self.ipv4(), 7000),
             SocketAddr::new(self.ipv4(), 9000),
         ));
+
         let settings = [
             ("PHALANX_NAME", format!("node{}", self.number)),
             ("PHALANX_ANNOUNCER", self.socket().display().to_string()),

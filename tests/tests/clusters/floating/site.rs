@@ -31,18 +31,21 @@ impl Site {
         machines.iter_mut().for_each(Machine::start_announcer);
         let mut nodes = machines.each_ref().map(Machine::create_node);
         nodes.iter_mut().for_each(Node::start);
+
         let first = &nodes[0].admin;
         let formed = first.must("POST", "/v1/cluster/init", &json!({}));
         let invitation = json!({"address": formed["join_address"], "token": formed["join_token"]});
         for node in &nodes[1..] {
             node.admin.must("POST", "/v1/cluster/join", &invitation);
         }
+
         let site = Self {
             machines,
             nodes,
             gwctl: Gwctl::new(&env::temp_dir()),
         };
         site.wait_until_whole();
+
         let document = json!({"document": target::start().to_string()});
         site.nodes[0]
             .admin

@@ -88,6 +88,7 @@ fn take_over(site: &mut Site, ip: IpAddr, fault: Fault) {
         &format!("another node answers for {ip} after {fault:?}"),
         || site.responder(ip).filter(|new| *new != old),
     );
+
     // An unplugged node can't know that it is not the last one.
     if fault != Fault::Unplugged {
         until(
@@ -180,6 +181,7 @@ fn a_holder_that_reaches_no_target_hands_over_its_address() {
                 (answer.status == 200).then_some(())
             });
             assert_ne!(site.wait_for_holder(ip), old);
+
             until("the doctor gives the reason", || {
                 let report =
                     site.nodes[0]

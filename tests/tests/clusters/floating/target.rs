@@ -71,6 +71,7 @@ fn serve(stream: TcpStream) -> io::Result<()> {
             .write_all(format!("{UPGRADED}x-source: {source}\r\n\r\n").as_bytes())?;
         return io::copy(&mut stream, &mut io::sink()).map(drop);
     }
+
     let delay_ms = head.split([' ', '/']).find_map(|word| word.parse().ok());
     thread::park_timeout(Duration::from_millis(delay_ms.unwrap()));
     let headers = format!(

@@ -91,6 +91,7 @@ pub(super) fn check_bad_backends_heal(world: &World) {
     );
     world.wait_for_condition("HTTPRoute shop/pay", "ResolvedRefs=False/RefNotPermitted");
     site.wait_for_status("pay.example", 500);
+
     let from = json!({"group": GATEWAY_GROUP, "kind": "HTTPRoute", "namespace": "shop"});
     api.apply(
         "ReferenceGrant bank/shop",
@@ -114,6 +115,7 @@ pub(super) fn check_invalid_rules_block_nothing(world: &World) {
         "HTTPRoute shop/mixed",
         "PartiallyInvalid=True/UnsupportedValue",
     );
+
     // The repeated rule gets no requests.
     world.wait_for_condition("HTTPRoute shop/mixed", "phalanx.internal/LostRequests=True");
     world.site.wait_for_status("mixed.example/valid", 200);
@@ -214,6 +216,7 @@ pub(super) fn check_other_controllers_are_left_alone(world: &World) {
         api.apply("HTTPRoute shop/shared", json!({"spec": spec}));
     };
     put_route(json!([{"name": "foreign"}]));
+
     let condition = json!({
         "type": "Accepted", "status": "True", "reason": "Accepted", "message": "",
         "lastTransitionTime": "2020-01-01T00:00:00Z",
@@ -227,6 +230,7 @@ pub(super) fn check_other_controllers_are_left_alone(world: &World) {
         "HTTPRoute shop/shared",
         json!({"status": {"parents": [entry]}}),
     );
+
     let parents = || {
         api.get("HTTPRoute shop/shared")["status"]["parents"]
             .as_array()

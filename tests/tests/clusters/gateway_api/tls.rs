@@ -70,11 +70,13 @@ pub(super) fn check_certificates(world: &World) {
     world.wait_for_listener("secure", "https", "Programmed=True");
     world.wait_for_condition("HTTPRoute shop/secure", "Programmed=True");
     world.site.assert_status("secure.example", 404);
+
     let certificates = world.site.must("certificate list -o json");
     assert!(
         certificates.contains("k8s.prod.") && !certificates.contains("unused"),
         "{certificates}"
     );
+
     let change = world
         .site
         .must(&format!("history {} -o json", world.site.revision()));
@@ -86,6 +88,7 @@ pub(super) fn check_backend_tls(world: &World) {
     let pod = pod_address(8443);
     certificate.serve(pod);
     world.put_service("shop/vault", pod);
+
     let ca = json!({"group": "", "kind": "ConfigMap", "name": "vault-ca"});
     let spec = json!({
         "targetRefs": [{"group": "", "kind": "Service", "name": "vault"}],
@@ -126,6 +129,7 @@ pub(super) fn check_passthrough(world: &World) {
     let pod = pod_address(8443);
     certificate.serve(pod);
     world.put_service("shop/db", pod);
+
     let tls = json!({"mode": "Passthrough"});
     let listener = json!({
         "name": "tls",
@@ -135,6 +139,7 @@ pub(super) fn check_passthrough(world: &World) {
         "tls": tls,
     });
     world.put_gateway("db", &json!([listener]));
+
     let rule = json!({"backendRefs": [service("db")]});
     let spec =
         json!({"parentRefs": [{"name": "db"}], "hostnames": ["db.example"], "rules": [rule]});

@@ -35,6 +35,7 @@ impl World {
             node.kill();
             node.start();
         }
+
         let api = ApiServer::start();
         let relay = Relay::start(api_server::ADDRESS);
         api.install_crds();
@@ -48,6 +49,7 @@ impl World {
                 .then_some(())
         });
         site.feed("secret set prod", &api.kubeconfig("phalanx", relay.address));
+
         let world = Self {
             site,
             api,

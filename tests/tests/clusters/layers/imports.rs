@@ -35,6 +35,7 @@ pub(super) fn find(root_source: &str, folder: &Path) -> BTreeSet<Import> {
         ..Collector::default()
     };
     collector.visit_file(&syn::parse_file(root_source).unwrap());
+
     let Collector {
         paths, reexports, ..
     } = collector;
@@ -43,6 +44,7 @@ pub(super) fn find(root_source: &str, folder: &Path) -> BTreeSet<Import> {
         "{}: list the names that the root imports",
         folder.display()
     );
+
     let imports = paths.iter().filter_map(|(module, path)| {
         let from = module.first()?;
         let first = path.first()?;

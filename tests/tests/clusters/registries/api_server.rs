@@ -103,6 +103,7 @@ impl ApiServer {
         fs::write(dir.path().join("cert.pem"), &certificate.pem).unwrap();
         fs::write(dir.path().join("key.pem"), &certificate.key).unwrap();
         fs::write(dir.path().join("tokens.csv"), TOKENS).unwrap();
+
         let etcd = Program::start(dir.path(), "etcd", &["--data-dir", "etcd"]);
         let server = Program::start(dir.path(), "kube-apiserver", &OPTIONS);
         let api = Self {

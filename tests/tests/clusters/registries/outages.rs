@@ -69,6 +69,7 @@ pub(super) fn check_last_targets_stay(site: &Site, api: &ApiServer, consul: &Con
     api.put_endpoints("shop/stock", &[old.address]);
     consul.register("stock", old.address, &[], "passing");
     api.grant("other", "discovery");
+
     let kept = consul.create_token();
     let deleted = consul.create_token();
     let relays = FAULTS.map(|(name, ..)| {
@@ -96,6 +97,7 @@ pub(super) fn check_last_targets_stay(site: &Site, api: &ApiServer, consul: &Con
         site.wait_for_problem("RegistryDown", &[name, reason]);
     }
     check_all_use(site, &old);
+
     // `apply` asks no registry.
     site.apply(
         "upstreams: {later: {targets: [{registry: kube-stalled, service: shop/stock, port: \

@@ -71,6 +71,7 @@ impl Interface {
                 );
             }
         }
+
         for metric in items(&described["metrics"]) {
             let path = format!("metric {}", text(&metric["name"]));
             interface.add(Usage::Output, &path, Claim::Exists, 0);
@@ -112,6 +113,7 @@ impl Interface {
                 self.add(Usage::Input, name, Claim::Requires(field.to_owned()), 0);
             }
         }
+
         // Some kinds of objects, such as certificates, are not part of the config document.
         let is_object = name.starts_with("PUT ") && name.ends_with("/{name}");
         let usage = if is_object {
@@ -218,10 +220,12 @@ impl Walk<'_> {
             level = self.visit(path, target, level);
             self.references.pop();
         }
+
         self.add_claims(path, schema, level);
         for (name, field) in entries(&schema["properties"]) {
             self.visit(&format!("{path}.{name}"), field, level);
         }
+
         let patterns = entries(&schema["patternProperties"]).map(|(_, value)| value);
         let elements = items(&schema["prefixItems"])
             .chain([&schema["items"], &schema["additionalProperties"]]);
@@ -234,6 +238,7 @@ impl Walk<'_> {
         {
             self.visit(path, alternative, level);
         }
+
         // The fields of a policy depend on its type.
         if let Some(name) = schema["if"]["properties"]["type"].get("const") {
             let type_level = self.visit(&format!("{path}({})", text(name)), &schema["then"], level);

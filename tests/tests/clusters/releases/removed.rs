@@ -46,6 +46,7 @@ fn check(mut recorded: Recorded) {
         gwctl.json(&recorded.on_socket("export")),
         expected["config"]
     );
+
     until("the doctor names the fields", || {
         (subjects() == fields).then_some(())
     });
@@ -54,6 +55,7 @@ fn check(mut recorded: Recorded) {
         &expected["config"].to_string(),
     );
     assert_ne!(refused.code, 0, "{refused:?}");
+
     for field in fields {
         until("the log names the field", || node.log_text().find(field));
         assert!(refused.err.contains(field), "{refused:?}");

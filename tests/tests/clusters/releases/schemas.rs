@@ -46,6 +46,7 @@ fn the_schemas_are_compatible_with_each_release() {
         "{}",
         String::from_utf8_lossy(&described.stderr)
     );
+
     let described: Value = serde_json::from_slice(&described.stdout).unwrap();
     let current = Interface::new(&described);
     let mut violations = Vec::new();
@@ -61,6 +62,7 @@ fn the_schemas_are_compatible_with_each_release() {
         let level = is_published.then(|| released["feature_level"].as_u64().unwrap());
         violations.extend(current.violations(&Interface::new(&released), level));
     }
+
     let is_removal = |violation: &str, part: &str| {
         violation.starts_with("removed: ") && violation.contains(part)
     };
@@ -72,6 +74,7 @@ fn the_schemas_are_compatible_with_each_release() {
             "{part} was not removed"
         );
     }
+
     violations.retain(|violation| !REMOVED.iter().any(|part| is_removal(violation, part)));
     assert!(
         violations.is_empty(),

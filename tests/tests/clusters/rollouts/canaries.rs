@@ -102,11 +102,13 @@ fn users_move_to_a_canary_in_steps_and_never_return() {
         shop.json("rollout status")["canaries"][0]["state"],
         "running"
     );
+
     shop.must("rollout promote orders");
     assert_eq!(
         wait_for_status(&shop, "state", &json!("passed"))["percent"],
         100
     );
+
     let admin = shop.cluster.admin(0);
     let promote = |route: &str| {
         admin
@@ -127,6 +129,7 @@ fn users_move_to_a_canary_in_steps_and_never_return() {
         (&json!(0), &json!("person")),
         "{status}"
     );
+
     shop.wait_until_all_serve(OLD);
     assert_eq!(promote("orders"), 409);
     shop.must("rollout restart orders");
@@ -185,6 +188,7 @@ fn a_good_canary_passes_and_a_bad_one_fails_by_itself() {
         json!({"upstream": "broken", "steps": [50, 100], "every": "1h"}),
     ));
     shop.must("cluster freeze incident");
+
     let status = wait_for_status(&shop, "state", &json!("failed"));
     eprintln!(
         "the canary failed after {:.1} s",
@@ -199,6 +203,7 @@ fn a_good_canary_passes_and_a_bad_one_fails_by_itself() {
         status["canary"]["errors"].as_u64() > status["stable"]["errors"].as_u64(),
         "{status}"
     );
+
     for node in &shop.cluster.nodes {
         until("no user gets the canary", || {
             (0..5)
@@ -227,6 +232,7 @@ fn a_canary_fails_in_its_last_step_but_not_without_a_stable_side_or_requests() {
     };
     let weak = shop.add_upstream("weak");
     shop.add_route("peak", canary("weak", "1h"));
+
     let stable = shop.add_route("catalog", canary("v2", "1h"));
     shop.add_route("idle", canary("v2", "10s"));
     shop.apply();

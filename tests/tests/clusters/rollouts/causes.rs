@@ -48,6 +48,7 @@ fn one_address_reverts_nothing(shop: &Shop) {
             .contains(&address_of(OUTSIDER)),
         "{report}"
     );
+
     let responses = attack.responses_of(&[0]);
     for status in ["500", "508"] {
         assert!(
@@ -156,6 +157,7 @@ fn a_guard_reverts_only_the_harm_that_its_change_has_caused() {
     let cart = shop.add_route("cart", json!({}));
     let stock = shop.add_route("stock", json!({}));
     shop.apply();
+
     // The share of `acme` is below the margin for client errors.
     let consumers = [
         shop.send_as("globex", 40, "/private"),
@@ -227,6 +229,7 @@ fn the_doctor_names_policies_and_consumers_until_a_problem_is_accepted() {
     shop.add_route("wiki", json!({"policies": ["staff-sso"]}));
     shop.add_route("reports", json!({"policies": ["keys", "free-plan"]}));
     shop.apply();
+
     let _wiki = shop.send(20, |proxy, user| fetch_with(proxy, user, "/wiki", &[]));
     let reports = shop.send_as("acme", 20, "/reports");
     reports.wait_for_responses(160);

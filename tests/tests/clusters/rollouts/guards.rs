@@ -16,6 +16,7 @@ fn changes_that_break_a_route_are_reverted() {
         .as_object_mut()
         .unwrap()
         .remove("orders");
+
     let delete_orders = format!("{} --prune", shop.apply_command(&without_orders));
     for (line, reason) in [
         ("route set orders --set upstream=broken", "errors"),
@@ -44,10 +45,12 @@ fn changes_that_break_a_route_are_reverted() {
             row["routes"].as_array().unwrap().contains(&json!("orders")),
             "{row}"
         );
+
         let share = |side: &str| {
             row[side][reason].as_f64().unwrap() / row[side]["requests"].as_f64().unwrap()
         };
         assert!(share("after") > share("before"), "{line}: {row}");
+
         let revert = &shop.json("history")["items"][0];
         assert_eq!(revert["author"], "cluster", "{revert}");
         assert!(
@@ -86,11 +89,13 @@ fn harmless_changes_stay() {
         .remove("orders")
         .unwrap();
     renamed["routes"]["purchases"] = route;
+
     let report = &shop.json(&format!(
         "{} --prune --guard 10s",
         shop.apply_command(&renamed)
     ))["guard"];
     assert_eq!(report["verdict"], "passed", "{report}");
+
     let routes = report["rows"][0]["routes"].as_array().unwrap();
     assert!(
         routes.contains(&json!("orders")) && routes.contains(&json!("purchases")),
@@ -140,12 +145,14 @@ fn access_can_be_taken_away_in_both_phases_and_no_revert_returns_it() {
         ));
         shop.must(&format!("consumer set {consumer} --disabled --wait all"));
         shop.must(&format!("consumer add new-{consumer}"));
+
         let added = issue(&format!("new-{consumer}"));
         assert_eq!(
             [&revoked, &disabled, &added].map(accepting_nodes),
             [0, 0, 3],
             "{phase}"
         );
+
         let refused = shop.cluster.admin(1).put_route("other", "20s");
         assert_eq!(
             (refused.status, &refused.json()["code"]),
@@ -197,6 +204,7 @@ fn the_default_guard_has_exceptions_and_wrong_guards_are_refused() {
         7,
         "admin",
     );
+
     gwctl.must("cluster guard 1h --one-node-first");
     assert_eq!(
         gwctl.json("audit")["items"][0]["request"],
@@ -237,6 +245,7 @@ fn the_default_guard_has_exceptions_and_wrong_guards_are_refused() {
         shop.json(&format!("{change} --guard off"))["guard"],
         Value::Null
     );
+
     unguarded("POST", "/v1/rollback", json!({"revision": start}));
     unguarded("PUT", "/v1/consumers/customer", json!({}));
     unguarded("POST", "/v1/keys", json!({"consumer": "acme"}));

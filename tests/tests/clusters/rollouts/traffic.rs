@@ -60,10 +60,12 @@ fn serve(mut stream: &TcpStream, name: &str, status: &AtomicU16, latency: Durati
         if !lines.any(|line| line.is_empty()) || status == STOPPED {
             return;
         }
+
         let status = request_line
             .split_once("?status=")
             .map_or(status, |(_, rest)| rest[..3].parse().unwrap());
         thread::park_timeout(latency);
+
         let response = format!(
             "HTTP/1.1 {status} Test\r\ncontent-length: {}\r\n\r\n{name}",
             name.len()

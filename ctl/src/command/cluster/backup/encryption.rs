@@ -36,6 +36,7 @@ impl Encryption {
                 .map(Some)
                 .map_err(|error| explain(Error::Refused(error.to_string())));
         }
+
         if self.encrypt_to.is_empty() {
             return Ok(None);
         }

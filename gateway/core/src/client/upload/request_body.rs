@@ -145,6 +145,7 @@ impl Body for RequestBody {
                         progress.clean(trailers);
                     }
                 }
+
                 if frame.is_none() || body.is_end_stream() {
                     progress.end();
                 }

@@ -72,6 +72,7 @@ async fn requests_are_read_one_after_another() {
         !wire.is_between_requests(),
         "a part of a request has arrived"
     );
+
     far.write_all(b"c HTTP/1.1\r\n\r\n").await.unwrap();
     assert_eq!(next(&wire).parts.uri, "/c");
     assert!(wire.is_between_requests());
@@ -118,11 +119,13 @@ async fn a_100_response_is_sent_when_the_body_is_first_read() {
     far.write_all(POST.as_bytes()).await.unwrap();
     let mut body = begin(&wire);
     assert_eq!(written(&mut far), "", "the body was not read yet");
+
     for _ in 0..2 {
         assert!(Pin::new(&mut body).poll_frame(&mut cx()).is_pending());
     }
     assert_eq!(written(&mut far), "HTTP/1.1 100 Continue\r\n\r\n");
     assert_eq!(interims_before_response(&wire), "");
+
     far.write_all(b"hello").await.unwrap();
     assert_eq!(
         body.frame().await.unwrap().unwrap().into_data().unwrap(),
@@ -158,6 +161,7 @@ async fn a_partly_sent_100_response_is_completed_before_the_final_response() {
         .borrow_mut()
         .buf
         .extend_from_slice(POST.as_bytes());
+
     let mut body = begin(&wire);
     assert!(Pin::new(&mut body).poll_frame(&mut cx()).is_pending());
     let begun = written(&mut far);
@@ -177,12 +181,14 @@ async fn interim_responses_of_targets_do_not_interrupt_a_100_response() {
         .borrow_mut()
         .buf
         .extend_from_slice(POST.as_bytes());
+
     let mut body = begin(&wire);
     // An interim response that was partly sent is completed before the 100 response, and that
     // before the next interim response.
     wire.queue_interims(b"<hint that is long>");
     assert!(wire.poll_write_interims(&mut cx()).is_pending());
     assert!(Pin::new(&mut body).poll_frame(&mut cx()).is_pending());
+
     let mut all = written(&mut far);
     assert!(Pin::new(&mut body).poll_frame(&mut cx()).is_pending());
     all += &written(&mut far);
@@ -198,6 +204,7 @@ async fn interim_responses_of_targets_do_not_interrupt_a_100_response() {
         all,
         "<hint that is long>HTTP/1.1 100 Continue\r\n\r\n<another>"
     );
+
     // The rest is sent together with the final response.
     wire.queue_interims(b"<a third that is long>");
     assert!(wire.poll_write_interims(&mut cx()).is_pending());
@@ -228,11 +235,13 @@ async fn a_body_ends_with_its_request() {
     )
     .await
     .unwrap();
+
     let mut first = begin(&wire);
     assert_eq!(
         first.frame().await.unwrap().unwrap().into_data().unwrap(),
         "a"
     );
+
     let second = begin(&wire);
     assert!(first.is_end_stream());
     assert!(matches!(first.frame().await, Some(Err(BodyError::Short))));
@@ -250,6 +259,7 @@ async fn incomplete_and_badly_framed_bodies_are_errors() {
     far.write_all(b"POST / HTTP/1.1\r\nContent-Length: 3\r\n\r\nab")
         .await
         .unwrap();
+
     let body = begin(&wire);
     drop(far);
     assert!(matches!(body.collect().await, Err(BodyError::Short)));
@@ -270,15 +280,18 @@ async fn a_waiting_client_can_send_limited_data_and_can_disconnect() {
     far.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
     assert!(wire.begin(next(&wire).decoder, false).is_none());
     assert!(wire.poll_closed(&mut cx()).is_pending());
+
     far.write_all(&vec![b'x'; 4 * READ_AHEAD_BYTES_MAX])
         .await
         .unwrap();
     assert!(wire.poll_closed(&mut cx()).is_pending());
+
     let ahead = wire.incoming.borrow().buf.len();
     assert!(
         (READ_AHEAD_BYTES_MAX..2 * READ_AHEAD_BYTES_MAX).contains(&ahead),
         "{ahead}"
     );
+
     let (wire, mut far) = self::wire();
     far.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
     next(&wire);

@@ -373,6 +373,7 @@ mod tests {
                 .collect();
             let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
             gzip.write_all(&text).unwrap();
+
             let mut zlib = flate2::write::ZlibEncoder::new(Vec::new(), flate2::Compression::fast());
             zlib.write_all(&text).unwrap();
             let mut raw =
@@ -395,12 +396,14 @@ mod tests {
                     Err(DecodeError::Larger),
                     "{name} {length}"
                 );
+
                 let longer = [&*body, b"&a=b"].concat();
                 assert_eq!(
                     in_steps(name, &longer, length).1,
                     Err(DecodeError::Invalid),
                     "{name} {length}"
                 );
+
                 let half = &body[..body.len() / 2];
                 assert_eq!(
                     decode(name, half, length),
@@ -410,11 +413,13 @@ mod tests {
             }
         }
         assert_eq!(decode("lzma", b"", 1), Err(DecodeError::Invalid));
+
         let not_ascii = HeaderValue::from_bytes(b"gzip\xa0").unwrap();
         assert_eq!(
             decompress(Some(&not_ascii), Bytes::new(), 1),
             Err(DecodeError::Invalid)
         );
+
         // Some servers end a response with a line break.
         let deflate = HeaderValue::from_static("deflate");
         assert_eq!(
@@ -431,6 +436,7 @@ mod tests {
                 .collect();
             let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::none());
             gzip.write_all(&text).unwrap();
+
             let mut zlib = flate2::write::ZlibEncoder::new(Vec::new(), flate2::Compression::none());
             zlib.write_all(&text).unwrap();
             let stored_brotli = [

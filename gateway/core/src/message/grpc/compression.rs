@@ -113,6 +113,7 @@ impl Decompressed {
             self.passing -= part.len();
             return Ok(Some(part));
         }
+
         let wanted = PREFIX_BYTES + read_prefix(&self.partial).map_or(0, |(_, length)| length);
         let part = self.take_input(wanted - self.partial.len());
         self.reserve(part.len())?;
@@ -143,6 +144,7 @@ impl Decompressed {
                 return self.finish(decoded).map(Some);
             }
         }
+
         let encoding = self.encoding.clone();
         let bytes_max = self.bytes_max;
         self.running = Some(Box::pin(helper::run(move || {
@@ -208,12 +210,14 @@ impl Body for Decompressed {
                     .and_then(|decoded| this.finish(decoded));
                 return Poll::Ready(Some(message.map(Frame::data)));
             }
+
             if !this.input.is_empty() {
                 if let Some(output) = this.advance().transpose() {
                     return Poll::Ready(Some(output.map(Frame::data)));
                 }
                 continue;
             }
+
             let last = match ready!(Pin::new(&mut this.inner).poll_frame(cx)) {
                 Some(Ok(frame)) if frame.is_data() => {
                     this.input = frame.into_data().unwrap_or_default();
@@ -226,6 +230,7 @@ impl Body for Decompressed {
             let status = last
                 .as_ref()
                 .and_then(|last| last.trailers_ref()?.get(GRPC_STATUS));
+
             // A call that has lost a message must not look successful.
             if !take(&mut this.partial).is_empty() && status.is_none_or(|status| status == "0") {
                 return Poll::Ready(Some(Err(BodyError::Short)));

@@ -89,6 +89,7 @@ impl Chunks {
                 return None;
             }
         }
+
         self.state = match (state, byte) {
             (State::Gap | State::NameGap, b'\r') if self.is_lenient => State::LineEnd,
             (State::Size { digits }, b'0'..=b'9' | b'a'..=b'f' | b'A'..=b'F')
@@ -229,6 +230,7 @@ mod tests {
             size("fffffffffffffff\r\n"),
             Some(Step::Data(0x0fff_ffff_ffff_ffff))
         );
+
         for text in [
             "\r\n",
             "g\r\n",

@@ -54,6 +54,7 @@ pub fn response(
     } else {
         status_line(out, status);
     }
+
     let mut has_date = false;
     let mut upgrades = false;
     let mut length = length;
@@ -78,6 +79,7 @@ pub fn response(
         }
         field(out, name, value.as_bytes());
     }
+
     if !has_date {
         date::write(out);
     }
@@ -122,6 +124,7 @@ pub fn request(
             .as_bytes(),
     );
     out.extend_from_slice(b" HTTP/1.1\r\n");
+
     let mut has_host = false;
     for (name, value) in headers {
         match *name {
@@ -132,6 +135,7 @@ pub fn request(
         }
         field(out, name, value.as_bytes());
     }
+
     if !has_host {
         field(out, &header::HOST, authority.as_bytes());
     }
@@ -166,6 +170,7 @@ pub fn to_title_case(head: &mut [u8]) {
             }
             is_first = *byte == b'-';
         }
+
         let is_usual = |usual: &&&[u8]| {
             (usual.len() == name.len() || usual.ends_with(b"-"))
                 && name
@@ -275,6 +280,7 @@ mod tests {
             "HTTP/1.1 304 Not Modified\r\ncontent-length: 9\r\ndate: d\r\na: b\r\n\
              connection: keep-alive\r\n\r\n"
         );
+
         for bare in [StatusCode::NO_CONTENT, StatusCode::SWITCHING_PROTOCOLS] {
             assert!(
                 !encode(bare, Framing::None, Persistence::Implied).contains("content-length"),
@@ -318,6 +324,7 @@ mod tests {
             StatusCode::from_u16(199).unwrap(),
             &HeaderMap::new(),
         );
+
         let text = String::from_utf8(out).unwrap();
         assert_eq!(
             text,
@@ -336,6 +343,7 @@ mod tests {
             Persistence::Implied,
             None,
         );
+
         let text = String::from_utf8(out).unwrap();
         let date = text
             .lines()

@@ -221,6 +221,7 @@ mod tests {
                 .1
                 .chunked
         );
+
         for bad in [
             "gzip, chunked",
             "chunked, chunked",

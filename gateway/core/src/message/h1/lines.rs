@@ -57,6 +57,7 @@ impl Lines {
                 Some(b'\n') => {}
                 Some(_) => return Err(ParseError::LineEnd),
             }
+
             self.at = cr + 2;
             if cr == self.begin {
                 return Ok(Some(self.at));

@@ -115,6 +115,7 @@ impl Outbox {
             Framing::Chunked => encode::chunk(&mut self.out, data.len()),
             Framing::Close => {}
         }
+
         let after: &[u8] = if self.framing == Framing::Chunked {
             b"\r\n"
         } else {
@@ -173,12 +174,14 @@ impl Outbox {
                 Pin::new(&mut *io).poll_write_vectored(cx, &slices[begin..])
             };
             self.is_waiting = written.is_pending();
+
             let count = ready!(written).map_err(SendError::Io)?;
             if count == 0 {
                 return Poll::Ready(Err(SendError::Io(io::ErrorKind::WriteZero.into())));
             }
             self.advance(count);
         }
+
         self.out.clear();
         self.at = 0;
         let flushed = Pin::new(io).poll_flush(cx);

@@ -53,6 +53,7 @@ impl Reader {
             buf.advance(2);
             self.lines.clear();
         }
+
         if buf.is_empty() {
             return Ok(None);
         }
@@ -64,6 +65,7 @@ impl Reader {
             end => end?,
         };
         let Some(end) = end else { return Ok(None) };
+
         let head = parse(&buf.split_to(end).freeze(), &self.lines, limits);
         self.lines.clear();
         self.empty_lines = 0;
@@ -93,6 +95,7 @@ fn parse(head: &Bytes, lines: &Lines, limits: &Limits) -> Result<Head, ParseErro
     if !line.is_ascii() {
         return Err(ParseError::NotAscii);
     }
+
     // There is exactly one space before and after the target. The URI parser rejects spaces in the
     // target.
     let (method_end, target_end) = memchr(b' ', line)
@@ -104,6 +107,7 @@ fn parse(head: &Bytes, lines: &Lines, limits: &Limits) -> Result<Head, ParseErro
     if method_end > METHOD_BYTES_MAX {
         return Err(ParseError::MethodTooLong);
     }
+
     let target = method_end + 1..target_end;
     if target.len() > limits.target_bytes_max {
         return Err(ParseError::TargetTooLong);
@@ -111,6 +115,7 @@ fn parse(head: &Bytes, lines: &Lines, limits: &Limits) -> Result<Head, ParseErro
     if memchr(b'#', &line[target.clone()]).is_some() {
         return Err(ParseError::Fragment);
     }
+
     let version = version(&line[target_end + 1..])?;
     let method = Method::from_bytes(&line[..method_end]).map_err(|_| ParseError::Syntax)?;
     let uri = match Uri::from_maybe_shared(head.slice(target.clone())) {
@@ -285,22 +290,26 @@ mod tests {
             read(format!("GET /{}", "a".repeat(8192)).as_bytes()).map(drop),
             Err(ParseError::TargetTooLong)
         );
+
         // The error does not depend on how much of the head has arrived.
         assert_eq!(
             read(long(8192).as_bytes()).map(drop),
             Err(ParseError::TargetTooLong)
         );
+
         let method = format!("{} / HTTP/1.1\r\nHost: a\r\n\r\n", "A".repeat(8192));
         assert_eq!(
             read(method.as_bytes()).map(drop),
             Err(ParseError::MethodTooLong)
         );
+
         let lines = |count| format!("GET / HTTP/1.1\r\n{}\r\n", "a: 1\r\n".repeat(count));
         assert!(read(lines(4).as_bytes()).is_ok());
         assert_eq!(
             read(lines(5).as_bytes()).map(drop),
             Err(ParseError::HeadersTooMany)
         );
+
         let large = format!("GET / HTTP/1.1\r\na: {}", "b".repeat(8192));
         assert_eq!(
             read(large.as_bytes()).map(drop),

@@ -50,6 +50,7 @@ pub fn read(
     if end.unwrap_or(buf.len()) > bytes_max {
         return Err(ParseError::HeadTooLarge);
     }
+
     let Some(end) = end else { return Ok(None) };
     let head = buf.split_to(end).freeze();
     let parsed = if is_valid {
@@ -109,6 +110,7 @@ fn parse(
         (false, Some(length)) => Decoder::Length(length),
         (false, None) => Decoder::Close,
     };
+
     // If the target does send a body, it must not be taken for the next response (RFC 9110, section
     // 8.6; RFC 9112, section 6.1).
     let announces_body =
@@ -228,12 +230,14 @@ mod tests {
             Decoder::Chunked(_)
         ));
         assert!(matches!(decoder("HTTP/1.1 200 OK\r\n\r\n"), Decoder::Close));
+
         for text in [
             "HTTP/1.1 204 No Content\r\n\r\n",
             "HTTP/1.1 304 \r\ncontent-length: 5\r\n\r\n",
         ] {
             assert!(decoder(text).is_done(), "{text}");
         }
+
         let text = "HTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\n";
         assert!(
             read_to(Method::HEAD, text)

@@ -143,6 +143,7 @@ pub(super) fn must_not_send(name: &str, trust: Trust) -> bool {
                 trust.identity
             };
     }
+
     // Many servers treat `_` and `.` like `-`, and some treat every character that is not a letter
     // or digit like `-` (RFC 3875, section 4.1.18).
     let mut normalised = [0; NAME_BYTES_MAX];

@@ -120,6 +120,7 @@ impl Inbox {
                 }
             }
         }
+
         if self
             .charge
             .cover(self.blocks.iter().map(BytesMut::capacity).sum())
@@ -138,6 +139,7 @@ impl Inbox {
                 ErrorResponse::OVER_BUDGET,
             )))));
         };
+
         let data = match self.blocks.pop_front() {
             Some(block) => block.freeze(),
             None => {
@@ -152,6 +154,7 @@ impl Inbox {
                 }
             }
         };
+
         // This only fails for more bytes than were received.
         let _ = stream.flow_control().release_capacity(data.len());
         Poll::Ready(Some(Ok(Frame::data(data))))

@@ -188,6 +188,7 @@ impl BodySender {
         if backlog.bytes.get() > 0 && data.len() < COPIED_BYTES_MAX {
             data = Bytes::copy_from_slice(&data);
         }
+
         let bytes = data.len().min(CHARGED_BYTES_MAX) + FRAME_BYTES;
         backlog
             .charge
@@ -196,6 +197,7 @@ impl BodySender {
             .map_err(|_| SendError::OverBudget)?;
         backlog.bytes.update(|before| before + bytes);
         backlog.lag.start_waiting(timer::now_ms());
+
         let chunk = Chunk {
             data,
             bytes,

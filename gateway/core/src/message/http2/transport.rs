@@ -198,10 +198,12 @@ impl AsyncRead for Transport {
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
+
         let before = buf.filled().len();
         let polled = Pin::new(&mut state.io).poll_read(cx, buf);
         state.has_read_all = polled.is_pending();
         ready!(polled)?;
+
         let read = &mut buf.filled_mut()[before..];
         let frames = state.scanner.scan(read);
         state.held_bytes += read.len() + frames * FRAME_BYTES;

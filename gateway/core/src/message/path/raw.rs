@@ -61,6 +61,7 @@ impl RawPath {
                 }
             }
         }
+
         let has_dots = |path: &String| path.split('/').any(|segment| matches!(segment, "." | ".."));
         if readings.iter().any(has_dots) {
             return Err(BadPath::Dots);
@@ -115,6 +116,7 @@ pub(super) fn equivalent(path: &str) -> Result<String, BadPath> {
             byte => equivalent.push(char::from(byte)),
         }
     }
+
     if equivalent.as_bytes().windows(6).any(is_overlong) {
         return Err(BadPath::Overlong);
     }

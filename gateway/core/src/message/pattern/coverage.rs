@@ -105,6 +105,7 @@ fn compare(pattern: &[Segment], is_prefix: bool, paths: &str) -> Coverage {
             }
         }
     }
+
     match segments.next() {
         None => coverage,
         Some(_) if is_prefix => coverage,

@@ -34,10 +34,12 @@ pub fn has_one_format(headers: &HeaderMap, body: &[u8]) -> bool {
     let (Ok(value), None) = (first.to_str().map(str::to_ascii_lowercase), values.next()) else {
         return false;
     };
+
     let essence = media_type::lowercase_essence(&value);
     let mut named = FORMATS.into_iter().filter(|format| value.contains(format));
     let is_one_type =
         named.next().is_none_or(|format| essence.contains(format)) && named.next().is_none();
+
     // Servers take the first or the last item of a list, and some decode `charset*` (RFC 2231).
     let is_plain = !value.contains([',', '*']) && value.matches("charset").count() <= 1;
     // A target that ignores the compression finds fields in a comment of the gzip header.

@@ -141,6 +141,7 @@ pub(super) fn path<'r>(path: &'r str, named: &[&str]) -> Values<'r> {
     if !path::has_readings(path) {
         return values;
     }
+
     // A configured `/group%2Fproject` means exactly this spelling, so it is not decoded.
     let kept = named
         .iter()
@@ -149,6 +150,7 @@ pub(super) fn path<'r>(path: &'r str, named: &[&str]) -> Values<'r> {
     let masked = kept.fold(path.to_owned(), |path, text| {
         path.replace(*text, &mask(text))
     });
+
     // The router has refused the paths whose readings can't be listed.
     if let Ok(raw) = RawPath::read(&masked).or_else(|_| RawPath::read(path)) {
         for other in raw.readings() {
@@ -214,6 +216,7 @@ pub fn header<'r>(headers: &'r HeaderMap, name: &str) -> Values<'r> {
     {
         return Values::new(Some(host.into_owned().into_bytes().into()));
     }
+
     let mut exact = SmallVec::<[&[u8]; 2]>::new();
     let mut all = SmallVec::<[&[u8]; 2]>::new();
     for (key, value) in headers
@@ -225,6 +228,7 @@ pub fn header<'r>(headers: &'r HeaderMap, name: &str) -> Values<'r> {
             exact.push(value.as_bytes());
         }
     }
+
     let join = |lines: &[&'r [u8]], separator: &str| match lines {
         [] => None,
         [line] => Some(Cow::Borrowed(*line)),
@@ -261,6 +265,7 @@ pub(super) fn cookie<'r>(headers: &'r HeaderMap, name: &str) -> Values<'r> {
             .filter(|byte| **byte == b'"')
             .count()
             .is_multiple_of(2);
+
         // Older libraries also separate cookies by commas or spaces.
         let parts = pair.split(|byte| matches!(byte, b',' | b' ' | b'\t'));
         if parts.clone().skip(1).any(|part| part.contains(&b'=')) {
@@ -310,6 +315,7 @@ pub fn parameter<'r>(query: Option<&'r str>, name: &str) -> Values<'r> {
         }
         all.push(percent::decode_form(value));
     }
+
     let mut values = Values::new(first);
     if may_be_missing {
         values.add(None);

@@ -27,6 +27,7 @@ impl Line<'_> {
             #[inline(always)]
             |name, item| member(name, item, text_bytes_max, to),
         );
+
         let mut count = 0;
         for (name, value) in self.headers(headers) {
             to.extend_from_slice(if count == 0 {
@@ -39,6 +40,7 @@ impl Line<'_> {
             write_json_string(truncate(value, text_bytes_max), to);
             count += 1;
         }
+
         if count > 0 {
             to.push(b'}');
         }
@@ -70,6 +72,7 @@ impl Line<'_> {
         for field in [TargetMs, Retries, Hedges] {
             self.write_pair(field.name(), field, to);
         }
+
         // Writing to a Vec never fails.
         if self.trail.hedges() > 0 {
             let _ = write!(to, " hedge_won={}", self.trail.hedge_won);
@@ -261,6 +264,7 @@ fn date(days: u64) -> (u64, u64, u64) {
     let leap_days = day / 1_460 - day / 36_524 + day / (DAYS_PER_ERA - 1);
     let year = (day - leap_days) / 365;
     let day = day - (year * 365 + year / 4 - year / 100);
+
     // Counted from March, every five months have 153 days.
     let month = (5 * day + 2) / 153;
     let day = day - (153 * month + 2) / 5 + 1;

@@ -140,6 +140,7 @@ fn write_request(line: &Line<'_>, trace: &Trace, now: &Now, to: &mut Vec<u8>) {
         attributes.whole("http.response.status_code", outcome.status.as_u16().into());
         attributes.whole("http.request.body.size", outcome.bytes_in);
         attributes.whole("http.response.body.size", outcome.bytes_out);
+
         let status = line.is_error().then(|| outcome.status.as_str());
         attributes.optional("error.type", line.text(Field::Reason).or(status));
         attributes.optional("phalanx.route", route);

@@ -78,6 +78,7 @@ impl<'b> Message<'b> {
         to.extend_from_slice(priority.as_bytes());
         format::plain(Item::Time(unix_us), to);
         to.push(b' ');
+
         let host = to.len();
         to.extend(
             node.bytes()
@@ -153,6 +154,7 @@ mod tests {
         let names: Vec<HeaderName> = (0..16)
             .map(|at| format!("{at:064}").parse().unwrap())
             .collect();
+
         // A control character needs six bytes in JSON.
         for text in ["/a".to_owned(), "a".repeat(600), "\u{1}".repeat(2_048)] {
             let mut record = ExchangeRecord::example();
@@ -169,6 +171,7 @@ mod tests {
                 &names,
                 &mut message,
             );
+
             let fields = read(
                 &message,
                 "<131>1 1970-01-01T00:00:00.000Z gw1 phalanx - access - ",
@@ -197,6 +200,7 @@ mod tests {
         };
         let mut message = Vec::new();
         write_event("", &event, &mut message);
+
         let read = read(
             &message,
             "<133>1 1970-01-01T00:00:00.001Z - phalanx - audit - ",

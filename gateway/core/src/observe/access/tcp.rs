@@ -120,12 +120,14 @@ mod tests {
             "1970-01-01T00:00:00.000Z 192.0.2.1 TCP postgres - closed in=7 out=8 ms=1.5 \
              tcp_route=db upstream=pool target=10.0.0.1:5432 target_ms=0.25 retries=1"
         );
+
         TcpLine {
             sni: Some("a b\n"),
             route: None,
             ..line
         }
         .json(0, &mut json);
+
         let read: serde_json::Value = serde_json::from_slice(&json).unwrap();
         assert_eq!(
             (&read["sni"], &read["retries"], read.get("tcp_route")),

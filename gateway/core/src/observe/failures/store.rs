@@ -235,6 +235,7 @@ impl FailureStore {
                 self.bytes -= group.pop();
             }
         }
+
         let mut ranks: BinaryHeap<_> = self
             .groups
             .iter()

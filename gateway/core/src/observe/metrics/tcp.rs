@@ -98,6 +98,7 @@ pub(super) fn families(all: &[Arc<Metrics>]) -> [Family; 4] {
         "Open connections to TCP routes.",
     );
     open.add(&[], Count::sum(all, |worker| &worker.tcp.open));
+
     let help = "Ended connections to TCP routes, by how they ended.";
     let mut ends = Family::counter("phalanx_tcp_connections_closed_total", &["end"], help);
     for end in End::VARIANTS {
@@ -106,10 +107,12 @@ pub(super) fn families(all: &[Arc<Metrics>]) -> [Family; 4] {
             Count::sum(all, |worker| &worker.tcp.ends[*end as usize]),
         );
     }
+
     let help = "Bytes from clients (`in`) and from targets (`out`) on connections to TCP routes.";
     let mut bytes = Family::counter("phalanx_tcp_bytes_total", &["direction"], help);
     bytes.add(&["in"], Count::sum(all, |worker| &worker.tcp.bytes_in));
     bytes.add(&["out"], Count::sum(all, |worker| &worker.tcp.bytes_out));
+
     let help = "Histogram of the duration of connections to TCP routes.";
     let mut duration = Family::histogram("phalanx_tcp_duration_seconds", &[], help);
     let counts = |at: usize| Count::sum(all, |worker| &worker.tcp.buckets[at]);

@@ -83,6 +83,7 @@ impl RecentRequest {
         let mut room =
             REQUEST_BYTES_MAX.checked_sub(head.host.len() + head.path.len() + query.len())?;
         room = room.checked_sub(head.method.as_str().len())?;
+
         let mut headers = Vec::new();
         for (name, value) in head.headers {
             let value = if is_credential(name.as_str()) {
@@ -96,6 +97,7 @@ impl RecentRequest {
                 String::from_utf8_lossy(value).into_owned(),
             ));
         }
+
         let pairs = query.split('&').map(|pair| match parameter_name(pair) {
             (name, decoded) if is_credential(&decoded) => name,
             _ => pair,
@@ -199,6 +201,7 @@ impl RecentRequest {
                 headers.try_append(name, value).ok()?;
             }
         }
+
         Some(read(&Head {
             method: &method,
             host: &self.host,
@@ -279,6 +282,7 @@ impl RouteRequests {
         recent
             .iter()
             .for_each(|kept| *sizes.entry(kept.group).or_default() += 1);
+
         let requests = |group: &u64| {
             self.groups
                 .get(group)
@@ -359,12 +363,14 @@ impl RecentRequests {
             )
         });
         let Some((name, route)) = longest else { return };
+
         let requests = |kept: &StoredRequest| {
             route
                 .groups
                 .get(&kept.group)
                 .map_or(0, |one| one.total(now_s))
         };
+
         // The newest copy has not been counted yet.
         let older = route
             .copies
@@ -464,6 +470,7 @@ mod tests {
             add(&mut recent, "busy", 2, &format!("/orders/{number}"), 1);
             add(&mut recent, "", 3 + number, "/invented", 1);
         }
+
         let requests = recent.list(1);
         let count = |start: &str| {
             requests
@@ -511,6 +518,7 @@ mod tests {
         }
         recent.count(&route, 0, 100, 0);
         recent.count(&route, 1, 5, HOUR_S);
+
         // A group and a route without copies.
         recent.count(&route, 2, 3, HOUR_S);
         recent.count(&None, 3, 7, HOUR_S);

@@ -108,6 +108,7 @@ impl CapturedMessage {
                 .or_default()
                 .push(value.into_owned());
         }
+
         if self.body.is_empty() {
             return shown;
         }

@@ -96,6 +96,7 @@ fn a_write_waits_only_for_the_tasks_that_are_already_runnable(has_io_uring: bool
         };
         let earlier = spawn_observer();
         socket.write_all(b"data").await.unwrap();
+
         let later = spawn_observer();
         assert!(
             earlier.await.unwrap(),

@@ -114,6 +114,7 @@ fn all_lists_of_a_ca_count_also_expired_and_large_ones() {
         !is_revoked(&spec, &[&other.client(1)]),
         "a CA without a list is accepted"
     );
+
     let first = CrlInfo {
         issuer: "CN=a".into(),
         revoked: 1,
@@ -142,6 +143,7 @@ fn the_lists_of_all_certificates_apply_to_the_clients_of_their_ca() {
     let [lost, other] = [&ca, &namesake].map(|ca| ClientChain::new(&[ca.client(7).der().clone()]));
     let mut all = AllLists::default();
     assert!(!all.revokes(&lost));
+
     all.insert(&verifier.lists);
     all.insert(&verifier.lists);
     assert!(all.revokes(&lost) && !all.revokes(&other));
@@ -150,6 +152,7 @@ fn the_lists_of_all_certificates_apply_to_the_clients_of_their_ca() {
         all.revokes(&other),
         "the same version is not searched again"
     );
+
     all.remove(&verifier.lists);
     assert!(
         all.revokes(&lost) && !all.revokes(&other),
@@ -183,6 +186,7 @@ fn a_revoked_intermediate_or_pinned_certificate_is_refused_even_if_it_is_trusted
         &only_root,
         &[&middle.client(9), &middle.certificate]
     ));
+
     let all = spec(
         &[
             &low.certificate,

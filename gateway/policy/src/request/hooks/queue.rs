@@ -80,6 +80,7 @@ impl HookQueue {
             self.running = owner;
             return Some(hook);
         }
+
         let is_shared = self
             .per_caller_hooks
             .is_some_and(|own| own < self.responses.len());
@@ -93,6 +94,7 @@ impl HookQueue {
             }
             changed_body::make_private(response);
         }
+
         let (hook, owner) = self.responses.pop()?;
         self.running = owner;
         Some(hook)

@@ -95,6 +95,7 @@ pub(super) fn record(headers: &HeaderMap, body: &Bytes) -> TrialMessage {
         };
         (name.to_string(), value)
     };
+
     // A gRPC message can be valid UTF-8, but it begins with a zero byte.
     let text = std::str::from_utf8(body)
         .ok()

@@ -116,6 +116,7 @@ mod tests {
             tracing::debug!(target: DIAGNOSTIC, policy = "p", problem = "no JSON", "invalid");
             tracing::debug!(target: DIAGNOSTIC, step = "s", header = "h", "dropped");
         });
+
         let expected = [
             "refused (policy p): denied: No.",
             "invalid (policy p): no JSON",

@@ -106,6 +106,7 @@ impl Recorder {
         {
             head.headers.insert(header::HOST, host);
         }
+
         let may_change = self.writes.unwrap_or(!head.method.is_safe());
         let source = match &self.response {
             Some(_) => TrialSource::Request,
@@ -169,6 +170,7 @@ impl Recorder {
             head.headers.insert(RELAY_HEADER, upstream);
         }
         message::strip_forwarding_entries(&mut head.headers);
+
         let passing = async {
             let request = Request::from_parts(head, Full::new(body));
             let (mut head, body) = message::exchange(relay, request, false).await?.into_parts();

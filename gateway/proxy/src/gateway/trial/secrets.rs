@@ -30,6 +30,7 @@ impl SecretValues {
                 json,
             ]);
         }
+
         // One secret can contain another.
         values.sort_by_key(|value| Reverse(value.len()));
         values.dedup();

@@ -71,6 +71,7 @@ impl<'c> Absences<'c> {
                 ));
                 continue;
             }
+
             // Expressions in an optional step are allowed to fail.
             if self.reader.is_some_and(|reader| reader.optional) {
                 continue;

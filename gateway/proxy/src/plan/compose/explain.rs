@@ -38,6 +38,7 @@ impl Composition {
             let Some(spec) = spec.steps.get(&*step.name) else {
                 continue;
             };
+
             let path = show(&spec.path, credential::hide_in_path);
             let query = spec.query.iter();
             let query: Vec<String> = query

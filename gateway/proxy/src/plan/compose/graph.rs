@@ -86,6 +86,7 @@ pub(crate) fn order(steps: &[StepConstraints]) -> Result<Vec<StepSet>, OrderErro
             return Err(OrderError::Writes(first, second));
         }
     }
+
     // This adds no cycle: the writing steps have an order, and a writing step waits only for
     // reading steps that don't need it.
     let order = steps.iter().enumerate().map(|(step, facts)| {

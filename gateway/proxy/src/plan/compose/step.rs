@@ -225,11 +225,13 @@ fn compile_target(spec: &Step, path: &str, reader: &mut Reader<'_, '_>) -> Optio
         let value = reader.template(&format!("{path}.query.{name}"), text)?;
         query.push((path::encode(name).into(), value));
     }
+
     let template = template?;
     if let Some(message) = find_literal_error(&spec.path) {
         reader.add(location, message);
         return None;
     }
+
     let literals = query
         .iter()
         .map(|(name, value): &(Box<str>, Template)| Some((name, value.as_literal()?)));
@@ -240,6 +242,7 @@ fn compile_target(spec: &Step, path: &str, reader: &mut Reader<'_, '_>) -> Optio
             query: query.into(),
         });
     };
+
     let mut target = fixed_path.to_owned();
     for (at, (name, value)) in parameters.into_iter().enumerate() {
         target.extend([
@@ -249,6 +252,7 @@ fn compile_target(spec: &Step, path: &str, reader: &mut Reader<'_, '_>) -> Optio
             &path::encode(value),
         ]);
     }
+
     match Uri::try_from(target) {
         Ok(uri) => Some(Target::Fixed(uri)),
         Err(_) => {

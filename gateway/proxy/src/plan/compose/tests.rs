@@ -267,6 +267,7 @@ fn a_response_that_fails_without_an_optional_step_is_refused() {
     ] {
         assert_reported(&violations(body), ".compose.respond.body", message);
     }
+
     for good in [
         "has(steps.a.status) && steps.a.status == 200",
         "steps.a.?status.orValue(0) == 200",
@@ -299,6 +300,7 @@ fn a_condition_protects_the_other_expressions_of_its_step() {
         ".compose.steps.b.path",
         "may be null",
     );
+
     for good in [
         "a != null",
         "has(steps.a.status)",

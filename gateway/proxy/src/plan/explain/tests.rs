@@ -14,6 +14,7 @@ fn plan(routes: &[(&str, &str)]) -> Plan {
         };
         config.insert(Kind::Route, Name::new(name).unwrap(), stored);
     }
+
     let doc = r#"{"targets":[{"address":"127.0.0.1:1"}]}"#.as_bytes().into();
     let upstream = StoredObject {
         created: Revision(1),
@@ -60,6 +61,7 @@ fn candidates_are_ordered_and_explained() {
     );
     assert_eq!(explanation.route.as_ref().map(Name::as_str), Some("orders"));
     assert_eq!(explanation.action.as_deref(), Some("respond with 200"));
+
     let shown: Vec<_> = explanation
         .candidates
         .iter()
@@ -77,6 +79,7 @@ fn candidates_are_ordered_and_explained() {
             ("wild", "*.example prefix /", Some("outranked by orders")),
         ]
     );
+
     for (url, reason) in [
         ("http://a.example/%2f", "invalid"),
         ("/x", "invalid"),
@@ -123,6 +126,7 @@ fn other_readings_count_as_in_the_proxy() {
             .unwrap()
             .contains("upper case")
     );
+
     let head = explain("HEAD", "http://a/p");
     assert_eq!(
         (

@@ -19,6 +19,7 @@ impl Plan {
         if context.connector.proxy.is_none() || has_same_users {
             return BTreeSet::new();
         }
+
         let before = std::mem::replace(
             &mut context.proxied,
             upstreams_only_for_sinks(config, &self.catalog),

@@ -51,6 +51,7 @@ pub(super) fn dependent_policies<'a>(
             .diff(&new.rule_sets)
             .map(|diff| (Kind::RuleSet, diff.name())),
     );
+
     let mut policies = BTreeSet::new();
     for diff in old.rotating_keys.diff(&new.rotating_keys) {
         let (Diff::Removed(_, key) | Diff::Put(_, _, key)) = diff;
@@ -60,11 +61,13 @@ pub(super) fn dependent_policies<'a>(
     if changed.is_empty() {
         return policies;
     }
+
     let references = new
         .policies
         .iter()
         .filter_map(|(name, entry)| Some((name, catalog.references(&entry.spec)?)));
     let references: Vec<_> = references.collect();
+
     // A policy can refer to a policy that refers to a third policy.
     let mut count = usize::MAX;
     while count != policies.len() {

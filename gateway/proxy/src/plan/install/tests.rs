@@ -45,6 +45,7 @@ fn unchanged_objects_are_reused() {
         "s",
         r#"{"upstream":"u","hosts":["s"]}"#,
     );
+
     let old = Plan::empty().install(&config).unwrap();
     put(
         &mut config,
@@ -64,6 +65,7 @@ fn unchanged_objects_are_reused() {
         "s",
         r#"{"upstream":"u","hosts":["t"]}"#,
     );
+
     let new = old.install(&config).unwrap();
     assert_eq!(new.revision(), config.revision);
     assert!(Arc::ptr_eq(
@@ -78,6 +80,7 @@ fn unchanged_objects_are_reused() {
         &*new.upstream(&name("u")).unwrap().endpoints.all()[0].label,
         "10.0.0.2:1"
     );
+
     let policy = |plan: &Plan| {
         format!(
             "{:?}",
@@ -97,6 +100,7 @@ fn an_invalid_config_does_not_change_the_plan() {
         r#"{"targets":[{"address":"10.0.0.1:1"}]}"#,
     );
     put(&mut config, Kind::Route, "r", r#"{"upstream":"u"}"#);
+
     let plan = Plan::empty().install(&config).unwrap();
     let mut dangling = config.clone();
     dangling.remove(Kind::Upstream, &name("u"));
@@ -104,6 +108,7 @@ fn an_invalid_config_does_not_change_the_plan() {
         plan.install(&dangling).unwrap_err().violations[0].path,
         "routes.r"
     );
+
     let mut newer = config.clone();
     put(
         &mut newer,
@@ -111,6 +116,7 @@ fn an_invalid_config_does_not_change_the_plan() {
         "n",
         r#"{"upstream":{"by":"magic"}}"#,
     );
+
     let error = plan.install(&newer).unwrap_err();
     assert!(
         error
@@ -118,6 +124,7 @@ fn an_invalid_config_does_not_change_the_plan() {
             .starts_with("can't compile revision 3: routes.n: was written by a newer version"),
         "{error}"
     );
+
     let mut unknown = config.clone();
     put(&mut unknown, Kind::Policy, "p", r#"{"type":"nope"}"#);
     assert_eq!(
@@ -143,6 +150,7 @@ fn a_policy_with_a_new_type_moves_to_its_new_position() {
         "r",
         r#"{"policies":["a","b"],"respond":{"status":200}}"#,
     );
+
     let plan = Plan::empty().install(&config).unwrap();
     let order = |plan: &Plan| {
         plan.routes[&name("r")]
@@ -152,6 +160,7 @@ fn a_policy_with_a_new_type_moves_to_its_new_position() {
             .collect::<Vec<_>>()
     };
     assert_eq!(order(&plan), ["b", "a"]);
+
     put(
         &mut config,
         Kind::Policy,

@@ -206,6 +206,7 @@ mod tests {
         for number in 0..ROUTES_MAX + 2 {
             put(&mut config, number);
         }
+
         let plan = Arc::new(ArcSwap::from_pointee(
             Plan::empty().install(&config).unwrap(),
         ));
@@ -217,6 +218,7 @@ mod tests {
                 .add(StatusCode::OK, Duration::ZERO);
         };
         (0..ROUTES_MAX + 2).for_each(request);
+
         let registry = Registry::new();
         crate::plan::metrics::register(&registry, &plan).unwrap();
         let text = || {
@@ -233,6 +235,7 @@ mod tests {
             before.contains("phalanx_route_request_duration_seconds_count{route=\"(others)\"} 2\n")
         );
         assert!(!before.contains("r1000"));
+
         config.remove(Kind::Route, &name(7));
         put(&mut config, 5_000);
         plan.store(Arc::new(plan.load().install(&config).unwrap()));

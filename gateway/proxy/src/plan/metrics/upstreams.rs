@@ -158,6 +158,7 @@ pub(super) fn collect(plan: &Plan) -> Vec<Family> {
                 sum(&upstreams, |stats| stats.retries[at].get()),
             );
         }
+
         let mut healthy = 0;
         let mut unhealthy = 0;
         let mut here = 0;
@@ -181,12 +182,14 @@ pub(super) fn collect(plan: &Plan) -> Vec<Family> {
                 }
             }
         }
+
         targets.add(&[name, "in_use"], healthy);
         targets.add(&[name, "out"], unhealthy);
         checked.add(&[name, "here"], here);
         checked.add(&[name, "others"], by_others);
         responses.add_responses(&mut durations, name, &total);
     }
+
     [retries, targets, checked, responses, durations]
         .into_iter()
         .chain(counters)

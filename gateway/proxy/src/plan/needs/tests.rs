@@ -345,6 +345,7 @@ fn a_policy_that_needs_http2_is_reported_if_its_upstream_lacks_it() {
         &change(&base, &http1),
         "refused: upstreams.h2.protocol: must be http2",
     );
+
     let http1 = json!({"upstreams": {"auto-tls": {"targets": [{"address": "10.0.0.1:80"}]}}});
     for policy in ["web", "json"] {
         let warning = format!("route r: policy {policy} needs HTTP/2");
@@ -359,6 +360,7 @@ fn a_policy_that_needs_http2_is_reported_if_its_upstream_lacks_it() {
         let working = config(&[route(&[policy], "auto-tls")]);
         assert_says(&working, &change(&working, &http1), &warning);
     }
+
     let steps = json!({"a": {"upstream": "h1", "policies": ["json"]}, "b": {"upstream": "auto"}});
     let composed = json!({"routes": {"r": {"compose": {"steps": steps}}}});
     assert_says(

@@ -60,6 +60,7 @@ pub(in crate::plan) fn warnings(plan: &Plan, is_new: &dyn Fn(Kind, &Name) -> boo
                 .map(|(upstream, _)| (upstream, name)),
         );
     }
+
     let mut by_target = BTreeMap::<String, Vec<&Name>>::new();
     for (name, entry) in &config.upstreams {
         for target in &entry.spec.targets {
@@ -72,6 +73,7 @@ pub(in crate::plan) fn warnings(plan: &Plan, is_new: &dyn Fn(Kind, &Name) -> boo
             by_target.entry(key).or_default().push(name);
         }
     }
+
     let shares = config
         .requirements
         .values()
@@ -96,6 +98,7 @@ pub(in crate::plan) fn warnings(plan: &Plan, is_new: &dyn Fn(Kind, &Name) -> boo
         if !ways.clone().any(is_touched) {
             continue;
         }
+
         let mut by_start = BTreeMap::<&str, Vec<&Way<'_>>>::new();
         for way in ways.clone() {
             by_start.entry(way.start()).or_default().push(way);
@@ -143,6 +146,7 @@ pub(in crate::plan) fn warnings(plan: &Plan, is_new: &dyn Fn(Kind, &Name) -> boo
                     }
                 }
             }
+
             steps += ways.count() + probes.len();
             if steps > STEPS_MAX {
                 return warnings
@@ -188,6 +192,7 @@ fn probe<'p>(plan: &'p Plan, way: &'p Way<'p>, target_path: &str) -> Vec<Probe<'
     let conditions = meet_conditions(way.matcher);
     let mut hosts = hosts_to_examine(&plan.config, way.spec);
     hosts.retain(|host| route.hosts().any(|own| host_matches(own, host)));
+
     let probes = hosts.into_iter().filter_map(|host| {
         // If no value was found for a condition, the match is assumed to get the request.
         let method = methods.iter().find(|&method| {
@@ -226,6 +231,7 @@ fn by_required_policy<'p>(
         catalog: &plan.catalog,
         config: &plan.config,
     };
+
     // A client gains nothing if it avoids a cache or compression.
     let protects = |name: &&Name| {
         kinds

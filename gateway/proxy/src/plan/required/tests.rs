@@ -60,12 +60,14 @@ fn routes_follow_changes_of_requirements() {
     let plan = Plan::empty().install(&config).unwrap();
     let admin = json!({"admin": {"for": ["a/admin"], "policies": ["keys", "ip"]}});
     config.apply(&change(&config, json!({}), admin));
+
     let plan = plan.install(&config).unwrap();
     assert_eq!(
         policies(&plan, "http://a/admin").unwrap(),
         "ip:admin keys:admin"
     );
     assert_eq!(policies(&plan, "http://a/shop").unwrap(), "keys");
+
     config.remove(Kind::Requirement, &Name::new("admin").unwrap());
     assert_eq!(
         policies(&plan.install(&config).unwrap(), "http://a/admin").unwrap(),
@@ -126,6 +128,7 @@ fn a_required_policy_can_not_be_deleted_or_get_a_type_that_needs_no_route() {
             .contains("used by requirements.all.policies[0]"),
         "{violations:?}"
     );
+
     let doc = r#"{"type":"token-issuer","host":"a.example","audience":["a"]}"#
         .as_bytes()
         .into();

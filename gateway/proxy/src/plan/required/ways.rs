@@ -121,6 +121,7 @@ impl<'p> Way<'p> {
                 ..way
             });
         }
+
         ways.extend(
             spec.mirror
                 .iter()
@@ -186,6 +187,7 @@ pub(in crate::plan) fn translate(path: &str, from: &str, to: &str) -> Option<Str
             return None;
         }
     }
+
     let filled = to.split('/').filter_map(|part| {
         let is_same = |own: &str| own == REST || part == REST || variable(own) == variable(part);
         let value = values

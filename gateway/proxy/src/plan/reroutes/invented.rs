@@ -45,6 +45,7 @@ pub(super) fn for_each(before: &Config, after: &Config, mut visit: impl FnMut(&R
     for route in routes.chunk_by(has_same_requests).filter_map(<[_]>::first) {
         visit_route(route, None, None, &mut visit);
     }
+
     // The policies of a route change at the borders of its partial requirements.
     let shares = routes.iter().flat_map(|&route| {
         let requirements = [before, after]
@@ -91,6 +92,7 @@ fn touched_routes<'c>(before: &'c Config, after: &'c Config) -> Vec<&'c Route> {
             }
         }
     }
+
     let mut routes = Vec::new();
     for name in names {
         let [old, new] =
@@ -229,6 +231,7 @@ pub(in crate::plan) fn meet_conditions(matcher: &Match) -> Option<(HeaderMap, St
                 .ok()?;
         }
     }
+
     let mut pairs = Vec::new();
     for (name, condition) in &matcher.query {
         pairs.extend(
@@ -236,18 +239,21 @@ pub(in crate::plan) fn meet_conditions(matcher: &Match) -> Option<(HeaderMap, St
                 .map(|value| format!("{}={}", encode_component(name), encode_component(&value))),
         );
     }
+
     let is_plain = matcher.scheme == Some(Scheme::Http);
     let listener = matcher.listener.unwrap_or(if is_plain {
         Listener::Proxy
     } else {
         Listener::ProxyTls
     });
+
     // With a trusted proxy, each scheme is possible on each listener.
     if let Some(scheme) = matcher.scheme {
         headers
             .try_insert(X_FORWARDED_PROTO, HeaderValue::from_static(scheme.as_str()))
             .ok()?;
     }
+
     let arrival = Arrival {
         listener,
         port: matcher.port.unwrap_or_default(),

@@ -24,6 +24,7 @@ fn effects(
     let after = apply(&before, after);
     let plan = Plan::empty().install(&before).unwrap();
     let found = plan.effects(&before, &after, requests);
+
     // After a write, the node may already serve the new routes.
     assert_eq!(
         plan.with_routes_of(&after)
@@ -205,6 +206,7 @@ fn each_policy_that_keeps_requests_out_needs_a_replacement() {
         lost(&["keys", "shield"], &["keys"]),
         ["pay pay shield GET /pay"]
     );
+
     for (before, after) in [("keys", "gold"), ("reads", "safe"), ("shield", "wall")] {
         assert!(lost(&[before], &[after]).is_empty(), "{before}");
     }
@@ -263,6 +265,7 @@ fn requests_are_compared_only_if_a_change_can_affect_routing() {
             .ops,
     );
     assert!(!keeps_routing(&empty, &before) && !keeps_routing(&before, &empty));
+
     for (route, is_kept) in [
         (json!({"upstream": "b", "labels": {"team": "shop"}}), true),
         (json!({"upstream": "a", "hosts": ["h"]}), false),

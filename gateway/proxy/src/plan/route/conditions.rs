@@ -42,6 +42,7 @@ impl UpstreamConditions {
                 None => fallback.insert(at),
             }
         }
+
         Some(Self {
             conditions: conditions.into(),
             fallback,

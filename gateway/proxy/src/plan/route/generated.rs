@@ -48,6 +48,7 @@ pub(in crate::plan) fn check_headers(name: &Name, route: &Route, violations: &mu
     if route.kubernetes.is_none() || used.all(Name::belongs_to_controller) {
         return;
     }
+
     let of_splits = route.upstreams.iter().map(|split| &split.request.headers);
     for changes in of_splits.chain([&route.request.headers]) {
         let headers = changes
@@ -153,6 +154,7 @@ mod tests {
         let mut redirect = generated(9);
         redirect["respond"] = Value::Null;
         redirect["redirect"] = json!({"scheme": "https"});
+
         let own = json!({"respond": {"status": 200}});
         for (name, spec) in [
             ("k8s.p.a", redirect),
@@ -238,6 +240,7 @@ mod tests {
             {"listener": "proxy", "hostname": "x.a.example"},
             {"listener": "proxy-tls", "hostname": "a.example", "attached": true},
         ]);
+
         let plan = apply(
             &mut Config::default(),
             vec![put(Kind::Route, "k8s.p.a", &route)],
@@ -281,6 +284,7 @@ mod tests {
             crate::check(&policies_standard::standard(), &config, &change),
             []
         );
+
         let after = apply(&mut config, ops.clone());
         assert!(
             before

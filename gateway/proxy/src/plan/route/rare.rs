@@ -179,6 +179,7 @@ impl RareParts {
         parts.conditions = UpstreamConditions::compile(spec, path, violations);
         parts.facts = parts.facts_read(headers);
         parts.dependence = Dependence::from_names(parts.variables(headers));
+
         let no_changes = CompiledHeaders::default();
         parts.selects_by_request =
             Dependence::from_names(parts.variables([&no_changes; 2])) == Dependence::Request;
@@ -187,6 +188,7 @@ impl RareParts {
         for split in &parts.splits {
             parts.secrets.record(&split.request, &split.target.query);
         }
+
         let has_parts = parts.target.path.is_some()
             || parts.target.host.is_some()
             || !parts.target.query.is_empty()

@@ -54,6 +54,7 @@ impl Router {
             return found.clone();
         }
         drop(known);
+
         let candidates = self.buckets.iter().flat_map(Bucket::candidates);
         let mut found: Vec<(Candidate, Coverage)> = candidates
             .filter(|candidate| candidate.host == host.id)
@@ -62,6 +63,7 @@ impl Router {
             .map(|(candidate, coverage)| (candidate.clone(), coverage))
             .collect();
         found.sort_by(|(a, _), (b, _)| a.order(b));
+
         let found = Overlapping::from(found);
         let mut known = self.overlaps.write();
         known

@@ -92,6 +92,7 @@ impl<T: Clone> Table<T> {
         else {
             return (&[], 0);
         };
+
         let (mut at, _) = part(rest, leaf.len());
         while at > 0 && leaf[at - 1].hash >= hash {
             at -= 1;
@@ -235,6 +236,7 @@ mod tests {
         for number in 0..count {
             table.insert(hash(number), number);
         }
+
         let mean = table.len().div_ceil(table.root.len() * LEAVES);
         assert!((1..=LEAF_MEAN_MAX).contains(&mean), "{mean}");
         for number in 0..count {

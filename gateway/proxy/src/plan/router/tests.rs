@@ -47,6 +47,7 @@ fn route_for(
     for name in headers {
         map.insert(*name, HeaderValue::from_static("1"));
     }
+
     let head = Head {
         method: &method,
         host,
@@ -195,6 +196,7 @@ fn naive(config: &Config, head: &Head<'_>) -> Option<String> {
                 if !methods || !headers || !scheme || !listener {
                     continue;
                 }
+
                 let mut order: Vec<i64> = vec![-rank];
                 order.extend(path);
                 order.push(-i64::from(one.scheme.is_some()) - i64::from(one.listener.is_some()));
@@ -202,6 +204,7 @@ fn naive(config: &Config, head: &Head<'_>) -> Option<String> {
                     i64::from(one.methods.is_empty()),
                     -i64::try_from(one.headers.len()).unwrap(),
                 ]);
+
                 let this = (order, created.0, name.to_string(), index);
                 if best.as_ref().is_none_or(|best| this < *best) {
                     best = Some(this);

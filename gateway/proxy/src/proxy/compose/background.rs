@@ -47,6 +47,7 @@ impl RemainingChain for StepChain<'_> {
                 .get(name)?
                 .effect(exchange.groups())
         });
+
         // The step's expressions have already run, so the request contains all their results.
         later.fold(
             Effect {
@@ -131,6 +132,7 @@ impl Detached {
         else {
             return;
         };
+
         let id = services.ids.create();
         let no_headers = HeaderMap::new();
         let record = ExchangeRecord::default();
@@ -141,6 +143,7 @@ impl Detached {
         {
             headers.insert(X_REQUEST_ID, id.clone());
         }
+
         let mut request = Box::new(Request::new(RequestBody::Empty));
         *request.uri_mut() = uri;
         *request.headers_mut() = headers;
@@ -168,6 +171,7 @@ impl Detached {
             ..Start::default()
         };
         start.hooks.on_boxed_response(hook);
+
         // Nobody waits for the response, so only the time limits of the route and the upstream
         // apply.
         let limit = route.timeout().request.filter(|limit| !limit.is_zero());

@@ -98,6 +98,7 @@ impl Budget {
         if expected > self.0.borrow().left {
             return Err(Cause::TooLarge.into());
         }
+
         // Copy the data, so that the connection's buffer can be reused.
         let mut bytes = Vec::with_capacity(expected.min(MEMORY_BYTES));
         let mut trailers = HeaderMap::new();

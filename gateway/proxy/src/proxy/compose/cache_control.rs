@@ -65,6 +65,7 @@ impl MergedCacheControl {
                 _ => {}
             }
         }
+
         self.no_cache |= vary::is_wildcard(headers);
         self.is_per_consumer |= vary::contains(headers, &HeaderName::from_static(CONSUMER_HEADER));
         // The time that the part has spent in intermediate caches (RFC 9111, section 5.1).

@@ -99,6 +99,7 @@ fn render_path(
         Ok(_) => "a segment of the path is empty or a dot segment".to_owned(),
         Err(error) => format!("can't send the path: {error}"),
     };
+
     // Only interpolated values can make the path invalid. Find the first such value.
     let is_wrong = |program: &&Program| {
         let value = program.run(facts, cost_max).ok();

@@ -36,6 +36,7 @@ pub(super) async fn run<T: Targets>(
         // The list comes from an optional step that has no value.
         return Ok(None);
     }
+
     let elements = list.elements_up_to(each.calls_max).ok_or_else(|| {
         let why = format!(
             "`in` is not a list of at most {} elements: see max_calls",
@@ -43,6 +44,7 @@ pub(super) async fn run<T: Targets>(
         );
         run.facts(None).invalid_value(each.list.names(), why)
     })?;
+
     // All requests are built before the first is sent: nothing is sent if a required value is
     // missing.
     let calls = build(run, at, each, &elements).await?;
@@ -56,6 +58,7 @@ pub(super) async fn run<T: Targets>(
         {
             running.push(async move { (index, run.send(at, call, end_ms).await) });
         }
+
         let Some((index, response)) = running.next().await else {
             break;
         };
@@ -73,6 +76,7 @@ pub(super) async fn run<T: Targets>(
         }
         responses[index] = Some(value);
     }
+
     drop(running);
     // A deduplicated response occurs several times in the value.
     let bytes = calls
@@ -83,6 +87,7 @@ pub(super) async fn run<T: Targets>(
     if bytes > run.composition.bytes_max {
         return Err(Cause::TooLarge.into());
     }
+
     let mut failure = None;
     let values = calls.by_element.into_iter().map(|call| {
         let response = call.and_then(|index| {
@@ -149,6 +154,7 @@ async fn build<T: Targets>(
             return Err(Cause::TooLarge.into());
         }
         run.targets.reserve(call.body.len())?;
+
         let next = calls.unique.len();
         let index = if call.is_shareable(&step.method) {
             *known.entry(call.clone()).or_insert(next)

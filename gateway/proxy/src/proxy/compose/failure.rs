@@ -257,6 +257,7 @@ mod tests {
                 .try_append(name, HeaderValue::from_static(value))
                 .unwrap();
         }
+
         let names = |status| {
             let advice = error_headers_for_client(status, &headers);
             advice

@@ -80,10 +80,12 @@ impl Document {
             let text = std::str::from_utf8(&decoded).map_err(|_| Unreadable::Text)?;
             return Ok((text.into(), size));
         }
+
         let value = parse(decoded, bytes_max)?;
         if self.pick.is_empty() {
             return Ok((value, size));
         }
+
         let picked = value.pick_json(&self.pick);
         drop(value);
         Value::from_json(picked)
@@ -247,6 +249,7 @@ impl Snapshot {
                 _ => values.push((name.index(), facts.value(name))),
             }
         }
+
         let lookups = program.names().iter().filter(|name| name.is_lookup());
         Self {
             values,

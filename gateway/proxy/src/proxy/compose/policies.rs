@@ -68,6 +68,7 @@ impl Upstreams<'_> {
             .secrets
             .headers
             .extend_from_slice(self.secret_headers);
+
         // A cache can wait for another request's response, which has a different deadline.
         let passed = self
             .with_deadline(end_ms, self.run_policies(sending.step, request, &mut start))
@@ -97,6 +98,7 @@ impl Upstreams<'_> {
             )
             .await;
         self.budget.release(received);
+
         let (head, body) = response?.into_parts();
         let body = match body.content().ok().cloned() {
             Some(content) => self.budget.spend(content.len()).map(|()| content)?,
@@ -144,6 +146,7 @@ impl Upstreams<'_> {
             RequestBody::Full(Some(bytes)) => Some(Upload::from_bytes(bytes)),
             _ => None,
         };
+
         // The ETag may come from an earlier step with a `transform`.
         changed_body::restore_if_match(&mut head.headers);
         let host = head
@@ -176,6 +179,7 @@ impl Upstreams<'_> {
             request,
             &mut start.hooks,
         );
+
         // The hidden credentials belong to the client's request, not to the step's request.
         let caller = self.caller.map(|caller| Caller {
             hidden: Default::default(),
@@ -183,6 +187,7 @@ impl Upstreams<'_> {
         });
         exchange.remaining = &remaining;
         exchange.caller = caller;
+
         let names = self.composition.steps[step].policies_after(start.after.as_ref());
         let policies = names
             .iter()
@@ -197,6 +202,7 @@ impl Upstreams<'_> {
         if let Some(response) = answered.map_err(|refused| Cause::Policy(refused.refusal.reason))? {
             return Ok(PolicyOutcome::Response(response));
         }
+
         let changed_query = changed_query(exchange.query.take(), head.uri.query());
         let new_method = exchange.new_method.take();
         let new_path = exchange.new_path.take();
@@ -214,6 +220,7 @@ impl Upstreams<'_> {
                 query.as_deref(),
             )?;
         }
+
         let body = upload.as_mut().map_or(RequestBody::Empty, Upload::take);
         Ok(PolicyOutcome::Request(Box::new(Request::from_parts(
             head, body,

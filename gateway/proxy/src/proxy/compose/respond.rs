@@ -44,6 +44,7 @@ impl<T: Targets> Run<'_, T> {
         };
         let mut headers = Vec::new();
         write_headers(&respond.headers, &facts, &effort, &mut headers).await?;
+
         let has_body = !matches!(
             status,
             StatusCode::NO_CONTENT | StatusCode::RESET_CONTENT | StatusCode::NOT_MODIFIED
@@ -54,6 +55,7 @@ impl<T: Targets> Run<'_, T> {
             None => large::write_json(self.all_values(), self.memory()).await?,
         };
         self.targets.reserve(body.len())?;
+
         let mut response = Response::new(Bytes::from(body));
         *response.status_mut() = status;
         let to = response.headers_mut();
@@ -64,14 +66,17 @@ impl<T: Targets> Run<'_, T> {
         for name in &self.composition.vary {
             to.append_line(header::VARY, HeaderValue::from(name.clone()));
         }
+
         let mut cache_control = self.cache_control.get();
         if cache_control.is_per_consumer {
             to.append_line(header::VARY, HeaderValue::from_static(CONSUMER_HEADER));
         }
+
         let missing = self.missing_parts();
         if missing.is_some() {
             cache_control.forbid_storing();
         }
+
         // The config may choose another value, but an incomplete response is never stored.
         let is_merged = missing.is_some() || !to.contains_key(header::CACHE_CONTROL);
         if is_merged {

@@ -186,6 +186,7 @@ impl<T: Targets> Run<'_, T> {
         let mut reports = self.reports.borrow_mut();
         let report = &mut reports[at];
         report.duration = timer::refresh().saturating_duration_since(began);
+
         let default = || StepValue::from(step.default.clone());
         let ended = match ended {
             Ok(None) => {
@@ -262,11 +263,13 @@ impl<T: Targets> Run<'_, T> {
                 }
             }
         }
+
         if let Some(each) = &step.each {
             return each::run(self, at, each, end_ms).await;
         }
         let call = Call::build(step, &facts, &CpuBudget::for_step(step, 1)).await?;
         self.targets.reserve(call.body.len())?;
+
         let response = self.send(at, call, end_ms).await?;
         // A 407 response is addressed to the gateway, not to the client.
         let is_for_client = (response.status().is_client_error()
@@ -275,6 +278,7 @@ impl<T: Targets> Run<'_, T> {
         if step.pass_errors && is_for_client {
             *passed = Some(response.clone());
         }
+
         let (value, _) = self.read(step, response).await?;
         Ok(Some(Finished {
             value,
@@ -309,10 +313,12 @@ impl<T: Targets> Run<'_, T> {
             return Err(Cause::Gateway(Reason::RequestTimeout).into());
         }
         self.reports.borrow_mut()[at].requests += 1;
+
         let Received { response, retries } = self.targets.send(at, call, end_ms).await;
         let mut reports = self.reports.borrow_mut();
         let report = &mut reports[at];
         report.retries += retries;
+
         let response = response?;
         report.status = Some(response.status());
         report.bytes += response.body().len() as u64;

@@ -88,6 +88,7 @@ impl Targets for Upstreams<'_> {
             tokio::task::yield_now().await;
         }
         self.connection.wait_if_half_closed().await;
+
         let mut sending = StepRequestState {
             step,
             end_ms,
@@ -104,6 +105,7 @@ impl Targets for Upstreams<'_> {
                 status.map_err(StepFailure::logged_reason),
             );
         }
+
         Received {
             response,
             retries: record.trail.retries(),
@@ -142,6 +144,7 @@ impl Upstreams<'_> {
             return Box::pin(self.pass_policies(&upstream, request, Start::default(), sending))
                 .await;
         }
+
         let (mut head, body) = self
             .forward(&upstream, request, sending)
             .await?
@@ -150,6 +153,7 @@ impl Upstreams<'_> {
         if head.status.is_success() || step.pass_errors {
             return Ok(Response::from_parts(head, self.budget.read(body).await?));
         }
+
         // The error body is not needed, but draining a short one keeps the connection reusable.
         if body
             .size_hint()
@@ -194,10 +198,12 @@ impl Upstreams<'_> {
             )?;
             *request.uri_mut() = uri;
         }
+
         let method = request.method().clone();
         sending.span = self
             .record
             .begin_step_request(sending.step, &method, request.headers_mut());
+
         let until =
             |end_ms: u64| Duration::from_millis(end_ms.saturating_sub(timer::now_ms()).max(1));
         let of_route = self.route.timeout();
@@ -233,12 +239,14 @@ impl Upstreams<'_> {
                 headers.append_line(name, value.clone());
             }
         }
+
         // If an expression omits a header, the client's value must not take its place.
         headers::remove_where(&mut headers, |header| {
             step.headers
                 .iter()
                 .any(|(name, _)| headers::is_same_for_some(header, name))
         });
+
         let mut length = None;
         let body = match call.body {
             CallBody::None => upload::RequestBody::Empty,
@@ -277,6 +285,7 @@ impl Upstreams<'_> {
             }
             None => {}
         }
+
         headers::replace(&mut headers, call.headers);
         headers.entry(header::ACCEPT).or_insert(ACCEPT);
         headers.entry(header::ACCEPT_ENCODING).or_insert(IDENTITY);
@@ -284,6 +293,7 @@ impl Upstreams<'_> {
             let host = host.and_then(|host| HeaderValue::from_str(host).ok());
             headers.insert(header::HOST, host.unwrap_or(HeaderValue::from_static("")));
         }
+
         let mut request = Box::new(Request::new(body));
         *request.method_mut() = step.method.clone();
         *request.uri_mut() = call.target;

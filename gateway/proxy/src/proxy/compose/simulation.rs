@@ -161,12 +161,14 @@ impl Targets for Simulated<'_> {
             self.requests.borrow_mut().insert(target.clone()),
             "{target} was sent twice"
         );
+
         let writes = usize::from(self.steps[at].writes);
         *self.writing.borrow_mut() += writes;
         assert!(
             *self.writing.borrow() <= 1,
             "two steps write at the same time"
         );
+
         Delay(self.steps[at].delay).await;
         *self.writing.borrow_mut() -= writes;
         let (status, value) = answer(self.steps, &target);
@@ -219,6 +221,7 @@ fn oracle(steps: &[RandomStep]) -> Expected {
                     .all(|needed| values.contains_key(needed))
         };
         let ready: Vec<usize> = (0..steps.len()).filter(can_run).collect();
+
         // Reading steps go first, so a writing step only runs if none of them is left.
         let Some(at) = ready
             .iter()
@@ -230,6 +233,7 @@ fn oracle(steps: &[RandomStep]) -> Expected {
         if steps[at].writes && !failures.is_empty() {
             break;
         }
+
         // The expressions are sorted by the names of the steps, as in the config.
         let named = (0..at).filter(|other| steps[at].needs & 1 << other != 0);
         let query: BTreeMap<_, _> = named
@@ -255,6 +259,7 @@ fn oracle(steps: &[RandomStep]) -> Expected {
             failures.insert(steps[at].name(at));
         }
     }
+
     let values = values
         .into_iter()
         .map(|(at, value)| (steps[at].name(at), value))

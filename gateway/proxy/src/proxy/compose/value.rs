@@ -49,6 +49,7 @@ impl StepValue {
                 headers,
             });
         }
+
         let (value, decoded) = if body.is_empty() || step.method == Method::HEAD {
             (Value::null(), 0)
         } else {
@@ -62,6 +63,7 @@ impl StepValue {
                 )
                 .into());
             }
+
             let document = Document {
                 body,
                 encoding: BodyEncoding::from_headers(&head.headers),

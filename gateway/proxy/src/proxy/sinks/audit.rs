@@ -34,6 +34,7 @@ pub(super) async fn keep_sending(sender: &Sender) {
             }
             continue;
         };
+
         let (batch, last) = encode(&sink, &services.settings.name, waiting);
         let batch = [batch];
         let answer = transport::send(services, &sink, &batch).await;
@@ -100,6 +101,7 @@ fn encode(sink: &CompiledSink, node: &str, events: &[Arc<Event>]) -> (Chunk, u64
         sink.rules.write_event(node, event, &mut bytes);
         count += 1;
     }
+
     let chunk = Chunk::without_budget(
         Content::for_lines(sink.rules.kind),
         count,

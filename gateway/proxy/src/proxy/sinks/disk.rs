@@ -78,6 +78,7 @@ impl Disk {
                     "a part of a spool can't be read, and is skipped"
                 );
             }
+
             let chunks: Vec<Chunk> = found
                 .records
                 .iter()

@@ -112,6 +112,7 @@ impl Sender {
             if is_last {
                 return;
             }
+
             let tick = if bytes < CHUNK_BYTES {
                 QUIET_TICK
             } else {
@@ -201,6 +202,7 @@ impl Sender {
                 retry_after = retry_after.max(after);
                 after.is_some()
             });
+
             match retry_after {
                 None => self.failures.set(0),
                 Some(_) if self.ending.is_cancelled() => return false,

@@ -79,6 +79,7 @@ impl Senders {
             self.services.deadlines.tick();
             self.services.client.pools.sweep(timer::now_ms());
             self.services.client.traffic.flush();
+
             let plan = self.services.plan();
             if self.sync_with(&plan) || cleaned_at.elapsed() >= CLEANING_INTERVAL {
                 self.clean(&plan);
@@ -114,6 +115,7 @@ impl Senders {
                 sender.sync_with(sink);
                 continue;
             }
+
             let directory = self
                 .spools
                 .as_ref()
@@ -128,6 +130,7 @@ impl Senders {
             let task = tokio::task::spawn_local(panics::restart(move || sending.clone().run()));
             self.all.insert(sink.name.clone(), (sender, task));
         }
+
         let before = self.all.len();
         self.all.retain(|name, (_, task)| {
             let exists = plan.sinks.all.iter().any(|sink| sink.name == *name);

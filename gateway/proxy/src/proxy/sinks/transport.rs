@@ -131,10 +131,12 @@ async fn post(
         HeaderValue::from_static("application/x-protobuf"),
     );
     headers.insert(header::CONTENT_LENGTH, HeaderValue::from(body.len()));
+
     let mut request = Request::new(body);
     *request.method_mut() = Method::POST;
     *request.uri_mut() = uri.clone();
     *request.headers_mut() = headers;
+
     let (head, body) = match services.send(&sink.upstream, request).await {
         Ok(response) => response.into_parts(),
         Err(reason) => return Answer::failed(reason.as_str()),

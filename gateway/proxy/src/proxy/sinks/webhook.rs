@@ -79,6 +79,7 @@ async fn send(services: &Services, sink: &Name, body: String) -> Result<(), Webh
         HeaderValue::from_static("application/json"),
     );
     headers.insert(header::CONTENT_LENGTH, HeaderValue::from(body.len()));
+
     let mut request = Request::new(Bytes::from(body));
     *request.method_mut() = Method::POST;
     *request.uri_mut() = webhook.uri;

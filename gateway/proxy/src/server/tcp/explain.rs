@@ -77,6 +77,7 @@ impl Plan {
                     .map(move |pattern| (pattern, route))
             })
             .collect();
+
         // Matching patterns first: the exact one, then wildcards by length, then `*`.
         let rank = |pattern: &str| {
             (
@@ -87,6 +88,7 @@ impl Plan {
             )
         };
         all.sort_by_key(|&(pattern, route)| (rank(pattern), route.rank()));
+
         let left_out = all.len().saturating_sub(CANDIDATES_MAX);
         all.truncate(CANDIDATES_MAX);
         let mut has_won = false;
@@ -161,6 +163,7 @@ mod tests {
             "rest",
             r#"{"listeners":["proxy-tls","redis"],"upstream":"u"}"#,
         );
+
         let made =
             rcgen::generate_simple_self_signed(["www.example".into(), "*.example".into()]).unwrap();
         let certificate =
@@ -186,6 +189,7 @@ mod tests {
             (route(&explanation).as_deref(), &*explanation.action),
             (Some("exact"), "forward to u")
         );
+
         let reasons: Vec<_> = explanation
             .candidates
             .iter()
@@ -199,6 +203,7 @@ mod tests {
                 ("*", Some("outranked by exact"))
             ]
         );
+
         // The certificate is for exactly this host. Below, the route is as exact as the
         // certificate.
         let explanation = explain(None, Some("www.example"));
@@ -217,6 +222,7 @@ mod tests {
             Some("rest")
         );
         assert_eq!(route(&explain(None, None)).as_deref(), Some("rest"));
+
         let explanation = explain(Some("redis"), None);
         assert_eq!(
             (route(&explanation).as_deref(), explanation.reads_hello),

@@ -62,6 +62,7 @@ impl Reader {
         if self.bytes.first().is_some_and(|first| *first != HANDSHAKE) {
             return Err(HelloError::NotTls);
         }
+
         let missing_bytes = self.missing_bytes();
         if self.bytes.len() + missing_bytes > BYTES_MAX {
             return Err(HelloError::TooLong);
@@ -69,6 +70,7 @@ impl Reader {
         if missing_bytes > 0 {
             return Ok(None);
         }
+
         let mut record = self.bytes.get(self.record..).unwrap_or_default();
         while !record.is_empty() {
             self.acceptor
@@ -178,6 +180,7 @@ mod tests {
         assert_eq!(read(b"\x16\x03\x01\0\x04\x01\0\0\0"), Err("bad"));
         assert_eq!(read(b"\x16\x03\x01\0\x05"), Err("gone"));
         assert_eq!(read(b"\x16\x03\x01\0\0"), Err("bad"));
+
         let endless: Vec<u8> = [22, 3, 1, 0, 4, 1, 255, 255, 255]
             .into_iter()
             .chain([22, 3, 1, 63, 255])

@@ -96,6 +96,7 @@ impl Drop for TcpSession {
         if !self.services.logs_requests() {
             return;
         }
+
         let line = gateway_core::observe::access::TcpLine {
             client: self.connection.peer.ip().to_canonical(),
             listener: self.listener.as_str(),

@@ -162,6 +162,7 @@ async fn callers_that_policies_find_get_no_stored_response_of_others() {
         counts.push(origin.count());
     }
     assert_eq!(counts, [4, 6], "only copies for a consumer are used again");
+
     // The people behind a consumer can have different cookies.
     for name in ["one", "two"] {
         let got = get(
@@ -223,6 +224,7 @@ async fn different_requests_never_share_a_key() {
         }
     }
     assert_eq!(origin.count(), targets.len() * hosts.len() * 2);
+
     // The target never sees a parameter that is not in the key.
     let got = get(&mut client, "/new?utm_source=%3Cscript%3E&x=1", "").await;
     assert!(got.body.starts_with("GET /new?x=1 "), "{}", got.body);
@@ -279,6 +281,7 @@ async fn pages_that_a_wrong_policy_has_shared_end_with_it() {
             "1"
         );
     }
+
     gateway
         .put(&[(Kind::Policy, "pages", json!({"type": "cache"}))])
         .await;

@@ -60,6 +60,7 @@ async fn many(gateway: &TestGateway, target: &Target, count: usize) -> (Vec<Clie
         },
     )
     .unwrap();
+
     let mut clients = vec![gateway.client().await];
     clients[0].write("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
     let first = target.request().await;
@@ -85,12 +86,14 @@ async fn many_clients_read_one_response_while_it_arrives() {
         client.head().await;
         client.exact("3\r\none\r\n").await;
     }
+
     // The first client leaves, which the others don't notice.
     clients.remove(0);
     first.write_all(b"3\r\ntwo\r\n0\r\n\r\n").await.unwrap();
     for client in &mut clients {
         client.exact("3\r\ntwo\r\n0\r\n\r\n").await;
     }
+
     let metric = "phalanx_cache_requests_total{policy=\"pages\",outcome=\"joined\"}";
     assert_eq!(gateway.metric(metric), Some(999.0));
     wait_until(|| !gateway.cache().explain(&page("a/")).is_empty()).await;
@@ -110,6 +113,7 @@ async fn a_response_that_is_not_stored_sends_all_clients_to_the_target() {
     let response = response.as_bytes();
     first.write_all(response).await.unwrap();
     assert_eq!(clients[0].response().await.body, "ok");
+
     // All other requests arrive before the target answers any of them.
     let mut others = Vec::new();
     for _ in 1..1000 {
@@ -142,6 +146,7 @@ async fn each_variant_is_fetched_once() {
             requests.push(target.request().await);
         }
     }
+
     waiting(&gateway, 19).await;
     let respond = async |mut stream: TcpStream, body: &str| {
         let head = "HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\nVary: Accept-Language\r\n\
@@ -152,6 +157,7 @@ async fn each_variant_is_fetched_once() {
             .unwrap();
     };
     respond(requests.remove(0), "en").await;
+
     let second = target.request().await;
     waiting(&gateway, 9).await;
     respond(second, "de").await;
@@ -213,6 +219,7 @@ async fn a_large_body_reaches_its_clients_without_being_stored() {
     let mut three = clients.next().unwrap();
     let got = tokio::join!(read(&mut one), read(&mut two), read(&mut three));
     assert_eq!(got, (parts << 16, parts << 16, parts << 16));
+
     sending.await.unwrap();
     let reason = || {
         gateway
@@ -233,11 +240,13 @@ async fn a_response_under_way_during_a_purge_is_not_used_again() {
     client
         .write("GET / HTTP/1.1\r\nHost: a.example\r\n\r\n")
         .await;
+
     let mut first = target.request().await;
     gateway.cache().purges.add(
         page("a.example/").page().next().unwrap(),
         policies_cache::PurgeKind::Hard,
     );
+
     let response = |body: &str| {
         format!(
             "HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\nConnection: close\r\n\
@@ -246,6 +255,7 @@ async fn a_response_under_way_during_a_purge_is_not_used_again() {
     };
     first.write_all(response("old").as_bytes()).await.unwrap();
     assert_eq!(client.response().await.body, "old");
+
     client
         .write("GET / HTTP/1.1\r\nHost: a.example\r\n\r\n")
         .await;
@@ -302,6 +312,7 @@ async fn clients_with_cookies_share_the_fetch_of_a_purged_public_page() {
         policies_cache::Mark::route("r"),
         policies_cache::PurgeKind::Hard,
     );
+
     let clients = ten(&gateway, "Cookie: a=b\r\n").await;
     waiting(&gateway, 9).await;
     target
@@ -323,6 +334,7 @@ async fn clients_that_come_after_a_purge_share_a_new_fetch() {
         policies_cache::Mark::route("r"),
         policies_cache::PurgeKind::Hard,
     );
+
     let late = ten(&gateway, "").await;
     waiting(&gateway, 11).await;
     // The old body is still on its way while the new one is fetched.

@@ -105,6 +105,7 @@ async fn gateway(provider: &Provider, staff: &Issuer, ca: &Ca) -> (TestGateway, 
     let certificate = self_signed(&[HOST]);
     let mut tls = certificate.default();
     tls["client"] = json!({"ca": ca.pem, "mode": "optional"});
+
     let partners = json!({"type": "client-certificate", "consumer": "dns-name"});
     let asks = json!({
         "type": "forward-auth",
@@ -154,6 +155,7 @@ async fn gateway(provider: &Provider, staff: &Issuer, ca: &Ca) -> (TestGateway, 
             json!({"upstream": "u", "policies": ["shop"]}),
         ),
     ]);
+
     for (path, authentication, cache) in ROUTES {
         let route = json!({
             "match": [{"path": {"prefix": path}}],
@@ -162,6 +164,7 @@ async fn gateway(provider: &Provider, staff: &Issuer, ca: &Ca) -> (TestGateway, 
         });
         objects.push((Kind::Route, path.trim_matches('/'), route));
     }
+
     let mut config = with(&Config::default(), &objects);
     config.cluster_secrets = Some(Arc::new(Secrets::single(PEPPER)));
     let mut settings = settings();
@@ -207,12 +210,14 @@ async fn no_caller_gets_the_page_of_another_one() {
             callers.push(Caller::new(&gateway, plain(), headers).await);
         }
     }
+
     for (path, authentication, _) in ROUTES {
         // The last page is never stored.
         let people = join_all(callers.iter().map(|caller| caller.get(format!("{path}5")))).await;
         let distinct = if authentication == "asks" { 3 } else { 7 };
         let names: std::collections::BTreeSet<_> = people.iter().collect();
         assert!(names.len() >= distinct, "{path}: {people:?}");
+
         for (number, (headers, is_public)) in RESPONSES.iter().enumerate() {
             let page = |first: usize| format!("{path}{first}/{number}");
             // Each caller is the first one on a page. Then all ask for it.
@@ -224,6 +229,7 @@ async fn no_caller_gets_the_page_of_another_one() {
             )
             .await;
             assert_eq!(own, people, "{path} {headers:?}");
+
             for first in 0..callers.len() {
                 let got = join_all(callers.iter().map(|caller| caller.get(page(first)))).await;
                 assert!(

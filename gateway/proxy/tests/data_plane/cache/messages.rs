@@ -58,6 +58,7 @@ async fn interim_responses_reach_only_the_client_that_caused_them() {
         .exact("HTTP/1.1 103 Early Hints\r\nlink: </a.css>\r\nx-early: 1\r\n\r\n")
         .await;
     assert_eq!(client.response().await.body, "ok");
+
     let stored = get(&mut client, "/", "").await;
     assert_eq!(
         (
@@ -86,6 +87,7 @@ async fn a_target_that_confirms_another_version_is_asked_again() {
         get(&mut client, "/", "X-Version: old\r\n").await.body,
         "old"
     );
+
     let got = get(&mut client, "/", "X-Version: new\r\n").await;
     assert_eq!(
         (got.status, &*got.body, origin.count()),
@@ -94,6 +96,7 @@ async fn a_target_that_confirms_another_version_is_asked_again() {
         got.head
     );
     assert_eq!(cache_status(&got), "phalanx; fwd=stale; stored");
+
     // The stored response is the new one, which the target confirms.
     let got = get(&mut client, "/", "X-Version: none\r\n").await;
     assert_eq!((&*got.body, origin.count()), ("new", 4));
@@ -163,6 +166,7 @@ async fn a_hit_is_not_compressed_again() {
             (header(&head, "etag"), header(&head, "vary")),
             (Some("W/\"a;compressed\""), Some("accept-encoding"))
         );
+
         let mut compressed = Vec::new();
         match header(&head, "content-length") {
             Some(length) => {
@@ -181,6 +185,7 @@ async fn a_hit_is_not_compressed_again() {
                 }
             },
         }
+
         let mut read = String::new();
         flate2::read::GzDecoder::new(&*compressed)
             .read_to_string(&mut read)
@@ -189,6 +194,7 @@ async fn a_hit_is_not_compressed_again() {
         // The memory of the compressed body counts too.
         wait_until(|| stored() > (text.len() + compressed.len()) as f64).await;
     }
+
     let plain = get(&mut client, "/", "").await;
     assert!(plain.body == text && header(&plain.head, "content-encoding").is_none());
     let compressed = gateway.metric("phalanx_compress_in_bytes_total{encoding=\"gzip\"}");

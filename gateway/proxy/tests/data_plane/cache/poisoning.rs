@@ -18,6 +18,7 @@ async fn echoing(mut policy: Value, vary: &'static str) -> (TestGateway, Origin)
     })
     .await;
     policy["type"] = "cache".into();
+
     let mut settings = settings();
     settings.limits.underscores_in_headers = true;
     settings.options.trusted_proxies = vec!["127.0.0.1".parse().unwrap()];
@@ -134,6 +135,7 @@ async fn an_ignored_parameter_does_not_get_into_the_redirect_of_others() {
             .head
             .contains("evil")
     );
+
     let got = get(&mut client, "/", "").await;
     assert!(
         got.status == 301 && !got.head.contains("evil"),

@@ -22,6 +22,7 @@ async fn with_ranges() -> Origin {
         else {
             return format!("HTTP/1.1 200 OK\r\n{fields}Content-Length: 12\r\n\r\n{BODY}");
         };
+
         let first = first.parse().unwrap();
         let last = last.parse().unwrap_or(11);
         let part = &BODY[first..=last];

@@ -125,6 +125,7 @@ async fn a_confirmed_page_is_sent_whole_and_with_its_age() {
             got.head
         );
     }
+
     // imgproxy/imgproxy#713: a 304 lacked the headers that caches need (RFC 9110, section 15.4.5).
     let same = get(&mut client, "/", "If-None-Match: \"a\"\r\n").await;
     assert_eq!((same.status, origin.count()), (304, 2));

@@ -65,6 +65,7 @@ fn composed(target: SocketAddr, steps: Value) -> TestGateway {
     ];
     let mut config = with(&Config::default(), &objects);
     config.cluster_secrets = Some(Arc::new(Secrets::single(PEPPER)));
+
     let mut settings = settings();
     settings.limits.cache_wait = Duration::from_secs(3600);
     start_config(settings, config)
@@ -115,6 +116,7 @@ async fn each_step_has_its_own_copies_until_they_are_purged() {
         values(&gateway, "/other", "").await,
         json!({"a": 1, "b": 4, "c": 3, "d": 5})
     );
+
     // A change of a later policy makes the copies of its step unusable.
     gateway
         .put(&[(
@@ -127,6 +129,7 @@ async fn each_step_has_its_own_copies_until_they_are_purged() {
         values(&gateway, "/", "").await,
         json!({"a": 1, "b": -6, "c": 3, "d": 7})
     );
+
     for mark in page(&format!("http://{}/x", target.address)).page() {
         gateway
             .cache()
@@ -150,6 +153,7 @@ async fn a_caller_never_gets_the_part_of_another_one() {
         ("/", "Authorization: Bearer a\r\n"),
         ("/", "Authorization: Bearer b\r\n"),
     ];
+
     // Two callers alternate. The target never sends `Vary`.
     let separate = [1, 2, 1, 2];
     let unstored = [1, 2, 3, 4];
@@ -229,12 +233,14 @@ async fn a_stale_part_is_used_while_the_rest_of_its_step_runs_in_the_background(
     let gateway = composed(target.address, json!({"a": step}));
     let value = async || values(&gateway, "/", "X-Tenant: a\r\n").await["a"].clone();
     assert_eq!((value().await, value().await), (json!(2), json!(2)));
+
     wait_until(|| target.count() == 2).await;
     let refresh = target.last().head;
     assert!(
         refresh.starts_with("GET /x?q=1 ") && header(&refresh, "x-tenant") == Some("a"),
         "{refresh}"
     );
+
     let refreshed = with_timeout(async {
         loop {
             match value().await {
@@ -265,6 +271,7 @@ async fn a_stale_part_replaces_an_error_a_broken_body_and_a_missing_target() {
     for _ in 0..5 {
         assert_eq!(values(&gateway, "/", "").await["a"], 7);
     }
+
     let count = |outcome| {
         gateway.metric(&format!(
             r#"phalanx_cache_requests_total{{policy="parts",outcome="{outcome}"}}"#
@@ -274,6 +281,7 @@ async fn a_stale_part_replaces_an_error_a_broken_body_and_a_missing_target() {
         (count("revalidated"), count("stale")),
         (Some(1.0), Some(3.0))
     );
+
     // Without a copy, the failure remains.
     let gateway = composed(
         unused_address(),
@@ -334,11 +342,13 @@ async fn a_step_that_waits_for_the_request_of_another_client_keeps_its_time_limi
             counted.fetch_add(1, Relaxed);
         }
     });
+
     let mut patient = gateway.client().await;
     patient
         .write("GET / HTTP/1.1\r\nHost: a.example\r\n\r\n")
         .await;
     wait_until(|| requests.load(Relaxed) == 1).await;
+
     let steps = json!({"a": {"upstream": "u", "policies": ["parts"]}});
     gateway
         .put(&[(

@@ -43,6 +43,7 @@ async fn a_processor_changes_the_bodies_of_an_http2_client() {
             .await
             .contains(":authority\x1a\x01h")
     );
+
     call.reply(REQUEST_BODY, &set_body("longer request")).await;
     call.reply(RESPONSE_HEADERS, &[]).await;
     call.reply(RESPONSE_BODY, &set_body("longer response"))

@@ -70,6 +70,7 @@ async fn a_response_that_breaks_off_is_not_cached() {
             );
         }
     }
+
     let (exchange, stream) = rig.get(Version::HTTP_11).await;
     stream.abort_after(
         &[stream.head(&cacheable), stream.last("whole")],
@@ -139,11 +140,13 @@ async fn a_grpc_call_is_unavailable_if_the_connection_to_its_target_fails() {
             Request::post("http://a/shop.Orders/Watch").header("content-type", "application/grpc");
         let (response, mut sender) = send_head(&rig.gateway, head.body(()).unwrap()).await;
         sender.send_data(Bytes::from(MESSAGE), true).unwrap();
+
         let stream = rig.target.request().await;
         stream.send(&[
             stream.head(&[("content-type", "application/grpc")]),
             stream.data(MESSAGE),
         ]);
+
         let mut body = with_timeout(response).await.unwrap().into_body();
         stream.abort_after(&[], abort);
         while with_timeout(body.data())
@@ -203,6 +206,7 @@ async fn a_client_gets_the_head_and_the_data_of_an_http1_target_that_closes_at_o
                 ))
                 .await;
             drop(target);
+
             let (text, end) = exchange.head().await.read().await;
             assert_eq!(
                 (text.len(), end),

@@ -58,6 +58,7 @@ impl Exchange {
             let (response, sender) = send_head(gateway, head).await;
             return Self::Http2(response, sender);
         }
+
         let framing = if method == Method::GET {
             ""
         } else {

@@ -52,6 +52,7 @@ async fn serve(mut socket: TcpStream, streams: mpsc::UnboundedSender<Stream>) {
     if socket.read_exact(&mut [0; PREFACE.len()]).await.is_err() {
         return;
     }
+
     let (mut reader, mut writer) = socket.into_split();
     let (out, mut writes) = mpsc::unbounded_channel::<Option<Vec<u8>>>();
     // Dropping the writer closes only its direction, so the gateway gets no TCP reset.
@@ -62,6 +63,7 @@ async fn serve(mut socket: TcpStream, streams: mpsc::UnboundedSender<Stream>) {
             }
         }
     });
+
     let connection = Arc::new(Connection {
         out,
         received: Mutex::default(),

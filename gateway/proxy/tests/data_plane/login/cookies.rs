@@ -19,6 +19,7 @@ async fn the_hosts_of_a_domain_share_a_session_but_can_not_forge_requests() {
         response.head.contains("; Path=/; Domain=shop.example; "),
         "{response:?}"
     );
+
     let sibling = "Sec-Fetch-Site: same-site\r\nOrigin: https://blog.shop.example\r\n";
     for (host, request, headers, status) in [
         ("api.shop.example", "GET /a", SCRIPT, 200),
@@ -36,6 +37,7 @@ async fn the_hosts_of_a_domain_share_a_session_but_can_not_forge_requests() {
         );
     }
     assert_eq!(header(&target.last().head, "cookie"), None);
+
     let response = browser
         .send_to(&gateway, "api.shop.example", "GET /.auth/shop/logout", PAGE)
         .await;
@@ -53,6 +55,7 @@ async fn a_long_link_survives_a_login_or_a_page_says_that_it_is_lost() {
     let link = |value: &str| format!("/d?{}", format!("v={value};%2F&").repeat(800));
     let mut browser = Browser::default();
     let first = provider.log_in(&browser.redirect(&gateway, &link("1")).await);
+
     // A second tab overwrites the cookies of the first one.
     let second = provider.log_in(&browser.redirect(&gateway, &link("2")).await);
     let response = browser

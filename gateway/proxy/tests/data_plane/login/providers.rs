@@ -39,6 +39,7 @@ async fn the_login_page_gets_the_parameters_and_offline_access_of_google_starts_
     for (name, value) in parameters.as_object().unwrap() {
         assert_eq!(parameter(&url, name).as_deref(), value.as_str(), "{url}");
     }
+
     // The refresh notices that the person was blocked.
     let mut browser = expired_session(&gateway, &provider).await;
     provider.set(|now| now.error = Some((400, "invalid_grant")));
@@ -116,6 +117,7 @@ async fn the_gateway_uses_the_internal_url_and_the_browser_uses_the_issuer() {
     let mut browser = Browser::default();
     let url = browser.redirect(&gateway, "/a").await;
     assert!(url.starts_with("https://idp.invalid/authorize?"), "{url}");
+
     let callback = provider
         .log_in(&url.replace(public, &internal))
         .replace(&internal, public);

@@ -30,6 +30,7 @@ async fn a_refused_refresh_token_affects_only_its_own_session() {
             status,
             "{error:?}"
         );
+
         provider.set(|now| now.error = None);
         assert_eq!(
             other.send(&gateway, "GET /a", SCRIPT).await.status,
@@ -55,6 +56,7 @@ async fn the_provider_is_asked_once_for_the_claims_after_a_refresh() {
         gateway, provider, ..
     } = shop(json!({"forward": "access_token"})).await;
     provider.set(|now| now.has_short_tokens = true);
+
     let browser = expired_session(&gateway, &provider).await;
     for _ in 0..5 {
         assert_eq!(
@@ -66,6 +68,7 @@ async fn the_provider_is_asked_once_for_the_claims_after_a_refresh() {
             200
         );
     }
+
     let requests = provider.server.requests.lock().unwrap();
     let questions = requests
         .iter()

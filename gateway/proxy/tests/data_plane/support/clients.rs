@@ -58,6 +58,7 @@ pub fn client_config(
             .add(certificate.certified_key.cert.der().clone())
             .unwrap();
     }
+
     let config = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(versions)
         .unwrap();
@@ -77,6 +78,7 @@ pub fn client_config_with_pem(chains: &[String], protocols: &[&str]) -> ClientCo
             .add(CertificateDer::from_pem_slice(chain.as_bytes()).unwrap())
             .unwrap();
     }
+
     let config = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13])
         .unwrap();

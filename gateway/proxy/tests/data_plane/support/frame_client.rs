@@ -169,10 +169,12 @@ impl FrameClient {
         socket
             .bind(format!("{address}:0").parse().unwrap())
             .unwrap();
+
         let io = with_timeout(socket.connect(gateway.inner.address()))
             .await
             .unwrap();
         io.set_nodelay(true).unwrap();
+
         let mut client = Self {
             io: BufReader::new(io),
             streams: HashMap::new(),
@@ -189,6 +191,7 @@ impl FrameClient {
             .await;
         client.until(|client| client.stream_window > 0).await;
         client.write(&frame(SETTINGS, ACK, 0, &[])).await;
+
         // Only the windows of streams limit responses.
         client.enlarge_window(0, 1 << 30).await;
         client

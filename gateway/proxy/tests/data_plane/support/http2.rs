@@ -86,6 +86,7 @@ async fn respond(
         "/never" => std::future::pending().await,
         _ => {}
     }
+
     let body = request.into_body().collect().await?;
     let mut trailers = body.trailers().cloned().unwrap_or_default();
     trailers.insert("x-sum", HeaderValue::from_static("1"));

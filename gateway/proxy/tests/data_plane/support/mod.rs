@@ -343,6 +343,7 @@ async fn read_request(client: &mut Client) -> Option<ReceivedRequest> {
             break;
         }
     }
+
     let mut body = String::new();
     if header(&head, "transfer-encoding").is_some() {
         while !(body.ends_with("\r\n\r\n")

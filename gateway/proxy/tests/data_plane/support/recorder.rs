@@ -73,6 +73,7 @@ impl RecordedRequest {
             {
                 return Some("there is a control character");
             }
+
             let name = line.split(|byte| *byte == b':').next().unwrap_or_default();
             // Some programs treat these names as equal (RFC 3875, section 4.1.18).
             let plain = |byte: &u8| {
@@ -86,6 +87,7 @@ impl RecordedRequest {
             lengths += usize::from(name == b"content_length");
             codings += usize::from(name == b"transfer_encoding");
         }
+
         if lines
             .windows(2)
             .filter(|pair| pair[1] == b'\n')
@@ -162,6 +164,7 @@ fn request(bytes: &[u8]) -> Option<(RecordedRequest, usize)> {
         seen.body = bytes.get(head_end..head_end + length)?.to_vec();
         return Some((seen, head_end + length));
     }
+
     let mut at = head_end;
     loop {
         let line = find(&bytes[at..], b"\r\n")?;
@@ -174,6 +177,7 @@ fn request(bytes: &[u8]) -> Option<(RecordedRequest, usize)> {
         seen.body.extend_from_slice(bytes.get(at..at + size)?);
         at += size + 2;
     }
+
     loop {
         let line = find(&bytes[at..], b"\r\n")?;
         at += line + 2;

@@ -162,6 +162,7 @@ impl TlsOrigin {
                             .map(|name| String::from_utf8_lossy(name).into_owned()),
                         resumed: tls.handshake_kind() == Some(rustls::HandshakeKind::Resumed),
                     });
+
                     let server = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
                     let _ = server
                         .serve_connection(TokioIo::new(stream), service_fn(echo))

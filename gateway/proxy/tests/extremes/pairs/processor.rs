@@ -46,6 +46,7 @@ async fn answer_all(
             if buffer.len() < end {
                 break;
             }
+
             let kind = key >> 3;
             let message = buffer.drain(..end).collect::<Vec<u8>>();
             let changes = if kind == REQUEST_HEADERS {
@@ -53,12 +54,14 @@ async fn answer_all(
             } else {
                 Vec::new()
             };
+
             // The field number of an answer is that of its message minus one.
             let answer = field(kind - 1, field(1, changes));
             let head = [0, 0, 0, 0, u8::try_from(answer.len()).unwrap()];
             output.send_data(Bytes::from([&head[..], &answer[..]].concat()), false)?;
         }
     }
+
     let mut trailers = HeaderMap::new();
     trailers.insert("grpc-status", HeaderValue::from_static("0"));
     output.send_trailers(trailers)

@@ -104,6 +104,7 @@ impl Visitor<'_> {
                 ));
             }
         }
+
         let other = self.send(1, "GET /a", &[], "").await;
         if format!(
             "{:?} {}",
@@ -115,6 +116,7 @@ impl Visitor<'_> {
             self.broken
                 .push(format!("Bob gets a response for Alice: {other:?}"));
         }
+
         let has = |name: &str, word: &str| {
             get.headers
                 .get_all(name)
@@ -127,10 +129,12 @@ impl Visitor<'_> {
                 "a cache in front may give Alice's page to Bob: {get:?}"
             ));
         }
+
         let tag = get.header("etag").unwrap_or("*");
         self.send(0, "GET /a", &[gzip, ("if-none-match", tag)], "")
             .await;
         self.send(0, "GET /a", &[("range", "bytes=0-4")], "").await;
+
         let put = self
             .send(
                 0,
@@ -144,6 +148,7 @@ impl Visitor<'_> {
                 .push(format!("a PUT with the ETag of the GET fails: {put:?}"));
         }
         self.visit_pages().await;
+
         // The PUT has invalidated the stored response.
         self.send(0, "GET /a", &[("range", "bytes=0-4")], "").await;
         for shape in ["trailers", "stream", "empty"] {
@@ -156,6 +161,7 @@ impl Visitor<'_> {
             )
             .await;
         }
+
         let call = self
             .send(
                 0,
@@ -213,15 +219,18 @@ impl Visitor<'_> {
             ("x-request-id", "1"),
             ("te", "trailers"),
         ];
+
         // Policies may refuse a change that another site asks for.
         let origin = matches!(method, "GET" | "HEAD").then_some(&("origin", "https://a1"));
         for (name, value) in common.iter().chain(origin).chain(headers) {
             request = request.header(*name, *value);
         }
+
         let stream = TcpStream::connect(self.address).await.unwrap();
         stream.set_nodelay(true).unwrap();
         let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.unwrap();
         tokio::spawn(connection);
+
         let response = sender
             .send_request(request.body(Full::new(Bytes::from(body))).unwrap())
             .await;

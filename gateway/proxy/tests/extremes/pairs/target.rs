@@ -77,6 +77,7 @@ fn respond(head: &Parts) -> Response<Body> {
             None,
         );
     }
+
     if get("content-type").starts_with("application/grpc") {
         // The message `Item`, in a frame.
         let length = u8::try_from(who.len()).unwrap();
@@ -92,6 +93,7 @@ fn respond(head: &Parts) -> Response<Body> {
             Some("grpc-status"),
         );
     }
+
     if head.headers.contains_key("soapaction") {
         let envelope = format!(
             "<s:Envelope \
@@ -99,6 +101,7 @@ fn respond(head: &Parts) -> Response<Body> {
         );
         return build(200, &[("content-type", "text/xml")], &envelope, None);
     }
+
     let with = |more: (&'static str, &str), status, body: &str, trailer| {
         build(status, &[json[0], json[1], json[2], more], body, trailer)
     };

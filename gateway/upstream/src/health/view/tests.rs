@@ -54,6 +54,7 @@ fn each_target_in_the_config_has_a_row() {
         record: None,
     });
     answer(&context.sources, DnsQuery::Host("a".into()), &addresses);
+
     let upstream = install(&spec, Some(&*pending), &context);
     let expected = [
         "10.0.0.9:80 drained 0",
@@ -91,6 +92,7 @@ fn a_drain_holds_for_cookies_retries_a_panic_and_older_plans() {
     let spec = json!({"targets": targets, "sticky": {"cookie": "c"}, "panic_percent": 100});
     let old = install(&spec, None, &context(&[]));
     old.endpoints.all()[1].state.unhealthy.store(true, Relaxed);
+
     let picks = |upstream: &CompiledUpstream| -> HashSet<String> {
         let mut choice = Choice::with_affinity(
             upstream,
@@ -108,6 +110,7 @@ fn a_drain_holds_for_cookies_retries_a_panic_and_older_plans() {
     for upstream in [&old, &new] {
         assert_eq!(picks(upstream), HashSet::from(["10.0.0.2:80".to_owned()]));
     }
+
     let all_drained = install(
         &spec,
         Some(&*new),

@@ -38,6 +38,7 @@ impl EditedNames<'_> {
         let Some(container) = part.open(cost)? else {
             return Ok(());
         };
+
         let is_list = container.start == b'[';
         let entries = &mut container.entries;
         match path.split_first() {

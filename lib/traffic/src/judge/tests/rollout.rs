@@ -143,6 +143,7 @@ fn redirects_or_client_errors_that_become_errors_are_no_repair() {
             verdict(Route::new().serve(60, &before).change(9, &after)),
             Some((Symptom::Errors, None))
         );
+
         let mut route = Route::new();
         let trial = route
             .serve(0, &[])
@@ -179,6 +180,7 @@ fn the_bursts_of_one_address_delay_no_revert() {
             .serve(1, &[&harmed[..], &[load(400, 500).from(9)]].concat())
             .serve(8, &harmed);
     }
+
     let found = route
         .trial(Watcher::Guard)
         .judge_change(None, Some(route.now_s));
@@ -250,6 +252,7 @@ fn harm_to_one_client_decides_nothing() {
             )
         );
     }
+
     let from_many: Vec<Load> = (2..12)
         .map(|number| load(1, 500).from(number).by("eve"))
         .collect();
@@ -315,6 +318,7 @@ fn a_small_consumer_among_many_counts_only_if_it_was_served() {
             .change(81, &with(load(1, 508))),
         None
     );
+
     let flooding = [with(load(1, 200)), vec![load(3, 429).by("small")]].concat();
     assert_eq!(
         Route::new()
@@ -366,6 +370,7 @@ fn an_outage_that_has_just_begun_is_not_blamed_on_the_change() {
             "{outage_s}"
         );
     }
+
     let found = Route::new()
         .serve(300, BUSY)
         .serve(30, &[load(15, 200), load(5, 500)])
@@ -537,11 +542,13 @@ fn a_canary_fails_only_if_it_has_fewer_successes_than_the_stable_side() {
         None
     );
     assert_eq!(judge(&[], &[load(20, 500)]), Some((Symptom::Errors, None)));
+
     let slow_client = [load(10, 200), load(5, 200).taking(900).from(2)];
     assert_eq!(
         judge(BUSY, &slow_client),
         Some((Symptom::Slow, one_client(2)))
     );
+
     // The only client of a canary can't have made its target unreachable.
     assert_eq!(
         judge(BUSY, &[load(2, 502).from(2)]),

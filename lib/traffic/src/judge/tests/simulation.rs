@@ -26,6 +26,7 @@ impl Random {
             #[allow(clippy::cast_possible_truncation, reason = "the number is small")]
             return (mean + deviations * mean.sqrt()).round().max(0.0) as u64;
         }
+
         let mut events = 0;
         let mut chance = (-mean).exp();
         let mut left = self.share();
@@ -148,6 +149,7 @@ impl Model {
                 Some(Symptom::Errors),
                 admitted - working,
             );
+
             self.add(
                 history,
                 key.clone(),
@@ -163,6 +165,7 @@ impl Model {
             self.add(history, key.clone(), Some(Symptom::Slow), slow);
             self.add(history, key, None, good - slow);
         }
+
         self.add(
             history,
             Key::default(),
@@ -183,6 +186,7 @@ impl Model {
             .step_by(3)
             .for_each(|at_s| slice(self, &mut history, at_s));
         history.begin_trials(Watcher::Guard, [ROUTE].into_iter());
+
         let is_harmful = |history: &mut History, now_s| {
             history.flush();
             reverts(
@@ -558,6 +562,7 @@ fn false_alarms(requests_per_s: f64, failures: f64, seed: u64) -> usize {
             let start = time + 3.0 * random.share();
             burst_s = start..start + 2.0;
         }
+
         let own_s = if burst_s.start >= time {
             burst_s.end.min(time + 3.0) - burst_s.start
         } else {
@@ -571,6 +576,7 @@ fn false_alarms(requests_per_s: f64, failures: f64, seed: u64) -> usize {
                 (random.share() < 0.5).then(|| address(HOSTILE)),
             );
         }
+
         let mean =
             3.0 * requests_per_s * (1.0 + 0.8 * (time / 86_400.0 * std::f64::consts::TAU).sin());
         let working = mean * (1.0 - (spilled_s + own_s) / 3.0).max(0.0);
@@ -599,6 +605,7 @@ fn false_alarms(requests_per_s: f64, failures: f64, seed: u64) -> usize {
                 mean,
             );
         }
+
         let now_s = at_s + SLICE_S;
         history.add(now_s, None);
         if history.suspects(now_s).next().is_some()

@@ -93,6 +93,7 @@ mod tests {
         let now = base::clock::unix_time().as_secs_f64();
         let age_s = now - value("process_start_time_seconds");
         assert!((-1.0..86_400.0).contains(&age_s), "{age_s}");
+
         for name in [
             "process_resident_memory_bytes",
             "process_threads",

@@ -56,11 +56,13 @@ pub(super) async fn admitted_requests(
             );
         }
     }
+
     let config = member.consensus.config().borrow().clone();
     if items.is_empty() {
         check_names(&query, &config)?;
     }
     items.remove(NONE);
+
     let unassigned = items.remove(OTHERS).map_or(0, |others| others.admitted);
     for (name, entry) in config.consumers.iter() {
         if query
@@ -72,6 +74,7 @@ pub(super) async fn admitted_requests(
                 labels(&entry.spec, View::new(&node, &call.caller, &config));
         }
     }
+
     let partial = answers
         .iter()
         .filter(|(id, received)| received.is_partial && !silent.contains(id));

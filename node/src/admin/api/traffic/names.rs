@@ -42,6 +42,7 @@ pub(super) fn check_label(query: &Query, config: &Config) -> Result<(), Refusal>
     if known.contains(label) {
         return Ok(());
     }
+
     let listed: Vec<&str> = known.into_iter().take(LISTED_LABELS_MAX).collect();
     Err(Refusal::not_found(if listed.is_empty() {
         format!("no route has the label {label}, or any other label")

@@ -56,6 +56,7 @@ pub(super) async fn record(
     if member.consensus.cluster().borrow().freeze.is_some() {
         check("the config is frozen")?;
     }
+
     let messages = messages(what, uses).ok_or_else(|| {
         Refusal::invalid(
             "the audit log can't list all secrets and addresses of the document. Try a part of it",
@@ -115,6 +116,7 @@ mod tests {
             records(1, true).unwrap(),
             ["GET /; upstream u uses secret s at target-0:80"]
         );
+
         let several = records(200, true).unwrap();
         assert!(
             several

@@ -64,11 +64,13 @@ async fn the_token_is_checked_before_the_signing_request_and_unknown_tokens_do_n
             refused.message().starts_with("the join token is unknown"),
             "{refused}"
         );
+
         let more = (0..300).map(|_| {
             let mut client = client.clone();
             async move { client.join(request_with_unknown_token()).await.unwrap_err() }
         });
         futures::future::join_all(more).await;
+
         let data = tempfile::tempdir().unwrap();
         let listener = listen().await;
         let token = tokens::Join::generate(fixture.token.ca_sha256);
@@ -128,11 +130,13 @@ async fn only_members_can_say_that_they_forward_a_request() {
         request
             .metadata_mut()
             .insert("phalanx-forwarded", "1".parse().unwrap());
+
         let address = "192.0.2.1:1".parse().unwrap();
         request.extensions_mut().insert(raft::PeerConnection {
             address,
             certificate,
         });
+
         let error = Join::join(&service, request).await.unwrap_err();
         assert_eq!(error.code(), tonic::Code::Unauthenticated);
         assert!(
@@ -285,6 +289,7 @@ async fn a_follower_that_cannot_reach_the_leader_says_so() {
                 .address,
         );
     });
+
     let request = tonic::Request::new(request_of_invited(&fixture, "127.0.0.1:1".to_owned()));
     let error = Join::join(&follower_service(&fixture), request)
         .await

@@ -79,6 +79,7 @@ async fn find_cname(sources: &[Source<'_>], name: &Name) -> Option<Name> {
         let Some(RData::CNAME(target)) = found.first() else {
             return None;
         };
+
         let sibling = name
             .base_name()
             .prepend_label(format!("{:x}", random::number()))

@@ -43,6 +43,7 @@ fn respond(zones: Zones, request: &[u8]) -> Vec<u8> {
     let query = &request.queries[0];
     let mut response = Message::response(request.metadata.id, OpCode::Query);
     response.add_query(query.clone());
+
     let rows: Vec<Vec<&str>> = zones.iter().map(|row| row.split(' ').collect()).collect();
     let asked = query.name();
     response.metadata.authoritative = rows
@@ -51,12 +52,14 @@ fn respond(zones: Zones, request: &[u8]) -> Vec<u8> {
     if !response.metadata.authoritative {
         response.metadata.response_code = ResponseCode::Refused;
     }
+
     let exists = rows.iter().any(|row| name(row[0]) == *asked);
     for row in &rows {
         let wildcard = row[0].strip_prefix("*.").filter(|_| !exists);
         if name(row[0]) != *asked && !wildcard.is_some_and(|parent| name(parent).zone_of(asked)) {
             continue;
         }
+
         let data = match row[1] {
             "SOA" => RData::SOA(SOA::new(Name::root(), Name::root(), 1, 1, 1, 1, 1)),
             "NS" => RData::NS(NS(name(row[2]))),

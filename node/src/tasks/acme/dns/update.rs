@@ -85,6 +85,7 @@ fn encode_update(action: Action, zone: &Name, txt: &Txt) -> anyhow::Result<Vec<u
         record.dns_class = DNSClass::NONE;
         record.ttl = 0;
     }
+
     let mut message = Message::query();
     message.metadata.op_code = OpCode::Update;
     message
@@ -130,6 +131,7 @@ impl Key {
             &[message, self.variables(&times).as_slice()].concat(),
         );
         let mac: Vec<u8> = mac.as_ref().to_vec();
+
         // The original id follows the MAC. There is no error, and no other data.
         let data: [&[u8]; 5] = [
             &self.algorithm,
@@ -171,11 +173,13 @@ impl Key {
             ),
             None => ensure!(code == 0, "the server answers {}", code_name(code)),
         }
+
         let (offset, tsig) = signature.context("the response is not signed")?;
         let mut unsigned = response[..offset].to_vec();
         let additionals = header.counts.additionals.saturating_sub(1);
         unsigned[..2].copy_from_slice(&tsig.oid.to_be_bytes());
         unsigned[ADDITIONALS_AT..ADDITIONALS_AT + 2].copy_from_slice(&additionals.to_be_bytes());
+
         let variables = self.variables(&encode_times(tsig.time, tsig.fudge));
         let covered = [with_length(request_mac)?, unsigned, variables].concat();
         hmac::verify(&self.secret, &covered, &tsig.mac)
@@ -189,6 +193,7 @@ fn read_response(response: &[u8]) -> anyhow::Result<(Header, Option<(usize, TSIG
     let header = Header::read(&mut decoder)?;
     let counts = &header.counts;
     Message::read_queries(&mut decoder, usize::from(counts.queries))?;
+
     let records = usize::from(counts.answers)
         + usize::from(counts.authorities)
         + usize::from(counts.additionals);

@@ -49,6 +49,7 @@ impl Webhook {
         if let Some(authorization) = &self.authorization {
             request = request.header(header::AUTHORIZATION, authorization.clone());
         }
+
         let body = json!({"fqdn": txt.name.to_ascii(), "value": txt.value}).to_string();
         let request = request.body(Bytes::from(body))?;
         let host = request.uri().host().unwrap_or_default().to_owned();

@@ -39,6 +39,7 @@ fn the_examples_of_the_standards_are_decided_as_expected() {
     });
     let (keys, skipped) = KeySet::read(keys.to_string().as_bytes()).unwrap();
     assert_eq!(skipped, []);
+
     let check = |head: &str, signature: &str| {
         let text = format!("{head}.{CLAIMS}.{signature}");
         let mut token = Token::read(&text).map_err(|reason| reason.as_str())?;
@@ -154,12 +155,14 @@ fn unsafe_keys_are_left_out() {
             Signature::UnknownKey
         );
     }
+
     let twice = json!({"keys": [signer.jwk("k"), Signer::new().jwk("k")]}).to_string();
     assert!(
         KeySet::read(twice.as_bytes()).unwrap().1[0]
             .reason
             .contains("another key")
     );
+
     let many = json!({"keys": vec![signer.jwk("k"); 101]}).to_string();
     for (set, want) in [
         (&*many, "at most 100"),
@@ -187,6 +190,7 @@ fn keys_with_padding_or_a_leading_zero_can_be_used() {
         &mut signature,
     )
     .unwrap();
+
     let modulus = RsaPublicKeyComponents::<Vec<u8>>::from(pair.public_key()).n;
     for n in [
         STANDARD.encode(&modulus),

@@ -55,10 +55,12 @@ pub(super) async fn fetch(
             ..Documents::default()
         });
     }
+
     let url = format!(
         "{}/.well-known/openid-configuration",
         source.issuer.trim_end_matches('/')
     );
+
     // Requests may wait for the keys, whose URL hardly ever changes. So both documents are fetched
     // at the same time.
     let at_last_url = OptionFuture::from(last.keys_url.as_ref().map(|url| client.get(url, source)));
@@ -84,6 +86,7 @@ fn read(source: &KeySource, document: &[u8]) -> Result<(Option<String>, Endpoint
         mut jwks_uri,
         mut endpoints,
     } = serde_json::from_slice(document).map_err(FetchError::Discovery)?;
+
     // Otherwise, one provider could impersonate another (section 4.3).
     if issuer != *source.issuer {
         return Err(FetchError::Issuer(issuer));
@@ -142,6 +145,7 @@ mod tests {
             "HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{body}",
             body.len()
         );
+
         // The provider answers only when it has both requests.
         tokio::spawn(async move {
             for (stream, _) in [
@@ -162,6 +166,7 @@ mod tests {
                     .unwrap();
             }
         });
+
         let source = KeySource::new(&issuer);
         let last = Documents {
             keys_url: Some(keys_url),

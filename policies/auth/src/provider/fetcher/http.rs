@@ -78,6 +78,7 @@ impl Client {
         if self.waits.borrow().contains_key(url) {
             return Err(FetchError::Wait(url.to_owned()));
         }
+
         let response = self
             .send(url, source, Request::default(), false, WAIT_MAX)
             .await?;
@@ -106,6 +107,7 @@ impl Client {
         } = request;
         let mut post = Request::new(Bytes::from(form));
         *post.method_mut() = Method::POST;
+
         let form_type = HeaderValue::from_static("application/x-www-form-urlencoded");
         post.headers_mut().insert(header::CONTENT_TYPE, form_type);
         post.headers_mut()
@@ -125,6 +127,7 @@ impl Client {
             .resolve(url)
             .map_err(|problem| FetchError::Url(url.to_owned(), problem))?;
         let headers = request.headers_mut();
+
         // A provider that derives its issuer from the request needs the public address, as from a
         // proxy.
         if let Ok(public) = url.parse::<Uri>()
@@ -140,6 +143,7 @@ impl Client {
                 }
             }
         }
+
         headers.insert(header::ACCEPT, HeaderValue::from_static("application/json"));
         headers.insert(header::USER_AGENT, HeaderValue::from_static("phalanx"));
         *request.uri_mut() = uri;
@@ -189,6 +193,7 @@ mod tests {
             let response = b"HTTP/1.1 429 X\r\nRetry-After: 600\r\nContent-Length: 0\r\n\r\n";
             lines.get_mut().write_all(response).await.unwrap();
         });
+
         let client = Client::default();
         let url = format!("http://{address}/keys");
         assert!(matches!(

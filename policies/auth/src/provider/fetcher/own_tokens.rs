@@ -53,6 +53,7 @@ pub(super) async fn renew_periodically(fetcher: Rc<Fetcher>, token: Arc<OwnToken
                     Some(_) => (failures > 0).then(|| error.clone()),
                     None => token.provider.failures.fetch_error(),
                 });
+
                 // Don't log the first failure: the discovery document may not be fetched yet.
                 if failures > 0 && error != last_error {
                     let issuer = &*token.provider.source.issuer;
@@ -63,6 +64,7 @@ pub(super) async fn renew_periodically(fetcher: Rc<Fetcher>, token: Arc<OwnToken
                     );
                     last_error = error;
                 }
+
                 if Instant::now() >= expires {
                     token.header.send_replace(None);
                 }
@@ -106,11 +108,13 @@ fn read(response: &Response<Bytes>) -> Result<(HeaderValue, Duration), String> {
             text.chars().take(200).collect::<String>()
         ));
     }
+
     let grant: Grant = serde_json::from_slice(response.body())
         .map_err(|error| format!("the provider's answer is not valid: {error}"))?;
     let mut value = HeaderValue::try_from(format!("Bearer {}", grant.access_token))
         .map_err(|_| "the provider's token has characters that a header can't have".to_owned())?;
     value.set_sensitive(true);
+
     let seconds = grant.expires_in.and_then(|value| match value {
         serde_json::Value::String(text) => text.parse().ok(),
         value => value.as_f64(),
@@ -149,6 +153,7 @@ mod tests {
             (value.to_str().unwrap(), lifetime),
             ("Bearer t", Duration::from_secs(60))
         );
+
         for seconds in [r#""60""#, "60.0", "60.9"] {
             let text = format!(r#"{{"access_token":"t","expires_in":{seconds}}}"#);
             let response = Response::new(Bytes::from(text));

@@ -57,6 +57,7 @@ impl Store {
             endpoints,
             ..
         } = serde_json::from_slice(&bytes).ok()?;
+
         // A time in the future means that the clock was wrong once.
         let is_recent = now_s
             .checked_sub(fetched_s)
@@ -84,6 +85,7 @@ impl Store {
             keys_url,
             endpoints,
         } = documents;
+
         // A provider without keys is stored with `null`.
         let keys: &[u8] = if keys.is_empty() { b"null" } else { keys };
         let written = serde_json::from_slice(keys)
@@ -156,10 +158,12 @@ mod tests {
             endpoints,
         };
         store.save(&one, &documents, 100_000);
+
         let loaded = store
             .load(&one, 100_000)
             .map(|(documents, _)| documents.endpoints);
         assert_eq!(loaded, Some(documents.endpoints));
+
         let load = |source, now_s| {
             store
                 .load(source, now_s)

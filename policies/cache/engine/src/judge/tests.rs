@@ -90,6 +90,7 @@ fn targets_can_forbid_to_store() {
     ] {
         assert_eq!(lifetime(&rules, 200, &[cc(line)]), Err(want), "{line}");
     }
+
     let tag = ("etag", "\"a\"");
     assert_eq!(
         lifetime(&rules, 200, &[cc("no-cache, max-age=60"), tag]),
@@ -99,6 +100,7 @@ fn targets_can_forbid_to_store() {
         lifetime(&rules, 200, &[cc("max-age=60"), ("vary", "*")]),
         Err(Unstorable::Varies)
     );
+
     let understood = cc("max-age=60, no-store, must-understand");
     assert!(lifetime(&rules, 200, &[understood]).is_ok());
     assert_eq!(
@@ -113,12 +115,14 @@ fn errors_that_a_client_can_cause_are_not_stored() {
         let judged = lifetime(&Rules::default(), status, &[cc("max-age=60, public")]);
         assert_eq!(judged, Err(Unstorable::Status), "{status}");
     }
+
     // The policy names this one.
     let rules = Rules {
         ttl: vec![(StatusCode::BAD_REQUEST, 5)],
         ..Rules::default()
     };
     assert_eq!(lifetime(&rules, 400, &[]), Ok((5, Source::Policy)));
+
     for status in [200, 204, 299, 301, 302, 404, 410, 499, 500, 503, 599] {
         assert!(
             lifetime(&Rules::default(), status, &[cc("max-age=60")]).is_ok(),
@@ -140,6 +144,7 @@ fn identified_requests_need_the_consent_of_the_target() {
         let judged = judge(&rules, 200, &[cc(line)], true).map(|storable| storable.is_public);
         assert_eq!(judged, want, "{line}");
     }
+
     let anonymous = judge(&rules, 200, &[cc("max-age=60")], false).unwrap();
     assert!(!anonymous.is_public);
     let public = Rules {
@@ -174,6 +179,7 @@ fn a_policy_can_replace_what_targets_say() {
         lifetime(&rules, 200, &[cc("private")]),
         Err(Unstorable::Private)
     );
+
     let public = Rules {
         is_public: true,
         ..rules

@@ -67,14 +67,17 @@ impl Body for Reader {
         if this.end.is_some_and(|end| this.position >= end) {
             return Poll::Ready(None);
         }
+
         let content = this.content.clone();
         if let Some(complete) = content.complete.get() {
             return Poll::Ready(this.next(complete).map(Ok));
         }
+
         let mut arriving = content.arriving.lock();
         if let Some(complete) = content.complete.get() {
             return Poll::Ready(this.next(complete).map(Ok));
         }
+
         let part = part_at(arriving.parts.make_contiguous(), this.position);
         let end = arriving.end;
         let frame = part.map(|part| this.take(part));

@@ -67,10 +67,12 @@ fn readers_follow_the_arriving_body() {
     let mut early = content.reader(0, None).unwrap();
     let mut range = content.reader(2, Some(5)).unwrap();
     assert_eq!(read(&mut early), (vec![], false));
+
     send(&parts, b"abcd");
     assert!(filling.as_mut().now_or_never().is_none());
     assert_eq!(read(&mut early), (b"abcd".to_vec(), false));
     assert_eq!(read(&mut range), (b"cd".to_vec(), false));
+
     let mut late = content.reader(0, None).unwrap();
     send(&parts, b"ef");
     drop(parts);
@@ -95,6 +97,7 @@ fn a_body_that_is_not_stored_waits_for_its_slowest_reader() {
     let all: Vec<u8> = (0..=u8::MAX).cycle().take(4 * window).collect();
     send(&parts, &all);
     drop(parts);
+
     let mut got = Vec::new();
     let mut filled = None;
     while got.len() < all.len() {
@@ -111,6 +114,7 @@ fn a_body_that_is_not_stored_waits_for_its_slowest_reader() {
     }
     assert!(got == all);
     assert!(content.reader(0, None).is_none(), "the beginning is gone");
+
     let filled = filled.or_else(|| filling.now_or_never());
     assert_eq!(filled, Some(Err(Unstorable::TooLarge)));
     assert_eq!((read(&mut fast).1, read(&mut slow).1), (true, true));
@@ -165,6 +169,7 @@ fn parts_of_any_size_are_joined() {
             rest = after;
         }
         drop(parts);
+
         let memory = Memory::new(usize::MAX).reserve(None);
         assert_eq!(
             content.fill(body, u64::MAX, memory).now_or_never(),
@@ -175,6 +180,7 @@ fn parts_of_any_size_are_joined() {
             (all.clone(), true),
             "{sizes:?}"
         );
+
         for start in (0..all.len()).step_by(97) {
             let end = (start + 100).min(all.len());
             let mut reader = content.reader(start as u64, Some(end as u64)).unwrap();

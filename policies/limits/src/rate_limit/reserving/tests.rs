@@ -182,6 +182,7 @@ fn the_final_cost_replaces_the_reservation_also_above_the_limit() {
     assert_eq!(node.cost(total("299.1")), 300);
     assert_eq!(node.room(), 7);
     assert_eq!(node.cost(total("5000")), 5_000);
+
     let refusal = node.admit(REQUEST).unwrap_err();
     assert_eq!(refusal.code, Code::Exhausted);
     let (_, after) = refusal
@@ -208,6 +209,7 @@ fn leaving_early_saves_nothing() {
             expected
         );
     }
+
     let whole = event(7) + "data: [DONE]\n\n";
     assert_eq!(
         node.finish(
@@ -250,6 +252,7 @@ fn errors_without_usage_and_requests_without_a_target_are_free() {
         0,
         "a stored response"
     );
+
     drop(node.admit(REQUEST));
     assert_eq!(node.room(), 10);
     let mut failed = total("7");
@@ -274,6 +277,7 @@ fn a_bad_reservation_is_refused_unless_in_shadow_mode() {
         assert_eq!(shadow.finish(shadow.send(body), total("7"), 2), 7, "{body}");
     }
     assert!(node.admit(r#"{"n":0}"#).is_ok());
+
     let huge = r#"{"n":99999999999}"#;
     let refusal = node.admit(huge).unwrap_err();
     assert!(

@@ -27,6 +27,7 @@ impl Endpoint {
         if path.contains('%') || parameters.contains('/') {
             return Self::Other;
         }
+
         let plain = plain.to_ascii_lowercase();
         let mut segments = plain.trim_end_matches('/').rsplit('/');
         let last = segments.next().unwrap_or_default();

@@ -148,6 +148,7 @@ impl RequestBody {
         if options.exact("include_usage").and_then(Value::as_bool) == Some(true) {
             return Ok(false);
         }
+
         let body = self.to_json_with(
             "stream_options",
             &options.to_json_with("include_usage", b"true"),

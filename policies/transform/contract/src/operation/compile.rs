@@ -71,6 +71,7 @@ pub(crate) fn compile(document: &Document, options: &Options) -> Result<Compiled
         .flatten()
         .filter(|(path, _)| path.starts_with('/'))
         .collect();
+
     // Vendors describe a path twice by adding a suffix. The path without one comes last, and wins.
     items.sort_by_key(|(path, _)| !path.contains(SUFFIX_STARTS));
     for (path, item) in items {
@@ -85,6 +86,7 @@ pub(crate) fn compile(document: &Document, options: &Options) -> Result<Compiled
             )));
             continue;
         }
+
         let template = path.split(SUFFIX_STARTS).next().unwrap_or_default();
         let Some(item) = requests.follow(path, item) else {
             // The methods are unknown. No request may pass as an operation with a less specific
@@ -120,6 +122,7 @@ pub(crate) fn compile(document: &Document, options: &Options) -> Result<Compiled
                 .as_mut()
                 .map(|own| own.responses(&name, operation))
                 .unwrap_or_default();
+
             // OpenAPI 3.0.3, "Operation Object": the innermost `servers` replace the others.
             let own_bases = requests.bases(operation).or_else(|| requests.bases(item));
             for base in fixed_base
@@ -141,6 +144,7 @@ pub(crate) fn compile(document: &Document, options: &Options) -> Result<Compiled
                     drafts.len(),
                 );
             }
+
             let response_problem = responses.as_mut().and_then(|own| own.problem.take());
             let problem = requests.problem.take().or(response_problem);
             drafts.push(Draft {
@@ -152,6 +156,7 @@ pub(crate) fn compile(document: &Document, options: &Options) -> Result<Compiled
             });
         }
     }
+
     let bodies = drafts
         .iter()
         .filter_map(|draft| Some((&*draft.name, None, draft.body.as_ref()?)));
@@ -162,6 +167,7 @@ pub(crate) fn compile(document: &Document, options: &Options) -> Result<Compiled
             drafts.iter().flat_map(Draft::response_bodies),
         );
     }
+
     let requests = requests.finish()?;
     let responses = responses.map(Compiler::finish).transpose()?;
     let unsupported = drafts
@@ -233,6 +239,7 @@ impl Draft {
             ..
         } = self;
         requests.complete(&mut parameters, body.as_mut(), memory);
+
         let responses = responses.map(|schemas| {
             for response in statuses.values_mut() {
                 schemas.complete(&mut response.headers, response.body.as_mut(), memory);
@@ -399,6 +406,7 @@ impl<'d> Compiler<'d> {
                         .unwrap_or_default()
                 };
                 let own = text("name");
+
                 // The parameter is also compared with all earlier ones.
                 self.bundle
                     .memory
@@ -477,6 +485,7 @@ impl<'d> Compiler<'d> {
             .map(|schema| self.bundle.convert(schema));
         self.schemas
             .insert(schema.clone(), found.unwrap_or(Value::Bool(true)));
+
         let is_true = |name: &str| parameter.get(name).and_then(Value::as_bool);
         Parameter {
             name,
@@ -503,6 +512,7 @@ impl<'d> Compiler<'d> {
                 .memory
                 .spend(OBJECT_BYTES + 2 * name.len() + 3 * range.len())
                 .then_some(())?;
+
             let schema = content.get("schema").map(|schema| {
                 let name = format!("{name} body {range}");
                 let schema = self.bundle.convert(schema);
@@ -516,6 +526,7 @@ impl<'d> Compiler<'d> {
                 shape: Shape::default(),
             });
         }
+
         let is_required = body
             .get("required")
             .and_then(Value::as_bool)
@@ -539,6 +550,7 @@ impl<'d> Compiler<'d> {
             let Some(response) = self.follow(&name, response) else {
                 break;
             };
+
             let mut headers = Vec::new();
             for (header, rules) in response
                 .get("headers")
@@ -554,6 +566,7 @@ impl<'d> Compiler<'d> {
                     headers.push(self.parameter(&name, header, Location::Header, rules));
                 }
             }
+
             let body = self.body(&name, response);
             let status = status.to_ascii_uppercase().replace("DEFAULT", "default");
             statuses.insert(status, Response { headers, body });

@@ -85,6 +85,7 @@ fn no_value_hides_behind_another_one() {
             "{query}"
         );
     }
+
     let check = |name: header::HeaderName, values: &[&[u8]]| {
         let headers = values
             .iter()

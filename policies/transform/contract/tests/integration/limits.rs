@@ -71,6 +71,7 @@ fn unique_items_takes_few_steps_for_lists_that_look_alike() {
         "{}",
         counter.steps.get()
     );
+
     for (body, is_unique) in [
         (
             r#"[1, "1", true, null, [1], {"1": 1}, 1.5, -1, 0, false]"#,
@@ -214,6 +215,7 @@ fn deep_schemas_are_compiled_and_dropped_on_a_small_stack() {
         |number| json!({"items": reference(number.saturating_sub(1))}),
     );
     chain["prefixItems"] = (0..2_000).map(reference).collect();
+
     let nested = numbered(10, |number| {
         (0..120).fold(
             reference((number + 1) % 10),

@@ -69,6 +69,7 @@ fn operations_are_found_below_the_path_of_the_server() {
             "{method} {path}"
         );
     }
+
     let options = Options {
         base: Some("/shop/".to_owned()),
         has_responses: false,
@@ -123,6 +124,7 @@ fn parameters_have_the_types_of_their_schemas() {
         get("/orders", &[("x-team", "BLUE")]),
         ["headers.x-team must match the pattern ^[a-z]+$"]
     );
+
     let short = get(
         "/orders",
         &[("x-team", "a"), ("cookie", "a=1; session=abc")],
@@ -200,6 +202,7 @@ fn forms_and_other_types_are_checked_as_far_as_possible() {
         ["body.name may occur only once"]
     );
     assert_eq!(post("text/plain", "x"), [""; 0]);
+
     let wrong = "headers.content-type must be application/json or \
                  application/x-www-form-urlencoded or text/*";
     assert_eq!(post("image/png", "x"), [wrong]);
@@ -368,6 +371,7 @@ fn violations_are_limited_and_have_no_values() {
     let violations = post(JSON, &body);
     assert_eq!(violations.len(), VIOLATIONS_MAX);
     assert_eq!(violations[19], "body.parts[19].price must be a number");
+
     let unknown: String = (0..100)
         .map(|number| format!(r#", "n{number}": 1"#))
         .collect();
@@ -379,6 +383,7 @@ fn violations_are_limited_and_have_no_values() {
         .len(),
         VIOLATIONS_MAX
     );
+
     // All violations of a large body would take too much memory.
     let body = format!(
         r#"{{"name": "pen", "secret": "x", "parts": [{}1]}}"#,
@@ -439,11 +444,13 @@ fn problems_say_where_they_are() {
         problems(&body("{$ref: '#/components/schemas/B'}")),
         ["POST /a: `#/components/schemas/B` is missing in the document"]
     );
+
     let pattern = problems(&body("{$ref: '#/components/schemas/A'}"));
     assert!(
         pattern[0].starts_with("POST /a: #/components/schemas/A/properties/b/pattern: "),
         "{pattern:?}"
     );
+
     let wrong = problems(&body("{type: text}"));
     assert!(
         wrong[0].starts_with("POST /a body application/json"),
@@ -485,6 +492,7 @@ s:
         assert_eq!(is_left_out("GET", "/response"), has_responses);
         assert_eq!(contract.unsupported().len(), 4 + usize::from(has_responses));
         assert!(!is_left_out("PUT", "/in") && !is_left_out("GET", "/good"));
+
         let good = contract.find("GET", "/good").unwrap();
         let violations = |query| {
             good.check_head(Some(query), &HeaderMap::new(), &Unlimited)

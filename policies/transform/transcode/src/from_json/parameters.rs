@@ -47,6 +47,7 @@ impl Parameters {
             };
             field = field.fields.entry(*index).or_insert_with(new);
         }
+
         if !field.fields.is_empty() || !(is_list || field.texts.is_empty()) {
             return Err(repeated());
         }

@@ -46,6 +46,7 @@ impl Encoder<'_, '_> {
             self.output.push(&bytes)?;
             return Ok(bytes.is_empty());
         }
+
         let bits = bits(field, token).ok_or_else(wrong)?;
         match wire_type {
             WireType::ThirtyTwoBit => self.output.push(&bits.to_le_bytes()[..4])?,

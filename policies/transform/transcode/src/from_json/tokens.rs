@@ -41,6 +41,7 @@ impl<'j> Tokens<'j> {
                 "The body is not valid JSON: see line {line}, column {column}."
             ))
         })?;
+
         let text = std::str::from_utf8(json);
         text.map(Self)
             .map_err(|_| InvalidRequest::Content("The body is not valid UTF-8.".to_owned()))

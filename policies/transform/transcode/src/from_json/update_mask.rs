@@ -28,6 +28,7 @@ impl Encoder<'_, '_> {
         let (Some((index, mask)), None) = (masks.next(), masks.next()) else {
             return Ok(());
         };
+
         let field = &request.fields[part];
         match types
             .message_type(field)
@@ -55,6 +56,7 @@ impl Encoder<'_, '_> {
                 members.push((&message.fields[index], has_members.then_some(value)));
             }
         }
+
         members.sort_by(|(one, _), (other, _)| one.name.cmp(&other.name));
         for (field, object) in members {
             let path = format!("{prefix}{}", field.name);

@@ -25,12 +25,14 @@ impl Encoder<'_, '_> {
             json.next();
             return Ok(());
         }
+
         let url = self
             .find_type(json.clone())?
             .ok_or_else(|| wrong_form(any))?;
         let message = self.types.by_url(&url).ok_or_else(|| wrong_form(any))?;
         wire::write_bytes(self.output, 1, url.as_bytes())?;
         wire::write_key(self.output, 2, WireType::LengthDelimited)?;
+
         let start = self.output.len();
         self.descend(|this| match message.form {
             Form::Object => this.members(message, json, &NONE, true),
@@ -76,6 +78,7 @@ impl Encoder<'_, '_> {
                 _ => return Err(Violation::new("is unknown").in_member(&name)),
             }
         }
+
         if has_value || message.form == Form::Empty {
             Ok(())
         } else {

@@ -27,6 +27,7 @@ impl Decoder<'_, '_> {
         if url.is_empty() && bytes.is_empty() {
             return self.push(b"{}");
         }
+
         let message = self.types.by_url(url).ok_or(InvalidReply::Message)?;
         self.push(b"{\"@type\":")?;
         self.output.push_json(url)?;

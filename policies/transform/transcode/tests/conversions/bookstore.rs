@@ -42,6 +42,7 @@ fn paths_lead_to_methods() {
         assert_eq!(call(method, path).path(), grpc);
     }
     assert!(matches!(SCHEMA.find("GET", "/v1/none"), Match::None));
+
     let Match::OtherMethods(methods) = SCHEMA.find("DELETE", "/v1/books/2") else {
         panic!()
     };
@@ -59,6 +60,7 @@ fn paths_queries_and_bodies_become_one_message() {
         request("GET", "/v1/shelves/a/books/b%2Fc?id=7", "").unwrap(),
         frame(b"\x0a\x15shelves/a/books/b%2Fc\x10\x07")
     );
+
     let created = request(
         "POST",
         "/v1/shelves/a/books?dry_run=true",
@@ -137,6 +139,7 @@ fn parameters_have_the_types_of_their_fields() {
         let found = request("GET", &format!("/v1/books:watch?{query}"), "");
         assert_eq!(found, message.map(frame).map_err(str::to_owned), "{query}");
     }
+
     let options = Options {
         unknown_query: UnknownNames::Ignore,
         ..Options::default()
@@ -182,6 +185,7 @@ fn errors_name_the_wrong_member() {
             "{body}"
         );
     }
+
     let injected = request(
         "POST",
         "/v1/shelves/a/books",
@@ -313,6 +317,7 @@ fn messages_become_json() {
             (json.into(), JSON.into())
         );
     }
+
     let all = to_json(
         &mut call("GET", "/v1/books/7").reply(
             Format::List,
@@ -330,6 +335,7 @@ fn messages_become_json() {
         String::from_utf8(all).unwrap(),
         r#"{"id":"0","title":"","genre":"UNKNOWN","authors":[],"copies":{}}"#
     );
+
     let list = frame(b"\x0a\x02\x08\x07");
     assert_eq!(
         reply("/v1/books", Format::List, &list, 9).unwrap().0,
@@ -377,6 +383,7 @@ fn http_bodies_pass_unchanged() {
         (&*bytes, reply.content_type()),
         (&b"\x00\xffx"[..], "image/png")
     );
+
     let budget = Budget {
         work: 1_000,
         bytes: 1_000,
@@ -422,6 +429,7 @@ fn a_status_has_its_details() {
     details.extend_from_slice(info);
     details.extend_from_slice(&[0x1a, u8::try_from(other.len()).unwrap()]);
     details.extend_from_slice(other);
+
     let Status {
         http,
         name,
@@ -429,6 +437,7 @@ fn a_status_has_its_details() {
         details,
     } = SCHEMA.status(5, "No such book", Some(&details), Style::default());
     assert_eq!((http, name, &*message), (404, "NOT_FOUND", "No such book"));
+
     let details: Vec<String> = details.iter().map(ToString::to_string).collect();
     assert_eq!(
         details,
@@ -465,6 +474,7 @@ fn the_largest_float_is_a_number() {
     let Match::Call(call) = schema.find("POST", "/S/Put") else {
         panic!()
     };
+
     let request = |body| to_frames(&call, "", body, Options::default());
     assert_eq!(
         request(r#"{"size": 3.4028235e+38}"#).unwrap(),
@@ -489,6 +499,7 @@ fn problems_say_where_they_are() {
             .starts_with("a.proto:2:9: ")
     );
     assert!(problems(&[("a.proto", "import \"b.proto\";")])[0].contains("'b.proto' not found"));
+
     let service = |rules: &[&str]| {
         let methods = rules.iter().enumerate().map(|(number, rule)| {
             format!("rpc M{number}(M) returns (M) {{ option (google.api.http) = {{ {rule} }}; }}")
@@ -522,6 +533,7 @@ fn problems_say_where_they_are() {
             "S.M6: `response_body` names `c`, which `M` lacks",
         ]
     );
+
     for (method, path, is_offered) in [
         ("GET", "/a", true),
         ("POST", "/a", true),

@@ -19,6 +19,7 @@ fn convert(options: &str, fields: &str, json: &str, message: &[u8]) -> String {
         to_frames(&call, "", json, Options::default()).unwrap(),
         frame(message)
     );
+
     let json = to_json(
         &mut call.reply(Format::List, Style::default(), 100),
         &frame(message),
@@ -35,6 +36,7 @@ fn fields_have_presence_unless_it_is_implicit() {
     let implicit = "option features = {field_presence: IMPLICIT};";
     let fields = "int32 a = 1; int32 b = 2 [features.field_presence = EXPLICIT];";
     assert_eq!(convert(implicit, fields, both, b"\x10\0"), r#"{"b":0}"#);
+
     let all = r#"{"a":0,"b":{}}"#;
     assert_eq!(
         convert(
@@ -56,6 +58,7 @@ fn features_choose_the_encoding() {
         convert("", fields, json, b"\x0a\x02\x01\x02\x10\x01\x10\x02"),
         json
     );
+
     let delimited = "option features.message_encoding = DELIMITED; enum E { NONE = 0; ONE = 1; }";
     let json = r#"{"a":{},"b":{"k":{}},"c":"ONE"}"#;
     let message = b"\x0b\x0c\x12\x05\x0a\x01k\x12\0\x18\x01";

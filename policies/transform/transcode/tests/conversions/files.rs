@@ -92,6 +92,7 @@ fn brackets_in_comments_and_strings_hide_no_nesting() {
         &["message A { )".repeat(5_000)],
         "0.proto:1: `)` closes no bracket",
     );
+
     let brackets = "{".repeat(100);
     let long = "ä€".repeat(13_000);
     assert_eq!(
@@ -114,6 +115,7 @@ fn imports_are_limited() {
         "form a cycle",
     );
     assert_refused(&vec![String::new(); 2_000], "at most 2000");
+
     // Each file imports all later ones, so there are 2^30 paths to the last one.
     let diamonds = |kind: &str| -> Vec<String> {
         let imports = |own: usize| {

@@ -109,6 +109,7 @@ fn depth_is_counted_across_any() {
             Err(Exceeded::Depth.into())
         );
     }
+
     let lists = format!(
         r#"{{"meta":{{"a":{}{}}}}}"#,
         "[".repeat(50_000),
@@ -165,6 +166,7 @@ fn work_and_memory_of_requests_are_linear() {
         measure(&zeros, 64 * zeros.len()),
         Err(Exceeded::Size.into())
     );
+
     let late = format!(
         r#"{{"lists":{{"{}":{{"lines":[{}1]}}}}}}"#,
         "k".repeat(20_000),
@@ -172,12 +174,14 @@ fn work_and_memory_of_requests_are_linear() {
     );
     let error = measure(&late, 16 * late.len()).unwrap_err().to_string();
     assert!(error.ends_with("kk…` must be an object."), "{error}");
+
     // Each `Any` looks for its type in all of its content.
     let deep = nested_json(40, 0).replace(
         r#""name":"""#,
         &format!(r#""numbers":[{}0]"#, "0,".repeat(10_000)),
     );
     assert_eq!(measure(&deep, 64 * deep.len()), Err(Exceeded::Work.into()));
+
     let line = r#"{"name":"a name","numbers":[1,2],"meta":{"size":7,"color":"red"}}"#;
     let ordinary = format!(r#"{{"lines":[{}]}}"#, [line; 1_000].join(","));
     assert!(measure(&ordinary, 16 * ordinary.len()).unwrap() <= 2 * ordinary.len());
@@ -194,6 +198,7 @@ fn a_response_waits_for_a_budget_that_suffices() {
         1 << 20,
     );
     reply.push(&frame(&record(6, b"").repeat(5_000)));
+
     let mut convert = |work, bytes, is_wanted: bool| {
         reply.convert(Budget {
             work,

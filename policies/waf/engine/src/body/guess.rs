@@ -85,6 +85,7 @@ fn wide_characters(bytes: &[u8]) -> Option<impl Iterator<Item = char>> {
         };
         char::from_u32(code).unwrap_or(char::REPLACEMENT_CHARACTER)
     });
+
     // Binary formats, such as MP4, begin with a number that looks like one character.
     let is_binary =
         |second: char| second == '\0' || (width == 4 && second == char::REPLACEMENT_CHARACTER);

@@ -189,6 +189,7 @@ impl<'a> Reader<'a> {
                 if self.open.len() >= DEPTH_MAX {
                     return Err(TOO_DEEP);
                 }
+
                 let index = (first == b'[').then_some(0);
                 self.open.push(Container {
                     name_len: self.name.len(),

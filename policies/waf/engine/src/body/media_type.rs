@@ -39,12 +39,14 @@ impl MediaType {
         if !is_token(kind) || !is_token(subtype) {
             return Err(MALFORMED);
         }
+
         let mut parameters: Vec<(String, String)> = Vec::new();
         loop {
             rest = rest.trim_start_matches(|sign: char| sign == ';' || sign.is_ascii_whitespace());
             if rest.is_empty() {
                 break;
             }
+
             let (name, after) = rest.split_once('=').ok_or(MALFORMED)?;
             let name = name.trim_ascii().to_ascii_lowercase();
             let (value, after) = parameter_value(after).ok_or(MALFORMED)?;
@@ -63,6 +65,7 @@ impl MediaType {
             parameters.push((name, value.to_owned()));
             rest = after;
         }
+
         let media_type = Self {
             essence,
             parameters,
@@ -169,6 +172,7 @@ mod tests {
         assert_eq!(media_type.parameter("boundary"), Some("a b"));
         assert_eq!(media_type.parameter("charset"), Some("UTF-8"));
         assert!(parse("multipart/form-data; boundary=\"boundary_.oOo._MTI==\"").is_ok());
+
         for malformed in [
             "",
             "json",
@@ -196,6 +200,7 @@ mod tests {
                 "{malformed}"
             );
         }
+
         for charset in ["utf-7", "utf-16", "ibm037", "shift_jis"] {
             assert!(
                 matches!(

@@ -45,6 +45,7 @@ impl Parts<'_> {
             return Err(Unclear::Malformed("its multipart body has no boundary"));
         }
         const BOUNDARY: Unclear = Unclear::Malformed("its body has a misplaced boundary");
+
         let delimiter = [b"--", boundary.as_bytes()].concat();
         let finder = memmem::Finder::new(&delimiter);
         let mut rest = raw.strip_prefix(&*delimiter).ok_or(BOUNDARY)?;
@@ -62,6 +63,7 @@ impl Parts<'_> {
                     Err(Unclear::Malformed("its body continues after its end"))
                 };
             }
+
             let after = rest.strip_prefix(b"\r\n").ok_or(BOUNDARY)?;
             // Each occurrence counts, because some parsers accept a boundary anywhere.
             let Some(end) = find(&finder, after).await else {
@@ -71,6 +73,7 @@ impl Parts<'_> {
                     _ => self.read_part(after, 0).await,
                 };
             };
+
             let part = after
                 .get(..end)
                 .and_then(|part| part.strip_suffix(b"\r\n"))
@@ -92,6 +95,7 @@ impl Parts<'_> {
             return Ok(false);
         };
         self.bytes_left = left;
+
         let lines = read_head(head)?;
         let (part, is_text) = describe(&lines)?;
         let name = part.name.unwrap_or_default().into_bytes();
@@ -101,6 +105,7 @@ impl Parts<'_> {
                 .part_headers
                 .push(name, format!("{header}: {value}").as_bytes());
         }
+
         // Some frameworks also read unnamed parts, and multipart types other than `form-data`.
         let is_file = part.file.is_some() || (name.is_empty() && !is_text);
         let mut is_whole = true;
@@ -203,6 +208,7 @@ fn read_head(head: &[u8]) -> Result<Vec<(String, String)>, Unclear> {
         {
             return Err(HEADER);
         }
+
         // A folded line begins with a space, so it has no valid name.
         let (name, value) = line
             .split_once(':')
@@ -228,6 +234,7 @@ fn disposition(value: &str) -> Result<PartHead, Unclear> {
     if !is_token(kind.trim_ascii()) {
         return Err(HEADER);
     }
+
     let mut part = PartHead {
         may_be_field: kind != "form-data",
         ..PartHead::default()
@@ -241,6 +248,7 @@ fn disposition(value: &str) -> Result<PartHead, Unclear> {
         if !is_token(&name) || seen.contains(&name) || seen.len() >= 8 {
             return Err(HEADER);
         }
+
         // PHP misses `filename` if a space follows it, or if another parameter has a quote.
         part.may_be_field |= !matches!(written, "name" | "filename" | "filename*");
         match name.as_str() {
@@ -258,6 +266,7 @@ fn disposition(value: &str) -> Result<PartHead, Unclear> {
         seen.push(name);
         rest = after;
     }
+
     match (&part.file, encoded_file) {
         (None, Some(encoded)) => part.file = Some(encoded.to_owned()),
         // .NET sends the same name in both `filename` and `filename*`.
@@ -266,6 +275,7 @@ fn disposition(value: &str) -> Result<PartHead, Unclear> {
         }
         (_, None) => {}
     }
+
     // Go and Node.js take a part with an empty `filename` for a field.
     part.may_be_field |= part.file.as_deref() == Some("");
     part.may_be_field &= part.name.is_some();
@@ -292,6 +302,7 @@ fn parameter_value(text: &str, is_encoded: bool) -> Option<(&str, &str)> {
         return (is_token(value) && (is_encoded || !value.contains('\'')))
             .then_some((value, after));
     };
+
     let (value, after) = quoted.split_once('"')?;
     let after = after.trim_ascii_start();
     let after = if after.is_empty() {

@@ -72,6 +72,7 @@ fn the_number_of_values_is_limited() {
     assert!(read("application/x-www-form-urlencoded", form(1001)).is_err());
     assert!(read("application/json", json(20_000)).is_ok());
     assert!(read("application/json", json(20_001)).is_err());
+
     let query = form(1000);
     let head = Head {
         path: "/",
@@ -83,6 +84,7 @@ fn the_number_of_values_is_limited() {
         run_to_end(request.read_body(b"a=1".to_vec())).is_err(),
         "the query counts as well"
     );
+
     // Each value would repeat the long name.
     let long = format!("{{\"{}\":{}}}", "a".repeat(2000), json(1000));
     assert!(read("application/json", long).is_err());
@@ -98,12 +100,14 @@ fn only_charsets_in_which_nothing_can_hide_are_allowed() {
         read("application/json; charset=utf-8; charset=utf-7", "{}"),
         Err(Malformed(_))
     ));
+
     let form = "application/x-www-form-urlencoded";
     assert!(matches!(
         read(form, "_charset_=utf-7&a=%2BADw-script"),
         Err(Unsupported(_))
     ));
     assert_eq!(arguments(form, "_charset_=UTF-8"), "_charset_=UTF-8");
+
     let part = |header: &str| {
         format!("--x\r\nContent-Disposition: form-data; name=a\r\n{header}\r\n\r\n1\r\n--x--")
     };
@@ -140,6 +144,7 @@ fn parts_become_fields_and_files() {
                 12345\r\n--x--\r\n";
     let request = read(MULTIPART, body).unwrap();
     assert_eq!(texts(&request.body.arguments), "a;b=1\n2\r\n\r\n3");
+
     let [file] = &*request.body.files else {
         panic!("{:?}", request.body.files)
     };
@@ -155,6 +160,7 @@ fn parts_become_fields_and_files() {
             .arguments
             .is_empty()
     );
+
     // Old Python clients send only this. Servers that don't know it see a field.
     let request = read(
         MULTIPART,
@@ -165,6 +171,7 @@ fn parts_become_fields_and_files() {
         (texts(&body.arguments).as_str(), body.files.len()),
         ("f=1", 1)
     );
+
     // Some frameworks read such parts as well.
     let mixed = read("multipart/mixed; boundary=x", "--x\r\n\r\n1' or 1\r\n--x--").unwrap();
     assert_eq!(texts(&mixed.body.arguments), "=1' or 1");
@@ -300,6 +307,7 @@ fn json_becomes_named_values() {
     let expected = "json.items.0.name=a'😀|json.items.2=|json.b.<x>=|json.b=null|json.c=true";
     // Numbers in lists are harmless. The first one shows the name of the list.
     assert_eq!(arguments("application/merge-patch+json", json), expected);
+
     let numbers = format!(
         r#"{{"<x>": [[1, 2], [3, 4]], "ids": [{}7], "d": [{{"e": 5}}, {{"<y>": 6}}]}}"#,
         "7,".repeat(30_000)
@@ -310,6 +318,7 @@ fn json_becomes_named_values() {
         arguments("application/json", "\u{feff}\"1' or 1\""),
         "json=1' or 1"
     );
+
     // Browsers send half an emoji if a script has cut a text.
     assert_eq!(
         arguments("application/json", r#""a\ud83d""#),
@@ -423,6 +432,7 @@ fn xml_becomes_texts_and_attributes() {
     assert_eq!(body.syntax, Syntax::Xml);
     assert_eq!(body.xml_texts, [&b"x & <y>"[..], b"'"]);
     assert_eq!(body.xml_attributes, [&b"1 < 2"[..], b"'"]);
+
     let latin = read(
         "text/xml",
         b"<?xml version='1.0' encoding='iso-8859-1'?><a>\xe9</a>",
@@ -457,6 +467,7 @@ fn xml_with_definitions_or_errors_is_refused() {
         )
         .is_err()
     );
+
     // Many zeros in a reference.
     let zeros = format!("<a>&#{}39;</a>", "0".repeat(100_000));
     assert_eq!(read("text/xml", zeros).unwrap().body.xml_texts, [b"'"]);
@@ -489,11 +500,13 @@ fn bodies_with_another_type_are_read_as_far_as_they_are_valid() {
         texts(&request.body.arguments)
     };
     assert_eq!(hidden(br#" {"a": "<x>"}"#), "json.a=<x>");
+
     // Some applications stop reading after the first document.
     assert_eq!(
         hidden(b"{\"a\": \"b\"}\n[\"c\"] \"d\" {{ \xff"),
         "json.a=b|json.0=c|json=d"
     );
+
     // Other parsers tolerate syntax errors.
     assert_eq!(
         hidden(br#"{"a": 1, "b": NaN /*"*/, "c": "1\nx"}"#),
@@ -505,6 +518,7 @@ fn bodies_with_another_type_are_read_as_far_as_they_are_valid() {
         hidden(b"[\"\xc0\xa7\"]"),
         "json.0=\u{fffd}\u{fffd}|json.0='"
     );
+
     let units = || "[\"é\"]".encode_utf16();
     assert_eq!(
         hidden(&units().flat_map(u16::to_le_bytes).collect::<Vec<_>>()),
@@ -522,6 +536,7 @@ fn bodies_with_another_type_are_read_as_far_as_they_are_valid() {
     assert_eq!(hidden(b"[section]\na = b"), "");
     assert_eq!(hidden(b"a=1&b=%3Cx%3E"), "a=1|b=<x>");
     assert_eq!(hidden(b"hello"), "");
+
     let mut request = read("text/plain", "").unwrap();
     run_to_end(request.read_hidden_body(b"<!doctype html><a b='1'>2</a></b>".to_vec())).unwrap();
     assert_eq!(
@@ -531,6 +546,7 @@ fn bodies_with_another_type_are_read_as_far_as_they_are_valid() {
         ),
         (1, 1)
     );
+
     let many = format!("[{}]", vec!["\"a\""; 20_001].join(","));
     let long_name = format!(
         "{{\"{}\": [{}]}}",
@@ -563,6 +579,7 @@ fn the_beginning_of_xml_with_another_type_hides_nothing() {
         Ok(1)
     );
     assert!(attributes("<?xml version='encoding'?><a b='1'/>".to_owned()).is_err());
+
     // If two steps end with `-`, the library takes the next `>` for the end of the comment.
     for first in 1_000..1_030 {
         let comment = format!("<!--{}-{}-> <? -->", "a".repeat(first), "a".repeat(1_023));
@@ -625,6 +642,7 @@ fn files_that_some_parsers_take_for_fields_are_inspected() {
     ] {
         assert_eq!(fields(parameters), "a=1", "{parameters}");
     }
+
     // The uploads of .NET are only files.
     assert_eq!(fields("filename=\"b c\"; filename*=utf-8''b%20c"), "");
     assert_eq!(
@@ -646,6 +664,7 @@ fn tolerant_values(content_type: &str, body: &[u8], is_truncated: bool) -> Vec<V
         "{read:?}: {}",
         body.escape_ascii()
     );
+
     let body = request.body;
     let arguments = body.arguments.iter().map(|(_, value)| value.to_vec());
     arguments

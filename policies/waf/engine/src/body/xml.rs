@@ -92,6 +92,7 @@ async fn decode<'r>(raw: &'r [u8], charset: Option<&str>) -> Result<Cow<'r, str>
     if encodings.any(|other| other != encoding) {
         return Err(CHARSETS);
     }
+
     // Parsers would read a document with null bytes as UTF-16.
     if raw.contains(&0) {
         return Err(INVALID);
@@ -101,6 +102,7 @@ async fn decode<'r>(raw: &'r [u8], charset: Option<&str>) -> Result<Cow<'r, str>
             .map(Cow::Borrowed)
             .map_err(|_| INVALID);
     }
+
     // The other allowed charsets have one byte for each character.
     let len_max = raw.len() + GROWTH_BYTES_MAX.max(raw.len() / 4);
     let mut text = String::with_capacity(raw.len());
@@ -197,6 +199,7 @@ fn declared_charset(raw: &[u8]) -> Result<Option<&'static Encoding>, Unclear> {
     let Some(declaration) = declaration else {
         return Ok(None);
     };
+
     let end = memchr::memchr(b'>', declaration).ok_or(DECLARATION)?;
     let declaration = declaration
         .get(..end)
@@ -205,6 +208,7 @@ fn declared_charset(raw: &[u8]) -> Result<Option<&'static Encoding>, Unclear> {
     let Some((_, after)) = declaration.split_once("encoding") else {
         return Ok(None);
     };
+
     let value = after
         .trim_ascii_start()
         .strip_prefix('=')
@@ -259,6 +263,7 @@ async fn append_normalized(
         } else {
             BytesText::from_escaped(chunk).xml10_content()
         });
+
         if after.is_empty() {
             return Ok(());
         }

@@ -169,6 +169,7 @@ pub(super) fn classify_attribute(name: &[u8]) -> AttributeRisk {
     if effect != AttributeRisk::None || memchr::memchr(0, name).is_none() {
         return effect;
     }
+
     // Some browsers ignored null bytes, and others began a new attribute at them.
     let mut parts = name.split(|byte| *byte == 0).filter(|part| part.len() > 1);
     let found = parts
@@ -220,6 +221,7 @@ pub(super) fn is_dangerous_url(address: &[u8]) -> bool {
         rest = after;
         Some(character)
     });
+
     // Browsers ignore tabs and line breaks in URLs, and leading spaces.
     let characters = characters.filter(|character| *character > 32);
     let letters =

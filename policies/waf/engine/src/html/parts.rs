@@ -190,10 +190,12 @@ impl<'a> Parts<'a> {
             self.until(b"]]>");
             return None;
         }
+
         let Some(comment) = rest.strip_prefix(b"--") else {
             return Some(Part::Comment(self.until(b">")));
         };
         self.at += 2;
+
         let start = self.at;
         // The whole comments `<!-->` and `<!--->`.
         if let Some(len) = [&b">"[..], b"->"]

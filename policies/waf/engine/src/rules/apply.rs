@@ -130,11 +130,13 @@ impl Run<'_> {
         if !is_reported || self.state.findings.len() >= FINDINGS_MAX {
             return;
         }
+
         let start = |text: &[u8]| text.get(..VALUE_MAX).unwrap_or(text).to_vec();
         let message = String::from_utf8_lossy(&start(&self.render(&rule.message))).into_owned();
         let texts = &self.state.texts;
         let found = self.state.matches.last();
         let origin = found.map(|found| found.origin).unwrap_or_default();
+
         // A count without a selector, such as `&ARGS`, refers to all values.
         let target = match texts.bytes(origin.name) {
             b"" if origin.is_count => origin.variable.to_owned(),

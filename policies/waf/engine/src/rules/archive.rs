@@ -36,6 +36,7 @@ impl Files {
                 "the archive has more than 16 MiB when unpacked; leave out files that are no rules",
             ));
         }
+
         let mut files = Self::default();
         for entry in tar::Archive::new(unpacked.as_slice())
             .entries()
@@ -51,6 +52,7 @@ impl Files {
                 files.0.insert(name, content);
             }
         }
+
         if !files.0.keys().any(|name| name.contains('/')) {
             return Err(Problem::new(
                 "the archive has no rules/*.conf and no plugins/*.conf; use a release of CRS or \
@@ -110,6 +112,7 @@ impl Files {
             }
             Some(_) => 5,
         };
+
         // The example holds the defaults, which a file without `.example` replaces.
         let is_replaced =
             |name: &str| name.ends_with(".example") && self.0.contains_key("crs-setup.conf");

@@ -63,10 +63,12 @@ impl Run<'_> {
             let (name, work) = self.state.texts.bytes_and_work(value.name);
             target.selects_metered(name, work).then_some(())?;
         }
+
         let variable = target.variable;
         let name = value.name;
         let State { texts, mark, .. } = &mut *self.state;
         *mark = matches!(value.content, ValueContent::Short { .. }).then(|| texts.mark());
+
         let text = texts.open(value.content);
         let origin = Origin {
             variable,
@@ -213,6 +215,7 @@ impl Run<'_> {
         {
             return None;
         }
+
         let rule = &self.step.rule;
         let texts = &mut self.state.texts;
         let ignores = |exception: &Exception| {
@@ -221,6 +224,7 @@ impl Run<'_> {
         if self.exceptions.iter().any(ignores) {
             return None;
         }
+
         let value = texts.store_number(count);
         let name = if let Selector::Name(name) = &target.selector {
             texts.store(name)
@@ -257,6 +261,7 @@ impl Run<'_> {
             };
             return self.exceptions.iter().any(is_ignored);
         };
+
         let (name, work) = self.state.texts.bytes_and_work(candidate.name);
         let by_changes = self.state.changes.iter().flat_map(|effect| match effect {
             Effect::Exclude(filter, targets) if filter.is_match(rule) => targets.as_ref(),

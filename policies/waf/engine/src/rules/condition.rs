@@ -117,6 +117,7 @@ impl Condition {
                 other => others.push(other),
             }
         }
+
         if bytes != ByteSet::EMPTY {
             others.push(Self::Byte(bytes));
         }
@@ -272,6 +273,7 @@ impl Matches {
                 Self::Many(condition) => conditions.push(condition),
             }
         }
+
         texts.sort_unstable();
         texts.dedup();
         let texts = Self::Texts(texts, rare_bytes);
@@ -312,6 +314,7 @@ impl Matches {
             conditions.push(Self::Texts(joined, rare_bytes).into_condition());
             (joined, rare_bytes) = next;
         }
+
         let last = Self::Texts(joined, rare_bytes);
         if conditions.is_empty() {
             return last;

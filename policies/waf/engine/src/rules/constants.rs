@@ -163,6 +163,7 @@ impl Constants {
             // The targets are not supported.
             return None;
         }
+
         let mut values = Vec::new();
         for target in &link.targets {
             match (self.get(target), target.is_count) {
@@ -173,6 +174,7 @@ impl Constants {
                 (TxValue::Value(value), false) => values.push(Cow::from(value)),
             }
         }
+
         if values.is_empty() {
             return Some(false);
         }
@@ -212,11 +214,13 @@ impl Constants {
                 if self.pinned.get(id.index()) == Some(&true) {
                     return true;
                 }
+
                 let before = self.now.get(id.index()).cloned().unwrap_or(TxValue::No);
                 let Some(after) = Self::changed(&before, change) else {
                     self.set(id, TxValue::No);
                     return false;
                 };
+
                 // The first assignment becomes the initial value. Later ones run in rule order.
                 let is_first =
                     before == TxValue::Absent && self.initial.get(id.index()) == Some(&None);

@@ -121,6 +121,7 @@ impl Effect {
             let reason = "setvar can only set variables of TX, which last for one request";
             return Err(Problem::unsupported(&format!("{reason}, and not {name}")));
         };
+
         let template = Template::parse(name, names)?;
         let name = match template.constant() {
             Some(name) => VariableName::Fixed(names.id(name)),

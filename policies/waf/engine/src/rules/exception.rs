@@ -162,12 +162,14 @@ mod tests {
             .check_built_in()
             .unwrap_err();
         assert_eq!(error, "there is no rule 1, only 942100, 941100, 200002");
+
         let for_tag = |tag: &str, target: &str| Exception::for_tag(tag, Some(target));
         let error = for_tag("attack-rce", "ARGS")
             .unwrap()
             .check_built_in()
             .unwrap_err();
         assert!(error.contains("attack-sqli, attack-xss"), "{error}");
+
         let error = for_tag("attack-sqli", "REQUEST_URI")
             .unwrap()
             .check_built_in()

@@ -221,6 +221,7 @@ impl Filter {
                     .for_each(|bits| bits.insert(bit));
             }
         }
+
         budget.spend(
             numbers
                 .literals
@@ -228,6 +229,7 @@ impl Filter {
                 .map(|literal| literal.len() * PHRASE_BYTE_COST)
                 .sum(),
         )?;
+
         let searcher = Literals::new(&numbers.literals)
             .map_err(|error| Problem::new(format!("the rule set has too many phrases: {error}")))?;
         let group_count = numbers.group_count();
@@ -369,6 +371,7 @@ impl Check {
                 other => others.push(Self::new(other, numbers)),
             }
         }
+
         let one = Self::Occurs {
             bytes,
             group: (!literals.is_empty()).then(|| numbers.group(literals)),
@@ -377,10 +380,12 @@ impl Check {
             return one;
         }
         others.insert(0, one);
+
         let any = Self::Any(others);
         if any.size() < GUARDED_SIZE_MIN {
             return any;
         }
+
         // Checking the key usually saves checking all alternatives.
         let mut literals = Vec::new();
         let mut bytes = ByteSet::EMPTY;

@@ -42,6 +42,7 @@ pub(crate) fn format_target(variable: &str, name: &[u8]) -> String {
     if name.is_empty() && !has_names {
         return variable.to_owned();
     }
+
     let is_long = name.len() > NAME_BYTES_MAX;
     let name = name.get(..NAME_BYTES_MAX).unwrap_or(name);
     let is_changed = |byte: Option<&u8>| matches!(byte, None | Some(b'\'' | b'/'));

@@ -71,6 +71,7 @@ impl Inspection {
             ..
         } = &mut self.state;
         texts.work.begin_time_slice(work);
+
         // If adding values yields, the loop below returns early.
         if values.is_adding() && values.advance(request, texts).is_ok() {
             survey.prepare(values.len(), &self.program.filter);
@@ -82,6 +83,7 @@ impl Inspection {
             if self.state.texts.work.check().is_err() {
                 return Progress::More;
             }
+
             let State {
                 survey,
                 values,
@@ -111,6 +113,7 @@ impl Inspection {
         else {
             return;
         };
+
         let mut run = Run {
             state: &mut self.state,
             program,

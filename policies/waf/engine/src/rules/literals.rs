@@ -66,18 +66,21 @@ impl Literals {
                     .with(byte.to_ascii_uppercase());
                 continue;
             };
+
             let window = window(&padded::<WINDOW>(literal));
             let (index, bit) = first_hash(window);
             first
                 .get_mut(index)
                 .into_iter()
                 .for_each(|flags| *flags |= if len > 3 { 1 << bit } else { u8::MAX });
+
             let (index, bit) = second_hash(window, len);
             second
                 .get_mut(index)
                 .into_iter()
                 .for_each(|flags| *flags |= 1 << bit);
         }
+
         Ok(Self {
             trie,
             first,
@@ -135,6 +138,7 @@ impl Literals {
         let add = |offsets: u64, offset| {
             offsets << 1 | look_up(&self.first, first_hash(window_at(offset)))
         };
+
         // The compiler unrolls the loop for a whole block.
         let len = text.len().min(BLOCK);
         let candidates = if len == BLOCK {
@@ -176,6 +180,7 @@ impl Literals {
             if self.trie.is_dead(state) {
                 break;
             }
+
             let count = if self.trie.is_match(state) {
                 self.trie.match_len(state)
             } else {

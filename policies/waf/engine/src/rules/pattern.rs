@@ -201,6 +201,7 @@ fn class(bytes: &mut Bytes<'_>, output: &mut String) -> Result<(), Problem> {
     if bytes.next_if_eq(&b'^').is_some() {
         output.push('^');
     }
+
     let mut is_first = true;
     let mut after_class = false;
     loop {

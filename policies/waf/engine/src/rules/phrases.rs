@@ -70,6 +70,7 @@ impl Phrases {
             first = Some(found.start..found.end);
             true
         })?;
+
         let Some(mut first) = first else {
             return Ok(None);
         };

@@ -113,6 +113,7 @@ impl Program {
                 .iter()
                 .map(|(name, value)| (name.clone(), Some(value.clone()))),
         );
+
         let mut compiler = Compiler {
             constants: Constants::new(rules.names.clone(), &pinned),
             steps: Vec::new(),
@@ -209,6 +210,7 @@ impl Compiler<'_> {
                 }
             }
         }
+
         // Without the marker, no further rule of the phase runs.
         let end = self.steps.len();
         for (step, _) in jumps {
@@ -262,6 +264,7 @@ impl Compiler<'_> {
                 }
             }
         }
+
         rule.links = links;
         let is_always = is_certain && rule.links.iter().all(Link::is_always);
         if is_always && rule.decision == Decision::Deny {
@@ -276,6 +279,7 @@ impl Compiler<'_> {
             );
             return Match::Never;
         }
+
         if (!rule.links.is_empty() || !is_always) && !self.add_step(rule) {
             return Match::Never;
         }
@@ -304,6 +308,7 @@ impl Compiler<'_> {
             list.push(problem);
             return false;
         }
+
         if rule.links.is_empty() {
             rule.links.push(Link::default());
         }
@@ -336,6 +341,7 @@ impl Compiler<'_> {
             (false, true) => Detail::Groups,
         };
         self.regexes += 1;
+
         let regex = Regex::new(&pattern.tree()?, detail, self.regexes - 1);
         // A regex that exceeds the size limit is charged the maximum.
         self.constants
@@ -363,6 +369,7 @@ impl Compiler<'_> {
                 conditions.push(condition);
             }
         }
+
         let filtered = self
             .steps
             .iter()
@@ -373,6 +380,7 @@ impl Compiler<'_> {
         if !self.problems.is_empty() {
             return Err(self.problems);
         }
+
         let (names, initial) = self.constants.into_initial();
         static PROGRAMS: AtomicU64 = AtomicU64::new(1);
         Ok(Program {

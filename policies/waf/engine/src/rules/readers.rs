@@ -92,6 +92,7 @@ impl Readers {
                 }
             }
         }
+
         budget.check()?;
         readers
             .iter()
@@ -105,6 +106,7 @@ impl Readers {
         names.dedup();
         // Each name gets a group of its own, for which all readers are examined.
         budget.spend(names.len() * readers.len() * READER_COST)?;
+
         let sequences = |name: Option<&[u8]>| {
             let mut sequences: Vec<Sequence> = Vec::new();
             for reader in readers

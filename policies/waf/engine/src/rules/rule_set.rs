@@ -73,6 +73,7 @@ impl RuleSet {
                 )));
                 continue;
             };
+
             let directives = directives(name, text, &parser.budget).unwrap_or_else(|errors| {
                 problems.extend(errors);
                 Vec::new()
@@ -90,6 +91,7 @@ impl RuleSet {
                     .check()
                     .map_err(|problem| vec![problem.at(&location)])?;
             }
+
             if parser.budget.check().is_err() {
                 return Err(problems);
             }
@@ -100,6 +102,7 @@ impl RuleSet {
                 );
             }
         }
+
         if problems.is_empty() {
             parser.finish().map_err(|problem| vec![problem])
         } else {
@@ -215,6 +218,7 @@ impl Parser {
             .as_ref()
             .map_or(actions.phase.unwrap_or(Phase::Body), |rule| rule.phase);
         self.budget.spend(self.skips.len())?;
+
         let none = Actions::default();
         let default = self.defaults.get(phase as usize).unwrap_or(&none);
         link.transforms = if actions.is_reset {
@@ -228,6 +232,7 @@ impl Parser {
         link.captures = actions.captures;
         link.effects = actions.effects;
         link.unsupported = link.unsupported.or(actions.unsupported);
+
         let mut rule = self.chain.take().unwrap_or_else(|| Rule {
             location,
             id: actions.id,
@@ -255,6 +260,7 @@ impl Parser {
                 marker,
             });
         }
+
         rule.links.push(link);
         if actions.is_chain {
             self.chain = Some(rule);
@@ -303,6 +309,7 @@ impl Parser {
                 }
             }
         }
+
         Ok(RuleSet {
             items: self.items,
             names: self.names,

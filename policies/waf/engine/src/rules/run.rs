@@ -182,6 +182,7 @@ impl Run<'_> {
                 return Ok(false);
             }
         }
+
         match rule.decision {
             Decision::Deny => self.state.is_denied = true,
             Decision::Allow => self.state.is_stopped = true,
@@ -249,6 +250,7 @@ impl Run<'_> {
             }
             return Ok(());
         }
+
         let mut derived = self
             .state
             .position
@@ -346,6 +348,7 @@ impl Run<'_> {
         {
             return self.test(comparison, candidate, text);
         }
+
         for (index, transform) in link.transforms.iter().enumerate() {
             let before = text;
             let texts = &mut self.state.texts;
@@ -382,6 +385,7 @@ impl Run<'_> {
         {
             return Ok(());
         }
+
         let found = self
             .search(comparison, value)
             .inspect_err(|_| self.state.position.is_included = is_long)?;
@@ -396,6 +400,7 @@ impl Run<'_> {
         if !is_long && self.is_excluded(link, candidate) {
             return Ok(());
         }
+
         let Candidate {
             variable,
             name,
@@ -427,6 +432,7 @@ impl Run<'_> {
         } = &mut *self.state;
         let (bytes, work) = texts.bytes_and_work(value);
         work.check()?;
+
         let found = if let Some(Some(regex)) = self.step.regexes.get(comparison.number) {
             let found = regex.find(bytes, &mut position.search, &mut self.scratch.tables, work)?;
             *searches += 1;
@@ -458,6 +464,7 @@ impl Run<'_> {
                 mark,
                 ..
             } = &mut *self.state;
+
             // A later link may compare the same value again.
             if number > 0 {
                 texts.work.add(matches.len() * EARLIER_MATCH_COST);
@@ -478,11 +485,13 @@ impl Run<'_> {
                     matches.clear();
                 }
             }
+
             matches.push(found);
             if link.captures {
                 self.set_captures(found, groups);
             }
         }
+
         for effect in &link.effects {
             self.apply(effect);
         }

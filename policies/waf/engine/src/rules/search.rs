@@ -68,6 +68,7 @@ impl Regex {
                 "the flags `u` and `R` don't exist in PCRE; remove them",
             ));
         }
+
         let has_groups = pattern.properties().explicit_captures_len() > 0;
         let detail = if detail == Detail::Groups && !has_groups {
             Detail::Range

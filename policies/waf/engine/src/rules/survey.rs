@@ -135,6 +135,7 @@ impl Survey {
                 }
             };
             self.all.add(&met);
+
             let first = self.len / WORD_VALUES * self.width;
             let flag = 1 << (self.len % WORD_VALUES);
             met.for_each_bit(|bit| {
@@ -144,6 +145,7 @@ impl Survey {
                     .for_each(|word| *word |= flag)
             });
         }
+
         self.current.finish(texts);
         texts.work.add(VALUE_COST);
         self.len += 1;
@@ -164,6 +166,7 @@ impl ValueSurvey {
         if self.text.is_none() && !is_kept {
             self.mark = Some(texts.mark());
         }
+
         let value = *self.text.get_or_insert_with(|| texts.open(value));
         self.transform(value, group, texts)?;
         while let Some((text, wanted)) = self.unchecked.last() {
@@ -190,6 +193,7 @@ impl ValueSurvey {
             }
             self.met.add(&met);
             self.unchecked.pop();
+
             // Prefers a text that differs only in case, which can reuse the literal search.
             if let Some(at) = self
                 .unchecked
@@ -218,6 +222,7 @@ impl ValueSurvey {
             self.next_sequence = group.len;
             self.want(value, &group.conditions);
         }
+
         let len = texts.span(value).len();
         let changed_by = texts.changed_by(value);
         // Adjacent sequences often give the same result, so their conditions are merged here.
@@ -238,12 +243,14 @@ impl ValueSurvey {
                     continue;
                 }
             }
+
             if text != last.0 {
                 self.want(last.0, &last.1);
                 last = (text, ConditionSet::default());
             }
             last.1.add(&sequence.conditions);
         }
+
         self.want(last.0, &last.1);
         texts
             .work

@@ -45,6 +45,7 @@ pub(super) fn directives(
             part = lines.next().map_or("", |(_, next)| next);
         }
         text.push_str(part);
+
         let location = SourceLocation {
             file: file.clone(),
             line,
@@ -66,6 +67,7 @@ pub(super) fn directives(
             Err(problem) => problems.push(problem.at(&location)),
         }
     }
+
     if problems.is_empty() {
         Ok(directives)
     } else {
@@ -80,6 +82,7 @@ fn split(text: &str) -> Result<Vec<String>, Problem> {
             "the directive is longer than 128 KiB; split it into several rules",
         ));
     }
+
     let mut words = Vec::new();
     let mut rest = text.trim();
     while let Some(first) = rest.chars().next() {
@@ -89,6 +92,7 @@ fn split(text: &str) -> Result<Vec<String>, Problem> {
             rest = after.trim_start();
             continue;
         }
+
         let mut word = String::new();
         let mut characters = rest.char_indices().skip(1).peekable();
         let end = loop {

@@ -171,12 +171,14 @@ impl Target {
                 is_count,
             });
         }
+
         let (name, selector) = text.split_once(':').unwrap_or((text, ""));
         let Some((variable, source)) = known(name).filter(|_| !selector.is_empty()) else {
             return Err(Problem::unsupported(&format!(
                 "the variable {text} is not supported"
             )));
         };
+
         let selector = selector.trim_matches('\'');
         let pattern = selector
             .strip_prefix('/')

@@ -30,6 +30,7 @@ impl Template {
             )?)));
             rest = after;
         }
+
         parts.push(Part::Text(rest.into()));
         let mut template = Self(parts);
         template.join();

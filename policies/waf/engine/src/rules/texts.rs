@@ -364,6 +364,7 @@ impl Texts {
             self.work
                 .add(transform.cost(self.conversion.step(transform.convert(), before)));
         }
+
         while !self.conversion.is_complete(before) {
             self.work
                 .check()
@@ -375,10 +376,12 @@ impl Texts {
             text.changed_by.remove(transform);
             return Ok(id);
         }
+
         let same_letters = text.same_letters;
         let after = std::mem::take(&mut self.conversion.output);
         let result = self.insert(&after);
         self.conversion.output = after;
+
         let result = result.inspect_err(|_| self.suspended_transform = Some((id, transform)))?;
         if matches!(transform, Transform::Lowercase | Transform::Uppercase)
             && let Some(changed) = self.texts.get_mut(result.0 as usize)

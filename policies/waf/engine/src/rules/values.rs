@@ -309,6 +309,7 @@ impl ListBuilder<'_> {
             let Some(Value { name, .. }) = self.values.get(index) else {
                 break;
             };
+
             let Values {
                 values,
                 short_names,
@@ -320,6 +321,7 @@ impl ListBuilder<'_> {
                 self.push(name, name);
                 continue;
             };
+
             let texts = &*self.texts;
             let known = |key: u32| {
                 let value = values.get(*known_names.get(&key)? as usize)?;
@@ -347,6 +349,7 @@ impl ListBuilder<'_> {
         let Some(path) = self.values.get(self.values.range(List::Path).start) else {
             return Ok(());
         };
+
         let path = self.texts.value_span(path.content);
         while let Some(end) = path.len().checked_sub(self.values.read) {
             self.texts.work.check()?;
@@ -412,6 +415,7 @@ impl NameShortener {
         });
         name.clone_into(&mut self.previous);
         self.ends.truncate(same);
+
         let (mut end, short_end) = self.ends.last().copied().unwrap_or(("json".len(), 0));
         work.add(name.len() / 4 + (name.len() - end) * NAME_BYTE_COST);
         self.short.truncate(short_end);

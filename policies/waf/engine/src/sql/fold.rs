@@ -288,6 +288,7 @@ impl<'a> Fold<'a> {
             Backslash, Close, CloseBrace, Collate, Evil, Function, Keyword, Logic, Number, Open,
             OpenBrace, Operator, Semicolon, Text, Transact, Type, Variable, Word,
         };
+
         let left = self.token(self.done);
         let right = self.token(self.done + 1);
         let is_unary = right.is_unary();
@@ -357,6 +358,7 @@ impl<'a> Fold<'a> {
             Comma, Dot, Function, Group, Keyword, Logic, Number, Open, Operator, Statement, Text,
             Type, Variable, Word,
         };
+
         let [first, second, third] = [0, 1, 2].map(|index| self.token(self.done + index));
         let is_unary = second.is_unary();
         match (first.kind, second.kind, third.kind) {
@@ -402,6 +404,7 @@ impl<'a> Fold<'a> {
                 Keyword | Word | Operator | Union | Function | Statement | Transact | Type
             )
         };
+
         // No keyword phrase contains symbols.
         let is_word = |token: &Token<'_>| token.first().is_ascii_alphanumeric();
         if !is_joined(left.kind)
@@ -411,6 +414,7 @@ impl<'a> Fold<'a> {
         {
             return false;
         }
+
         let Some((phrase, kind)) = words::phrase(left.text(), right.text()) else {
             return false;
         };

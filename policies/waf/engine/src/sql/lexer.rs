@@ -164,6 +164,7 @@ impl<'a> Lexer<'a> {
             }
             len += 1;
         }
+
         let (mut token, next) = self.take(Kind::Word, len);
         if len <= TEXT_MAX {
             token.kind = words::kind(token.text()).unwrap_or(Kind::Word);
@@ -187,6 +188,7 @@ impl<'a> Lexer<'a> {
                     .map_or(self.value.len(), |found| at + found);
             }
         }
+
         let end = self.value.len();
         (
             Token::new(Kind::Text, self.value, start.min(end), end).with_quotes(opening, 0),
@@ -254,6 +256,7 @@ impl<'a> Lexer<'a> {
         if digits > 0 {
             return self.take(Kind::Number, 1 + digits);
         }
+
         let letters = self.count_from(at + 1, |byte| byte.is_ascii_alphabetic());
         match (
             self.byte(at + 1 + letters),
@@ -308,6 +311,7 @@ impl<'a> Lexer<'a> {
                 2 + digits,
             );
         }
+
         let digits = |from| self.count_from(from, |byte| byte.is_ascii_digit());
         let mut end = at + digits(at);
         if self.byte(end) == Some(b'.') {
@@ -316,6 +320,7 @@ impl<'a> Lexer<'a> {
                 return self.take(Kind::Dot, 1);
             }
         }
+
         let mut kind = Kind::Number;
         if let Some(b'e' | b'E') = self.byte(end) {
             end += 1;
@@ -328,6 +333,7 @@ impl<'a> Lexer<'a> {
                 kind = Kind::Word;
             }
         }
+
         // Oracle's float suffixes: `1.5f`. But `1from` is a number and a word.
         if let Some(b'd' | b'D' | b'f' | b'F') = self.byte(end)
             && self
@@ -363,6 +369,7 @@ impl<'a> Lexer<'a> {
             let kind = if is_code { Kind::Evil } else { Kind::Comment };
             return self.take(kind, self.value.len() - self.at);
         };
+
         // PostgreSQL nests comments, and MySQL runs comments that begin with `!`.
         let is_nested = find_pair(rest.get(..=end).unwrap_or_default(), *b"/*").is_some();
         let kind = if is_nested || rest.first() == Some(&b'!') {

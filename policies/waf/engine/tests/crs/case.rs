@@ -55,6 +55,7 @@ fn expectation(output: &Value) -> Expectation {
         ids.map(|id| u32::try_from(id).unwrap()).collect::<Vec<_>>()
     };
     let log = &output["log"];
+
     // The other way to name a rule: `match_regex: id "920100"`.
     let id_in = |value: &Value| {
         let digits: String = value
@@ -90,6 +91,7 @@ fn request(input: &Value) -> Request {
             .unwrap();
         return parse(&raw);
     }
+
     let text = |name: &str, default: &str| match &input[name] {
         Value::Null => default.to_owned(),
         value => value
@@ -105,6 +107,7 @@ fn request(input: &Value) -> Request {
                 .map_or_else(|| value.to_string(), str::to_owned),
         ));
     }
+
     let mut data = text("data", "").into_bytes();
     let method = text("method", "GET");
     let has =
@@ -119,6 +122,7 @@ fn request(input: &Value) -> Request {
             data = encode(&data);
         }
     }
+
     if headers.iter().any(|field| {
         field
             .value
@@ -130,6 +134,7 @@ fn request(input: &Value) -> Request {
             .collect::<Vec<_>>()
             .join(&b"\r\n"[..]);
     }
+
     if completes {
         if !has(&headers, "connection") {
             headers.push(field("connection", "close"));
@@ -140,6 +145,7 @@ fn request(input: &Value) -> Request {
             headers.push(field("content-length", data.len().to_string()));
         }
     }
+
     let protocol = text("version", "HTTP/1.1");
     build(
         method.into_bytes(),
@@ -260,10 +266,12 @@ impl Case {
                 .as_u64()
                 .and_then(|status| status.try_into().ok())
                 .unwrap_or(200);
+
             let headers = wanted["headers"].as_object().into_iter().flatten();
             response.headers = headers
                 .map(|(name, value)| field(name, value.as_str().unwrap_or_default()))
                 .collect();
+
             let encoded = wanted["encodedBody"].as_str().unwrap_or_default();
             let decoded = base64::engine::general_purpose::STANDARD
                 .decode(encoded)

@@ -123,6 +123,7 @@ fn exceptions_for_all_findings_let_a_request_pass() {
             continue;
         }
         denied += 1;
+
         let is_sum = |tags: &[String]| tags.iter().any(|tag| tag == "anomaly-evaluation");
         let findings = found
             .findings()
@@ -189,6 +190,7 @@ fn regression_tests_pass() {
             );
         }
     }
+
     for (name, difference) in &failed {
         println!("{name}: expected {difference}");
     }

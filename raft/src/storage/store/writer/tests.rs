@@ -175,6 +175,7 @@ fn a_rebuild_returns_disk_space_and_keeps_the_changes_that_are_made_meanwhile() 
         }],
     )
     .unwrap();
+
     change(&writer, &mut state, vec![Op::Delete { kind, name }]).unwrap();
     writer.open.lock().as_ref().unwrap().store.flush().unwrap();
     let meanwhile = writer.clone();

@@ -35,6 +35,7 @@ pub(super) fn run(bench: &Bench) {
         });
         bench.measure("value to XML", || xml.write(&value, 1_000_000));
     }
+
     let form = "name=pen&price=19.90&tag=blue&tag=new&note=a+%3C+b";
     bench.measure("form of 50 bytes to JSON", || {
         Form::default().read(form.as_bytes())

@@ -111,6 +111,7 @@ pub(super) fn run(bench: &Bench) {
         hour.add(&Summary::decode(&summary, Parts::ALL).expect("it was just encoded"));
         stored.push(summary);
     }
+
     print_bytes(
         "summary of an hour",
         hour.summary(0, 3_600, Parts::ALL).encode().len(),
@@ -143,6 +144,7 @@ fn measure_minute(load: &Load) {
         "{} routes, {} requests per second",
         load.routes, load.requests_per_s
     );
+
     let before = resident_bytes();
     let (counts, time) = count_minute(load, 0);
     print_time("count a request", time);

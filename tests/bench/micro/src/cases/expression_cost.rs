@@ -35,6 +35,7 @@ fn values() -> Vec<(&'static str, String)> {
     let members: Vec<String> = (0..500)
         .map(|index| format!("\"a-long-name-{index:04}\":{index}"))
         .collect();
+
     // A deterministic pseudo-random sequence.
     let bits = (0..20_000_u32).map(|index| index.wrapping_mul(2_654_435_761) >> 13 & 1);
     let mixed: String = bits.map(|bit| if bit == 0 { 'a' } else { 'b' }).collect();
@@ -70,6 +71,7 @@ pub(super) fn run(bench: &Bench) {
     let scope = Scope::new().value("body");
     let mut values = values();
     values.truncate(bench.size(usize::MAX, 2));
+
     let mut results = Vec::new();
     for text in EXPRESSIONS.split(['|', '\n']) {
         let repeated = format!(
@@ -97,6 +99,7 @@ pub(super) fn run(bench: &Bench) {
             }
         }
     }
+
     results.sort_by_key(|(time, _)| Reverse(*time));
     for (time, name) in results.iter().take(20) {
         print_time(name, *time);

@@ -57,6 +57,7 @@ pub(super) fn run(bench: &Bench) {
     edit.remove("debug").expect("valid");
     edit.rename("customer.mail", "email").expect("valid");
     edit.set("source", program("'app-1'")).expect("valid");
+
     let mut prices = Edit::default();
     prices.remove("items[].price").expect("valid");
     for (size, json) in [("small", small), ("large", large)] {

@@ -95,6 +95,7 @@ pub(super) fn run(bench: &Bench) {
             is_valid
         },
     );
+
     let mut out = Vec::with_capacity(4096);
     bench.measure("write a response head", || {
         out.clear();

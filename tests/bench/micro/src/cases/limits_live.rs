@@ -85,6 +85,7 @@ impl Client {
                 length = number.parse().expect("a length");
             }
         }
+
         std::io::copy(&mut (&mut self.0).take(length), &mut std::io::sink())
             .expect("read the whole response");
         status
@@ -148,6 +149,7 @@ fn send_requests(proxies: &[SocketAddr], rate: f64, is_even: bool, windows: Wind
         (unix_us() / windows.length_us >= end).then_some(())
     });
     stop.store(true, Relaxed);
+
     let mut counted = Counts::default();
     for client in clients {
         counted.add(client.join().expect("the thread does not panic"));
@@ -272,6 +274,7 @@ pub(super) fn run(bench: &Bench) {
         let before = sent_bytes(&cluster, 0);
         let began = Instant::now();
         measure("twice the limit", 2.0, false);
+
         let bytes_per_second = (sent_bytes(&cluster, 0) - before) / began.elapsed().as_secs_f64();
         println!("(a node sends {bytes_per_second:.0} bytes per second, as IP packets)");
         measure("0.8 of the limit", 0.8, true);

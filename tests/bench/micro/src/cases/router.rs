@@ -43,6 +43,7 @@ pub(super) fn run(bench: &Bench) {
                 assert!(has_route(&plan, &middle, &path, &headers));
             });
         }
+
         bench.measure(&format!("{count} routes: unknown host"), || {
             assert!(!has_route(&plan, "nobody.example", "/", &headers));
         });

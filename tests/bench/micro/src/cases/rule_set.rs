@@ -73,6 +73,7 @@ pub(super) fn run(bench: &Bench) {
         let value = part.repeat(bench.size(256 * 1024, 256) / part.len());
         requests.push((format!("POST, 256 KB of {part:?}"), form(&value)));
     }
+
     let levels = bench.numbers();
     for level in if levels.is_empty() {
         bench.size(vec![1, 2, 4], vec![1])

@@ -37,6 +37,7 @@ pub(super) fn run(bench: &Bench) {
         time_fastest(calls, || inspect(&program, &request, &mut scratch))
     };
     let mut rng = Rng::new(1, 0);
+
     // Inspection stops early on a detected attack, so the slowest values look harmless.
     let mut slowest: Vec<(Duration, String)> = Vec::new();
     for _ in 0..tries {
@@ -52,6 +53,7 @@ pub(super) fn run(bench: &Bench) {
         slowest.sort_by_key(|(time, _)| Reverse(*time));
         slowest.truncate(20);
     }
+
     for (_, pattern) in slowest {
         let (time, outcome) = time_pattern(&pattern, 20);
         print_time(

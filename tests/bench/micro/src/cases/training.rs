@@ -239,10 +239,12 @@ pub(super) fn run(bench: &Bench) {
     until("the node is ready", || {
         cluster.admin(0).is_ready().then_some(())
     });
+
     let document = document(origins).to_string();
     cluster
         .admin(0)
         .must("POST", "/v1/apply?wait=all", &json!({"document": document}));
+
     let pair = json!({
         "chain": certificate.cert.pem(),
         "key": certificate.signing_key.serialize_pem(),
@@ -251,6 +253,7 @@ pub(super) fn run(bench: &Bench) {
     cluster
         .admin(0)
         .must("PUT", "/v1/certificates/all?wait=all", &pair);
+
     let issued = cluster
         .admin(0)
         .must("POST", "/v1/keys?wait=all", &json!({"consumer": "shop"}));

@@ -33,10 +33,12 @@ pub(super) fn run(bench: &Bench) {
     let headers = header_map(&[("x-team", "blue")]);
     println!("body: {} bytes", body.len());
     bench.measure("find the operation", || contract.find("POST", "/orders"));
+
     let operation = contract.find("POST", "/orders").expect("known");
     bench.measure("check the query and headers", || {
         operation.check_head(Some("limit=7"), &headers, &Unlimited)
     });
+
     let json = Some("application/json");
     bench.measure("check the body", || {
         assert!(

@@ -70,6 +70,7 @@ async fn serve(listener: TcpListener, address: SocketAddr) {
             .await
             .expect("connections can be accepted");
         stream.set_nodelay(true).expect("the socket is open");
+
         let connection = async move {
             let service = service_fn(|request| respond(request, address));
             let mut server = auto::Builder::new(TokioExecutor::new());

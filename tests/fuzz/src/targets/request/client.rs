@@ -95,6 +95,7 @@ fn encode_request(request: &[u8]) -> Vec<u8> {
         push_string(&mut block, parts.next().unwrap_or_default());
         push_string(&mut block, parts.next().unwrap_or_default());
     }
+
     // Flow-control windows of 1 GiB, so that no response is blocked.
     let mut bytes = PREFACE.to_vec();
     bytes.extend(encode_frame(SETTINGS, 0, 0, &[0, 4, 0x40, 0, 0, 0]));

@@ -17,6 +17,7 @@ pub(super) fn create(backend: SocketAddr, syslog: SocketAddr) -> Config {
     let text = text.replace("SYSLOG", &syslog.to_string());
     let mut config = Config::default();
     config.cluster_secrets = Some(Secrets::single([7; 32]).into());
+
     let mut change = Document::read(&text)
         .expect("gateway.yaml is valid")
         .change(&config, false);

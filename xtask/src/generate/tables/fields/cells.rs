@@ -37,6 +37,7 @@ pub(super) fn describe<'d>(
             meaning.push_str(&format!(" `{word}`: {}.", to_cell_style(description)));
         }
     }
+
     let mut kinds: Vec<String> = Vec::new();
     let forms = forms(schemas, field);
     for kind in forms
@@ -47,6 +48,7 @@ pub(super) fn describe<'d>(
             kinds.push(kind);
         }
     }
+
     let kind = match kinds.split_last() {
         Some((last, others)) if !others.is_empty() => format!("{} or {last}", others.join(", ")),
         _ => kinds.concat(),
@@ -113,6 +115,7 @@ fn name_form(form: &Value, is_alternative: bool) -> Vec<String> {
             .map(|(name, _)| format!("`{{{name}: …}}`"))
             .collect();
     }
+
     let name = match (
         text(items(&form["type"]).next().unwrap_or(&form["type"])),
         text(&form["examples"][0]),

@@ -185,6 +185,7 @@ async fn a_receiver_that_does_not_read_and_one_that_disconnects_are_detected() {
             .is_pending()
     );
     assert_eq!((outbox.is_waiting(), outbox.written_bytes()), (true, 4));
+
     drop(far);
     let result = outbox.poll_send(&io, Pin::new(&mut body), true, &mut cx);
     assert!(
@@ -209,6 +210,7 @@ async fn the_head_is_sent_before_the_body_has_data() {
         !outbox.is_waiting(),
         "the gateway waits for the body, not for the receiver"
     );
+
     let mut head = [0; HEAD.len()];
     far.read_exact(&mut head).await.unwrap();
     assert_eq!(head, HEAD.as_bytes());

@@ -63,6 +63,7 @@ fn a_line_has_the_chosen_fields_that_have_values() {
         "1970-01-01T00:00:00.000Z 192.0.2.1 GET /a%20b%0A%22%C3%A9%3D /a%20b%0A%22%C3%A9%3D 404 \
          in=0 out=7 ms=1.5 reason=no_route retries=0 id=id"
     );
+
     let line: Value = serde_json::from_str(&as_json(
         &record_with("/a"),
         Fields::ALL.without(Field::Host),
@@ -85,6 +86,7 @@ fn a_line_has_the_chosen_fields_that_have_values() {
         "headers": {"user-agent": "/a"},
     });
     assert_eq!(line, expected);
+
     let none = Field::ALL
         .iter()
         .fold(Fields::ALL, |fields, field| fields.without(*field));

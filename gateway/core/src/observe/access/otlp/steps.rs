@@ -60,6 +60,7 @@ fn write_request(
         Ok(status) => (status >= 500).then(|| status.to_string()),
         Err(reason) => Some(reason.to_owned()),
     });
+
     // If the client disconnected, the steps were cancelled and have no spans.
     let parent = if line.trail.steps.is_empty() {
         trace.request
@@ -126,6 +127,7 @@ mod tests {
         };
         let parents = (0..25).map(send).collect();
         record.trail.steps = steps;
+
         let outcome = Outcome::default();
         let line = Line::at_epoch(&record, &outcome);
         let mut spans = Vec::new();
@@ -168,6 +170,7 @@ mod tests {
             },
         ]);
         assert_eq!(count, 21);
+
         // Requests without a span of their own name the step's span. 1208 begins the id of a span,
         // and 2208 the id of its parent.
         let step = &parents[20];
@@ -175,6 +178,7 @@ mod tests {
             spans.contains(&format!("1208{step}"))
                 && parents[20..].iter().all(|parent| parent == step)
         );
+
         for parent in &parents[..20] {
             assert!(
                 spans.contains(&format!("1208{parent}2208{step}")),

@@ -148,6 +148,7 @@ fn every_spelling_of_a_stream_asks_for_the_usage() {
             assert_eq!(post(&node, path, body).unwrap().1, format!("{kept}{asked}"));
         }
     }
+
     for (path, body) in [
         (CHAT, r#"{"stream": false}"#),
         (
@@ -181,6 +182,7 @@ fn without_a_final_usage_the_output_that_has_passed_counts() {
         );
         assert_eq!(cost(CHAT, "{}", EVENTS, WORD, is_complete), 4_096);
     }
+
     let start = "data: {\"message\":{\"usage\":{\"input_tokens\":900,\"output_tokens\":1}}}\n\n";
     assert_eq!(
         cost(
@@ -249,6 +251,7 @@ fn calls_that_cannot_be_counted_are_refused_unless_in_shadow_mode() {
             (7, body)
         );
     }
+
     let upgrade = |exchange: &mut Exchange<'_>| {
         exchange.headers.insert(
             header::SEC_WEBSOCKET_VERSION,
@@ -352,6 +355,7 @@ fn documents_and_stored_context_get_no_discount() {
     assert!(reserved(json!({"file": {"file_data": large}})) > 1_000);
     assert!(reserved(json!({"type": "document", "source": {"data": large}})) > 1_000);
     assert!(reserved(json!({"type": "image", "source": {"data": large}})) < 60);
+
     for name in ["previous_response_id", "conversation"] {
         assert!(
             reservation(

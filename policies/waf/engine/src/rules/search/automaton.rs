@@ -98,6 +98,7 @@ impl Automaton {
                 sets.insert(ranges.fold(ByteSet::EMPTY, ByteSet::union));
             }
         }
+
         sets.into_iter().fold(vec![ByteSet::ALL], |classes, set| {
             let halves = |class: ByteSet| {
                 [
@@ -148,6 +149,7 @@ impl Automaton {
                 .rev()
                 .filter_map(|state| StateID::new(*state as usize).ok()),
         );
+
         let mut is_match = false;
         while let Some(id) = step.stack.pop() {
             if !step.visit(id) {

@@ -55,6 +55,7 @@ impl GroupSearch {
             return None;
         }
         work.add(pairs / 64);
+
         let mut tasks = Vec::with_capacity(64);
         tasks.push(Task::Try {
             state: nfa.start_anchored(),
@@ -91,6 +92,7 @@ impl GroupSearch {
             work.add(PAIR_COST);
             work.check()?;
         }
+
         let groups = self
             .slots
             .as_chunks()

@@ -95,6 +95,7 @@ impl Scan {
                         .unwrap_or_default(),
                 );
             }
+
             state = walk.state;
             self.position = self.position + walk.read;
             work.add(walk.steps * BYTE_COST + STOP_COST);
@@ -126,6 +127,7 @@ impl Scan {
                 }
                 self.end = Some(self.position);
             }
+
             if transition & ENDS != 0 || (self.takes_first && self.end.is_some()) {
                 return Ok(self.end);
             }
@@ -152,6 +154,7 @@ pub(super) fn is_known_mismatch(
     else {
         return false;
     };
+
     let transitions = tables.transitions(automaton);
     let next = |state: u32, class: usize| {
         transitions
@@ -270,6 +273,7 @@ impl Walk<'_> {
                 *state = if next < ENDS { next } else { *state };
             }
         }
+
         let (states, done) = self.follow_all(guesses, lanes);
         self.steps += (GUESSING_BYTES + done) * 3 / 2;
         lanes

@@ -136,6 +136,7 @@ impl DfaCache {
             self.tables
                 .resize_with(automaton.number + 1, Table::default);
         }
+
         let Some(table) = self.tables.get_mut(automaton.number) else {
             return 0;
         };
@@ -147,6 +148,7 @@ impl DfaCache {
         {
             return *state;
         }
+
         let state = word(table.words.len());
         let bytes = table.bytes();
         table
@@ -204,12 +206,14 @@ impl DfaCache {
         {
             return *known;
         }
+
         let key = self.key(automaton, state);
         let flags = key.first().copied().unwrap_or_default();
         let before = PreviousByte::ALL
             .get((flags % MAY_BEGIN) as usize)
             .copied()
             .unwrap_or(PreviousByte::Other);
+
         // Matches that start at this byte are the same for all states, and are most of the work. So
         // they are reused from the state that has no partial match.
         let beginning = (flags & MAY_BEGIN != 0 && key.len() > 1).then(|| {
@@ -219,6 +223,7 @@ impl DfaCache {
         let Some(table) = self.tables.get(automaton.number) else {
             return ENDS;
         };
+
         let start = [automaton.nfa.start_anchored().as_u32()];
         let states = table
             .key(automaton, state)
@@ -234,6 +239,7 @@ impl DfaCache {
                 }
             }
         }
+
         work.add(TRANSITION_COST + self.step.visits * VISIT_COST + self.step.reached.len());
         // A match that begins later is never preferred.
         let may_begin = if is_match { 0 } else { flags & MAY_BEGIN };

@@ -221,6 +221,7 @@ fn exceptions_hide_values_from_rules() {
         ]),
         (12, true)
     );
+
     for target in ["", "ARGSS", "TX:a", "&ARGS", "ARGS:/(/"] {
         assert!(
             Exception::for_rules(&[1], Some(target)).is_err(),

@@ -183,6 +183,7 @@ fn plugins_can_be_archives_or_single_files() {
     ] {
         files.insert(name, rule(id));
     }
+
     let program = Program::compile(&RuleSet::parse(&files).unwrap(), &Settings::new(1)).unwrap();
     assert_eq!(
         program

@@ -65,6 +65,7 @@ impl<'a> Oracle<'a> {
         self.changes.clear();
         self.found.clear();
         self.is_stopped = false;
+
         let level = self.settings.paranoia.to_string().into_bytes();
         for name in ["blocking_paranoia_level", "detection_paranoia_level"] {
             self.variables.insert(name.into(), level.clone());
@@ -75,6 +76,7 @@ impl<'a> Oracle<'a> {
             self.variables
                 .insert(name.clone().into(), value.clone().into());
         }
+
         let mut texts = Texts::new();
         let mut values = Values::default();
         texts.work = WorkMeter::unlimited();
@@ -99,6 +101,7 @@ impl<'a> Oracle<'a> {
             }
         };
         self.request = (0..values.len()).map(value).collect();
+
         let mut skip: Option<&str> = None;
         for item in &self.rules.items {
             match item {
@@ -143,6 +146,7 @@ impl<'a> Oracle<'a> {
         if link.unsupported.is_some() {
             return 0;
         }
+
         let parameter = link
             .operator
             .parameter()
@@ -156,6 +160,7 @@ impl<'a> Oracle<'a> {
                 {
                     continue;
                 }
+
                 let mut text = value.text.clone();
                 let mut texts = vec![text.clone()];
                 for transform in &link.transforms {
@@ -164,6 +169,7 @@ impl<'a> Oracle<'a> {
                         texts.push(text.clone());
                     }
                 }
+
                 let first = if link.is_multi_match {
                     0
                 } else {
@@ -219,6 +225,7 @@ impl<'a> Oracle<'a> {
                 };
             }
         }
+
         for effect in link.effects.iter() {
             self.apply(effect);
         }
@@ -342,6 +349,7 @@ impl<'a> Oracle<'a> {
                 {
                     return;
                 }
+
                 let before = self.variables.get(&name).map_or(0, |value| number(value));
                 let value = match change {
                     Change::Set(value) => self.render(value),

@@ -111,6 +111,7 @@ fn no_match_of_a_regex_is_lost() {
             matches += usize::from(found.is_some());
         }
     }
+
     println!(
         "{} pairs, {matches} of them with a match",
         rounds * patterns.len()

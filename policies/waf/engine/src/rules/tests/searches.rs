@@ -235,6 +235,7 @@ fn a_long_name_is_compared_once_however_often_the_search_yields() {
         assert_eq!(inspection.findings().len(), 1);
         inspection.work()
     });
+
     // Without the two patterns, it would be less than 500,000.
     assert!(whole > 700_000, "the name does not count: {whole}");
     assert!(

@@ -51,6 +51,7 @@ pub(super) fn copy_until<'t>(sign: u8, text: &'t [u8], output: &mut Vec<u8>) -> 
         }
         rest = after;
     }
+
     let (before, rest) = rest.split_at(memchr::memchr(sign, rest).unwrap_or(rest.len()));
     output.extend(before);
     rest.get(1..)
@@ -200,6 +201,7 @@ pub(super) fn utf8(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> u
             .take_while(|byte| matches!(byte, 0x80..0xc0))
             .count();
     output.reserve((value.len() - chunk.start) * 3);
+
     let mut rest = slice(value, chunk.start..end);
     while let Some(run) = rest.utf8_chunks().next() {
         for character in run.valid().chars() {

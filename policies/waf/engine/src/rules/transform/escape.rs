@@ -66,12 +66,14 @@ pub(super) fn css(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> us
             // A line break continues the line.
             return (text.first().copied().filter(|byte| *byte != b'\n'), 1);
         }
+
         let number = digits
             .iter()
             .filter_map(|digit| char::from(*digit).to_digit(16));
         let number = number.fold(0_u32, |number, digit| number << 4 | digit);
         let [low, high, above, _] = number.to_le_bytes();
         let byte = if above == 0 { narrow(high, low) } else { low };
+
         // One space ends the digits.
         let has_space = text
             .get(len)

@@ -62,6 +62,7 @@ fn each_transformation_changes_values() {
         ("normalizePath", b"/../a", b"/a"),
         ("normalizePathWin", b"\\a\\..\\b", b"/b"),
     ];
+
     for (name, value, expected) in CASES {
         let transform = Transform::parse(name).unwrap();
         let result = transform.apply(value);

@@ -135,6 +135,7 @@ pub(super) fn command_line(value: &[u8], chunk: Range<usize>, output: &mut Vec<u
         /// True if a space before it is removed.
         is_attached: bool,
     }
+
     const SIGNS: [Sign; 256] = byte_table!(|byte| {
         let is_space = matches!(byte, b' ' | b',' | b';' | b'\t' | b'\r' | b'\n');
         Sign {
@@ -148,11 +149,13 @@ pub(super) fn command_line(value: &[u8], chunk: Range<usize>, output: &mut Vec<u
             is_attached: matches!(byte, b'/' | b'('),
         }
     });
+
     // As in `map_and_filter`, nothing here branches on the text.
     let text = slice(value, chunk.clone());
     let mut len = output.len();
     let mut after_space = output.ends_with(b" ");
     output.extend(text);
+
     let slots = output.as_mut_slice();
     for byte in text {
         let sign = SIGNS.get(usize::from(*byte)).copied().unwrap_or_default();
@@ -178,6 +181,7 @@ pub(super) fn normalize_path<const WINDOWS: bool>(
     let root = usize::from(value.first().is_some_and(is_slash));
     output.resize(output.len().max(root), b'/');
     let mut read = chunk.start;
+
     // Until the end of the value, each segment in the output has a slash after it.
     while read < chunk.end {
         let rest = value.get(read..).unwrap_or_default();
@@ -202,6 +206,7 @@ pub(super) fn normalize_path<const WINDOWS: bool>(
             }
         }
     }
+
     if read > value.len() && output.len() > root {
         output.pop();
     }

@@ -65,6 +65,7 @@ impl Clients {
             .with_root_certificates(roots)
             .with_no_client_auth();
         config.resumption = Resumption::disabled();
+
         let connector = TlsConnector::from(Arc::new(config.clone()));
         config.alpn_protocols = vec![b"h2".to_vec()];
         Self {
@@ -83,6 +84,7 @@ impl Clients {
         };
         let stream = TcpStream::connect(to).await.expect("the node listens");
         stream.set_nodelay(true).expect("set TCP_NODELAY");
+
         let Some(connector) = connector else {
             return http1(stream).await;
         };
@@ -147,6 +149,7 @@ impl Client {
         *request.method_mut() = workload.method.clone();
         *request.uri_mut() = uri.parse().ok()?;
         *request.headers_mut() = workload.headers.clone();
+
         let answer = match self {
             Self::Http1(client) => {
                 request

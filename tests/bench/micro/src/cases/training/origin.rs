@@ -30,6 +30,7 @@ async fn answer(request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Inf
     if head.uri.path() == super::MISSING {
         *response.status_mut() = StatusCode::NOT_FOUND;
     }
+
     let headers = [
         ("content-type", "text/html; charset=utf-8"),
         ("server", "origin"),
