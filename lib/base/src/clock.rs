@@ -4,6 +4,8 @@
 //!
 //! The time can still jump, so measure durations with [`Instant`].
 
+mod timestamp;
+
 use std::{
     sync::{
         LazyLock,
@@ -11,6 +13,8 @@ use std::{
     },
     time::{Duration, Instant, UNIX_EPOCH},
 };
+
+pub use self::timestamp::Timestamp;
 
 static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
 /// The time at [`ORIGIN`] in microseconds since the Unix epoch, or 0 to use the system clock.
@@ -52,6 +56,11 @@ pub fn unix_ms() -> u64 {
 /// Returns the whole milliseconds of a duration, or `u64::MAX` if it has more.
 pub fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// Returns the whole microseconds of a duration, or `u64::MAX` if it has more.
+pub fn micros(duration: Duration) -> u64 {
+    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }
 
 /// Returns the microseconds since the Unix epoch.

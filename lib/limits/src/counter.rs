@@ -5,6 +5,7 @@ mod pushes;
 
 use std::{sync::Arc, time::Duration};
 
+use base::clock::micros;
 use base::random::{mix_bits, scaled};
 
 use self::pushes::PushState;
@@ -12,7 +13,6 @@ pub(crate) use self::{holds::HoldSize, pushes::Priority};
 use crate::{
     Key, Node, Process, Request, Rule, Scope, Span, Timestamp,
     log::{Entry, EntryId, Kind, Log},
-    time::micros,
 };
 
 /// Requests share an entry while it has at most this fraction of their node's even part of the

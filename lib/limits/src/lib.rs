@@ -29,10 +29,10 @@ mod rule;
 mod snapshot;
 mod store;
 mod table;
-mod time;
 mod usage;
 mod wire;
 
+pub use base::clock::Timestamp;
 pub use counter::{Admission, Decision, KeyName, LimitName, Receipt};
 pub use gradient::{Bounds, Gradient};
 pub use limiter::{Limiter, Settings, Waiter};
@@ -41,6 +41,5 @@ pub use pusher::{Datagram, EXCHANGE_TIMEOUT, Peers, Pusher, Totals};
 pub use rule::{Key, Period, PolicyId, Request, Rule, Scope, Span};
 pub use store::{ProcessCount, StoredUsage, UnstoredUsage, UsageStore};
 pub use table::Evictions;
-pub use time::Timestamp;
 pub use usage::Usage;
 pub use wire::Malformed;

@@ -5,6 +5,7 @@ pub(crate) mod legacy;
 
 use std::time::Duration;
 
+use base::clock::micros;
 use bincode::Options;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
@@ -12,7 +13,6 @@ use crate::{
     Key, Process, Rule, Timestamp,
     counter::{Context, Counter},
     log::{Entry, EntryId, Kind},
-    time::micros,
 };
 
 /// The first byte of a datagram. Version 0.2.0 used 1 to 5.

@@ -10,10 +10,11 @@ use std::{
     time::Duration,
 };
 
+use base::clock::micros;
+
 use super::{Datagram, Pusher};
 use crate::{
     Node, Process, Timestamp,
-    time::micros,
     wire::{Message, Position, Push},
 };
 

@@ -5,11 +5,12 @@
 
 use std::ops::RangeInclusive;
 
+use base::clock::micros;
+
 use super::{Malformed, Record, SentEntry};
 use crate::{
     Key, PolicyId, Rule, Scope, Span, Timestamp,
     log::{EntryId, Kind},
-    time::micros,
 };
 
 /// The first bytes of its datagrams. This version ignores them.

@@ -7,7 +7,11 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
+use super::{micros, unix_time};
+
 /// A point in time, with a resolution of one microsecond. Its arithmetic saturates.
+///
+/// It is serialized as microseconds since the Unix epoch.
 #[derive(
     Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -17,21 +21,41 @@ impl Timestamp {
     /// The Unix epoch, which is the earliest time.
     pub const EPOCH: Self = Self(0);
     /// A time that never comes.
-    pub(crate) const NEVER: Self = Self(u64::MAX);
+    pub const NEVER: Self = Self(u64::MAX);
 
     /// Converts microseconds since the Unix epoch.
     pub const fn from_micros(micros: u64) -> Self {
         Self(micros)
     }
 
-    /// Returns the time by the clock of this process. The limiter itself never calls this.
+    /// Converts milliseconds since the Unix epoch.
+    pub const fn from_millis(millis: u64) -> Self {
+        Self(millis.saturating_mul(1_000))
+    }
+
+    /// Converts seconds since the Unix epoch.
+    pub const fn from_secs(secs: u64) -> Self {
+        Self(secs.saturating_mul(1_000_000))
+    }
+
+    /// Returns the time by the clock of this process.
     pub fn now() -> Self {
-        Self(base::clock::unix_us())
+        Self(micros(unix_time()))
     }
 
     /// Returns the microseconds since the Unix epoch.
     pub const fn as_micros(self) -> u64 {
         self.0
+    }
+
+    /// Returns the whole milliseconds since the Unix epoch.
+    pub const fn as_millis(self) -> u64 {
+        self.0 / 1_000
+    }
+
+    /// Returns the whole seconds since the Unix epoch.
+    pub const fn as_secs(self) -> u64 {
+        self.0 / 1_000_000
     }
 
     /// Returns the time since `earlier`, or zero if `earlier` is in fact later.
@@ -54,9 +78,4 @@ impl Sub<Duration> for Timestamp {
     fn sub(self, duration: Duration) -> Self {
         Self(self.0.saturating_sub(micros(duration)))
     }
-}
-
-/// Returns the whole microseconds of a duration, or `u64::MAX` if it has more.
-pub(crate) fn micros(duration: Duration) -> u64 {
-    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }
