@@ -1,4 +1,4 @@
-//! Guards and canaries (docs/adr/0119, docs/adr/0135).
+//! Guards and canaries (docs/adr/0135).
 //!
 //! Each node decides which config its data plane serves, and keeps a trial for each row of a
 //! guarded change and each step of a canary. The leader adds up these trials, judges them, and

@@ -17,7 +17,7 @@ use crate::caller::CallerFact;
 pub struct Declaration {
     /// True if the other fields cover everything by which the policy's changes differ between
     /// clients. Otherwise the chain compares each request before and after the policy, and an
-    /// earlier cache stores nothing (docs/adr/0130).
+    /// earlier cache stores nothing (docs/adr/0102).
     pub is_complete: bool,
     /// True if the policy's hooks call `make_private` for each response that they make personal.
     /// Without this or `is_complete`, each response for which the policy registers a hook or header

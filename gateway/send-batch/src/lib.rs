@@ -1,4 +1,4 @@
-//! Sends on many sockets at once: with one system call of io_uring (docs/adr/0117), or else with a
+//! Sends on many sockets at once: with one system call of io_uring, or else with a
 //! loop of `send` (docs/adr/0134).
 //!
 //! The sends never wait, so all have ended when [`Batch::submit`] returns. The kernel keeps no

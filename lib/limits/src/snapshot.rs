@@ -1,5 +1,5 @@
 //! Snapshots: the charges of one node under all long windows, for a process that starts
-//! (docs/adr/0097).
+//! (docs/adr/0015).
 //!
 //! A snapshot is the [`HEADER`], its time, and any number of records. Entries keep their ids, so a
 //! request counts once, however many snapshots contain it.

@@ -1,7 +1,7 @@
 //! Gossip: tracks which members are alive, and some slowly changing facts about each.
 //!
-//! Heartbeats show who is alive (ADR 0141), and chitchat carries the facts (ADR 0101). All
-//! datagrams are encrypted. Members don't trust each other here: see ADR 0030.
+//! Heartbeats show which members are alive, and chitchat carries the facts. All
+//! datagrams are encrypted. Members don't trust each other here: see ADR 0141.
 
 #[doc(hidden)]
 pub mod address;

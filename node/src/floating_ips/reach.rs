@@ -1,5 +1,5 @@
 //! Judges whether other nodes would serve clients better, because they reach more targets (ADR
-//! 0142).
+//! 0121).
 //!
 //! Failed requests and health checks only start a comparison. The nodes' own TCP connections decide
 //! it. Clients can overload a target, so failed connections count only while no request succeeds,

@@ -1,4 +1,4 @@
-//! Keeps the targets while the DNS or a registry is down (docs/adr/0115). A node stores the answers
+//! Keeps the targets while the DNS or a registry is down (docs/adr/0016). A node stores the answers
 //! of all sources, and asks the other members for the answers that it lacks.
 
 use std::{

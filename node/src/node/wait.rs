@@ -1,4 +1,4 @@
-//! Waits until a change has taken effect on members (docs/adr/0007 and 0128).
+//! Waits until a change has taken effect on members (docs/adr/0128).
 
 use std::{num::NonZeroU64, sync::Arc, time::Duration};
 

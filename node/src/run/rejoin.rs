@@ -1,4 +1,4 @@
-//! Lets a removed node with the join secret rejoin as a new member (docs/adr/0066, 0137).
+//! Lets a removed node with the join secret rejoin as a new member (docs/adr/0066).
 //!
 //! The node writes a marker, stops, and executes its binary again. At that start, it moves its old
 //! data to a subdirectory.

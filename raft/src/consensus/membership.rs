@@ -1,5 +1,5 @@
 //! Changes the membership of the Raft group, step by step, until it matches the list of nodes in
-//! the cluster state and the choice of voters. Runs on the leader (docs/adr/0003 and 0095).
+//! the cluster state and the choice of voters. Runs on the leader (docs/adr/0095).
 
 mod health;
 

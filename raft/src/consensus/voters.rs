@@ -1,4 +1,4 @@
-//! Chooses the members that vote (docs/adr/0095 and 0138). [`choose`] is a pure function.
+//! Chooses the members that vote (docs/adr/0095). [`choose`] is a pure function.
 //! [`super::membership`] carries out its choice.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,4 +1,4 @@
-//! Recent failed and refused requests, for `gwctl request` (docs/adr/0113).
+//! Recent failed and refused requests, for `gwctl request` (docs/adr/0127).
 //!
 //! Each request writes a [`Trail`] into buffers that its worker reuses. Only the trail of a failed
 //! request is copied to the node's [`Failures`].

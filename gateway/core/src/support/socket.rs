@@ -1,4 +1,4 @@
-//! TCP sockets whose small writes leave in batches (docs/adr/0117 and 0134).
+//! TCP sockets whose small writes leave in batches (docs/adr/0134).
 //!
 //! A write is copied into the batch of the thread, and counts as done. The batch is submitted after
 //! the other runnable tasks have had their turn. If a socket does not accept all its data, a task

@@ -1,5 +1,5 @@
 //! A policy as the chain runs it. This wrapper does what all policy types have in common: it
-//! names the policy, counts its decisions, and applies shadow mode. See ADR 0126.
+//! names the policy, counts its decisions, and applies shadow mode. See ADR 0085.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Finds out what a policy has changed in a request. See ADR 0130.
+//! Finds out what a policy has changed in a request. See ADR 0102.
 
 use gateway_core::message::changed_body::remove_byte_range;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, header};

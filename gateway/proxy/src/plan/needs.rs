@@ -1,5 +1,5 @@
 //! Finds policies and expressions that need something which their route does not provide. See
-//! ADR 0131.
+//! ADR 0102.
 
 use std::{cell::LazyCell, collections::BTreeSet, sync::Arc};
 

@@ -1,4 +1,4 @@
-//! Resets the usage of quotas and rate limits on all nodes (docs/adr/0097).
+//! Resets the usage of quotas and rate limits on all nodes (docs/adr/0015).
 
 use std::{collections::BTreeMap, sync::Arc};
 

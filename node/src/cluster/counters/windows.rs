@@ -1,4 +1,4 @@
-//! Keeps the counts of long rate limit windows through restarts (docs/adr/0097). A node that stops
+//! Keeps the counts of long rate limit windows through restarts (docs/adr/0015). A node that stops
 //! saves its own counts in a file. A node that starts reads this file, and asks the other members.
 
 use std::{path::Path, sync::Arc};

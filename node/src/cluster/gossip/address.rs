@@ -1,5 +1,5 @@
 //! The addresses by which chitchat knows the members. They hold a node id and are not routable (ADR
-//! 0008).
+//! 0141).
 
 use std::net::{Ipv6Addr, SocketAddr};
 

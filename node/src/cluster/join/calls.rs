@@ -1,5 +1,5 @@
 //! Tells nodes without data that the cluster exists, so that they form no second one
-//! (docs/adr/0137).
+//! (docs/adr/0066).
 //!
 //! A call is a TLS connection to the peer port, on which a voter sends its address and a proof that
 //! it has the join secret.

@@ -1,4 +1,4 @@
-//! Finds a leader that sends heartbeats, but can't commit or can't be called (docs/adr/0139).
+//! Finds a leader that sends heartbeats, but can't commit or can't be called (docs/adr/0092).
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Replaces machines, evicts a member, and recovers a lost quorum (docs/adr/0137 and 0143).
+//! Replaces machines, evicts a member, and recovers a lost quorum (docs/adr/0066 and 0143).
 
 use std::{fs, time::Instant};
 
