@@ -17,7 +17,7 @@ use std::{
     time::Duration,
 };
 
-use gateway_proxy::{Catalog, Gateway, Lease};
+use gateway_proxy::{Catalog, ConfigFreshness, Gateway};
 use model::{
     Code, Config, Revision,
     api::{JoinResult, NewCluster},
@@ -118,7 +118,7 @@ pub(crate) struct Node {
     /// The number of the newest purge that this node has applied.
     pub(crate) purged: watch::Receiver<u64>,
     /// When a majority last confirmed that the served config is the newest.
-    pub(crate) lease: Arc<Lease>,
+    pub(crate) freshness: Arc<ConfigFreshness>,
     pub(crate) member: Membership,
     /// How far the time of this process can be trusted.
     pub(crate) clocks: watch::Sender<Clocks>,
@@ -242,7 +242,7 @@ impl Node {
             // Until then, policies with `on_partition: deny` would refuse requests. But the node
             // can also serve clients without the others, so it does not wait for long.
             Some(member)
-                if self.lease.age().is_none()
+                if self.freshness.age().is_none()
                     && member.since.elapsed() < FIRST_CONFIRMATION_TIMEOUT =>
             {
                 Err(

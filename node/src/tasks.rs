@@ -6,7 +6,7 @@ pub(crate) mod certificates;
 pub(crate) mod clocks;
 pub(crate) mod drains;
 pub(crate) mod expiry;
-pub(crate) mod lease;
+pub(crate) mod freshness;
 pub(crate) mod listing;
 pub(crate) mod purges;
 pub(crate) mod quotas;

@@ -35,7 +35,7 @@ pub use gateway_core::{
     },
     outside,
     support::{
-        lease::{Lease, Moment},
+        freshness::{ConfigFreshness, Moment},
         limits::{Http2Limits, Limits},
         packed::{pack, unpack},
         rate_limits::RateLimits,

@@ -15,7 +15,7 @@ use gateway_core::{
         access::{AccessLog, Destination},
         samples::Samples,
     },
-    support::{lease::Lease, limits::Limits, rate_limits::RateLimits},
+    support::{freshness::ConfigFreshness, limits::Limits, rate_limits::RateLimits},
     tls::Challenges,
 };
 use model::{Name, event::Event};
@@ -63,7 +63,7 @@ pub struct Settings {
     /// How far this gateway has sent the audit log.
     pub audit_delivered: watch::Sender<AuditPositions>,
     /// When the config was last confirmed to be the latest. Set by the owner of the gateway.
-    pub lease: Arc<Lease>,
+    pub freshness: Arc<ConfigFreshness>,
     /// The counters of rate limits. By default they are not shared with other nodes.
     pub rate_limits: Arc<RateLimits>,
     /// How health checks are shared with other nodes. By default they are not shared.
@@ -105,7 +105,7 @@ impl Settings {
             },
             audit_log: watch::channel(AuditLog::default()).1,
             audit_delivered: watch::Sender::new(AuditPositions::new()),
-            lease: Arc::default(),
+            freshness: Arc::default(),
             rate_limits: RateLimits::standalone(),
             checks: Arc::default(),
             source_answers: SourceAnswers::new(),

@@ -16,7 +16,7 @@ use gateway_core::{
         body::ResponseBody, error::ErrorResponse, matcher::Arrival, pattern::PathPattern,
         reason::Reason, refusal::Refusal,
     },
-    support::{lease::Lease, memory::Memory, rate_limits::RateLimits},
+    support::{freshness::ConfigFreshness, memory::Memory, rate_limits::RateLimits},
 };
 use gateway_proxy::Plan;
 use http::{HeaderMap, HeaderValue, Method, Request, Response};
@@ -159,7 +159,7 @@ pub fn caller(consumer: &str) -> Option<Caller<'static>> {
 #[derive(Default)]
 pub struct World {
     /// When the config was last confirmed to be the latest.
-    pub lease: Lease,
+    pub freshness: ConfigFreshness,
     /// The counters of rate limits. `None`: each request gets new ones.
     pub rates: Option<Arc<RateLimits>>,
 }
@@ -326,7 +326,7 @@ fn with_exchange<T>(world: &World, plan: &Plan, call: impl FnOnce(&mut Exchange<
     let environment = Environment {
         directory: plan,
         outbound: &Unreachable,
-        lease: &world.lease,
+        freshness: &world.freshness,
         rates: world.rates.as_ref().unwrap_or(&alone),
         memory: &MEMORY,
     };

@@ -27,7 +27,7 @@ use http_body::Body;
 
 use self::{
     extended_connect::open_websocket,
-    response::{Lease, TargetResponse},
+    response::{OpenRequest, TargetResponse},
     silence::Waited,
     timeouts::{AttemptLimits, Timeouts, next_check_ms, remaining_time, timeout_reason},
 };
@@ -213,7 +213,7 @@ pub(crate) async fn attempt(
             let mut answer = sending
                 .await
                 .map_err(|failed| failed.on_connection(reused, caller))?;
-            answer.lease.descriptor = descriptor;
+            answer.open_request.descriptor = descriptor;
             Ok(answer)
         }
         Some(Ok((TargetConnection::Http2(slot), reused))) => {
@@ -348,14 +348,14 @@ async fn send_on_http1(
 
             // The progress refers to the client's connection, which a tunnel must own alone.
             let upload = upload.filter(|_| status != StatusCode::SWITCHING_PROTOCOLS);
-            let lease = Lease {
+            let open_request = OpenRequest {
                 upload,
-                ..Lease::default()
+                ..OpenRequest::default()
             };
             Ok(Box::new(TargetResponse {
                 response,
                 status,
-                lease,
+                open_request,
                 target: 0,
                 request,
             }))
@@ -464,7 +464,7 @@ async fn send_on_http2(
     let error = match sent {
         Ok(response) => {
             let mut answer = response_on_stream(slot, response.map(RawBody::Http2), head)?;
-            answer.lease.upload = upload;
+            answer.open_request.upload = upload;
             return Ok(answer);
         }
         Err(error) => error,
@@ -509,16 +509,16 @@ pub(crate) fn response_on_stream(
     }
     headers::remove_invalid_names(response.headers_mut());
 
-    let lease = Lease {
+    let open_request = OpenRequest {
         stream: Some(slot),
-        ..Lease::default()
+        ..OpenRequest::default()
     };
 
     // The caller sets the target.
     Ok(Box::new(TargetResponse {
         status: response.status(),
         response,
-        lease,
+        open_request,
         target: 0,
         request: Some(head),
     }))

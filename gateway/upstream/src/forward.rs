@@ -105,11 +105,13 @@ impl Client {
         let in_flight = admit(self, upstream)?;
         let answer = forward(self, upstream, times, caller, request, record).await?;
         let TargetResponse {
-            response, lease, ..
+            response,
+            open_request,
+            ..
         } = *answer;
         let idle = times.idle(&upstream.spec.timeout);
         let timeout = BodyTimeout::new(self.deadlines.clone(), idle, times.end_ms);
-        Ok(response.map(|body| TargetBody::new(body, timeout, (lease, in_flight))))
+        Ok(response.map(|body| TargetBody::new(body, timeout, (open_request, in_flight))))
     }
 }
 

@@ -14,7 +14,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// A first node gives up if a worker is stuck for this time.
 const STALL_MAX: Duration = Duration::from_secs(5);
 /// A first node gives up if no quorum has confirmed its config for this time.
-const LEASE_MAX: Duration = Duration::from_secs(10);
+const CONFIRMATION_AGE_MAX: Duration = Duration::from_secs(10);
 
 /// Publishes a config for the data plane after each change, and begins the trials of rollouts
 /// before.
@@ -90,7 +90,12 @@ async fn wait_for_fault(node: &Node) -> String {
         let fault = match state {
             Ok((true, _)) => "can't install the config",
             Ok((_, stall)) if stall >= STALL_MAX => "has a stuck worker",
-            Ok(_) if node.lease.age().is_some_and(|age| age >= LEASE_MAX) => {
+            Ok(_)
+                if node
+                    .freshness
+                    .age()
+                    .is_some_and(|age| age >= CONFIRMATION_AGE_MAX) =>
+            {
                 "had no quorum for 10s"
             }
             Ok(_) if node.phase() != Phase::Draining => continue,

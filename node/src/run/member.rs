@@ -33,7 +33,7 @@ use crate::{
     node::{Node, sources},
     notify, registries, rollout,
     tasks::{
-        acme, audit_log, certificates, clocks, drains, expiry, lease, listing::Listing, quotas,
+        acme, audit_log, certificates, clocks, drains, expiry, freshness, listing::Listing, quotas,
         rotation, windows,
     },
     traffic,
@@ -133,10 +133,10 @@ impl Runner {
             member.identity.clone(),
             consensus.cluster(),
         ));
-        tasks.spawn(lease::renew_periodically(
+        tasks.spawn(freshness::renew_periodically(
             consensus.clone(),
             node.installed.clone(),
-            node.lease.clone(),
+            node.freshness.clone(),
         ));
         tasks.spawn(clocks::keep_time(
             member.clone(),

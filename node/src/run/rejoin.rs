@@ -52,7 +52,7 @@ impl Runner {
         while !member.consensus.was_removed_itself() {
             sleep(INTERVAL).await;
         }
-        if !has_resumed || self.node.lease.age().is_some() {
+        if !has_resumed || self.node.freshness.age().is_some() {
             wait_until_evicted(&member).await;
         }
 

@@ -105,7 +105,7 @@ pub(super) async fn start(
         Arc::new(floating_ips::Outputs::new(&registry).context("metrics of floating IPs")?);
     proxy.handovers = settings.announcer.is_some().then(|| floating.handovers());
 
-    let lease = proxy.lease.clone();
+    let freshness = proxy.freshness.clone();
     let counters = share_rate_limits(&mut proxy, &settings, &storage, &registry)?;
     let challenges = proxy.challenges.clone();
     let audit_log = watch::Sender::new(gateway_proxy::AuditLog::default());
@@ -162,7 +162,7 @@ pub(super) async fn start(
             config: storage.config(),
             installed,
             purged,
-            lease,
+            freshness,
             member: Membership::default(),
             clocks,
             advertised: OnceLock::new(),

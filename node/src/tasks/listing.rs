@@ -80,7 +80,7 @@ impl Listing {
             {
                 match self.update_or_release_address(entry, &listed.address).await {
                     Ok(()) => tracing::info!("updated this node's entry in the list of members"),
-                    // The attempt has already waited for a leader, and the lease reports the cause.
+                    // The attempt has already waited for a leader, and `freshness` logs the cause.
                     Err(error)
                         if matches!(
                             error.downcast_ref::<raft::Error>(),

@@ -83,7 +83,7 @@ impl Identity {
     ) -> Result<(), Refusal> {
         if self
             .confirmed_within
-            .is_none_or(|time| exchange.lease.holds_for(time))
+            .is_none_or(|time| exchange.freshness.holds_for(time))
         {
             return csrf::check(sources, exchange);
         }

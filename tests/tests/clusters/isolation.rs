@@ -1,5 +1,5 @@
 //! Promise 6: every node that can be reached rejects a revoked key. An isolated node does so too
-//! after its lease has expired, if the policy has `on_partition: deny`.
+//! after its confirmation has expired, if the policy has `on_partition: deny`.
 
 use std::{
     net::SocketAddr,
@@ -10,8 +10,8 @@ use std::{
 use phalanx_tests::{Cluster, Origin, http, until};
 use serde_json::{Value, json};
 
-/// The shortest lease that can be configured.
-const LEASE: Duration = Duration::from_secs(5);
+/// The lowest maximum age of a confirmation that can be configured.
+const CONFIRMATION_AGE_MAX: Duration = Duration::from_secs(5);
 
 /// Creates the routes `/closed` and `/open`, which need an API key, and a route for all other
 /// paths, which does not. Returns a key and its id.
@@ -80,7 +80,7 @@ fn an_isolated_node_rejects_requests_only_where_configured() {
             || (status(cluster.nodes[*other].proxy, "/closed", &key) == 401).then_some(());
         until("the connected nodes reject the key", refused);
     }
-    until("the lease of the isolated node has expired", || {
+    until("the confirmation of the isolated node has expired", || {
         (status(proxy, "/closed", &key) == 503).then_some(())
     });
 
@@ -98,7 +98,7 @@ fn an_isolated_node_rejects_requests_only_where_configured() {
         "{report}"
     );
 
-    // After a restart the node has no lease either, because it may have been off for a long time.
+    // After a restart the node has no confirmation either: it may have been off for long.
     cluster.nodes[isolated].kill();
     cluster.nodes[isolated].start();
     let proxy = cluster.nodes[isolated].proxy;
@@ -113,18 +113,18 @@ fn an_isolated_node_rejects_requests_only_where_configured() {
     });
     cluster.heal();
 
-    let first = until("the node has a lease again", || {
+    let first = until("the node has a confirmation again", || {
         Some(status(proxy, "/closed", &key)).filter(|status| *status != 503)
     });
     assert_eq!(
         first, 401,
-        "the first response with a lease rejects the key"
+        "the first response with a confirmation rejects the key"
     );
     assert_eq!(status(proxy, "/open", &key), 401);
 }
 
 #[test]
-fn a_paused_node_checks_its_lease_before_it_responds() {
+fn a_paused_node_checks_its_freshness_before_it_responds() {
     let cluster = Cluster::form(3);
     let origin = Origin::start();
     let (key, id) = apply_config(&cluster, &origin);
@@ -135,15 +135,15 @@ fn a_paused_node_checks_its_lease_before_it_responds() {
     cluster.nodes[paused].pause();
     let since = Instant::now();
     revoke(&cluster, cluster.others(paused)[0], &id);
-    until("the lease has expired", || {
-        (since.elapsed() > LEASE).then_some(())
+    until("the confirmation has expired", || {
+        (since.elapsed() > CONFIRMATION_AGE_MAX).then_some(())
     });
 
     // The request waits in the socket buffer when the process resumes, so the node reads it before
     // any message of the others.
     let request = thread::spawn(move || status(proxy, "/closed", &key));
     until("the request is sent", || {
-        (since.elapsed() > LEASE + Duration::from_millis(300)).then_some(())
+        (since.elapsed() > CONFIRMATION_AGE_MAX + Duration::from_millis(300)).then_some(())
     });
     cluster.nodes[paused].resume();
     let status = request.join().expect("the thread does not panic");

@@ -13,7 +13,7 @@ use gateway_core::{
         body::ResponseBody, matcher::Arrival, pattern::PathPattern, reason::Reason,
         refusal::Refusal,
     },
-    support::{lease::Lease, memory::Memory, rate_limits::RateLimits},
+    support::{freshness::ConfigFreshness, memory::Memory, rate_limits::RateLimits},
     tls::client::ClientCertificate,
 };
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response};
@@ -73,7 +73,7 @@ pub struct Exchange<'a> {
     /// client can make the wait for its body last for minutes.
     pub resumed_us: Option<u64>,
     /// When a majority last confirmed that the served config is the newest.
-    pub lease: &'a Lease,
+    pub freshness: &'a ConfigFreshness,
     /// The counters of rate limits.
     pub rates: &'a Arc<RateLimits>,
     /// The memory budget for request bodies, and for trees that are built from them.

@@ -6,7 +6,7 @@ use base::clock;
 use gateway_core::{
     client::{client_address::ClientAddress, upload::Upload},
     message::{matcher::Arrival, pattern::PathPattern},
-    support::{lease::Lease, memory::Memory, rate_limits::RateLimits},
+    support::{freshness::ConfigFreshness, memory::Memory, rate_limits::RateLimits},
     tls::client::ClientCertificate,
 };
 use http::{HeaderMap, HeaderValue, Method};
@@ -23,8 +23,8 @@ pub struct Environment<'a> {
     pub directory: &'a dyn Directory,
     /// See [`Exchange::outbound`].
     pub outbound: &'a dyn Outbound,
-    /// See [`Exchange::lease`].
-    pub lease: &'a Lease,
+    /// See [`Exchange::freshness`].
+    pub freshness: &'a ConfigFreshness,
     /// See [`Exchange::rates`].
     pub rates: &'a Arc<RateLimits>,
     /// See [`Exchange::memory`].
@@ -86,7 +86,7 @@ impl<'a> Exchange<'a> {
             certificate: request.certificate,
             now_us: clock::unix_us(),
             resumed_us: None,
-            lease: environment.lease,
+            freshness: environment.freshness,
             rates: environment.rates,
             memory: environment.memory,
             outbound: environment.outbound,

@@ -187,7 +187,7 @@ impl PolicyDryRun<'_> {
         let environment = Environment {
             directory: self.plan,
             outbound: &NullOutbound,
-            lease: &self.settings.lease,
+            freshness: &self.settings.freshness,
             rates: &self.settings.rate_limits,
             memory: &memory,
         };

@@ -153,7 +153,7 @@ impl<'a> Flow<'a> {
 
         // The empty config of a new cluster also has revision 0, but a majority confirms it.
         let lacks_config =
-            self.plan.revision().0 == 0 && self.services.settings.lease.age().is_none();
+            self.plan.revision().0 == 0 && self.services.settings.freshness.age().is_none();
         match why {
             Unrouted::NoRoute if lacks_config => ErrorResponse::NO_CONFIG,
             Unrouted::NoRoute => ErrorResponse::NO_ROUTE,

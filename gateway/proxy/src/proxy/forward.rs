@@ -348,7 +348,7 @@ impl Flow<'_> {
 
         let TargetResponse {
             response,
-            lease,
+            open_request,
             target: answered_by,
             ..
         } = *answer;
@@ -373,7 +373,7 @@ impl Flow<'_> {
 
         let idle = times.idle(&upstream.spec.timeout);
         let timeout = BodyTimeout::new(client.deadlines.clone(), idle, times.end_ms);
-        let mut body = ResponseBody::stream(TargetBody::new(body, timeout, (lease, None)));
+        let mut body = ResponseBody::stream(TargetBody::new(body, timeout, (open_request, None)));
         if !self.hooks.is_response_shared() {
             self.watch_access(&mut body);
         }
@@ -421,7 +421,7 @@ impl Flow<'_> {
     ) -> Result<Response<ResponseBody>, Rejection> {
         let TargetResponse {
             mut response,
-            lease,
+            open_request,
             ..
         } = *answer;
         if let RawBody::Http1(body) = response.body_mut() {
@@ -440,7 +440,7 @@ impl Flow<'_> {
             .services
             .open_stream(self.caller.take(), self.connection);
         let opened = accepted
-            .and_then(|accepted| upgrade::open(*accepted, response, (lease, guards, owned)));
+            .and_then(|accepted| upgrade::open(*accepted, response, (open_request, guards, owned)));
         let (response, tunnel) =
             opened.ok_or(ErrorResponse::from_target(Reason::InvalidResponse))?;
         self.tunnel = Some(tunnel);

@@ -214,12 +214,12 @@ impl Services {
 
     /// Returns the environment in which the policies of this Plan run.
     pub(super) fn environment<'a>(&'a self, plan: &'a Plan) -> Environment<'a> {
-        let lease = &self.settings.lease;
+        let freshness = &self.settings.freshness;
         let rates = &self.settings.rate_limits;
         Environment {
             directory: plan,
             outbound: self,
-            lease,
+            freshness,
             rates,
             memory: &self.body_memory,
         }

@@ -17,7 +17,7 @@ use gateway_core::{
 };
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Version, header};
 use upstream::{
-    attempt::response::Lease,
+    attempt::response::OpenRequest,
     connection::{breaker::ConnectionPermit, raw_body::RawBody},
 };
 
@@ -116,7 +116,7 @@ pub(crate) struct Tunnel {
     permit: Option<Rc<ConnectionPermit>>,
     /// Permits of concurrency limits, which the tunnel holds until it ends.
     guards: Vec<Box<dyn Guard>>,
-    lease: Lease,
+    open_request: OpenRequest,
     /// Closes the tunnel when the caller loses access.
     owned: Option<Rc<OwnedStream>>,
 }
@@ -130,11 +130,11 @@ impl Tunnel {
             mut target,
             permit,
             guards,
-            lease,
+            open_request,
             owned,
             ..
         } = self;
-        let _in_flight = (permit, guards, lease);
+        let _in_flight = (permit, guards, open_request);
         let revoked = async {
             match owned {
                 Some(owned) => owned.revoked().await,
@@ -165,7 +165,7 @@ impl Tunnel {
 pub(super) fn open(
     upgrade: RequestedUpgrade,
     response: Response<RawBody>,
-    (lease, guards, owned): (Lease, Vec<Box<dyn Guard>>, Option<Rc<OwnedStream>>),
+    (open_request, guards, owned): (OpenRequest, Vec<Box<dyn Guard>>, Option<Rc<OwnedStream>>),
 ) -> Option<(Response<ResponseBody>, Box<Tunnel>)> {
     let (mut head, body) = response.into_parts();
     let (target, permit) = match body {
@@ -181,7 +181,7 @@ pub(super) fn open(
         target,
         permit,
         guards,
-        lease,
+        open_request,
         owned,
     };
     headers::clean_response(&mut head.headers, true);

@@ -39,7 +39,7 @@ pub(crate) async fn wait_for(
         }
         Some(Err(error)) => {
             let own_error = answer
-                .lease
+                .open_request
                 .upload
                 .as_ref()
                 .and_then(|upload| upload.error());

@@ -24,7 +24,7 @@ const DISCARD_WAIT: Duration = Duration::from_secs(2);
 
 /// Counts a request at its target until the response has ended.
 #[derive(Debug, Default)]
-pub struct Lease {
+pub struct OpenRequest {
     /// The stream of an HTTP/2 connection.
     #[expect(dead_code, reason = "released when dropped")]
     pub(crate) stream: Option<StreamSlot>,
@@ -45,7 +45,7 @@ pub struct TargetResponse {
     /// The status that the response counts as. For a gRPC call, it follows from `grpc-status`.
     pub status: StatusCode,
     /// Must be kept until the body has ended.
-    pub lease: Lease,
+    pub open_request: OpenRequest,
     /// The id of the target.
     pub target: u64,
     /// The request, if it may be retried after this response.
@@ -57,7 +57,9 @@ impl TargetResponse {
     /// large body the connection is closed.
     pub(crate) fn discard(self) {
         let Self {
-            response, lease, ..
+            response,
+            open_request,
+            ..
         } = self;
         let mut body = response.into_body();
         if body.is_end_stream()
@@ -73,7 +75,7 @@ impl TargetResponse {
             let reading = async { while let Some(Ok(_)) = body.frame().await {} };
             // If the time runs out, the connection is closed.
             let _ = tokio::time::timeout(DISCARD_WAIT, reading).await;
-            drop(lease);
+            drop(open_request);
         });
     }
 }

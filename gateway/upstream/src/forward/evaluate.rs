@@ -125,7 +125,7 @@ impl<'a> Forwarding<'a> {
                 {
                     answer.request = None;
                 }
-                answer.lease.load = load;
+                answer.open_request.load = load;
                 answer.target = target.state.id;
                 Ok(answer)
             }
@@ -181,7 +181,7 @@ impl<'a> Forwarding<'a> {
         match &self.call {
             Some(call) if !answer.response.body().is_end_stream() => {
                 counted.is_counted = false;
-                answer.lease.open_call = Some(Box::new(OpenCall {
+                answer.open_request.open_call = Some(Box::new(OpenCall {
                     client: self.client.clone(),
                     upstream: self.upstream.clone(),
                     target: target.state.id,

@@ -13,29 +13,31 @@ use gateway_core::message::{
 use http_body::{Body, SizeHint};
 
 use super::body_timeout::BodyTimeout;
-use crate::{attempt::response::Lease, compiled::state::InFlight, connection::raw_body::RawBody};
+use crate::{
+    attempt::response::OpenRequest, compiled::state::InFlight, connection::raw_body::RawBody,
+};
 
 /// The body of a target's response, with its time limits. Trailers that clients must not see are
 /// removed.
 pub struct TargetBody {
     body: RawBody,
     timeout: BodyTimeout,
-    lease: Lease,
+    open_request: OpenRequest,
     /// Counts the request at the upstream, if that limits requests.
     _in_flight: Option<InFlight>,
 }
 
 impl TargetBody {
-    /// Wraps a body. The lease and `in_flight` are released when the body is dropped.
+    /// Wraps a body. `open_request` and `in_flight` are released when the body is dropped.
     pub fn new(
         body: RawBody,
         timeout: BodyTimeout,
-        (lease, in_flight): (Lease, Option<InFlight>),
+        (open_request, in_flight): (OpenRequest, Option<InFlight>),
     ) -> Self {
         Self {
             body,
             timeout,
-            lease,
+            open_request,
             _in_flight: in_flight,
         }
     }
@@ -62,11 +64,11 @@ impl Body for TargetBody {
         let Self {
             body,
             timeout,
-            lease,
+            open_request,
             ..
         } = self.get_mut();
         let frame = Pin::new(body).poll_frame(cx);
-        let upload_at_ms = lease
+        let upload_at_ms = open_request
             .upload
             .as_ref()
             .map_or(0, |upload| upload.moved_at_ms());
@@ -78,7 +80,7 @@ impl Body for TargetBody {
         match &mut frame {
             Some(Ok(frame)) => {
                 if let Some(trailers) = frame.trailers_mut() {
-                    if let Some(mut call) = lease.open_call.take() {
+                    if let Some(mut call) = open_request.open_call.take() {
                         call.read_status(trailers);
                     }
                     headers::clean_response_trailers(trailers);
@@ -86,7 +88,11 @@ impl Body for TargetBody {
             }
             Some(Err(error)) => {
                 // The gateway itself has reset the stream, so the target is not to blame.
-                if let Some(cause) = lease.upload.as_ref().and_then(|upload| upload.error()) {
+                if let Some(cause) = open_request
+                    .upload
+                    .as_ref()
+                    .and_then(|upload| upload.error())
+                {
                     *error = BodyError::Gateway(Box::new(cause));
                 }
             }

@@ -88,7 +88,7 @@ fn cluster_metrics(node: Option<&Node>) -> [Computed; 13] {
         (
             "phalanx_config_confirmed_age_seconds",
             "Time since a majority confirmed that the config is the newest.",
-            node.and_then(|node| node.lease.age())
+            node.and_then(|node| node.freshness.age())
                 .map(|age| age.as_secs_f64()),
         ),
         (

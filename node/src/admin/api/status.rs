@@ -176,7 +176,7 @@ fn describe(node: &Node, member: &Member, followers: Option<&Followers>) -> Clus
         tolerates_zone: status.tolerates_zone(&cluster, |id| reached.contains(&id)),
         revision,
         leader_contact_ms: status.leader_contact.map(millis),
-        confirmed_ms: node.lease.age().map(millis),
+        confirmed_ms: node.freshness.age().map(millis),
         feature_level: cluster.feature_level.level,
         held_back_by,
         freeze: cluster.freeze.clone(),

@@ -73,10 +73,10 @@ fn deny_on_partition_refuses_all_requests_of_an_isolated_node() {
     // Requests without a key get the same response.
     assert_eq!(run(&plan, closed, &[]), isolated);
     let world = World::default();
-    let lease = &world.lease;
-    lease.confirm(Moment::now());
+    let freshness = &world.freshness;
+    freshness.confirm(Moment::now());
 
-    let with_lease = |doc: &str| {
+    let when_confirmed = |doc: &str| {
         let built = KIT.policy(doc).unwrap();
         let value = HeaderValue::from_str(&key).unwrap();
         let prepare = |exchange: &mut Exchange<'_>| {
@@ -85,7 +85,7 @@ fn deny_on_partition_refuses_all_requests_of_an_isolated_node() {
         run_under(&world, &plan, &built, prepare, |_| ())
             .map_err(|refusal| (refusal.code, refusal.reason))
     };
-    assert_eq!(with_lease(closed), Ok(()));
+    assert_eq!(when_confirmed(closed), Ok(()));
 
     let refused = KIT
         .policy(r#"{"type":"api-key","on_partition":"deny","partition_after":"4s"}"#)

@@ -152,7 +152,7 @@ impl Cache {
         if self
             .settings
             .confirmed_within
-            .is_some_and(|time| !exchange.lease.holds_for(time))
+            .is_some_and(|time| !exchange.freshness.holds_for(time))
         {
             return StoredResponse::Stale(entry.clone(), Forwarded::Stale);
         }

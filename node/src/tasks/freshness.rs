@@ -1,14 +1,14 @@
-//! Renews the lease of the data plane: asks a majority at intervals whether the served config is
+//! Keeps the served config fresh: asks a majority at intervals whether that config is
 //! the newest.
 
 use std::{sync::Arc, time::Duration};
 
-use gateway_proxy::{Lease, Moment};
+use gateway_proxy::{ConfigFreshness, Moment};
 use model::Revision;
 use raft::Consensus;
 use tokio::sync::watch;
 
-/// The time between two confirmations: a fraction of the shortest lease that a policy can require.
+/// The time between two confirmations: a fraction of the lowest maximum age that a policy can set.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The backoff after a failed confirmation.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
@@ -17,11 +17,11 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 /// Without a confirmation for this long, the log reports that the node is isolated.
 const ISOLATED_AFTER: Duration = Duration::from_secs(10);
 
-/// Renews the lease at intervals.
+/// Confirms the freshness of the config at intervals.
 pub(crate) async fn renew_periodically(
     consensus: Consensus,
     mut installed: watch::Receiver<Revision>,
-    lease: Arc<Lease>,
+    freshness: Arc<ConfigFreshness>,
 ) {
     let mut was_isolated = false;
     let mut confirmed = false;
@@ -29,10 +29,10 @@ pub(crate) async fn renew_periodically(
         let sent = Moment::now();
         confirmed = confirm(&consensus, &mut installed, confirmed).await;
         if confirmed {
-            lease.confirm(sent);
+            freshness.confirm(sent);
         }
 
-        let is_isolated = lease.age().is_some_and(|age| age > ISOLATED_AFTER);
+        let is_isolated = freshness.age().is_some_and(|age| age > ISOLATED_AFTER);
         match (was_isolated, is_isolated) {
             (false, true) => tracing::warn!(
                 "no majority has answered for {} s: the served config may be old, and policies \

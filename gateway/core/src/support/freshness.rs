@@ -29,12 +29,12 @@ impl Moment {
 
 /// The time of the latest confirmation that this node serves the newest config.
 #[derive(Debug, Default)]
-pub struct Lease {
+pub struct ConfigFreshness {
     /// Milliseconds on CLOCK_BOOTTIME, or 0 before the first confirmation.
     confirmed_ms: AtomicU64,
 }
 
-impl Lease {
+impl ConfigFreshness {
     /// Records a confirmation by a majority that was requested at `sent`. This node must already
     /// serve everything that was committed at that time.
     pub fn confirm(&self, sent: Moment) {
@@ -64,15 +64,18 @@ mod tests {
 
     #[test]
     fn the_age_counts_from_the_latest_confirmed_request() {
-        let lease = Lease::default();
-        assert_eq!(lease.age(), None);
-        assert!(!lease.holds_for(Duration::MAX));
-        lease.confirm(Moment(5_000));
+        let freshness = ConfigFreshness::default();
+        assert_eq!(freshness.age(), None);
+        assert!(!freshness.holds_for(Duration::MAX));
+        freshness.confirm(Moment(5_000));
         // A delayed reply to an older request changes nothing.
-        lease.confirm(Moment(4_000));
-        assert_eq!(lease.age_at(Moment(35_000)), Some(Duration::from_secs(30)));
-        assert_eq!(lease.age_at(Moment(1)), Some(Duration::ZERO));
-        lease.confirm(Moment::now());
-        assert!(lease.holds_for(Duration::from_secs(3_600)) && Moment::now() >= Moment(1));
+        freshness.confirm(Moment(4_000));
+        assert_eq!(
+            freshness.age_at(Moment(35_000)),
+            Some(Duration::from_secs(30))
+        );
+        assert_eq!(freshness.age_at(Moment(1)), Some(Duration::ZERO));
+        freshness.confirm(Moment::now());
+        assert!(freshness.holds_for(Duration::from_secs(3_600)) && Moment::now() >= Moment(1));
     }
 }
