@@ -355,7 +355,7 @@ mod tests {
                 ..Record::default()
             };
             if at_s == 30 {
-                history.begin_trials(Watcher::Guard, ["shop"].into_iter());
+                history.begin_measurements(Watcher::Guard, ["shop"].into_iter());
             } else if at_s > 30 {
                 let upstream = if policy.is_none() {
                     recorder.key_id("app")
@@ -379,7 +379,7 @@ mod tests {
         }
 
         history
-            .trial(Watcher::Guard, ["shop"].into_iter())
+            .measurement(Watcher::Guard, ["shop"].into_iter())
             .judge_change(None, Some(57))
             .remove(0)
     }

@@ -1,15 +1,15 @@
 //! Guards and canaries (docs/adr/0135).
 //!
-//! Each node decides which config its data plane serves, and keeps a trial for each row of a
-//! guarded change and each step of a canary. The leader adds up these trials, judges them, and
-//! commits the result.
+//! Each node decides which config its data plane serves, and keeps a measurement for each row of a
+//! guarded change and each step of a canary. The leader adds up these measurements, judges them,
+//! and commits the result.
 
 mod canary;
 mod fallback;
 mod guard;
+mod measurements;
 mod rows;
 mod serving;
-mod trials;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -28,7 +28,7 @@ use traffic::{Doubt, Harm, Responses, SLICE_S, Symptom};
 use self::{
     canary::StepWatches,
     guard::PhaseWatch,
-    trials::{LocalTrials, Reports},
+    measurements::{LocalMeasurements, Reports},
 };
 pub(crate) use self::{canary::next_step, fallback::find_obstacle_to_abort, serving::serve};
 use crate::{
@@ -54,7 +54,7 @@ pub(crate) struct Rollouts {
 
 #[derive(Default)]
 struct LocalState {
-    trials: LocalTrials,
+    measurements: LocalMeasurements,
     /// Why this process has stopped serving a revision as its first node.
     fault: Option<(Revision, String)>,
     /// What this node found when it last judged as the leader.
@@ -100,7 +100,7 @@ pub(crate) fn add_responders(
     rollouts: &Arc<Rollouts>,
     node: &Arc<Node>,
 ) {
-    responders.add(&(rollouts.clone(), node.clone()), trials::respond);
+    responders.add(&(rollouts.clone(), node.clone()), measurements::respond);
 }
 
 /// Judges the guarded change and the canaries while this node is the leader. A new leader begins

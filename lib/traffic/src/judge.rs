@@ -5,6 +5,7 @@
 
 mod compare;
 mod history;
+mod measurement;
 mod outcomes;
 mod proportion;
 mod regression;
@@ -12,14 +13,13 @@ mod responses;
 mod stored;
 #[cfg(test)]
 mod tests;
-mod trial;
 
 pub use self::{
     compare::{Doubt, Harm},
     history::{History, Watcher},
+    measurement::Measurement,
     outcomes::{Outcomes, Symptom},
     regression::Regression,
     responses::{Client, Failure, Responses, SLICE_S},
     stored::compare_stored,
-    trial::Trial,
 };

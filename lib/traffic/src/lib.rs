@@ -6,16 +6,16 @@
 //! - A [`Summary`] is what a node stores of a minute, an hour or a day, and sends to other nodes.
 //! - A [`Query`] returns the rows of `gwctl traffic`, for example the errors of each route.
 //! - A [`History`] has the recent [`Responses`] of each route, in which [`Regression::find`]
-//!   detects that it has become worse. A [`Trial`] judges a guarded change or a canary by the same
-//!   comparison.
+//!   detects that it has become worse. A [`Measurement`] judges a guarded change or a canary by the
+//!   same comparison.
 //!
 //! ```
 //! use traffic::{Counts, Parts, Query, Record, Sum, Summary};
 //!
 //! let mut minute = Counts::new(&["timeout"]);
 //! let route = minute.route_id("orders");
-//! minute.count(&Record { route, status: 504, code: 1, duration_us: 30_000_000, ..Record::default() });
-//! let stored = minute.summary(60, 120, Parts::ALL).encode();
+//! minute.count(&Record { route, status: 504, code: 1, duration_us: 30_000_000, ..Record::default()
+//! }); let stored = minute.summary(60, 120, Parts::ALL).encode();
 //!
 //! let query = Query::new("reason".parse().unwrap());
 //! let mut sum = Sum::default();
@@ -46,8 +46,8 @@ pub use epoch::Epoch;
 pub use frequent::{Frequent, Sampled, path_shape, shape_segments};
 pub use histogram::Histogram;
 pub use judge::{
-    Client, Doubt, Failure, Harm, History, Outcomes, Regression, Responses, SLICE_S, Symptom,
-    Trial, Watcher, compare_stored,
+    Client, Doubt, Failure, Harm, History, Measurement, Outcomes, Regression, Responses, SLICE_S,
+    Symptom, Watcher, compare_stored,
 };
 pub use names::{NONE, OTHERS, RESPOND, TARGET_ERROR};
 pub use query::{Answer, Busiest, By, Columns, Quantiles, Query, QueryError, Row, Sum};

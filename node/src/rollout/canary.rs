@@ -11,10 +11,10 @@ use model::{
     rollout::{CanaryProgress, CanaryState, REQUESTS_MIN},
 };
 use tokio::time::Instant;
-use traffic::{Doubt, Trial, Variant};
+use traffic::{Doubt, Measurement, Variant};
 
 use super::{
-    Finding, counts, explain, fallback::find_obstacle_to_abort, is_over, trials::Reports,
+    Finding, counts, explain, fallback::find_obstacle_to_abort, is_over, measurements::Reports,
     without_own_harm,
 };
 use crate::{blame::describe_symptom, cluster::member::Member, doctor::percent, node::Node};
@@ -78,9 +78,9 @@ impl StepWatches {
             || member.consensus.cluster().borrow().freeze.is_some();
         let mut findings = BTreeMap::new();
         for (route, (progress, began)) in &self.0 {
-            let trial = reports.step(route, progress);
-            let is_due = is_over(*began, progress.spec.every, trial.from_s, now_s);
-            let note = match judge(progress, &trial, is_due, now_s) {
+            let measurement = reports.step(route, progress);
+            let is_due = is_over(*began, progress.spec.every, measurement.from_s, now_s);
+            let note = match judge(progress, &measurement, is_due, now_s) {
                 Decision::Hold(note) => note,
                 Decision::Move(next, _) if next.failure.is_none() && is_blocked => {
                     Some("the config is frozen, or a change is open".to_owned())
@@ -170,15 +170,20 @@ async fn commit(member: &Member, route: &Name, progress: Box<CanaryProgress>, de
 }
 
 /// `is_due` says that the time of the step is over.
-fn judge(progress: &CanaryProgress, trial: &Trial, is_due: bool, now_s: u64) -> Decision {
+fn judge(
+    progress: &CanaryProgress,
+    measurement: &Measurement,
+    is_due: bool,
+    now_s: u64,
+) -> Decision {
     let at = progress.percent();
-    let canary = trial.after.of_side(Variant::Canary);
-    let mut harms = trial.judge_canary(at == 100, Some(now_s));
+    let canary = measurement.after.of_side(Variant::Canary);
+    let mut harms = measurement.judge_canary(at == 100, Some(now_s));
     if is_due && canary.sum().requests() >= REQUESTS_MIN {
-        harms.extend(trial.judge_canary(at == 100, None));
+        harms.extend(measurement.judge_canary(at == 100, None));
     }
 
-    let next = end_step(progress, trial);
+    let next = end_step(progress, measurement);
     let is_own = |doubt: &Doubt| matches!(doubt, Doubt::OneClient(_));
     let worst = harms
         .iter()
@@ -214,7 +219,7 @@ fn judge(progress: &CanaryProgress, trial: &Trial, is_due: bool, now_s: u64) -> 
     let tested = without_own_harm(&canary, harms.iter());
     let requests = tested.sum().requests();
     if requests < REQUESTS_MIN {
-        let all = trial.after.sum().requests();
+        let all = measurement.after.sum().requests();
         let hint = if requests == 0 && all >= REQUESTS_MIN {
             ". Its `by` may have too few different values"
         } else {
@@ -259,15 +264,15 @@ fn judge(progress: &CanaryProgress, trial: &Trial, is_due: bool, now_s: u64) -> 
 
 /// Returns the progress that follows this one, with the traffic of the step that ends. In the last
 /// step, the stable side keeps its counts of the step before.
-fn end_step(progress: &CanaryProgress, trial: &Trial) -> CanaryProgress {
+fn end_step(progress: &CanaryProgress, measurement: &Measurement) -> CanaryProgress {
     let mut next = CanaryProgress {
         version: progress.version + 1,
         ..progress.clone()
     };
     if progress.state() == CanaryState::Running {
-        next.canary = counts(&trial.after.of_side(Variant::Canary));
+        next.canary = counts(&measurement.after.of_side(Variant::Canary));
         if progress.percent() < 100 {
-            next.stable = counts(&trial.after.of_side(Variant::Stable));
+            next.stable = counts(&measurement.after.of_side(Variant::Stable));
         }
     }
     next

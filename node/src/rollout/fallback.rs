@@ -12,7 +12,7 @@ use model::{
     rollout::ResponseCounts,
 };
 
-use super::{counts, trials::Rows};
+use super::{counts, measurements::Rows};
 use crate::{
     cluster::member::Member,
     node::{Node, questions::GetRecentRequests},
@@ -78,8 +78,8 @@ pub(super) async fn find_obstacle_to_revert(
 /// Returns the routes that a revert can't harm, because they fail with and without the change.
 fn dead_routes(rows: &Rows) -> Vec<String> {
     let mut dead = Vec::new();
-    for (row, trial) in rows.values() {
-        if stays_dead(&counts(&trial.before), &counts(&trial.after)) {
+    for (row, measurement) in rows.values() {
+        if stays_dead(&counts(&measurement.before), &counts(&measurement.after)) {
             dead.extend_from_slice(&row.routes);
         }
     }

@@ -20,7 +20,7 @@ use super::{
     Finding, counts, explain,
     fallback::find_obstacle_to_revert,
     is_over,
-    trials::{LISTED_MAX, Phase, Reports, Rows},
+    measurements::{LISTED_MAX, Phase, Reports, Rows},
     without_own_harm,
 };
 use crate::{
@@ -112,7 +112,7 @@ impl PhaseWatch {
         let from_s = rows
             .iter()
             .flat_map(Rows::values)
-            .map(|(_, trial)| trial.from_s)
+            .map(|(_, measurement)| measurement.from_s)
             .max();
         let is_over = is_over(self.began, duration, from_s.unwrap_or_default(), now_s);
         let times_s = [Some(now_s), None];
@@ -185,15 +185,15 @@ impl PhaseWatch {
         let past = member.consensus.past();
         let change = LazyCell::new(|| Change::new(&past, self.revision));
         let mut found = Vec::new();
-        for ((index, (row, trial)), now_s) in rows
+        for ((index, (row, measurement)), now_s) in rows
             .iter()
             .flat_map(|row| times_s.iter().map(move |now_s| (row, *now_s)))
         {
             let control = control
                 .and_then(|rows| rows.get(index))
-                .map(|(_, trial)| trial);
-            let sides = [&trial.before, &trial.after];
-            for harm in trial.judge_change(control, now_s) {
+                .map(|(_, measurement)| measurement);
+            let sides = [&measurement.before, &measurement.after];
+            for harm in measurement.judge_change(control, now_s) {
                 let any_route = |test: &dyn Fn(&Change, &str) -> bool| {
                     change
                         .iter()
@@ -341,17 +341,16 @@ impl PhaseWatch {
             return undecided("its routes have had no requests");
         }
 
-        let is_tested = own_rows.any(|(index, (_, trial))| {
+        let is_tested = own_rows.any(|(index, (_, measurement))| {
             let own_harms = harms
                 .iter()
                 .filter(|one| one.index == *index)
                 .map(|one| &one.harm);
-            trial
-                .before
-                .sum()
-                .requests()
-                .min(without_own_harm(&trial.after, own_harms).sum().requests())
-                >= REQUESTS_MIN
+            measurement.before.sum().requests().min(
+                without_own_harm(&measurement.after, own_harms)
+                    .sum()
+                    .requests(),
+            ) >= REQUESTS_MIN
         });
         let passed = |detail: String| Some(Decision::End(Verdict::Passed, None, detail));
         match harms.first() {
@@ -457,7 +456,7 @@ fn sentence(member: &Member, revision: Revision, verdict: Verdict, detail: &str)
 /// Returns the rows for users: those with an index in `worse`, and then the busiest.
 fn list(rows: &Rows, worse: &[usize]) -> Vec<GuardRow> {
     let mut listed: Vec<_> = rows.iter().collect();
-    listed.sort_by_cached_key(|(index, (row, trial))| {
+    listed.sort_by_cached_key(|(index, (row, measurement))| {
         let rank = worse
             .iter()
             .position(|one| one == *index)
@@ -465,17 +464,17 @@ fn list(rows: &Rows, worse: &[usize]) -> Vec<GuardRow> {
         (
             rank,
             row.is_neighbour,
-            Reverse(trial.before.sum().requests() + trial.after.sum().requests()),
+            Reverse(measurement.before.sum().requests() + measurement.after.sum().requests()),
         )
     });
 
     let rows = listed
         .into_iter()
         .take(LISTED_MAX)
-        .map(|(_, (row, trial))| GuardRow {
+        .map(|(_, (row, measurement))| GuardRow {
             routes: row.routes.clone(),
-            before: counts(&trial.before),
-            after: counts(&trial.after),
+            before: counts(&measurement.before),
+            after: counts(&measurement.after),
         });
     rows.collect()
 }

@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 use model::{Config, Revision, usage::NodeProcess};
 use raft::Past;
 
-use super::{Rollouts, trials};
+use super::{Rollouts, measurements};
 use crate::node::{Node, Phase};
 
 /// How often a first node checks itself.
@@ -16,7 +16,7 @@ const STALL_MAX: Duration = Duration::from_secs(5);
 /// A first node gives up if no quorum has confirmed its config for this time.
 const CONFIRMATION_AGE_MAX: Duration = Duration::from_secs(10);
 
-/// Publishes a config for the data plane after each change, and begins the trials of rollouts
+/// Publishes a config for the data plane after each change, and begins the measurements of rollouts
 /// before.
 pub(crate) async fn serve(rollouts: Arc<Rollouts>, node: Arc<Node>) {
     let mut past = rollouts.past.clone();
@@ -29,7 +29,7 @@ pub(crate) async fn serve(rollouts: Arc<Rollouts>, node: Arc<Node>) {
             let config = now.served_by(first.map(|(_, me)| me));
             // A bug must not keep the config from the data plane.
             drop(panics::catch(|| {
-                trials::follow(&handles.0, &handles.1, &now, &config)
+                measurements::follow(&handles.0, &handles.1, &now, &config)
             }));
             config
         });

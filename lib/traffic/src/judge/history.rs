@@ -5,7 +5,7 @@ use std::{cmp::Reverse, net::IpAddr, ops::Range, sync::Arc};
 use ahash::HashMap;
 
 use super::{
-    Failure, Responses, SLICE_S, Symptom, Trial,
+    Failure, Measurement, Responses, SLICE_S, Symptom,
     regression::is_suspect,
     responses::{CONSUMERS_MAX, Key},
     stored,
@@ -28,7 +28,7 @@ const TIMED_MIN: u64 = 20;
 /// How often the usual latency is updated, in seconds.
 const LEARNING_S: u64 = 120;
 
-/// The owner of trials. A route can have one trial for each.
+/// The owner of measurements. A route can have one measurement for each.
 #[derive(Debug, Clone, Copy)]
 pub enum Watcher {
     /// The guard of a change.
@@ -42,8 +42,8 @@ pub enum Watcher {
 #[derive(Debug, Default)]
 pub struct History {
     routes: HashMap<Arc<str>, RouteHistory>,
-    /// The trials of each [`Watcher`], by route.
-    trials: [HashMap<String, Trial>; 2],
+    /// The measurements of each [`Watcher`], by route.
+    measurements: [HashMap<String, Measurement>; 2],
     /// The start of the unfinished slice, in seconds since the Unix epoch.
     open_s: u64,
 }
@@ -137,12 +137,12 @@ impl History {
             if !(self.open_s + 1..=self.open_s + 2 * SLICE_S).contains(&route.undone_s) {
                 route.push(self.open_s, &slice);
             }
-            for trial in self
-                .trials
+            for measurement in self
+                .measurements
                 .iter_mut()
-                .filter_map(|trials| trials.get_mut(&**name))
+                .filter_map(|measurements| measurements.get_mut(&**name))
             {
-                trial.push(self.open_s, &slice);
+                measurement.push(self.open_s, &slice);
             }
         }
     }
@@ -206,8 +206,12 @@ impl History {
         }
     }
 
-    /// Begins a trial for each of these routes, in place of an earlier trial.
-    pub fn begin_trials<'r>(&mut self, watcher: Watcher, routes: impl Iterator<Item = &'r str>) {
+    /// Begins a measurement for each of these routes, in place of an earlier measurement.
+    pub fn begin_measurements<'r>(
+        &mut self,
+        watcher: Watcher,
+        routes: impl Iterator<Item = &'r str>,
+    ) {
         self.flush();
         for name in routes {
             let mut before = Responses::default();
@@ -222,18 +226,18 @@ impl History {
                 }
             }
 
-            let trial = Trial {
+            let measurement = Measurement {
                 before,
                 after: Responses::default(),
                 from_s: self.open_s + SLICE_S,
             };
-            self.trials[watcher as usize].insert(name.to_owned(), trial);
+            self.measurements[watcher as usize].insert(name.to_owned(), measurement);
         }
     }
 
-    /// Ends the trials of these routes. If their change is undone, its responses are forgotten:
-    /// they would excuse the next attempt.
-    pub fn end_trials<'r>(
+    /// Ends the measurements of these routes. If their change is undone, its responses are
+    /// forgotten: they would excuse the next attempt.
+    pub fn end_measurements<'r>(
         &mut self,
         watcher: Watcher,
         routes: impl Iterator<Item = &'r str>,
@@ -241,23 +245,29 @@ impl History {
     ) {
         self.flush();
         for name in routes {
-            let trial = self.trials[watcher as usize]
+            let measurement = self.measurements[watcher as usize]
                 .remove(name)
                 .filter(|_| is_undone);
-            if let Some((trial, route)) = trial.zip(self.routes.get_mut(name)) {
-                route.series.remove(&(trial.from_s - SLICE_S..u64::MAX));
+            if let Some((measurement, route)) = measurement.zip(self.routes.get_mut(name)) {
+                route
+                    .series
+                    .remove(&(measurement.from_s - SLICE_S..u64::MAX));
                 route.undone_s = self.open_s + 2 * SLICE_S;
             }
         }
     }
 
-    /// Returns the sum of the trials of these routes, with only the consumers that a comparison may
-    /// name.
-    pub fn trial<'r>(&self, watcher: Watcher, routes: impl Iterator<Item = &'r str>) -> Trial {
-        let mut sum = Trial::default();
+    /// Returns the sum of the measurements of these routes, with only the consumers that a
+    /// comparison may name.
+    pub fn measurement<'r>(
+        &self,
+        watcher: Watcher,
+        routes: impl Iterator<Item = &'r str>,
+    ) -> Measurement {
+        let mut sum = Measurement::default();
         routes
-            .filter_map(|name| self.trials[watcher as usize].get(name))
-            .for_each(|trial| sum.merge(trial));
+            .filter_map(|name| self.measurements[watcher as usize].get(name))
+            .for_each(|measurement| sum.merge(measurement));
         let mut consumers = sum.after.notable_consumers();
         consumers.extend(sum.before.notable_consumers());
         sum.before.keep_consumers(&consumers);

@@ -16,7 +16,9 @@ use std::{
     ops::Range,
 };
 
-use traffic::{Fault, Harm, History, Record, Recorder, SLICE_S, Trial, Variant, Verdict, Watcher};
+use traffic::{
+    Fault, Harm, History, Measurement, Record, Recorder, SLICE_S, Variant, Verdict, Watcher,
+};
 
 const ROUTE: &str = "shop";
 const CODES: &[&str] = &[
@@ -410,7 +412,7 @@ impl Situation {
             for node in &mut nodes {
                 node.history.add(now_s, None);
                 if now_s == change_s {
-                    node.history.begin_trials(self.watcher(), once(ROUTE));
+                    node.history.begin_measurements(self.watcher(), once(ROUTE));
                 }
             }
             if now_s > change_s
@@ -444,9 +446,9 @@ impl Situation {
     /// Decides as the leader does for a change that leaves the targets as they are.
     fn judge(&self, nodes: &[Node], now_s: Option<u64>) -> Option<Harm> {
         let merge = |nodes: &[Node]| {
-            let mut sum = Trial::default();
+            let mut sum = Measurement::default();
             for node in nodes {
-                sum.merge(&node.history.trial(self.watcher(), once(ROUTE)));
+                sum.merge(&node.history.measurement(self.watcher(), once(ROUTE)));
             }
             sum
         };

@@ -4,13 +4,14 @@ const BUSY: &[Load] = &[load(20, 200)];
 
 impl Route {
     fn begin(&mut self, watcher: Watcher) -> &mut Self {
-        self.history.begin_trials(watcher, [ROUTE].into_iter());
+        self.history
+            .begin_measurements(watcher, [ROUTE].into_iter());
         self
     }
 
-    fn trial(&mut self, watcher: Watcher) -> Trial {
+    fn measurement(&mut self, watcher: Watcher) -> Measurement {
         self.history.flush();
-        self.history.trial(watcher, [ROUTE].into_iter())
+        self.history.measurement(watcher, [ROUTE].into_iter())
     }
 
     /// Makes a change, and judges `seconds` of whole slices after it.
@@ -18,7 +19,7 @@ impl Route {
         let unfinished_s = SLICE_S - self.now_s % SLICE_S;
         self.begin(Watcher::Guard)
             .serve(unfinished_s + seconds, after);
-        self.trial(Watcher::Guard)
+        self.measurement(Watcher::Guard)
             .judge_change(None, Some(self.now_s))
             .into_iter()
             .next()
@@ -26,7 +27,7 @@ impl Route {
 
     fn totals(&mut self) -> Option<(Symptom, Option<Doubt>)> {
         verdict(
-            self.trial(Watcher::Guard)
+            self.measurement(Watcher::Guard)
                 .judge_change(None, None)
                 .into_iter()
                 .next(),
@@ -92,10 +93,10 @@ fn harm_begins_with_a_revision_only_if_it_precedes_the_change_of_targets() {
             .begin(Watcher::Guard)
             .serve(1, &first)
             .serve(11, &[of(0, 20, 500)]);
-        let trial = route.trial(Watcher::Guard);
-        let harm = trial.judge_change(None, Some(route.now_s)).remove(0);
+        let measurement = route.measurement(Watcher::Guard);
+        let harm = measurement.judge_change(None, Some(route.now_s)).remove(0);
         assert_eq!(
-            harm.began_with(2, [&trial.before, &trial.after]),
+            harm.began_with(2, [&measurement.before, &measurement.after]),
             expected,
             "{first:?}"
         );
@@ -145,13 +146,13 @@ fn redirects_or_client_errors_that_become_errors_are_no_repair() {
         );
 
         let mut route = Route::new();
-        let trial = route
+        let measurement = route
             .serve(0, &[])
             .begin(Watcher::Canary)
             .serve(30, &sides(&before, &after))
-            .trial(Watcher::Canary);
+            .measurement(Watcher::Canary);
         assert_eq!(
-            verdict(trial.judge_canary(false, Some(route.now_s)).pop()),
+            verdict(measurement.judge_canary(false, Some(route.now_s)).pop()),
             Some((Symptom::Errors, None))
         );
     }
@@ -182,7 +183,7 @@ fn the_bursts_of_one_address_delay_no_revert() {
     }
 
     let found = route
-        .trial(Watcher::Guard)
+        .measurement(Watcher::Guard)
         .judge_change(None, Some(route.now_s));
     assert_eq!(
         verdict(found.into_iter().next()),
@@ -463,7 +464,7 @@ fn a_reverted_change_does_not_excuse_the_next_attempt() {
     route.serve(60, BUSY).change(9, bad);
     route
         .history
-        .end_trials(Watcher::Guard, [ROUTE].into_iter(), true);
+        .end_measurements(Watcher::Guard, [ROUTE].into_iter(), true);
     // These requests were on their way.
     assert_eq!(
         verdict(route.serve(2, bad).change(9, bad)),
@@ -515,15 +516,15 @@ fn sides(stable: &[Load], canary: &[Load]) -> Vec<Load> {
 fn a_canary_fails_only_if_it_has_fewer_successes_than_the_stable_side() {
     let judge = |stable: &[Load], canary: &[Load]| {
         let mut route = Route::new();
-        let trial = route
+        let measurement = route
             .serve(0, &[])
             .begin(Watcher::Canary)
             .serve(30, &sides(stable, canary))
-            .trial(Watcher::Canary);
+            .measurement(Watcher::Canary);
         verdict(
             [Some(route.now_s), None]
                 .into_iter()
-                .flat_map(|now_s| trial.judge_canary(false, now_s))
+                .flat_map(|now_s| measurement.judge_canary(false, now_s))
                 .next(),
         )
     };
@@ -566,7 +567,7 @@ fn a_canary_does_not_fail_back_to_a_side_that_has_just_died() {
         .serve(300, &sides(BUSY, flawed))
         .serve(3, &sides(&[load(20, 502)], flawed));
     let found = route
-        .trial(Watcher::Canary)
+        .measurement(Watcher::Canary)
         .judge_canary(false, None)
         .into_iter()
         .next();
@@ -583,7 +584,7 @@ fn the_last_step_is_compared_with_the_stable_side_of_the_step_before() {
             .serve(12, &sides(&[], canary));
         verdict(
             route
-                .trial(Watcher::Canary)
+                .measurement(Watcher::Canary)
                 .judge_canary(true, Some(route.now_s))
                 .into_iter()
                 .next(),

@@ -185,13 +185,13 @@ impl Model {
         (START_S..CHANGE_S)
             .step_by(3)
             .for_each(|at_s| slice(self, &mut history, at_s));
-        history.begin_trials(Watcher::Guard, [ROUTE].into_iter());
+        history.begin_measurements(Watcher::Guard, [ROUTE].into_iter());
 
         let is_harmful = |history: &mut History, now_s| {
             history.flush();
             reverts(
                 &history
-                    .trial(Watcher::Guard, [ROUTE].into_iter())
+                    .measurement(Watcher::Guard, [ROUTE].into_iter())
                     .judge_change(None, now_s),
             )
         };
@@ -428,7 +428,7 @@ fn a_change_on_one_node_is_not_reverted_if_the_other_nodes_fail_alike() {
         (START_S..CHANGE_S + 90).step_by(3).any(|at_s| {
             for (history, part) in nodes.iter_mut().zip([1.0 / 3.0, 2.0 / 3.0]) {
                 if at_s == CHANGE_S {
-                    history.begin_trials(Watcher::Guard, [ROUTE].into_iter());
+                    history.begin_measurements(Watcher::Guard, [ROUTE].into_iter());
                 }
                 let weather = if at_s >= since_s {
                     outage
@@ -440,7 +440,7 @@ fn a_change_on_one_node_is_not_reverted_if_the_other_nodes_fail_alike() {
             }
             let [first, others] = nodes
                 .each_ref()
-                .map(|node| node.trial(Watcher::Guard, [ROUTE].into_iter()));
+                .map(|node| node.measurement(Watcher::Guard, [ROUTE].into_iter()));
             reverts(&first.judge_change(Some(&others), Some(at_s + SLICE_S)))
                 || (at_s + SLICE_S == CHANGE_S + 90
                     && reverts(&first.judge_change(Some(&others), None)))
@@ -498,15 +498,16 @@ fn one_hostile_address_hides_at_most_2_percent_of_lockouts() {
 fn has_failed(mut model: Model, part: f64, weather: impl Fn(u64) -> [Weather; 2]) -> bool {
     let mut history = History::default();
     history.add(CHANGE_S - SLICE_S, None);
-    history.begin_trials(Watcher::Canary, [ROUTE].into_iter());
+    history.begin_measurements(Watcher::Canary, [ROUTE].into_iter());
     (CHANGE_S..CHANGE_S + GUARD_S).step_by(3).any(|at_s| {
         let [stable, canary] = weather(at_s - CHANGE_S);
         model.serve(&mut history, at_s, (Variant::Stable, 1.0 - part), stable);
         model.serve(&mut history, at_s, (Variant::Canary, part), canary);
         history.flush();
-        let trial = history.trial(Watcher::Canary, [ROUTE].into_iter());
-        reverts(&trial.judge_canary(false, Some(at_s + SLICE_S)))
-            || (at_s + SLICE_S == CHANGE_S + GUARD_S && reverts(&trial.judge_canary(false, None)))
+        let measurement = history.measurement(Watcher::Canary, [ROUTE].into_iter());
+        reverts(&measurement.judge_canary(false, Some(at_s + SLICE_S)))
+            || (at_s + SLICE_S == CHANGE_S + GUARD_S
+                && reverts(&measurement.judge_canary(false, None)))
     })
 }
 

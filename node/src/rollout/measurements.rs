@@ -1,4 +1,4 @@
-//! The traffic of rollouts: each node keeps its own trials, and any node can add them up.
+//! The traffic of rollouts: each node keeps its own measurements, and any node can add them up.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -9,7 +9,7 @@ use model::{
 };
 use raft::Past;
 use serde::{Deserialize, Serialize};
-use traffic::{History, NONE, Trial, Watcher};
+use traffic::{History, Measurement, NONE, Watcher};
 
 use super::{
     Findings, Rollouts, canary,
@@ -39,9 +39,9 @@ pub(super) struct Phase {
     pub(super) is_serving: bool,
 }
 
-/// The trials that this node keeps in its [`History`].
+/// The measurements that this node keeps in its [`History`].
 #[derive(Default)]
-pub(super) struct LocalTrials {
+pub(super) struct LocalMeasurements {
     /// `None` if this process has not seen a guarded change begin.
     guard: Option<(Phase, Vec<Row>)>,
     steps: BTreeMap<Name, CanaryProgress>,
@@ -55,15 +55,15 @@ fn routes(rows: &[Row]) -> impl Iterator<Item = &str> {
         .map(|route| if route == NO_ROUTE { NONE } else { route })
 }
 
-/// Begins and ends trials, because the data plane is about to get the config `next`.
+/// Begins and ends measurements, because the data plane is about to get the config `next`.
 pub(super) fn follow(rollouts: &Rollouts, node: &Node, past: &Past, next: &Config) {
     let served = rollouts.served.borrow().clone();
-    let trials = &mut rollouts.local.lock().trials;
-    trials.follow_guard(node, past, [&served, next]);
-    trials.follow_steps(node, next);
+    let measurements = &mut rollouts.local.lock().measurements;
+    measurements.follow_guard(node, past, [&served, next]);
+    measurements.follow_steps(node, next);
 }
 
-impl LocalTrials {
+impl LocalMeasurements {
     fn follow_guard(&mut self, node: &Node, past: &Past, [served, next]: [&Config; 2]) {
         let open = past
             .history
@@ -88,7 +88,7 @@ impl LocalTrials {
                 && report.is_some_and(|report| report.verdict == Verdict::Reverted);
             node.traffic
                 .history()
-                .end_trials(Watcher::Guard, routes(rows), is_undone);
+                .end_measurements(Watcher::Guard, routes(rows), is_undone);
         }
 
         let Some((phase, (revision, guard))) = phase.zip(open) else {
@@ -99,7 +99,7 @@ impl LocalTrials {
             let rows = rows::find(past, &node.catalog, revision, &guard.moves);
             node.traffic
                 .history()
-                .begin_trials(Watcher::Guard, routes(&rows));
+                .begin_measurements(Watcher::Guard, routes(&rows));
             self.guard = Some((phase, rows));
         }
     }
@@ -121,34 +121,35 @@ impl LocalTrials {
 
         let mut history = node.traffic.history();
         let ended = old.keys().filter(|route| !new.contains_key(*route));
-        history.end_trials(Watcher::Canary, ended.map(Name::as_str), false);
+        history.end_measurements(Watcher::Canary, ended.map(Name::as_str), false);
         let begun = new
             .iter()
             .filter(|(route, progress)| old.get(*route) != Some(progress));
-        history.begin_trials(Watcher::Canary, begun.map(|(route, _)| route.as_str()));
+        history.begin_measurements(Watcher::Canary, begun.map(|(route, _)| route.as_str()));
     }
 
     fn read_guard(&self, history: &History) -> Option<(Phase, Rows)> {
         let (phase, rows) = self.guard.as_ref()?;
         let read = |(index, row): (usize, &Row)| {
-            let trial = history.trial(Watcher::Guard, routes(std::slice::from_ref(row)));
+            let measurement =
+                history.measurement(Watcher::Guard, routes(std::slice::from_ref(row)));
             let listed = Row {
                 routes: row.routes.iter().take(LISTED_MAX).cloned().collect(),
                 ..*row
             };
-            (trial.before.sum().requests() + trial.after.sum().requests() > 0)
-                .then_some((index, (listed, trial)))
+            (measurement.before.sum().requests() + measurement.after.sum().requests() > 0)
+                .then_some((index, (listed, measurement)))
         };
         Some((*phase, rows.iter().enumerate().filter_map(read).collect()))
     }
 }
 
 /// The rows of a guard that have had requests, by their index.
-pub(super) type Rows = BTreeMap<usize, (Row, Trial)>;
+pub(super) type Rows = BTreeMap<usize, (Row, Measurement)>;
 
 /// Asks a node for its part in all rollouts.
 #[derive(Serialize, Deserialize)]
-pub(super) struct GetTrials;
+pub(super) struct GetMeasurements;
 
 /// The part of one node in all rollouts.
 #[derive(Serialize, Deserialize)]
@@ -159,19 +160,19 @@ pub(super) struct NodeReport {
     /// Why the node has given up as the first node of a revision.
     pub(super) fault: Option<(Revision, String)>,
     guard: Option<(Phase, Rows)>,
-    steps: BTreeMap<Name, (CanaryProgress, Trial)>,
+    steps: BTreeMap<Name, (CanaryProgress, Measurement)>,
     /// Only the leader has these.
     findings: Option<Findings>,
 }
 
-impl Question for GetTrials {
+impl Question for GetMeasurements {
     const NAME: &'static str = "trials";
     type Answer = NodeReport;
 }
 
 pub(super) async fn respond(
     (rollouts, node): (Arc<Rollouts>, Arc<Node>),
-    _: GetTrials,
+    _: GetMeasurements,
 ) -> Result<NodeReport, String> {
     let member = node.member.require()?;
     let process = member.process();
@@ -191,7 +192,7 @@ pub(super) async fn respond(
                 route.clone(),
                 (
                     progress.clone(),
-                    history.trial(Watcher::Canary, [route.as_str()].into_iter()),
+                    history.measurement(Watcher::Canary, [route.as_str()].into_iter()),
                 ),
             )
         };
@@ -199,8 +200,8 @@ pub(super) async fn respond(
             process,
             serves,
             fault: local.fault.clone(),
-            guard: local.trials.read_guard(&history),
-            steps: local.trials.steps.iter().map(read_step).collect(),
+            guard: local.measurements.read_guard(&history),
+            steps: local.measurements.steps.iter().map(read_step).collect(),
             findings: is_leader.then(|| local.findings.clone()),
         }
     });
@@ -216,7 +217,7 @@ pub(super) struct Reports {
 
 impl Reports {
     pub(super) async fn collect(member: &Member) -> Self {
-        let Answers { answers, silent } = member.ask_within(&GetTrials, ANSWER_TIMEOUT).await;
+        let Answers { answers, silent } = member.ask_within(&GetMeasurements, ANSWER_TIMEOUT).await;
         Self {
             nodes: answers,
             has_silent_nodes: !silent.is_empty(),
@@ -239,32 +240,32 @@ impl Reports {
             .filter(|(own, _)| *own == phase)
         {
             let sum: &mut Rows = sum.get_or_insert_default();
-            for (index, (row, trial)) in rows {
+            for (index, (row, measurement)) in rows {
                 sum.entry(*index)
-                    .or_insert_with(|| (row.clone(), Trial::default()))
+                    .or_insert_with(|| (row.clone(), Measurement::default()))
                     .1
-                    .merge(trial);
+                    .merge(measurement);
             }
         }
         sum
     }
 
-    /// Adds up the trials of the nodes that are in this step of a canary.
-    pub(super) fn step(&self, route: &Name, progress: &CanaryProgress) -> Trial {
-        let trials = self
+    /// Adds up the measurements of the nodes that are in this step of a canary.
+    pub(super) fn step(&self, route: &Name, progress: &CanaryProgress) -> Measurement {
+        let measurements = self
             .nodes
             .values()
             .filter_map(|report| report.steps.get(route))
             .filter(|(own, _)| own == progress);
-        let mut sum = Trial::default();
-        for (_, trial) in trials.clone() {
-            sum.merge(trial);
+        let mut sum = Measurement::default();
+        for (_, measurement) in measurements.clone() {
+            sum.merge(measurement);
         }
 
         // A node that restarts begins later, and must not delay the verdict of the others.
-        Trial {
-            from_s: trials
-                .map(|(_, trial)| trial.from_s)
+        Measurement {
+            from_s: measurements
+                .map(|(_, measurement)| measurement.from_s)
                 .min()
                 .unwrap_or_default(),
             ..sum

@@ -28,7 +28,7 @@ const LOCKOUT_SHARE: f64 = 0.95;
 
 /// The traffic before and since the start of a guard's phase, or of a canary's step.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub struct Trial {
+pub struct Measurement {
     /// The responses before the start.
     pub before: Responses,
     /// The responses since the start.
@@ -96,7 +96,7 @@ fn without_bursts(responses: &Responses, symptom: Symptom) -> Responses {
     rest
 }
 
-impl Trial {
+impl Measurement {
     /// Appends a slice to the responses since the start.
     pub(super) fn push(&mut self, at_s: u64, slice: &Responses) {
         self.after.push(at_s, slice);
@@ -114,7 +114,7 @@ impl Trial {
         }
     }
 
-    /// Adds the trial of another node or route. It begins when the last of them does.
+    /// Adds the measurement of another node or route. It begins when the last of them does.
     pub fn merge(&mut self, other: &Self) {
         self.before.merge(&other.before);
         self.after.merge(&other.after);
@@ -143,9 +143,9 @@ impl Trial {
             .collect()
     }
 
-    /// Returns the harm since a change, the worst first. `control` is the trial of the nodes that
-    /// don't serve the change. Judges the newest slices that have ended at `now_s`, or the totals
-    /// if that is `None`.
+    /// Returns the harm since a change, the worst first. `control` is the measurement of the nodes
+    /// that don't serve the change. Judges the newest slices that have ended at `now_s`, or the
+    /// totals if that is `None`.
     #[must_use]
     pub fn judge_change(&self, control: Option<&Self>, now_s: Option<u64>) -> Vec<Harm> {
         self.judge_against(&self.before, Baseline::Earlier, &self.after, control, now_s)
@@ -241,7 +241,7 @@ impl Trial {
         harms
     }
 
-    /// True if this trial has the harm too, and `other` does not have clearly more of it.
+    /// True if this measurement has the harm too, and `other` does not have clearly more of it.
     fn fails_alike(&self, other: &Responses, view: &View, harm: &Harm) -> bool {
         let own = self.after.during(&view.times_s);
         let other = other.during(&view.times_s);
