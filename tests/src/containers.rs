@@ -12,7 +12,7 @@ use crate::{
     docker::{self, docker, must, try_run},
     floating::FloatingIpState,
     gwctl::GwctlOutput,
-    leftovers::{self, Guard},
+    leftovers::{self, Cleanup},
     member::{is_leader, is_whole},
     until,
 };
@@ -26,7 +26,7 @@ pub struct Containers {
     nodes: Vec<String>,
     /// The third number in the addresses of the clients' network, `10.215.N.0/24`.
     net: u8,
-    _guard: Guard,
+    _cleanup: Cleanup,
 }
 
 impl Containers {
@@ -38,7 +38,7 @@ impl Containers {
         // Processes start with different networks, to avoid conflicts.
         let net = std::process::id().to_le_bytes()[0];
         let mut containers = Self {
-            _guard: Guard::new(&project),
+            _cleanup: Cleanup::new(&project),
             project,
             nodes: Vec::new(),
             net,

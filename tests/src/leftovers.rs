@@ -50,12 +50,12 @@ fn remove(project: &str) -> Command {
 }
 
 /// Removes a project when it is dropped, or when this process ends, even by SIGKILL.
-pub struct Guard {
+pub struct Cleanup {
     child: Child,
     stdin: Option<ChildStdin>,
 }
 
-impl Guard {
+impl Cleanup {
     /// Starts the process that removes this project.
     pub fn new(project: &str) -> Self {
         // A separate process group does not receive Ctrl-C.
@@ -69,7 +69,7 @@ impl Guard {
     }
 }
 
-impl Drop for Guard {
+impl Drop for Cleanup {
     fn drop(&mut self) {
         drop(self.stdin.take());
         let removed = self.child.wait();
@@ -95,7 +95,7 @@ pub fn sweep() -> BTreeSet<String> {
         .filter(|name| process_id(name).is_some_and(|pid| !runs(pid)))
         .collect();
     for project in &left {
-        // This fails if the guard of the project is removing it at the same time.
+        // This fails if the cleanup of the project is removing it at the same time.
         let _: io::Result<_> = remove(project)
             .stdin(Stdio::null())
             .stderr(Stdio::null())

@@ -7,7 +7,7 @@ pub mod cancellations;
 pub(crate) mod client_lag;
 pub mod delivery;
 pub mod freshness;
-pub mod guard;
+pub mod held_resource;
 pub mod helper;
 pub mod limits;
 pub mod memory;

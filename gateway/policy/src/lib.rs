@@ -8,7 +8,8 @@
 //!
 //! use model::Code;
 //! use policy::{
-//!     BuildContext, BuildResult, Catalog, Exchange, Policy, PolicyType, Reason, Refusal, Stage, Verdict,
+//!     BuildContext, BuildResult, Catalog, Exchange, Policy, PolicyType, Reason, Refusal, Stage,
+//!     Verdict,
 //! };
 //!
 //! /// Refuses all requests with one method.
@@ -37,7 +38,8 @@
 //! impl Policy for DenyMethod {
 //!     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
 //!         if exchange.method.as_str() == self.method {
-//!             return Err(Refusal::new(Code::Denied, Reason::RuleDenied, "This method is not allowed."));
+//!             return Err(Refusal::new(Code::Denied, Reason::RuleDenied, "This method is not
+//!             allowed."));
 //!         }
 //!         Ok(Verdict::Pass)
 //!     }
@@ -109,7 +111,8 @@ pub use gateway_core::{
     },
     outside::{HttpClient, RequestOptions},
     support::{
-        DIAGNOSTIC, delivery::Delivery, guard::Guard, memory::Memory, violations::Violations,
+        DIAGNOSTIC, delivery::Delivery, held_resource::HeldResource, memory::Memory,
+        violations::Violations,
     },
 };
 

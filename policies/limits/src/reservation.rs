@@ -4,7 +4,7 @@
 use std::{pin::Pin, sync::Arc, time::Duration};
 
 use limits::{Decision, EXCHANGE_TIMEOUT, Limiter, Receipt, Request, Timestamp, Waiter};
-use policy::Guard;
+use policy::HeldResource;
 use tokio::sync::oneshot;
 
 /// After this time, a request decides alone, because no task exchanges counts at the moment.
@@ -77,7 +77,7 @@ impl Drop for Reservation {
     }
 }
 
-impl Guard for Reservation {
+impl HeldResource for Reservation {
     fn response_ends(&mut self) {
         self.refund();
     }

@@ -20,7 +20,7 @@ use std::{
 use phalanx_tests::{
     Admin, Member,
     docker::{docker, must},
-    leftovers::{self, Guard},
+    leftovers::{self, Cleanup},
     links::Links,
     member::{is_leader, is_whole},
     until,
@@ -92,7 +92,7 @@ pub struct Compose {
     nodes: Vec<Node>,
     project: Project,
     /// Must be dropped last.
-    _guard: Guard,
+    _cleanup: Cleanup,
 }
 
 impl Compose {
@@ -101,7 +101,7 @@ impl Compose {
         assert!(nodes >= 3, "the compose file has three nodes");
         Self::sweep();
         let mut project = Project::new(&options);
-        let guard = Guard::new(&project.name);
+        let cleanup = Cleanup::new(&project.name);
         for index in 0..nodes {
             let join = project.plans.first().map(|first| first.advertise.clone());
             project.plan(
@@ -121,7 +121,7 @@ impl Compose {
             cuts,
             nodes: Vec::new(),
             project,
-            _guard: guard,
+            _cleanup: cleanup,
         };
         for index in 0..nodes {
             compose.relay(index);

@@ -87,7 +87,7 @@ pub struct Exchange<'a> {
     /// The consumer whose credential a policy has verified, even if it then refuses the request.
     /// Only logs and statistics read it. Never set it from a claim that anybody can forge.
     pub verified_consumer: Option<&'a Name>,
-    /// The response hooks, and guards that are held until the exchange ends.
+    /// The response hooks, and resources that are held until the exchange ends.
     pub hooks: &'a mut Hooks,
     /// The body as JSON, once a policy has [loaded](Self::load_body) it.
     pub(super) parsed_body: Option<Box<ParsedBody>>,
@@ -260,7 +260,8 @@ impl Verdict {
     /// }
     ///
     /// fn unavailable() -> Refusal {
-    ///     Refusal::new(Code::Unavailable, Reason::AuthUnavailable, "The plan can't be checked now.")
+    ///     Refusal::new(Code::Unavailable, Reason::AuthUnavailable, "The plan can't be checked
+    ///     now.")
     /// }
     /// ```
     pub fn wait<F, R>(future: F) -> Self

@@ -14,7 +14,9 @@ use gateway_core::{
         body::ResponseBody, error::ErrorResponse, forwarded::Overrides, secrets::AddedSecrets,
     },
     observe::access::PolicyFields,
-    support::{delivery::Delivery, guard::Guard, memory::Memory, rate_limits::RateLimits},
+    support::{
+        delivery::Delivery, held_resource::HeldResource, memory::Memory, rate_limits::RateLimits,
+    },
 };
 use http::{Extensions, HeaderMap, HeaderName, HeaderValue, Response};
 use smallvec::SmallVec;
@@ -49,7 +51,7 @@ pub struct Hooks {
     /// The stored secrets that policies have added to the request. Expressions and mirrors don't
     /// get them, and TRACE is refused.
     pub secrets: AddedSecrets,
-    guards: Vec<Box<dyn Guard>>,
+    resources: Vec<Box<dyn HeldResource>>,
     cost: Option<CostReport>,
 }
 
@@ -177,9 +179,9 @@ impl Hooks {
         self.per_caller_hooks = Some(self.responses.len());
     }
 
-    /// Holds a guard until the exchange ends.
-    pub fn hold(&mut self, guard: impl Guard + 'static) {
-        self.guards.push(Box::new(guard));
+    /// Holds a resource until the exchange ends.
+    pub fn hold(&mut self, resource: impl HeldResource + 'static) {
+        self.resources.push(Box::new(resource));
     }
 
     /// Returns the handle by which a policy reports the cost of the request. A request has one
@@ -213,7 +215,7 @@ impl Hooks {
     /// request calls this. Its response describes no other limit.
     pub(crate) fn refund(&mut self, rates: &RateLimits) {
         self.headers.clear();
-        self.guards.clear();
+        self.resources.clear();
         self.responses
             .iter_mut()
             .skip(self.settled)

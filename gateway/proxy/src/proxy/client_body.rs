@@ -17,7 +17,7 @@ use gateway_core::{
         reason::Reason,
     },
     observe::{Outcome, record::ExchangeRecord, traffic::Verdict},
-    support::{guard::Guard, timer},
+    support::{held_resource::HeldResource, timer},
 };
 use http::{HeaderValue, StatusCode};
 use http_body::{Body, Frame, SizeHint};
@@ -53,7 +53,7 @@ pub(crate) struct Ending {
     /// How much of the request's body has arrived.
     pub(crate) upload: Option<Rc<Progress>>,
     /// Permits of concurrency limits, which the exchange holds until it ends.
-    pub(crate) guards: Vec<Box<dyn Guard>>,
+    pub(crate) resources: Vec<Box<dyn HeldResource>>,
     /// The handle by which a policy reports the cost.
     pub(super) cost: Option<CostReport>,
     /// The number of body bytes sent to the client.
@@ -104,7 +104,7 @@ impl Ending {
             wait_began: None,
             record: ExchangeRecord::default(),
             upload: None,
-            guards: Vec::new(),
+            resources: Vec::new(),
             cost: None,
             bytes_out: 0,
             began: timer::refresh(),
@@ -131,11 +131,11 @@ impl Ending {
         self.reason = Some(Reason::Panic);
     }
 
-    /// Tells the guards that the response ends, if it does. Most exchanges have none.
+    /// Tells the resources that the response ends, if it does. Most exchanges have none.
     fn announce_end_if(&mut self, is_end: impl FnOnce() -> bool) {
-        if !self.guards.is_empty() && is_end() {
-            for guard in &mut self.guards {
-                guard.response_ends();
+        if !self.resources.is_empty() && is_end() {
+            for resource in &mut self.resources {
+                resource.response_ends();
             }
         }
     }

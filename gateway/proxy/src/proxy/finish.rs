@@ -41,7 +41,7 @@ impl Flow<'_> {
             self.blame_running_policy();
         }
 
-        self.ending.guards = self.hooks.take_guards();
+        self.ending.resources = self.hooks.take_resources();
         while let Some(hook) = self.hooks.next(&mut response) {
             let facts = ResponseFacts {
                 is_from_policy: self.is_from_policy,

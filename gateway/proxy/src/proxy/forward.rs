@@ -435,12 +435,13 @@ impl Flow<'_> {
         }
 
         let accepted = upgrade.filter(|upgrade| upgrade.is_accepted_by(&response));
-        let guards = self.hooks.take_guards();
+        let resources = self.hooks.take_resources();
         let owned = self
             .services
             .open_stream(self.caller.take(), self.connection);
-        let opened = accepted
-            .and_then(|accepted| upgrade::open(*accepted, response, (open_request, guards, owned)));
+        let opened = accepted.and_then(|accepted| {
+            upgrade::open(*accepted, response, (open_request, resources, owned))
+        });
         let (response, tunnel) =
             opened.ok_or(ErrorResponse::from_target(Reason::InvalidResponse))?;
         self.tunnel = Some(tunnel);

@@ -13,7 +13,7 @@ use gateway_core::{
         websocket::{Key, UPGRADE},
     },
     observe::metrics::End,
-    support::{guard::Guard, limits::Limit, timer},
+    support::{held_resource::HeldResource, limits::Limit, timer},
 };
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Version, header};
 use upstream::{
@@ -115,7 +115,7 @@ pub(crate) struct Tunnel {
     /// The permit, if the upstream limits its connections.
     permit: Option<Rc<ConnectionPermit>>,
     /// Permits of concurrency limits, which the tunnel holds until it ends.
-    guards: Vec<Box<dyn Guard>>,
+    resources: Vec<Box<dyn HeldResource>>,
     open_request: OpenRequest,
     /// Closes the tunnel when the caller loses access.
     owned: Option<Rc<OwnedStream>>,
@@ -129,12 +129,12 @@ impl Tunnel {
         let Self {
             mut target,
             permit,
-            guards,
+            resources,
             open_request,
             owned,
             ..
         } = self;
-        let _in_flight = (permit, guards, open_request);
+        let _in_flight = (permit, resources, open_request);
         let revoked = async {
             match owned {
                 Some(owned) => owned.revoked().await,
@@ -165,7 +165,11 @@ impl Tunnel {
 pub(super) fn open(
     upgrade: RequestedUpgrade,
     response: Response<RawBody>,
-    (open_request, guards, owned): (OpenRequest, Vec<Box<dyn Guard>>, Option<Rc<OwnedStream>>),
+    (open_request, resources, owned): (
+        OpenRequest,
+        Vec<Box<dyn HeldResource>>,
+        Option<Rc<OwnedStream>>,
+    ),
 ) -> Option<(Response<ResponseBody>, Box<Tunnel>)> {
     let (mut head, body) = response.into_parts();
     let (target, permit) = match body {
@@ -180,7 +184,7 @@ pub(super) fn open(
         id: upgrade.id,
         target,
         permit,
-        guards,
+        resources,
         open_request,
         owned,
     };

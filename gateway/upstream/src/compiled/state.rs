@@ -7,7 +7,7 @@ use std::sync::{
 };
 
 use base::stripes::{self, STRIPES};
-use gateway_core::support::guard::Guard;
+use gateway_core::support::held_resource::HeldResource;
 use tokio::sync::Notify;
 
 use super::stats::ByWorker;
@@ -44,7 +44,7 @@ impl InFlight {
     }
 }
 
-impl Guard for InFlight {}
+impl HeldResource for InFlight {}
 
 impl Drop for InFlight {
     fn drop(&mut self) {

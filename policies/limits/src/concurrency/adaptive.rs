@@ -15,7 +15,7 @@ use arc_swap::ArcSwap;
 use imbl::OrdMap;
 use limits::{Bounds, Gradient};
 use model::Name;
-use policy::Guard;
+use policy::HeldResource;
 
 /// The maximum number of routes with an adaptive limit. Beyond that, all limits are reset.
 const ROUTES_MAX: usize = 100_000;
@@ -80,7 +80,7 @@ impl Adaptive {
     }
 }
 
-impl Guard for Adaptive {
+impl HeldResource for Adaptive {
     fn responded(&self, now_us: u64) {
         let took_us = u64::try_from(self.began.elapsed().as_micros()).unwrap_or(u64::MAX);
         self.adaptive_limit

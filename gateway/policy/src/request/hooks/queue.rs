@@ -4,7 +4,7 @@ use std::ops::{Deref, DerefMut};
 
 use gateway_core::{
     message::{body::ResponseBody, changed_body, header_map::AppendLine, headers},
-    support::{delivery::Delivery, guard::Guard},
+    support::{delivery::Delivery, held_resource::HeldResource},
 };
 use http::{HeaderMap, HeaderName, HeaderValue, Response};
 
@@ -54,19 +54,19 @@ impl HookQueue {
         self.per_caller_hooks.is_some()
     }
 
-    /// Tells the guards that the target has responded, or has taken too long.
+    /// Tells the resources that the target has responded, or has taken too long.
     pub fn responded(&self, now_us: impl FnOnce() -> u64) {
-        if !self.guards.is_empty() {
+        if !self.resources.is_empty() {
             let now_us = now_us();
-            for guard in self.guards.iter() {
-                guard.responded(now_us);
+            for resource in self.resources.iter() {
+                resource.responded(now_us);
             }
         }
     }
 
-    /// Takes the guards that must be held until the exchange ends.
-    pub fn take_guards(&mut self) -> Vec<Box<dyn Guard>> {
-        std::mem::take(&mut self.guards)
+    /// Takes the resources that must be held until the exchange ends.
+    pub fn take_resources(&mut self) -> Vec<Box<dyn HeldResource>> {
+        std::mem::take(&mut self.resources)
     }
 
     /// Takes the next hook. The registered headers are added to the response just before the first

@@ -3,7 +3,7 @@
 use base::budget::Permit;
 
 /// Something that an exchange holds until it ends, such as a permit of a concurrency limit.
-pub trait Guard: std::fmt::Debug {
+pub trait HeldResource: std::fmt::Debug {
     /// Called when the target responds or times out. The argument is the Unix time in microseconds.
     fn responded(&self, _now_us: u64) {}
 
@@ -12,4 +12,4 @@ pub trait Guard: std::fmt::Debug {
     fn response_ends(&mut self) {}
 }
 
-impl Guard for Permit {}
+impl HeldResource for Permit {}
