@@ -22,7 +22,7 @@ use std::{
 use chitchat::{ChitchatId, ChitchatMessage, Deserializable, Serializable};
 use model::NodeId;
 
-use super::{address::virtual_address, seal::Drop};
+use super::{address::virtual_address, seal::DropReason};
 
 /// The keys of the facts that chitchat stores for each member.
 pub const FACTS: [&str; 8] = [
@@ -91,22 +91,22 @@ impl Content {
     /// `members` the number of members in the cluster.
     ///
     /// # Errors
-    /// [`Drop::Message`] if the message is invalid or exceeds a limit, [`Drop::Busy`] if the member
-    /// has restarted too often.
+    /// [`DropReason::Message`] if the message is invalid or exceeds a limit, [`DropReason::Busy`]
+    /// if the member has restarted too often.
     pub fn check(
         &mut self,
         message: &[u8],
         sender: Start,
         members: usize,
         now: Instant,
-    ) -> Result<ChitchatMessage, Drop> {
+    ) -> Result<ChitchatMessage, DropReason> {
         self.admit(sender, members, now)?;
-        let rewritten = self.rewrite(message, sender).ok_or(Drop::Message)?;
-        ChitchatMessage::deserialize(&mut &rewritten[..]).map_err(|_| Drop::Message)
+        let rewritten = self.rewrite(message, sender).ok_or(DropReason::Message)?;
+        ChitchatMessage::deserialize(&mut &rewritten[..]).map_err(|_| DropReason::Message)
     }
 
     /// Limits how many boots each member may add to chitchat.
-    fn admit(&mut self, sender: Start, members: usize, now: Instant) -> Result<(), Drop> {
+    fn admit(&mut self, sender: Start, members: usize, now: Instant) -> Result<(), DropReason> {
         if !self.starts.contains_key(&sender) {
             self.starts
                 .retain(|_, heard_at| now.saturating_duration_since(*heard_at) < FORGOTTEN_AFTER);
@@ -116,7 +116,7 @@ impl Content {
                 .filter(|(node, _)| *node == sender.0)
                 .count();
             if known >= STARTS_MAX / members.max(1) || self.starts.len() >= STARTS_MAX {
-                return Err(Drop::Busy);
+                return Err(DropReason::Busy);
             }
         }
         self.starts.insert(sender, now);

@@ -40,7 +40,7 @@ fn assert_rewritten(message: &[u8], expected: &[u8]) {
     );
 }
 
-fn refusal(message: &[u8]) -> Option<Drop> {
+fn refusal(message: &[u8]) -> Option<DropReason> {
     content().check(message, THREE, 3, Instant::now()).err()
 }
 
@@ -114,10 +114,10 @@ fn versions_that_would_end_the_process_are_corrected_or_refused() {
         &forge::ack(&facts(Delta::default()).max_version(7)),
     );
     let again = facts(Delta::default()).fact("version", "1", 7, 0);
-    assert_eq!(refusal(&forge::ack(&again)), Some(Drop::Message));
+    assert_eq!(refusal(&forge::ack(&again)), Some(DropReason::Message));
     assert_eq!(
         refusal(&forge::ack(&facts(facts(Delta::default())))),
-        Some(Drop::Message)
+        Some(DropReason::Message)
     );
 }
 
@@ -133,7 +133,7 @@ fn a_message_that_unpacks_to_more_than_the_limit_is_refused() {
         message.extend(&block);
     }
     message.push(END);
-    assert_eq!(refusal(&message), Some(Drop::Message));
+    assert_eq!(refusal(&message), Some(DropReason::Message));
 }
 
 #[test]
@@ -143,15 +143,18 @@ fn messages_that_are_cut_or_of_another_kind_or_cluster_are_refused() {
     for length in 0..message.len() {
         assert_eq!(
             refusal(&message[..length]),
-            Some(Drop::Message),
+            Some(DropReason::Message),
             "{length} bytes"
         );
     }
-    assert_eq!(refusal(&forge::syn("other", &[])), Some(Drop::Message));
+    assert_eq!(
+        refusal(&forge::syn("other", &[])),
+        Some(DropReason::Message)
+    );
     // The answer to a message of another cluster.
     let mut answer = message;
     answer[3] = 3;
-    assert_eq!(refusal(&answer), Some(Drop::Message));
+    assert_eq!(refusal(&answer), Some(DropReason::Message));
 }
 
 #[test]
@@ -167,7 +170,7 @@ fn a_member_that_starts_too_often_takes_no_place_from_others() {
     for start in 0..each {
         assert_eq!(check(3, start, now), None);
     }
-    assert_eq!(check(3, each, now), Some(Drop::Busy));
+    assert_eq!(check(3, each, now), Some(DropReason::Busy));
     assert_eq!(check(3, 0, now), None, "a start that is known");
 
     for node in (2..=64).filter(|node| *node != 3) {

@@ -9,7 +9,7 @@ use aws_lc_rs::aead::LessSafeKey;
 use model::NodeId;
 
 use super::{
-    seal::{Boot, Drop, HEAD_BYTES, Head, Keyring, Kind, Session},
+    seal::{Boot, DropReason, HEAD_BYTES, Head, Keyring, Kind, Session},
     window::Window,
 };
 
@@ -69,17 +69,17 @@ impl Opener {
     /// Decrypts a datagram, and returns its sender and body.
     ///
     /// # Errors
-    /// [`Drop::Boot`] if the member named in the header must first confirm its boot.
+    /// [`DropReason::Boot`] if the member named in the header must first confirm its boot.
     pub fn open<'d>(
         &mut self,
         keyring: &Keyring,
         datagram: &'d mut [u8],
         is_member: impl Fn(NodeId) -> bool,
         now: Instant,
-    ) -> Result<Opened<'d>, Drop> {
+    ) -> Result<Opened<'d>, DropReason> {
         let head = Head::read(datagram, keyring)?;
         if !is_member(head.node) {
-            return Err(Drop::NotMember);
+            return Err(DropReason::NotMember);
         }
 
         let known = self
@@ -87,7 +87,7 @@ impl Opener {
             .get_mut(&head.node)
             .filter(|sender| sender.session.boot == head.boot);
         let length = known
-            .ok_or(Drop::Boot)?
+            .ok_or(DropReason::Boot)?
             .open(keyring, &head, datagram, now)?;
         let body = &datagram[HEAD_BYTES..HEAD_BYTES + length];
         Ok(Opened {
@@ -123,17 +123,17 @@ impl Sender {
         head: &Head,
         datagram: &mut [u8],
         now: Instant,
-    ) -> Result<usize, Drop> {
+    ) -> Result<usize, DropReason> {
         let index = Kind::ALL
             .iter()
             .position(|kind| *kind == head.kind)
-            .ok_or(Drop::Version)?;
+            .ok_or(DropReason::Version)?;
         let inbox = &mut self.inboxes[index];
         inbox.window.check(head.counter)?;
         if !inbox.keys.iter().any(|(id, _)| *id == head.key_id) {
             let key = keyring
                 .derive(head.kind, head.key_id, head.node, &self.session)
-                .ok_or(Drop::Key)?;
+                .ok_or(DropReason::Key)?;
             inbox.keys.push((head.key_id, key));
         }
 
@@ -141,7 +141,7 @@ impl Sender {
             .keys
             .iter()
             .find(|(id, _)| *id == head.key_id)
-            .ok_or(Drop::Key)?;
+            .ok_or(DropReason::Key)?;
         let length = head.open(key, datagram)?;
         inbox.window.take(head.counter);
         inbox.check_rate(interval(head.kind), now)?;
@@ -151,12 +151,12 @@ impl Sender {
 
 impl Inbox {
     /// Refuses the datagram if the sender exceeds its rate limit.
-    fn check_rate(&mut self, interval: Duration, now: Instant) -> Result<(), Drop> {
+    fn check_rate(&mut self, interval: Duration, now: Instant) -> Result<(), DropReason> {
         let next_arrival = self
             .next_arrival
             .map_or(now, |next_arrival| next_arrival.max(now));
         if next_arrival > now + BURST {
-            return Err(Drop::Busy);
+            return Err(DropReason::Busy);
         }
         self.next_arrival = Some(next_arrival + interval);
         Ok(())

@@ -40,12 +40,16 @@ impl Pair {
         self.sealer.seal(&self.keyring, ME, body).unwrap()
     }
 
-    fn open(&mut self, datagram: &[u8]) -> Result<(Kind, Vec<u8>), Drop> {
+    fn open(&mut self, datagram: &[u8]) -> Result<(Kind, Vec<u8>), DropReason> {
         open(&mut self.opener, &self.keyring, datagram)
     }
 }
 
-fn open(opener: &mut Opener, keyring: &Keyring, datagram: &[u8]) -> Result<(Kind, Vec<u8>), Drop> {
+fn open(
+    opener: &mut Opener,
+    keyring: &Keyring,
+    datagram: &[u8],
+) -> Result<(Kind, Vec<u8>), DropReason> {
     let mut copy = datagram.to_vec();
     let opened = opener.open(keyring, &mut copy, |node| node == TWO, Instant::now())?;
     assert_eq!(opened.from, TWO);
@@ -57,7 +61,7 @@ fn a_datagram_opens_once() {
     let mut pair = Pair::new(&tokens::gossip_key(1));
     let datagram = pair.seal(b"hello");
     assert_eq!(pair.open(&datagram), Ok((Kind::Gossip, b"hello".to_vec())));
-    assert_eq!(pair.open(&datagram), Err(Drop::Replay));
+    assert_eq!(pair.open(&datagram), Err(DropReason::Replay));
     assert_eq!(datagram.len(), 5 + ADDED_BYTES);
 }
 
@@ -82,10 +86,10 @@ fn datagrams_may_overtake_each_other_within_the_window() {
     let mut sent: Vec<_> = (0..=WINDOW).map(|_| pair.seal(b"x")).collect();
     let newest = sent.pop().unwrap();
     assert!(pair.open(&newest).is_ok());
-    assert_eq!(pair.open(&sent[0]), Err(Drop::Old));
+    assert_eq!(pair.open(&sent[0]), Err(DropReason::Old));
     for late in sent[1..].iter().rev().take(900) {
         assert!(pair.open(late).is_ok());
-        assert_eq!(pair.open(late), Err(Drop::Replay));
+        assert_eq!(pair.open(late), Err(DropReason::Replay));
     }
 }
 
@@ -96,27 +100,27 @@ fn keys_clusters_and_kinds_are_told_apart() {
     let datagram = pair.seal(b"x");
     let mut open_with =
         |cluster: &str, key| open(&mut pair.opener, &Keyring::new(cluster, &[key]), &datagram);
-    assert_eq!(open_with("c", tokens::gossip_key(2)), Err(Drop::Key));
-    assert_eq!(open_with("d", key.clone()), Err(Drop::Cluster));
+    assert_eq!(open_with("c", tokens::gossip_key(2)), Err(DropReason::Key));
+    assert_eq!(open_with("d", key.clone()), Err(DropReason::Cluster));
 
     let mut copy = datagram.clone();
     let refused = pair
         .opener
         .open(&pair.keyring, &mut copy, |_| false, Instant::now());
-    assert_eq!(refused.err(), Some(Drop::NotMember));
+    assert_eq!(refused.err(), Some(DropReason::NotMember));
 
     let plain = b"PGsome plain text that is long enough to have a head and a tag";
-    assert_eq!(pair.open(plain), Err(Drop::Version));
-    assert_eq!(pair.open(&plain[1..]), Err(Drop::Unsealed));
+    assert_eq!(pair.open(plain), Err(DropReason::Version));
+    assert_eq!(pair.open(&plain[1..]), Err(DropReason::Unsealed));
 
     let mut counters = Sealer::new(Kind::Counters, TWO, pair.boot.clone());
     let mut counted = counters.seal(&pair.keyring, ME, b"x").unwrap();
     assert_eq!(pair.open(&counted), Ok((Kind::Counters, b"x".to_vec())));
     // Each kind has its own keys.
     counted[2] = datagram[2];
-    assert_eq!(pair.open(&counted), Err(Drop::Forged));
+    assert_eq!(pair.open(&counted), Err(DropReason::Forged));
     counted[2] = 0x14;
-    assert_eq!(pair.open(&counted), Err(Drop::Version));
+    assert_eq!(pair.open(&counted), Err(DropReason::Version));
 }
 
 #[test]
@@ -133,7 +137,7 @@ fn a_former_gossip_key_opens_datagrams_only_while_it_is_in_use() {
     assert!(pair.open(&later).is_ok());
     pair.keyring = Keyring::new("c", &[new]);
     pair.opener.rekey(|_| true);
-    assert_eq!(pair.open(&sent[1]), Err(Drop::Key));
+    assert_eq!(pair.open(&sent[1]), Err(DropReason::Key));
 }
 
 #[test]
@@ -144,10 +148,14 @@ fn a_member_can_not_seal_in_the_name_of_another() {
     let mut forger = Sealer::new(Kind::Gossip, TWO, three);
     let copied = pair.seal(b"x");
     let mut forged = forger.seal(&pair.keyring, ME, b"forged").unwrap();
-    assert_eq!(pair.open(&forged), Err(Drop::Boot), "a later start");
+    assert_eq!(pair.open(&forged), Err(DropReason::Boot), "a later start");
     forged[16..32].copy_from_slice(&copied[16..32]);
     forged[32..40].copy_from_slice(&u64::MAX.to_be_bytes());
-    assert_eq!(pair.open(&forged), Err(Drop::Forged), "the present start");
+    assert_eq!(
+        pair.open(&forged),
+        Err(DropReason::Forged),
+        "the present start"
+    );
     assert!(pair.open(&copied).is_ok());
 }
 
@@ -158,7 +166,7 @@ fn a_start_is_believed_once_it_is_confirmed() {
     let restarted = LocalBoot::new(500);
     let mut sealer = Sealer::new(Kind::Gossip, TWO, restarted.clone());
     let first = sealer.seal(&pair.keyring, ME, b"x").unwrap();
-    assert_eq!(pair.open(&first), Err(Drop::Boot));
+    assert_eq!(pair.open(&first), Err(DropReason::Boot));
 
     let before = pair.seal(b"x");
     assert!(
@@ -170,9 +178,9 @@ fn a_start_is_believed_once_it_is_confirmed() {
     assert!(pair.open(&first).is_ok());
     // Confirmed again, it does not open again.
     pair.opener.confirm(TWO, restarted.session(ME));
-    assert_eq!(pair.open(&first), Err(Drop::Replay));
+    assert_eq!(pair.open(&first), Err(DropReason::Replay));
     let late = pair.seal(b"x");
-    assert_eq!(pair.open(&late), Err(Drop::Boot));
+    assert_eq!(pair.open(&late), Err(DropReason::Boot));
 }
 
 #[test]
@@ -215,7 +223,7 @@ fn a_member_that_floods_is_slowed_down() {
         .take(10_000)
         .count();
     assert!((100..10_000).contains(&taken), "{taken} were taken");
-    assert_eq!(take(&mut pair, now), Err(Drop::Busy));
+    assert_eq!(take(&mut pair, now), Err(DropReason::Busy));
     assert_eq!(take(&mut pair, now + BURST), Ok(()));
 }
 

@@ -15,7 +15,7 @@ use super::{
     heartbeats::{Heartbeat, Heartbeats},
     open::Opener,
     removed::RemovedSenderLog,
-    seal::{Drop, Head, Kind},
+    seal::{DropReason, Head, Kind},
     transport::{
         DATAGRAM_BYTES_MAX, DatagramSender, GossipSocket, Members, Messages, is_transient,
     },
@@ -124,7 +124,7 @@ impl Reader {
         }
     }
 
-    fn open(&mut self, length: usize, from: SocketAddr) -> Result<(), Drop> {
+    fn open(&mut self, length: usize, from: SocketAddr) -> Result<(), DropReason> {
         let members = self.port.members.load_full();
         let me = self.port.node;
         let is_member = |node| node != me && members.addresses.contains_key(&node);
@@ -138,19 +138,19 @@ impl Reader {
         let now = Instant::now();
         let datagram = &mut self.buffer[..length];
         let opened = match self.opener.open(&members.keyring, datagram, is_member, now) {
-            Err(Drop::Boot) => {
+            Err(DropReason::Boot) => {
                 self.confirmations
                     .request(Head::read(datagram, &members.keyring)?.node);
                 self.counters.await_members(now);
-                return Err(Drop::Boot);
+                return Err(DropReason::Boot);
             }
-            Err(Drop::NotMember) => {
+            Err(DropReason::NotMember) => {
                 self.removed_senders.report(
                     Head::read(datagram, &members.keyring)?.node,
                     from,
                     now,
                 );
-                return Err(Drop::NotMember);
+                return Err(DropReason::NotMember);
             }
             opened => opened?,
         };
@@ -165,17 +165,18 @@ impl Reader {
                 };
                 self.counters
                     .receive(process, opened.body)
-                    .map_err(|_| Drop::Message)?;
+                    .map_err(|_| DropReason::Message)?;
             }
             Kind::Health => self
                 .health
                 .receive(sender, opened.body, now)
-                .map_err(|_| Drop::Message)?,
+                .map_err(|_| DropReason::Message)?,
             Kind::Heartbeat => {
-                let (decoded, report) = Heartbeat::decode(opened.body).ok_or(Drop::Message)?;
+                let (decoded, report) =
+                    Heartbeat::decode(opened.body).ok_or(DropReason::Message)?;
                 self.floating
                     .receive(sender, report)
-                    .map_err(|_| Drop::Message)?;
+                    .map_err(|_| DropReason::Message)?;
                 heartbeat = Some(decoded);
             }
             Kind::Gossip => {
@@ -187,7 +188,7 @@ impl Reader {
                 )?;
                 self.messages
                     .try_send((sender, message))
-                    .map_err(|_| Drop::Busy)?;
+                    .map_err(|_| DropReason::Busy)?;
             }
         }
 

@@ -66,7 +66,7 @@ impl Kind {
 /// Why a datagram was dropped. The name of a variant is its label in metrics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, strum::AsRefStr, strum::VariantArray)]
 #[strum(serialize_all = "snake_case")]
-pub enum Drop {
+pub enum DropReason {
     /// Not a gossip datagram, or truncated.
     Unsealed,
     /// The kind is unknown, so a newer version sent it.
@@ -281,16 +281,16 @@ pub(super) struct Head {
 }
 
 impl Head {
-    pub(super) fn read(datagram: &[u8], keyring: &Keyring) -> Result<Self, Drop> {
+    pub(super) fn read(datagram: &[u8], keyring: &Keyring) -> Result<Self, DropReason> {
         if datagram.len() < ADDED_BYTES || datagram[..2] != MAGIC {
-            return Err(Drop::Unsealed);
+            return Err(DropReason::Unsealed);
         }
         let kind = Kind::ALL
             .into_iter()
             .find(|kind| *kind as u8 == datagram[2])
-            .ok_or(Drop::Version)?;
+            .ok_or(DropReason::Version)?;
         if datagram[4..8] != keyring.cluster {
-            return Err(Drop::Cluster);
+            return Err(DropReason::Cluster);
         }
 
         let number = |at: usize| {
@@ -311,10 +311,12 @@ impl Head {
     }
 
     /// Decrypts the body of this header's datagram in place, and returns its length.
-    pub(super) fn open(&self, key: &LessSafeKey, datagram: &mut [u8]) -> Result<usize, Drop> {
+    pub(super) fn open(&self, key: &LessSafeKey, datagram: &mut [u8]) -> Result<usize, DropReason> {
         let (head, sealed) = datagram.split_at_mut(HEAD_BYTES);
         let opened = key.open_in_place(nonce(self.counter), Aad::from(&*head), sealed);
-        opened.map(|body| body.len()).map_err(|_| Drop::Forged)
+        opened
+            .map(|body| body.len())
+            .map_err(|_| DropReason::Forged)
     }
 }
 

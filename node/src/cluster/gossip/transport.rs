@@ -30,7 +30,7 @@ use super::{
     address::{node_of, virtual_address},
     contact::Contact,
     content::trim_digest,
-    seal::{ADDED_BYTES, Drop, Keyring, Kind, LocalBoot, Sealer},
+    seal::{ADDED_BYTES, DropReason, Keyring, Kind, LocalBoot, Sealer},
 };
 
 /// The maximum size of a UDP datagram over IPv4.
@@ -84,21 +84,21 @@ impl Metrics {
         registry.register(Box::new(metrics.sent.clone()))?;
         registry.register(Box::new(metrics.received.clone()))?;
         registry.register(Box::new(metrics.dropped.clone()))?;
-        for reason in Drop::VARIANTS {
+        for reason in DropReason::VARIANTS {
             metrics.dropped.with_label_values(&[reason]);
         }
         Ok(metrics)
     }
 
     pub(super) fn dropped(&self) -> Vec<(&'static str, u64)> {
-        let count = |reason: &Drop| self.dropped.with_label_values(&[reason]).get();
-        Drop::VARIANTS
+        let count = |reason: &DropReason| self.dropped.with_label_values(&[reason]).get();
+        DropReason::VARIANTS
             .iter()
             .map(|reason| (reason.as_ref(), count(reason)))
             .collect()
     }
 
-    pub(super) fn drop(&self, reason: Drop) {
+    pub(super) fn drop(&self, reason: DropReason) {
         self.dropped.with_label_values(&[reason]).inc();
     }
 }
@@ -149,7 +149,7 @@ impl Socket for SealedSocket {
         let body = message.serialize_to_vec();
         let body = trim_digest(&body, [port.node, node]).unwrap_or(body);
         if body.len() + ADDED_BYTES > DATAGRAM_BYTES_MAX {
-            self.outlet.port.metrics.drop(Drop::Size);
+            self.outlet.port.metrics.drop(DropReason::Size);
             return Ok(());
         }
 

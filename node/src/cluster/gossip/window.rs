@@ -1,6 +1,6 @@
 //! Detects replays: remembers which datagrams of a sender were accepted.
 
-use super::seal::Drop;
+use super::seal::DropReason;
 
 /// How far the counter of a datagram may be behind the sender's newest counter.
 pub const WINDOW: u64 = 1024;
@@ -15,18 +15,18 @@ pub(super) struct Window {
 
 impl Window {
     /// Refuses a counter that was accepted before, or that is too old to be checked.
-    pub(super) fn check(&self, counter: u64) -> Result<(), Drop> {
+    pub(super) fn check(&self, counter: u64) -> Result<(), DropReason> {
         if counter > self.newest {
             return Ok(());
         }
         if self.newest - counter >= WINDOW {
-            return Err(Drop::Old);
+            return Err(DropReason::Old);
         }
         let (word, bit) = Self::bit_position(counter);
         if self.taken[word] & bit == 0 {
             Ok(())
         } else {
-            Err(Drop::Replay)
+            Err(DropReason::Replay)
         }
     }
 

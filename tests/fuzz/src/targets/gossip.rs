@@ -10,7 +10,7 @@ use node::{
     fuzzing::{
         health_gossip,
         open::Opener,
-        seal::{self, Boot, Drop, Keyring, Kind, LocalBoot, Sealer},
+        seal::{self, Boot, DropReason, Keyring, Kind, LocalBoot, Sealer},
         window::WINDOW,
     },
     tokens,
@@ -179,7 +179,7 @@ impl World {
         });
     }
 
-    fn open(&mut self, datagram: &[u8]) -> Result<(NodeId, Vec<u8>), Drop> {
+    fn open(&mut self, datagram: &[u8]) -> Result<(NodeId, Vec<u8>), DropReason> {
         let mut datagram = datagram.to_vec();
         let nodes = &self.nodes;
         let is_member = |node| (0..nodes.len()).any(|at| id(at) == node && nodes[at].is_member);
@@ -192,22 +192,22 @@ impl World {
     }
 
     /// Returns the expected result for an unchanged datagram.
-    fn expected(&self, sent: &Sent) -> Result<(), Drop> {
+    fn expected(&self, sent: &Sent) -> Result<(), DropReason> {
         let from = &self.nodes[sent.node];
         if !from.is_member {
-            return Err(Drop::NotMember);
+            return Err(DropReason::NotMember);
         }
         match from.confirmed {
-            Some((boot, _)) if boot != sent.boot => return Err(Drop::Boot),
-            None => return Err(Drop::Boot),
-            Some((_, newest)) if sent.counter + WINDOW <= newest => return Err(Drop::Old),
-            Some(_) if sent.is_accepted => return Err(Drop::Replay),
+            Some((boot, _)) if boot != sent.boot => return Err(DropReason::Boot),
+            None => return Err(DropReason::Boot),
+            Some((_, newest)) if sent.counter + WINDOW <= newest => return Err(DropReason::Old),
+            Some(_) if sent.is_accepted => return Err(DropReason::Replay),
             Some(_) => {}
         }
         if self.keys.iter().any(|key| key.id == sent.key) {
             Ok(())
         } else {
-            Err(Drop::Key)
+            Err(DropReason::Key)
         }
     }
 
