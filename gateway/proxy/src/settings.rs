@@ -10,6 +10,7 @@ use std::{
     sync::{Arc, mpsc::SyncSender},
 };
 
+use base::handover::HandoverStep;
 use gateway_core::{
     observe::{
         access::{AccessLog, Destination},
@@ -28,7 +29,7 @@ pub use self::options::Options;
 pub type AuditPositions = BTreeMap<Name, u64>;
 
 /// The local addresses that move to another node, and what happens to their connections.
-pub type Handovers = BTreeMap<IpAddr, floating::HandoverStep>;
+pub type Handovers = BTreeMap<IpAddr, HandoverStep>;
 
 /// The part of the audit log that sinks still need.
 #[derive(Debug, Clone, Default)]

@@ -14,6 +14,7 @@ pub mod connection_limiter;
 pub mod contexts;
 pub mod cookie;
 pub mod file;
+pub mod handover;
 pub mod hex;
 pub mod html;
 pub mod log_limit;

@@ -4,7 +4,8 @@ mod hold;
 
 use std::net::IpAddr;
 
-pub use self::hold::HandoverStep;
+use base::handover::HandoverStep;
+
 use self::hold::Hold;
 use crate::{
     peers::Peers,

@@ -22,6 +22,7 @@ mod report;
 #[cfg(test)]
 mod tests;
 
-pub use address::{HandoverStep, Packet, Trouble};
+pub use address::{Packet, Trouble};
+pub use base::handover::HandoverStep;
 pub use machine::{Inputs, Machine, PAUSE_MS, TICK_MS};
 pub use report::{Entry, Malformed, NodeId, Obstacle, Report, Role};

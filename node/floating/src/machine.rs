@@ -2,8 +2,10 @@
 
 use std::{collections::BTreeMap, net::IpAddr};
 
+use base::handover::HandoverStep;
+
 use crate::{
-    address::{Address, Context, HandoverStep, Packet, Trouble},
+    address::{Address, Context, Packet, Trouble},
     peers::Peers,
     placement::Placement,
     report::{NodeId, Obstacle, Report},

@@ -23,7 +23,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("kubernetes", &["model"]),
     ("cache-engine", &["base"]),
     ("limits", &["base"]),
-    ("floating", &[]),
+    ("floating", &["base"]),
     ("expression", &["base"]),
     ("import", &["kubernetes", "model", "yaml"]),
     ("formats", &["expression"]),
@@ -64,7 +64,6 @@ const LAYERS: &[(&str, &[&str])] = &[
         &[
             "base",
             "expression",
-            "floating",
             "gateway-core",
             "journal",
             "limits",
@@ -373,6 +372,29 @@ fn every_crate_keeps_to_its_layer() {
     let uses: Uses = packages().iter().map(dependencies).collect();
     assert_eq!(uses.len(), LAYERS.len());
     assert_eq!(violations(&uses), Vec::<String>::new());
+}
+
+#[test]
+fn no_crate_in_the_gateway_folder_depends_on_a_crate_in_the_node_folder() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
+    let mut data_plane = packages();
+    data_plane.retain(|package| package.manifest_path.starts_with(root.join("gateway")));
+    assert!(!data_plane.is_empty());
+
+    for package in &data_plane {
+        // This includes the dependencies of tests and build scripts.
+        for dependency in &package.dependencies {
+            let Some(path) = &dependency.path else {
+                continue;
+            };
+            assert!(
+                !path.starts_with(root.join("node")),
+                "{} uses {}, which is in node/",
+                package.name,
+                dependency.name
+            );
+        }
+    }
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use std::{cell::RefCell, collections::HashMap, net::IpAddr, rc::Rc, time::Duration};
 
-use floating::HandoverStep;
+use base::handover::HandoverStep;
 use gateway_core::{client::connection::Connection, support::timer};
 use tokio::{sync::watch, task::AbortHandle};
 

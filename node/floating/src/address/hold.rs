@@ -1,5 +1,7 @@
 //! The state of a holder: when it announces the address, and how far a handover has come.
 
+use base::handover::HandoverStep;
+
 use super::Packet;
 use crate::report::NodeId;
 
@@ -19,18 +21,6 @@ const CLOSE_AT_MS: u64 = DRAIN_AT_MS + 2_500;
 const END_MAX_MS: u64 = CLOSE_AT_MS + 200;
 /// How long a handover may be postponed.
 const POSTPONED_MAX_MS: u64 = 60_000;
-
-/// What a node does with its connections to an address. A handover must end without open
-/// connections, because the next holder would reset them.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum HandoverStep {
-    /// Close each connection after its next response. New connections are still served.
-    Notify,
-    /// Drop SYNs, so that clients repeat them, and close idle connections.
-    Drain,
-    /// Close all connections.
-    Close,
-}
 
 #[derive(Debug)]
 struct Handover {
