@@ -88,7 +88,7 @@ mod state;
 pub mod stats;
 pub mod support;
 
-pub use base::budget::Permit;
+pub use base::{budget::Permit, clock::Timestamp};
 pub use gateway_core::{
     client::{
         filter::{BodyEnd, BodyFilter},

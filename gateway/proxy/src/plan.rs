@@ -41,6 +41,7 @@ use std::{
 
 use ahash::RandomState;
 use aws_lc_rs::hmac;
+use base::clock::Timestamp;
 use gateway_core::{
     message::{matcher::Head, reading::Reading},
     support::{Map, limits::Limits},
@@ -338,9 +339,9 @@ impl Directory for Plan {
         })
     }
 
-    fn record_use(&self, key: &StoredKey, now_s: u64) {
+    fn record_use(&self, key: &StoredKey, now: Timestamp) {
         if let Some(known) = self.keys.get(&key.digest).filter(|_| !self.is_trial) {
-            known.record_use(now_s);
+            known.record_use(now);
         }
     }
 

@@ -8,7 +8,7 @@ use std::{
     sync::{Arc, LazyLock, OnceLock},
 };
 
-use base::clock;
+use base::clock::Timestamp;
 use boon::{SchemaIndex, Schemas};
 use bytes::Bytes;
 use gateway_core::{
@@ -265,7 +265,7 @@ pub fn respond_to(
         is_from_policy: false,
         is_failure: false,
         rates: &RateLimits::standalone(),
-        now_us: &clock::unix_us,
+        now: &Timestamp::now,
         memory: &MEMORY,
         worker: 0,
         has_recovered: Default::default(),
@@ -331,6 +331,6 @@ fn with_exchange<T>(world: &World, plan: &Plan, call: impl FnOnce(&mut Exchange<
         memory: &MEMORY,
     };
     let mut exchange = Exchange::new(environment, request, &mut hooks);
-    exchange.now_us = 1_000_000_000;
+    exchange.now = Timestamp::from_secs(1_000);
     call(&mut exchange)
 }

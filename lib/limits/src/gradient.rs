@@ -4,10 +4,15 @@
 //! take no longer than their long-term average, the limit rises. If they take longer, they are
 //! probably waiting in a queue, and the limit falls in the same proportion.
 
-use std::sync::atomic::{
-    AtomicU32, AtomicU64,
-    Ordering::{AcqRel, Acquire, Relaxed},
+use std::{
+    sync::atomic::{
+        AtomicU32, AtomicU64,
+        Ordering::{AcqRel, Acquire, Relaxed},
+    },
+    time::Duration,
 };
+
+use base::clock::{self, Timestamp};
 
 /// A measurement ends after this time, if it has at least `SAMPLES_MIN` samples.
 const MEASUREMENT_US: u64 = 100_000;
@@ -65,12 +70,13 @@ impl Gradient {
         f64::from_bits(self.limit.load(Relaxed)).clamp(min.into(), bounds.max.max(min).into())
     }
 
-    /// Records that a request took `took_us` while `in_flight` requests were in flight.
-    pub fn sample(&self, bounds: Bounds, took_us: u64, in_flight: u32, now_us: u64) {
-        self.sum_us.fetch_add(took_us, Relaxed);
+    /// Records that a request had this latency while `in_flight` requests were in flight.
+    pub fn sample(&self, bounds: Bounds, latency: Duration, in_flight: u32, now: Timestamp) {
+        self.sum_us.fetch_add(clock::micros(latency), Relaxed);
         self.peak.fetch_max(in_flight, Relaxed);
         let samples = self.samples.fetch_add(1, AcqRel) + 1;
         let started_us = self.started_us.load(Acquire);
+        let now_us = now.as_micros();
         let age_us = now_us.abs_diff(started_us);
         let is_over =
             age_us >= MEASUREMENT_US && samples >= SAMPLES_MIN || age_us >= MEASUREMENT_MAX_US;
@@ -151,7 +157,8 @@ mod tests {
             let took_us = 10_000 * u64::from(in_flight.max(workers)) / u64::from(workers);
             for _ in 0..20 {
                 now_us += 6_000;
-                gradient.sample(BOUNDS, took_us, in_flight, now_us);
+                let latency = Duration::from_micros(took_us);
+                gradient.sample(BOUNDS, latency, in_flight, Timestamp::from_micros(now_us));
             }
         }
         now_us
@@ -186,7 +193,12 @@ mod tests {
         assert_eq!(gradient.limit(bounds), 5);
 
         for at in 1..200 {
-            gradient.sample(bounds, 1_000, 1, at * 20_000);
+            gradient.sample(
+                bounds,
+                Duration::from_millis(1),
+                1,
+                Timestamp::from_millis(at * 20),
+            );
         }
         assert_eq!(
             gradient.limit(bounds),
@@ -195,12 +207,22 @@ mod tests {
         );
 
         for at in 200..2_000 {
-            gradient.sample(bounds, 1_000, 20, at * 20_000);
+            gradient.sample(
+                bounds,
+                Duration::from_millis(1),
+                20,
+                Timestamp::from_millis(at * 20),
+            );
         }
         assert_eq!(gradient.limit(bounds), 20);
 
         for at in 2_000..4_000 {
-            gradient.sample(bounds, 1_000 * at, 20, at * 20_000);
+            gradient.sample(
+                bounds,
+                Duration::from_millis(at),
+                20,
+                Timestamp::from_millis(at * 20),
+            );
         }
         assert!(gradient.limit(bounds) < 20);
     }

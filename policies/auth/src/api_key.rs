@@ -219,13 +219,13 @@ pub(super) fn owner<'a>(
         .consumer(key.consumer.as_str())
         .ok_or(reasons::KEY_UNKNOWN)?;
     exchange.verified_consumer = Some(name);
-    if key.is_expired(exchange.now_s()) {
+    if key.is_expired(exchange.now.as_secs()) {
         return Err(reasons::KEY_EXPIRED);
     }
     let mut caller = exchange.caller.clone().unwrap_or_default();
     caller.identify(name, consumer)?;
     caller.key = Some(key.id().into());
-    exchange.directory.record_use(key, exchange.now_s());
+    exchange.directory.record_use(key, exchange.now);
     Ok(caller)
 }
 
@@ -245,7 +245,7 @@ pub(super) fn explain(exchange: &Exchange<'_>, credential: &str, reason: Reason)
         (reasons::KEY_EXPIRED, Some(at_s)) => {
             format!(
                 "the API key `{name}` has expired {} ago",
-                span(exchange.now_s().saturating_sub(at_s))
+                span(exchange.now.as_secs().saturating_sub(at_s))
             )
         }
         (reasons::CONSUMER_NOT_ALLOWED, _) => {

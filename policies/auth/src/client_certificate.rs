@@ -204,7 +204,7 @@ impl Policy for ClientCertificatePolicy {
         let certificate = exchange
             .certificate
             .ok_or_else(|| refuse(reasons::CERTIFICATE_MISSING))?;
-        if certificate.info.not_after_s <= exchange.now_s() {
+        if certificate.info.not_after_s <= exchange.now.as_secs() {
             return Err(refuse(reasons::CERTIFICATE_EXPIRED));
         }
         if self

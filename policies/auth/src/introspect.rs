@@ -317,7 +317,7 @@ impl Introspect {
         let outcome = match answer {
             Answer::Refused(reason) => Err(*reason),
             Answer::Accepted { expires_s, .. }
-                if token::is_expired(*expires_s, exchange.now_s()) =>
+                if token::is_expired(*expires_s, exchange.now.as_secs()) =>
             {
                 Err(reasons::TOKEN_EXPIRED)
             }
@@ -389,7 +389,7 @@ impl Introspect {
                 }
                 format!(
                     "the token has expired {} ago",
-                    span(exchange.now_s().saturating_sub(*expires_s))
+                    span(exchange.now.as_secs().saturating_sub(*expires_s))
                 )
             }
         })

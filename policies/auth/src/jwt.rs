@@ -205,7 +205,7 @@ impl Jwt {
     ) -> Result<Verdict, Refusal> {
         let found = credential_source::find(&self.rules.sources, exchange)
             .map_err(|problem| Problem::Refused(problem.with_token()));
-        let checked = found.and_then(|text| self.check(&text, exchange.now_s()));
+        let checked = found.and_then(|text| self.check(&text, exchange.now.as_secs()));
         let problem = match checked {
             Ok(checked) => match self.accept(exchange, &checked) {
                 Ok(()) => return Ok(Verdict::Pass),
@@ -311,5 +311,5 @@ fn has_valid_key(exchange: &Exchange<'_>, id: &str) -> bool {
     exchange
         .directory
         .key_named(id)
-        .is_some_and(|key| !key.is_expired(exchange.now_s()))
+        .is_some_and(|key| !key.is_expired(exchange.now.as_secs()))
 }

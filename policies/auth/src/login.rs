@@ -233,7 +233,7 @@ impl Policy for LoginPolicy {
 
         login.identity.check_request(exchange, &login.sources)?;
         match login.session(exchange) {
-            Ok(open) if open.session.needs_refresh(exchange.now_s()) => {
+            Ok(open) if open.session.needs_refresh(exchange.now.as_secs()) => {
                 login.refresh(exchange, open)
             }
             Ok(open) => login.admit(exchange, open, false),
@@ -306,7 +306,7 @@ impl Login {
         let text = self.sealer.open(Purpose::Session, scope, &sealed);
         let session = text.and_then(|text| serde_json::from_slice::<Session>(&text).ok());
         let session = session.ok_or(SessionProblem::Unreadable)?;
-        let now_s = exchange.now_s();
+        let now_s = exchange.now.as_secs();
         let is_usable = session.needs_refresh(now_s) || !session.lacks_token(&self.rules, now_s);
         if session.left_s(&self.rules, now_s) == 0 || !is_usable {
             return Err(SessionProblem::Ended);
@@ -351,7 +351,7 @@ impl Login {
             value.set_sensitive(true);
             exchange.headers.insert(header::AUTHORIZATION, value);
         }
-        if has_changed || session.needs_renewal(&self.rules, exchange.now_s()) {
+        if has_changed || session.needs_renewal(&self.rules, exchange.now.as_secs()) {
             let cookies = self.store(exchange, &mut session, &return_url::requested(exchange))?;
             for cookie in cookies {
                 exchange
@@ -369,7 +369,7 @@ impl Login {
         session: &mut Session,
         again: &str,
     ) -> Result<Vec<HeaderValue>, Refusal> {
-        let now_s = exchange.now_s();
+        let now_s = exchange.now.as_secs();
         let site = Site::new(exchange).ok_or_else(page::unavailable)?;
         let scope = self
             .cookies

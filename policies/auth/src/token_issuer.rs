@@ -212,7 +212,7 @@ impl TokenIssuer {
         let scope = terms
             .scope(&credentials::field(form, "scope")?)
             .ok_or(TokenError::Scope)?;
-        let now_s = exchange.now_s();
+        let now_s = exchange.now.as_secs();
 
         // Fall back to the first key, because the clock of the node that created it may be ahead.
         let signer = self

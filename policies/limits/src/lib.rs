@@ -29,7 +29,7 @@ pub fn register(catalog: Catalog) -> Catalog {
 /// Returns the time at which a limit counts a request. That is after all waits, so that a client
 /// can't choose an earlier time by sending its body slowly.
 fn decision_time(exchange: &Exchange<'_>) -> Timestamp {
-    Timestamp::from_micros(exchange.resumed_us.unwrap_or(exchange.now_us))
+    exchange.resumed_at.unwrap_or(exchange.now)
 }
 
 #[cfg(test)]

@@ -157,7 +157,7 @@ impl Signature {
     fn read_signatures(&self, exchange: &Exchange<'_>) -> Result<Signatures, Reason> {
         let signatures = self.format.parse(exchange.headers)?;
         match signatures.timestamp {
-            Some(time) if time.abs_diff(exchange.now_s()) > self.tolerance.as_secs() => {
+            Some(time) if time.abs_diff(exchange.now.as_secs()) > self.tolerance.as_secs() => {
                 Err(reasons::EXPIRED)
             }
             _ => Ok(signatures),

@@ -1,4 +1,4 @@
-use policy::{CompiledPolicy, Upload, host::CompileResult};
+use policy::{CompiledPolicy, Timestamp, Upload, host::CompileResult};
 use serde_json::{Value, json};
 use testkit::Kit;
 
@@ -59,7 +59,7 @@ fn send_at(now_s: u64, policy: &CompiledPolicy, headers: &Headers, body: &str) -
                 .try_append(*name, value.parse().unwrap())
                 .unwrap();
         }
-        exchange.now_us = now_s * 1_000_000;
+        exchange.now = Timestamp::from_secs(now_s);
         *exchange.body = Some(Upload::from_bytes(body.to_owned().into()));
     });
     result.map_or_else(|refusal| refusal.reason.as_str(), |()| "ok")

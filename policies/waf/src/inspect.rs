@@ -295,7 +295,7 @@ impl Waf {
             id: exchange.id.clone(),
             policy: self.name.clone(),
             route: exchange.route.clone(),
-            at_us: exchange.now_us,
+            at: exchange.now,
             outcome,
             score,
             threshold: self.threshold,

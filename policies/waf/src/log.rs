@@ -12,7 +12,10 @@ use std::{
 };
 
 use arc_swap::ArcSwapOption;
-use base::stripes::{self, STRIPES};
+use base::{
+    clock::Timestamp,
+    stripes::{self, STRIPES},
+};
 use http::HeaderValue;
 use model::{
     Name,
@@ -58,7 +61,7 @@ pub(super) struct Inspection {
     pub(super) id: HeaderValue,
     pub(super) policy: Name,
     pub(super) route: Name,
-    pub(super) at_us: u64,
+    pub(super) at: Timestamp,
     pub(super) outcome: WafOutcome,
     pub(super) score: u32,
     pub(super) threshold: u32,
@@ -157,7 +160,7 @@ impl Inspection {
             request_id: request_id.to_owned(),
             policy: self.policy.clone(),
             route: self.route.clone(),
-            at_ms: self.at_us / 1_000,
+            at_ms: self.at.as_millis(),
             outcome: self.outcome,
             score: self.score,
             threshold: self.threshold,

@@ -2,6 +2,7 @@
 
 use std::{borrow::Cow, net::IpAddr, str};
 
+use base::clock::Timestamp;
 use expression::{Failure, Name, Value};
 use gateway_core::message::{pattern::PathPattern, reading::Reading, secrets::AddedSecrets};
 use http::{
@@ -37,8 +38,8 @@ pub struct RequestView<'r> {
     pub id: Option<&'r HeaderValue>,
     /// Who sends the request.
     pub caller: Option<&'r Caller<'r>>,
-    /// The present time, in seconds since the Unix epoch.
-    pub now_s: u64,
+    /// The present time.
+    pub now: Timestamp,
 }
 
 /// The variables of the path template that a request has matched.
@@ -68,7 +69,7 @@ impl RequestView<'_> {
             Fact::Address => Some(self.address?.to_string().into()),
             Fact::Id => Some(self.id?.to_str().ok()?.into()),
             Fact::Caller(fact) => self.caller?.fact(fact),
-            Fact::Now => i64::try_from(self.now_s).ok().map(Value::from),
+            Fact::Now => i64::try_from(self.now.as_secs()).ok().map(Value::from),
             _ => None,
         }
     }
@@ -226,7 +227,7 @@ pub struct RequestCopy {
     address: Option<IpAddr>,
     id: Option<HeaderValue>,
     caller: Option<Caller<'static>>,
-    now_s: u64,
+    now: Timestamp,
 }
 
 impl RequestCopy {
@@ -275,7 +276,7 @@ impl RequestCopy {
                 .caller
                 .filter(|_| facts.caller || facts.headers || facts.query)
                 .map(Caller::detached),
-            now_s: request.now_s,
+            now: request.now,
         }
     }
 
@@ -293,7 +294,7 @@ impl RequestCopy {
             address: self.address,
             id: self.id.as_ref(),
             caller: self.caller.as_ref(),
-            now_s: self.now_s,
+            now: self.now,
         }
     }
 }
@@ -313,7 +314,7 @@ impl Exchange<'_> {
             address: self.client.exact(),
             id: Some(self.id),
             caller: self.caller.as_ref(),
-            now_s: self.now_s(),
+            now: self.now,
         }
     }
 }
@@ -355,7 +356,7 @@ mod tests {
             address: Some([192, 0, 2, 1].into()),
             id: Some(&id),
             caller: Some(&caller),
-            now_s: 3,
+            now: Timestamp::from_secs(3),
         };
         for text in [
             "request.method + request.scheme",
@@ -412,7 +413,7 @@ mod tests {
                 address: None,
                 id: None,
                 caller: None,
-                now_s: 0,
+                now: Timestamp::EPOCH,
             };
             let mut left = 1_000_000;
             let facts = MessageFacts::head(request);

@@ -2,6 +2,7 @@
 
 use std::{borrow::Cow, sync::Arc};
 
+use base::clock::Timestamp;
 use compact_str::CompactString;
 use expression::Value;
 use gateway_core::message::reason::Reason;
@@ -40,8 +41,8 @@ pub struct Caller<'a> {
 pub struct AccessToken {
     /// The permissions that the caller was given (`scope` or `scp`).
     pub scopes: Box<[Box<str>]>,
-    /// When the token was issued (`iat`), in seconds since the Unix epoch; 0 if that is not known.
-    pub issued_s: u64,
+    /// When the token was issued (`iat`), in whole seconds. The epoch if that is not known.
+    pub issued_at: Timestamp,
     /// The keys under which a revocation can match this token.
     pub groups: Box<[TokenGroup]>,
     /// The id of the cluster key that protects the token or session. Open streams end when the key
@@ -152,11 +153,11 @@ impl AccessToken {
             clippy::cast_sign_loss,
             reason = "saturates"
         )]
-        let issued_s = issued_s as u64;
+        let issued_at = Timestamp::from_secs(issued_s as u64);
         let groups = revocations::groups(&claims, issuer);
         Self {
             scopes: scopes(&claims),
-            issued_s,
+            issued_at,
             groups,
             rotating_key: None,
             claims,

@@ -1,5 +1,6 @@
 //! Config look-ups for policies.
 
+use base::clock::Timestamp;
 use http::HeaderMap;
 use model::{Consumer, Name, key::StoredKey};
 
@@ -12,7 +13,7 @@ pub trait Directory {
 
     /// Records that a policy has accepted this API key, unless the request is only explained or
     /// tried.
-    fn record_use(&self, key: &StoredKey, now_s: u64);
+    fn record_use(&self, key: &StoredKey, now: Timestamp);
 
     /// The API key with this id.
     fn key_named(&self, id: &str) -> Option<&StoredKey>;

@@ -2,7 +2,7 @@
 
 use std::{borrow::Cow, pin::Pin, sync::Arc};
 
-use base::budget::Permit;
+use base::{budget::Permit, clock::Timestamp};
 use gateway_core::{
     client::{
         client_address::ClientAddress,
@@ -67,11 +67,11 @@ pub struct Exchange<'a> {
     pub client: ClientAddress,
     /// The client's certificate, signed by an authority that the listener trusts.
     pub certificate: Option<&'a ClientCertificate>,
-    /// The time at which the first policy began, in microseconds since the Unix epoch.
-    pub now_us: u64,
-    /// When the last wait of any policy ended, in the same unit. `None` if none has waited. A
+    /// The time at which the first policy began.
+    pub now: Timestamp,
+    /// When the last wait of any policy ended. `None` if none has waited. A
     /// client can make the wait for its body last for minutes.
-    pub resumed_us: Option<u64>,
+    pub resumed_at: Option<Timestamp>,
     /// When a majority last confirmed that the served config is the newest.
     pub freshness: &'a ConfigFreshness,
     /// The counters of rate limits.
@@ -172,11 +172,6 @@ impl<'a> Exchange<'a> {
             Some(caller) => caller.hidden.restore_query(self.query.as_deref()),
             None => self.query.as_deref().map(Cow::Borrowed),
         }
-    }
-
-    /// The present time, in seconds since the Unix epoch.
-    pub fn now_s(&self) -> u64 {
-        self.now_us / 1_000_000
     }
 
     /// The groups of the caller. Empty as long as the caller is not known.

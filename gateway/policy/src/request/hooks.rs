@@ -9,6 +9,7 @@ use std::{
     sync::Arc,
 };
 
+use base::clock::Timestamp;
 use gateway_core::{
     message::{
         body::ResponseBody, error::ErrorResponse, forwarded::Overrides, secrets::AddedSecrets,
@@ -125,8 +126,8 @@ pub struct ResponseFacts<'a> {
     /// True if the action of the route has failed, and the response is the gateway's own 5xx. False
     /// if a policy has refused the request or the target's response.
     pub is_failure: bool,
-    /// Reads the clock, in microseconds since the Unix epoch.
-    pub now_us: &'a dyn Fn() -> u64,
+    /// Reads the clock.
+    pub now: &'a dyn Fn() -> Timestamp,
     /// The memory budget for response bodies, and for trees that are built from them.
     pub memory: &'a Arc<Memory>,
     /// The number of the worker thread, for state that each worker has for itself.

@@ -2,7 +2,7 @@
 
 use std::{borrow::Cow, sync::Arc};
 
-use base::clock;
+use base::clock::Timestamp;
 use gateway_core::{
     client::{client_address::ClientAddress, upload::Upload},
     message::{matcher::Arrival, pattern::PathPattern},
@@ -84,8 +84,8 @@ impl<'a> Exchange<'a> {
             id: request.id,
             client: request.client,
             certificate: request.certificate,
-            now_us: clock::unix_us(),
-            resumed_us: None,
+            now: Timestamp::now(),
+            resumed_at: None,
             freshness: environment.freshness,
             rates: environment.rates,
             memory: environment.memory,

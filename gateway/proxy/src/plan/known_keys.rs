@@ -6,6 +6,7 @@ use std::sync::{
 };
 
 use ahash::RandomState;
+use base::clock::Timestamp;
 use gateway_core::support::Map;
 use model::key::{KeyChange, Keys, StoredKey};
 
@@ -33,8 +34,8 @@ impl KnownKey {
     }
 
     /// Records a use of the key. Writes at most once a second, to limit contention between workers.
-    pub(crate) fn record_use(&self, now_s: u64) {
-        let now_s = u32::try_from(now_s).unwrap_or(u32::MAX);
+    pub(crate) fn record_use(&self, now: Timestamp) {
+        let now_s = u32::try_from(now.as_secs()).unwrap_or(u32::MAX);
         if self.last_used_s.load(Relaxed) != now_s {
             self.last_used_s.store(now_s, Relaxed);
         }
@@ -152,7 +153,7 @@ mod tests {
             known
                 .get(&digest(number))
                 .unwrap()
-                .record_use(number.into())
+                .record_use(Timestamp::from_secs(number.into()))
         }
 
         let mut new = old.clone();

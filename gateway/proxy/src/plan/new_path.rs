@@ -143,6 +143,7 @@ pub(crate) fn join_queries(new: Option<String>, client: Option<&str>) -> Option<
 
 #[cfg(test)]
 mod tests {
+    use base::clock::Timestamp;
     use http::{HeaderMap, Method};
     use policy::facts::{MessageFacts, Params, RequestView, head_scope};
 
@@ -174,7 +175,7 @@ mod tests {
             address: None,
             id: None,
             caller: None,
-            now_s: 0,
+            now: Timestamp::EPOCH,
         };
         let (path, query) = new.render(&MessageFacts::head(request), &pattern, path)?;
         Some(query.map_or(path.clone(), |query| format!("{path}?{query}")))

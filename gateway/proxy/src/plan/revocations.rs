@@ -51,7 +51,7 @@ impl Revocations {
             let entries = self.0.get(group).into_iter().flatten();
             entries
                 .into_iter()
-                .any(|entry| token.issued_s < entry.issued_before_s)
+                .any(|entry| token.issued_at.as_secs() < entry.issued_before_s)
         };
         !self.0.is_empty() && token.groups.iter().any(is_refused)
     }

@@ -2,6 +2,7 @@
 
 use std::{borrow::Cow, cell::Cell, future::poll_fn, ptr, time::Duration};
 
+use base::clock::Timestamp;
 use gateway_core::{
     client::{client_address::ClientAddress, upload::Content},
     message::{
@@ -376,7 +377,7 @@ pub(super) async fn decide<'e>(
                 Some(resume)
             }
         };
-        exchange.resumed_us = Some(base::clock::unix_us());
+        exchange.resumed_at = Some(Timestamp::now());
         verdict = step(exchange, resume)?;
     }
     let text = "The request could not be checked in time. Try again later.";

@@ -23,7 +23,7 @@ mod value;
 
 use std::borrow::Cow;
 
-use base::{budget::Permit, clock};
+use base::{budget::Permit, clock::Timestamp};
 use bytes::Bytes;
 use expression::Value;
 use gateway_core::{
@@ -122,7 +122,7 @@ impl Flow<'_> {
             address: client.exact(),
             id: Some(self.id),
             caller: caller.as_deref(),
-            now_s: clock::unix_s(),
+            now: Timestamp::now(),
         };
         let request = ClientRequest { view, body };
         let client_headers = caller
@@ -211,7 +211,7 @@ impl Flow<'_> {
             Err(failed) => failed.failure.code() == Code::Timeout,
         };
         if is_latency_sample {
-            self.hooks.responded(clock::unix_us);
+            self.hooks.responded(Timestamp::now);
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::{borrow::Cow, net::IpAddr};
 
-use base::clock;
+use base::clock::Timestamp;
 use bytes::Bytes;
 use expression::COST_ON_WORKER;
 use gateway_core::{
@@ -333,7 +333,7 @@ impl Flow<'_> {
             copies.send(client, self.connection);
         }
         if is_latency_sample(&forwarded, self.is_upload(began_ms)) {
-            self.hooks.responded(clock::unix_us);
+            self.hooks.responded(Timestamp::now);
         }
 
         let mut answer = forwarded?;

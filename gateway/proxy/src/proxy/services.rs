@@ -9,7 +9,10 @@ use std::{
 };
 
 use arc_swap::{ArcSwap, Cache};
-use base::{clock, log_writer::LogWriter};
+use base::{
+    clock::{self, Timestamp},
+    log_writer::LogWriter,
+};
 use gateway_core::{
     client::connection::Connection,
     message::{
@@ -237,7 +240,7 @@ impl Services {
             is_from_policy: false,
             is_failure: false,
             rates: &self.settings.rate_limits,
-            now_us: &clock::unix_us,
+            now: &Timestamp::now,
             memory: &self.response_memory,
             worker: self.client.number,
             has_recovered: Cell::new(false),

@@ -75,7 +75,7 @@ impl Jwt {
                 )
             }
             reasons::TOKEN_EXPIRED | reasons::TOKEN_TOO_EARLY => {
-                explain_times(&claims, exchange.now_s())
+                explain_times(&claims, exchange.now.as_secs())
             }
             reasons::TOKEN_KEY_UNKNOWN | reasons::TOKEN_SIGNATURE => {
                 explain_signature(&head, reason)

@@ -44,7 +44,7 @@ impl Login {
         };
         let revocation = self.revocation(
             RevokedTokens::Token(open.session.id.to_string()),
-            exchange.now_s(),
+            exchange.now.as_secs(),
         );
         let login = self.clone();
         let id_token = open.session.id_token();
@@ -123,7 +123,7 @@ impl Login {
         let token = token.ok_or_else(invalid_token)?;
         let login = self.clone();
         let client = exchange.client.single();
-        let now_s = exchange.now_s();
+        let now_s = exchange.now.as_secs();
         Ok(Verdict::wait(async move {
             let check = |claims: &Claims| login.check_logout_claims(claims, now_s).map(drop);
             let checked = login

@@ -67,7 +67,7 @@ impl Login {
         if self.refreshes.is_off {
             return self.admit(exchange, open, false);
         }
-        if self.refreshes.backoff_until_s.load(Relaxed) > exchange.now_s() {
+        if self.refreshes.backoff_until_s.load(Relaxed) > exchange.now.as_secs() {
             return self.admit_without_provider(exchange, open);
         }
         self.with_endpoints(exchange, |login, exchange, endpoints| {
@@ -115,7 +115,7 @@ impl Login {
                     login
                         .refreshes
                         .backoff_until_s
-                        .store(exchange.now_s() + BACKOFF_S, Relaxed);
+                        .store(exchange.now.as_secs() + BACKOFF_S, Relaxed);
                     login.admit_without_provider(exchange, open)
                 }
             }
@@ -132,7 +132,7 @@ impl Login {
             mut session,
             caller,
         } = open;
-        session.refresh(grant, &self.rules, exchange.now_s());
+        session.refresh(grant, &self.rules, exchange.now.as_secs());
         match session.caller(&self.expected.issuer, &self.client_id) {
             // The ID token must be for the same person (OpenID Connect Core, section 12.2).
             Some(now) if is_same_person(&caller.claims, &now.claims) => self.admit(
@@ -153,7 +153,10 @@ impl Login {
         exchange: &mut Exchange<'_>,
         open: OpenSession,
     ) -> Result<Verdict, Refusal> {
-        if open.session.lacks_token(&self.rules, exchange.now_s()) {
+        if open
+            .session
+            .lacks_token(&self.rules, exchange.now.as_secs())
+        {
             return Err(page::unavailable());
         }
         self.admit(exchange, open, false)

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use base::clock::Timestamp;
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use bytes::Bytes;
 use expression::Value;
@@ -191,7 +192,8 @@ impl Session {
 
         // Revocations allow for clock skew, but this time is from our own clock. Cancel that
         // allowance, so that a new login is accepted at once.
-        token.issued_s = self.started_s.saturating_add(CLOCK_DIFFERENCE_S - 1);
+        let issued_s = self.started_s.saturating_add(CLOCK_DIFFERENCE_S - 1);
+        token.issued_at = Timestamp::from_secs(issued_s);
         Some(token)
     }
 

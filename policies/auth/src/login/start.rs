@@ -62,7 +62,7 @@ impl Login {
 
         let to = return_url::requested(exchange);
         let is_recent =
-            |browser: &Browser| exchange.now_s().saturating_sub(browser.since_s) < ATTEMPTS_S;
+            |browser: &Browser| exchange.now.as_secs().saturating_sub(browser.since_s) < ATTEMPTS_S;
         if self
             .browser(exchange)
             .is_some_and(|one| one.logins >= ATTEMPTS_MAX && is_recent(&one))
@@ -92,7 +92,7 @@ impl Login {
                 .follow(&self.cookies.return_url, exchange.headers, Vec::new());
         }
 
-        let is_recent = exchange.now_s().saturating_sub(state.since_s) < ATTEMPTS_S;
+        let is_recent = exchange.now.as_secs().saturating_sub(state.since_s) < ATTEMPTS_S;
         let attempt = if is_recent {
             state.attempt.saturating_add(1)
         } else {
@@ -114,7 +114,7 @@ impl Login {
         attempt: u8,
     ) -> Result<Verdict, Refusal> {
         self.with_endpoints(exchange, move |login, exchange, endpoints| {
-            let now_s = exchange.now_s();
+            let now_s = exchange.now.as_secs();
             let site = Site::new(exchange).ok_or_else(page::unavailable)?;
             let known = login.browser(exchange);
             let is_new = known.is_none();
@@ -156,7 +156,7 @@ impl Login {
 
     /// True if the login was started by this browser and has not expired.
     pub(super) fn is_from_this_browser(&self, exchange: &Exchange<'_>, state: &State) -> bool {
-        exchange.now_s().saturating_sub(state.since_s) <= LOGIN_S_MAX
+        exchange.now.as_secs().saturating_sub(state.since_s) <= LOGIN_S_MAX
             && self
                 .browser(exchange)
                 .is_some_and(|browser| browser.id == state.browser)
@@ -164,7 +164,7 @@ impl Login {
 
     /// Counts a successful login of this browser. Returns the cookie with the number.
     pub(super) fn count_login(&self, exchange: &Exchange<'_>) -> Option<HeaderValue> {
-        let now_s = exchange.now_s();
+        let now_s = exchange.now.as_secs();
         let site = Site::new(exchange)?;
         let mut browser = self.browser(exchange)?;
         if now_s.saturating_sub(browser.since_s) >= ATTEMPTS_S {

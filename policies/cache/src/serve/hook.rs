@@ -102,7 +102,7 @@ impl ResponseHook for StoreResponse {
         response: &mut Response<ResponseBody>,
         facts: &ResponseFacts<'_>,
     ) {
-        let now_ms = (facts.now_us)() / 1000;
+        let now_ms = (facts.now)().as_millis();
         let mut is_from_target = facts.problem.is_none() && !facts.is_from_policy;
         if let Some(repeated) = self.repeated.take() {
             self.is_validation = false;

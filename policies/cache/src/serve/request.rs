@@ -114,7 +114,7 @@ impl Cache {
         Ok(Request {
             key,
             needs_consent: self.needs_consent(exchange),
-            waits_until_ms: exchange.now_us / 1000 + self.node.wait_ms,
+            waits_until_ms: exchange.now.as_millis() + self.node.wait_ms,
             waits: 0,
             other: None,
             known_purge: self.node.purges.newest(),

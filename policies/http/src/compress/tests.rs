@@ -6,6 +6,7 @@ use std::{
     task::{Context as Cx, Poll, Wake, Waker},
 };
 
+use base::clock::Timestamp;
 use bytes::Bytes;
 use http::HeaderName;
 use http_body::Frame;
@@ -394,7 +395,7 @@ fn without_enough_memory_a_cheaper_encoding_or_none_is_used() {
         problem: None,
         id: &HeaderValue::from_static("id"),
         rates: &policy::support::RateLimits::standalone(),
-        now_us: &|| 0,
+        now: &|| Timestamp::EPOCH,
         memory: &testkit::MEMORY,
         worker: 0,
         is_from_policy: false,

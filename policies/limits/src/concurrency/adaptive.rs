@@ -12,6 +12,7 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
+use base::clock::Timestamp;
 use imbl::OrdMap;
 use limits::{Bounds, Gradient};
 use model::Name;
@@ -81,11 +82,11 @@ impl Adaptive {
 }
 
 impl HeldResource for Adaptive {
-    fn responded(&self, now_us: u64) {
-        let took_us = u64::try_from(self.began.elapsed().as_micros()).unwrap_or(u64::MAX);
+    fn responded(&self, now: Timestamp) {
+        let latency = self.began.elapsed();
         self.adaptive_limit
             .gradient
-            .sample(self.bounds, took_us, self.in_flight, now_us);
+            .sample(self.bounds, latency, self.in_flight, now);
     }
 }
 

@@ -1,3 +1,4 @@
+use base::clock::Timestamp;
 use gateway_proxy::Plan;
 use policy::{
     CompiledPolicy,
@@ -78,9 +79,7 @@ fn requests_in_flight_are_limited() {
         .rates
         .unwrap()
         .limiter()
-        .for_each_key(limits::Timestamp::EPOCH, |_, name| {
-            names.extend(name.cloned())
-        });
+        .for_each_key(Timestamp::EPOCH, |_, name| names.extend(name.cloned()));
     assert!(
         names.iter().any(|name| &*name.by == "address 127.0.0.1"),
         "{names:?}"
@@ -117,7 +116,7 @@ fn the_adaptive_limit_grows_while_targets_stay_fast() {
         let in_flight = node.in_flight(&built, 50);
         in_flight
             .iter()
-            .for_each(|hooks| hooks.responded(|| round * 110_000));
+            .for_each(|hooks| hooks.responded(|| Timestamp::from_millis(round * 110)));
     }
     assert!(
         node.in_flight(&built, 100).len() > 20,

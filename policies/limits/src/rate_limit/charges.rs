@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use http::{HeaderMap, HeaderName, Response};
-use limits::{Limiter, Receipt, Timestamp};
+use limits::{Limiter, Receipt};
 use policy::{ResponseBody, ResponseFacts, ResponseHook, support::RateLimits};
 use smallvec::SmallVec;
 
@@ -103,7 +103,7 @@ impl ResponseHook for Charges {
             if cost == charged {
                 limiter.confirm(receipt);
             } else {
-                limiter.settle(receipt, cost, Timestamp::from_micros((facts.now_us)()));
+                limiter.settle(receipt, cost, (facts.now)());
             }
         }
     }

@@ -72,7 +72,7 @@ impl Node {
     fn run(&self, policy: &CompiledPolicy, prepare: impl FnOnce(&mut Exchange<'_>)) -> Outcome {
         let mut hooks = HookQueue::default();
         let prepared = |exchange: &mut Exchange<'_>| {
-            exchange.now_us = self.now_us;
+            exchange.now = Timestamp::from_micros(self.now_us);
             prepare(exchange);
         };
         let refused = run_under(&self.world, &self.plan, policy, prepared, |exchange| {
@@ -92,7 +92,7 @@ impl Node {
             problem: None,
             id: &HeaderValue::from_static("id"),
             rates: self.rates(),
-            now_us: &|| self.now_us,
+            now: &|| Timestamp::from_micros(self.now_us),
             memory: &testkit::MEMORY,
             worker: 0,
             is_from_policy: false,

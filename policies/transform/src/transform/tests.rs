@@ -1,6 +1,7 @@
 //! The mapping of single messages. gateway/proxy/tests/data_plane/transform.rs sends them over
 //! sockets.
 
+use base::clock::Timestamp;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use policy::{
@@ -48,7 +49,7 @@ fn run_within(response: &Value, body: &str, cost_max: u64) -> Result<Changes, Ma
         address: None,
         id: None,
         caller: None,
-        now_s: 5,
+        now: Timestamp::from_secs(5),
     };
     let facts = MessageFacts {
         response: Some((StatusCode::OK, &headers)),

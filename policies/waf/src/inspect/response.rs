@@ -2,7 +2,7 @@
 
 use std::{pin::Pin, sync::Arc};
 
-use base::{budget::Permit, media_type};
+use base::{budget::Permit, clock::Timestamp, media_type};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
 use http_body::Body;
@@ -96,16 +96,16 @@ impl InspectResponse {
     }
 
     /// Finishes a job on helper threads.
-    async fn complete(&mut self, job: Box<Job>, id: HeaderValue, now_us: u64) {
+    async fn complete(&mut self, job: Box<Job>, id: HeaderValue, now: Timestamp) {
         let is_large = job.is_large;
         match turns::take_turns(job, is_large, |job, turn| job.advance(turn)).await {
-            Some((job, _)) => self.finish(&job, &id, now_us),
+            Some((job, _)) => self.finish(&job, &id, now),
             None => self.policy.attacks.count_uninspected(),
         }
     }
 
     /// Records the findings, and decides about the response.
-    fn finish(&mut self, job: &Job, id: &HeaderValue, now_us: u64) {
+    fn finish(&mut self, job: &Job, id: &HeaderValue, now: Timestamp) {
         if job.lacks_memory && !self.policy.is_shadow {
             self.failure = Some(Failure::NoMemory);
             return;
@@ -124,7 +124,7 @@ impl InspectResponse {
                 id: id.clone(),
                 policy: self.policy.name.clone(),
                 route: self.route.clone(),
-                at_us: now_us,
+                at: now,
                 outcome,
                 score,
                 threshold: self.threshold,
@@ -310,12 +310,12 @@ impl ResponseHook for InspectResponse {
             facts.memory.clone(),
         ));
         let id = facts.id.clone();
-        let now_us = (facts.now_us)();
+        let now = (facts.now)();
         if !is_long && job.advance(Turn::first()) {
-            self.finish(&job, &id, now_us);
+            self.finish(&job, &id, now);
             return None;
         }
-        Some(Box::pin(self.complete(job, id, now_us)))
+        Some(Box::pin(self.complete(job, id, now)))
     }
 
     fn failure(&self) -> Option<ErrorResponse> {
@@ -341,7 +341,7 @@ impl ResponseHook for InspectResponse {
         let memory = facts.memory.clone();
         let attacks = self.policy.attacks.clone();
         let id = facts.id.clone();
-        let now_us = (facts.now_us)();
+        let now = (facts.now)();
         let need = BodyNeed {
             is_guessed: false,
             bytes_max: self.policy.bytes_max,
@@ -351,7 +351,7 @@ impl ResponseHook for InspectResponse {
             facts.memory.reserve(None),
             move |bytes, is_whole| async move {
                 let job = Box::new(Job::new(&self, head, (bytes, is_whole), memory));
-                self.complete(job, id, now_us).await;
+                self.complete(job, id, now).await;
             },
         );
         match copy {

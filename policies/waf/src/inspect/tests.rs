@@ -1,5 +1,6 @@
 use std::borrow::Cow;
 
+use base::clock::Timestamp;
 use bytes::Bytes;
 use http::HeaderValue;
 use model::{Name, api::ReportedFinding, credential::HIDDEN};
@@ -218,7 +219,7 @@ fn credentials_in_other_values_are_hidden() {
             id: HeaderValue::from_static("id"),
             policy: Name::new("p").unwrap(),
             route: Name::new("r").unwrap(),
-            at_us: 0,
+            at: Timestamp::EPOCH,
             outcome: WafOutcome::Refused,
             score: 5,
             threshold: 5,
@@ -247,7 +248,7 @@ fn the_log_keeps_the_newest_findings() {
             id: HeaderValue::from(id),
             policy: Name::new("p").unwrap(),
             route: Name::new("r").unwrap(),
-            at_us: 5_000,
+            at: Timestamp::from_millis(5),
             outcome: WafOutcome::Refused,
             score: 5,
             threshold: 5,

@@ -2,6 +2,7 @@
 
 use std::ops::{Deref, DerefMut};
 
+use base::clock::Timestamp;
 use gateway_core::{
     message::{body::ResponseBody, changed_body, header_map::AppendLine, headers},
     support::{delivery::Delivery, held_resource::HeldResource},
@@ -55,11 +56,11 @@ impl HookQueue {
     }
 
     /// Tells the resources that the target has responded, or has taken too long.
-    pub fn responded(&self, now_us: impl FnOnce() -> u64) {
+    pub fn responded(&self, now: impl FnOnce() -> Timestamp) {
         if !self.resources.is_empty() {
-            let now_us = now_us();
+            let now = now();
             for resource in self.resources.iter() {
-                resource.responded(now_us);
+                resource.responded(now);
             }
         }
     }

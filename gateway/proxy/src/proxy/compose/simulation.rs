@@ -9,6 +9,7 @@ use std::{
     task::{Context, Poll},
 };
 
+use base::clock::Timestamp;
 use bytes::Bytes;
 use gateway_core::{
     message::{pattern::PathPattern, reason::Reason},
@@ -294,7 +295,7 @@ proptest! {
             address: None,
             id: None,
             caller: None,
-            now_s: 0,
+            now: Timestamp::EPOCH,
         };
         let request = ClientRequest { view, body: None };
         let targets =

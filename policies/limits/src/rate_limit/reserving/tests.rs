@@ -8,7 +8,7 @@ use std::{
     task::{Context, Poll, Waker},
 };
 
-use base::clock;
+use base::clock::Timestamp;
 use bytes::Bytes;
 use gateway_proxy::Plan;
 use http::{HeaderValue, Response};
@@ -112,7 +112,7 @@ impl Node {
     fn admit(&self, body: &'static str) -> Result<HookQueue, Refusal> {
         let mut hooks = HookQueue::default();
         let prepare = |exchange: &mut Exchange<'_>| {
-            exchange.now_us = clock::unix_us();
+            exchange.now = Timestamp::now();
             *exchange.body = Some(Upload::from_bytes(body.into()));
         };
         run_under(&self.world, &self.plan, &self.policy, prepare, |exchange| {
@@ -139,7 +139,7 @@ impl Node {
             problem: None,
             id: &HeaderValue::from_static("id"),
             rates: self.world.rates.as_ref().unwrap(),
-            now_us: &clock::unix_us,
+            now: &Timestamp::now,
             memory: &testkit::MEMORY,
             worker: 0,
             is_from_policy: false,

@@ -1,5 +1,6 @@
 //! Limits of `tokens`.
 
+use base::clock::Timestamp;
 use http::header;
 use model::Kind;
 
@@ -22,7 +23,7 @@ fn post(node: &Node, path: &'static str, body: &str) -> Result<(HookQueue, Strin
     let mut hooks = HookQueue::default();
     let mut sent = Bytes::new();
     let prepare = |exchange: &mut Exchange<'_>| {
-        exchange.now_us = clock::unix_us();
+        exchange.now = Timestamp::now();
         exchange.path = path;
         *exchange.body = Some(Upload::from_bytes(body.to_owned().into()));
     };
@@ -321,7 +322,7 @@ fn every_spelling_of_a_path_asks_for_the_usage() {
         "/v1/Completions",
     ] {
         let prepare = |exchange: &mut Exchange<'_>| {
-            exchange.now_us = clock::unix_us();
+            exchange.now = Timestamp::now();
             exchange.path = path;
             exchange
                 .headers
@@ -372,7 +373,7 @@ fn only_calls_that_are_surely_free_pass_an_overdrawn_budget() {
     let is_metered = |path: &'static str| {
         let mut is_metered = false;
         let prepare = |exchange: &mut Exchange<'_>| {
-            exchange.now_us = clock::unix_us();
+            exchange.now = Timestamp::now();
             exchange.path = path;
             exchange.query = Some("a=1".into());
             *exchange.body = Some(Upload::from_bytes(Bytes::new()));
