@@ -1,6 +1,6 @@
 """Uses every page of the web console in Chromium, by keyboard alone.
 
-tests/tests/clusters/console.rs starts a cluster of three nodes, and describes it in the first argument.
+tests/tests/clusters/admin/console.rs starts a cluster of three nodes, and describes it in the first argument.
 """
 import http.client
 import json

@@ -1,6 +1,6 @@
 """Logs in to the web console in Chromium, through oidc-provider-mock.
 
-tests/tests/clusters/console.rs starts the node and the provider, and describes them in the first argument.
+tests/tests/clusters/admin/console.rs starts the node and the provider, and describes them in the first argument.
 """
 import json
 import sys

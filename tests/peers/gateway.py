@@ -1,4 +1,4 @@
-"""The cluster that tests/tests/clusters/sdks.rs has started, and helpers for the scripts that use it."""
+"""The cluster that tests/tests/clusters/proxy/sdks.rs has started, and helpers for the scripts that use it."""
 import http.client
 import json
 import re

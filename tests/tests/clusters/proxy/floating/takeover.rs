@@ -119,7 +119,7 @@ fn wait_until_held_by(site: &Site, index: usize, ips: [IpAddr; 2]) {
 #[ignore = "needs ip and user namespaces: run `cargo xtask test`"]
 fn an_address_survives_each_failure_of_its_holder() {
     in_own_network(
-        "floating::takeover::an_address_survives_each_failure_of_its_holder",
+        "proxy::floating::takeover::an_address_survives_each_failure_of_its_holder",
         || {
             let mut site = Site::form();
             let status =
@@ -166,7 +166,7 @@ fn an_address_survives_each_failure_of_its_holder() {
 #[ignore = "needs ip and user namespaces: run `cargo xtask test`"]
 fn a_holder_that_reaches_no_target_hands_over_its_address() {
     in_own_network(
-        "floating::takeover::a_holder_that_reaches_no_target_hands_over_its_address",
+        "proxy::floating::takeover::a_holder_that_reaches_no_target_hands_over_its_address",
         || {
             let site = Site::form();
             let ip = site.add("six", "2001:db8::100");

@@ -14,7 +14,7 @@ use std::{
 use phalanx_tests::{Cluster, Origin, gwnode, http, node::free_port, until};
 use serde_json::{Value, json};
 
-use crate::peers::python;
+use crate::proxy::grpc_and_soap::python;
 
 /// A receiver, which is killed at the end.
 struct Receiver(Child);

@@ -44,7 +44,7 @@ impl Peers {
         let environment = [("PHALANX_HTTP2_PLAIN".to_owned(), "on".to_owned())].into();
         let cluster = Cluster::form_of(gwnode(), environment, 1);
         let files = json!({
-            "shop.proto": include_str!("../../peers/protos/shop.proto"),
+            "shop.proto": include_str!("../../../peers/protos/shop.proto"),
             "buf.yaml": "version: v2",
         });
         cluster

@@ -100,7 +100,7 @@ fn check_ends_of_announcers(site: &mut Site, ip: IpAddr) {
 #[ignore = "needs ip and user namespaces: run `cargo xtask test`"]
 fn an_address_is_held_only_while_it_is_free_allowed_and_configured() {
     in_own_network(
-        "floating::an_address_is_held_only_while_it_is_free_allowed_and_configured",
+        "proxy::floating::an_address_is_held_only_while_it_is_free_allowed_and_configured",
         || {
             let mut site = Site::form();
             let other = Machine::create(20);

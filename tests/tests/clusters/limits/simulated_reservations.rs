@@ -11,7 +11,7 @@ use phalanx_tests::{
     rng::Rng,
 };
 
-use crate::limits::{assert_always_served, assert_whole_rate_is_served};
+use super::simulated_rates::{assert_always_served, assert_whole_rate_is_served};
 
 const MILLISECOND: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);

@@ -2,13 +2,13 @@
 
 use phalanx_tests::{gwctl::formed, http, until};
 
-use crate::doc_examples::blocks;
+use crate::cli::doc_examples::blocks;
 
 #[test]
 fn a_customer_changes_tiers_without_losing_access() {
     let dir = tempfile::tempdir().unwrap();
     let (cluster, gwctl) = formed(dir.path());
-    let blocks = blocks(include_str!("../../../docs/recipes/publish.md"));
+    let blocks = blocks(include_str!("../../../../docs/recipes/publish.md"));
     let example = |part: &str| {
         blocks
             .iter()

@@ -203,7 +203,7 @@ fn check_tags_and_checks_of_consul(site: &Site, consul: &Consul) {
 #[ignore = "needs kube-apiserver, etcd, consul, ip and user namespaces: run `cargo xtask test`"]
 fn targets_follow_their_registry_and_stay_while_it_fails() {
     in_own_network(
-        "registries::targets_follow_their_registry_and_stay_while_it_fails",
+        "discovery::registries::targets_follow_their_registry_and_stay_while_it_fails",
         || {
             let site = Site::form(1);
             let api = ApiServer::start();
@@ -322,7 +322,7 @@ fn check_start_without_registries(site: &mut Site, pods: &[Origin]) {
 #[ignore = "needs kube-apiserver, etcd, consul, ip and user namespaces: run `cargo xtask test`"]
 fn no_request_fails_when_pods_change_or_nodes_start_without_registries() {
     in_own_network(
-        "registries::no_request_fails_when_pods_change_or_nodes_start_without_registries",
+        "discovery::registries::no_request_fails_when_pods_change_or_nodes_start_without_registries",
         || {
             let mut site = Site::form(3);
             let api = ApiServer::start();

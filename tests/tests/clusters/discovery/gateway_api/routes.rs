@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::world::{CONTROLLER, World, prefix, service};
-use crate::registries::{
+use crate::discovery::registries::{
     api_server::GATEWAY_GROUP,
     site::{send, start_pod, wait_for},
 };

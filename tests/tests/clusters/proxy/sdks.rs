@@ -4,7 +4,7 @@
 use phalanx_tests::{Cluster, cluster::gwnode};
 use serde_json::{Value, json};
 
-use crate::peers::python;
+use super::grpc_and_soap::python;
 
 /// Runs a script against a new cluster with `count` nodes.
 fn run_script(script: &str, count: usize) {

@@ -5,7 +5,7 @@ use phalanx_tests::http::{self, Answer};
 use serde_json::json;
 
 use super::world::{World, service};
-use crate::registries::{
+use crate::discovery::registries::{
     certificate::Certificate,
     site::{pod_address, wait_for},
 };

@@ -14,7 +14,7 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
 use serde_json::{Value, json};
 
 use super::Authority;
-use crate::console::connect_with_tls;
+use crate::admin::console::connect_with_tls;
 
 /// An authority that forwards to Pebble, except for these requests:
 ///

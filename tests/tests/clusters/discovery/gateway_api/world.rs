@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use phalanx_tests::{Origin, node::free_port, until};
 use serde_json::{Value, json};
 
-use crate::registries::{
+use crate::discovery::registries::{
     api_server::{self, ApiServer},
     relay::Relay,
     site::{Site, start_pod, wait_for},

@@ -16,8 +16,8 @@ use phalanx_tests::{
 use serde_json::{Value, json};
 
 use crate::{
-    doc_examples::{ROOT, blocks},
-    logins::{Provider, parameter},
+    cli::doc_examples::{ROOT, blocks},
+    security::client_logins::{Provider, parameter},
 };
 
 /// Stores the recipe's `sso` for the issuer `original`, with another issuer.

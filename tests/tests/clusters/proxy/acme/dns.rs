@@ -216,7 +216,7 @@ fn webhook_flags(secret: &str) -> String {
 #[ignore = "needs Knot and Pebble: run `cargo xtask test`"]
 fn a_wildcard_is_issued_at_the_first_attempt() {
     in_own_network(
-        "acme::dns::a_wildcard_is_issued_at_the_first_attempt",
+        "proxy::acme::dns::a_wildcard_is_issued_at_the_first_attempt",
         || {
             let _knot = Knot::start();
             let cluster = start_cluster(NAME_SERVER);
@@ -264,7 +264,7 @@ fn a_wildcard_is_issued_at_the_first_attempt() {
 #[ignore = "needs Knot and Pebble: run `cargo xtask test`"]
 fn an_update_needs_no_resolver_that_knows_the_zone() {
     in_own_network(
-        "acme::dns::an_update_needs_no_resolver_that_knows_the_zone",
+        "proxy::acme::dns::an_update_needs_no_resolver_that_knows_the_zone",
         || {
             // Nothing listens at the address of the node's resolver.
             let _knot = Knot::start();
@@ -288,7 +288,7 @@ fn an_update_needs_no_resolver_that_knows_the_zone() {
 #[ignore = "needs Knot and Pebble: run `cargo xtask test`"]
 fn a_failure_is_reported_and_leaves_no_records() {
     in_own_network(
-        "acme::dns::a_failure_is_reported_and_leaves_no_records",
+        "proxy::acme::dns::a_failure_is_reported_and_leaves_no_records",
         || {
             let _knot = Knot::start();
             let cluster = start_cluster(NAME_SERVER);

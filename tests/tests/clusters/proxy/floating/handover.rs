@@ -92,7 +92,7 @@ fn wait_until_spread(site: &Site, ips: [IpAddr; 4]) {
 #[ignore = "needs ip and user namespaces: run `cargo xtask test`"]
 fn no_request_fails_while_all_nodes_restart_in_turn() {
     in_own_network(
-        "floating::handover::no_request_fails_while_all_nodes_restart_in_turn",
+        "proxy::floating::handover::no_request_fails_while_all_nodes_restart_in_turn",
         || {
             let mut site = Site::form();
             let ips = [

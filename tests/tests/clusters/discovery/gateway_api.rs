@@ -9,7 +9,7 @@ use phalanx_tests::namespace::in_own_network;
 use serde_json::{Value, json};
 
 use self::world::{CONTROLLER, World};
-use crate::registries::{relay::Mode, site::wait_for};
+use super::registries::{relay::Mode, site::wait_for};
 
 const REGISTRY: &str = "registries:
   prod:
@@ -149,7 +149,7 @@ fn check_removal(world: &World) {
 #[ignore = "needs kube-apiserver, etcd, ip and user namespaces: run `cargo xtask test`"]
 fn the_config_and_the_status_follow_the_objects_in_kubernetes() {
     in_own_network(
-        "gateway_api::the_config_and_the_status_follow_the_objects_in_kubernetes",
+        "discovery::gateway_api::the_config_and_the_status_follow_the_objects_in_kubernetes",
         || {
             let mut world = World::start();
             world.site.apply(REGISTRY);

@@ -12,7 +12,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::doc_examples::{ROOT, blocks};
+use super::doc_examples::{ROOT, blocks};
 
 /// The commands that need other software.
 const SKIPPED: [&str; 2] = ["docker ", "openssl "];

@@ -4,11 +4,11 @@ use std::path::Path;
 
 use phalanx_tests::gwctl::formed;
 
-use crate::doc_examples::blocks;
+use crate::cli::doc_examples::blocks;
 
 /// Writes each example of the recipe that begins with a file name in a comment.
 fn write_examples(dir: &Path) {
-    let recipe = include_str!("../../../docs/recipes/gitops.md");
+    let recipe = include_str!("../../../../docs/recipes/gitops.md");
     for text in blocks(recipe)
         .into_iter()
         .map(|block| block.text)

@@ -1,0 +1,10 @@
+//! The admin API and the console: changes of the config, their history, and their rollout.
+
+mod config_history;
+pub(crate) mod console;
+mod extreme_values;
+mod gitops;
+mod plans;
+mod rollouts;
+mod trials;
+mod undo;

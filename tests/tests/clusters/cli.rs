@@ -1,0 +1,10 @@
+//! The commands of `gwctl` and `gwnode`, and the examples in the docs that use them.
+
+mod contexts;
+mod demo;
+mod doc_commands;
+pub(crate) mod doc_examples;
+mod gwctl;
+mod input_and_errors;
+mod objects;
+mod serve;

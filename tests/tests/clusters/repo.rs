@@ -1,0 +1,6 @@
+//! Checks of the repository itself. They start no cluster.
+
+mod builds;
+mod docs;
+mod layers;
+mod names;
