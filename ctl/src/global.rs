@@ -63,7 +63,7 @@ pub(crate) struct Global {
 
 /// Parses a timeout, which must be longer than zero.
 fn parse_timeout(text: &str) -> Result<Duration, String> {
-    match model::duration::parse(text)? {
+    match model::duration::parse(text).map_err(|error| error.to_string())? {
         Duration::ZERO => Err("the time limit must be longer than 0 s, for example 30s".to_owned()),
         duration => Ok(duration),
     }

@@ -30,7 +30,7 @@ mod variables;
 
 use std::fmt;
 
-pub use self::floating_ip::{floating_ips_of_members, member_addresses};
+pub use self::floating_ip::{AdvertisedFloatingIp, floating_ips_of_members, member_addresses};
 pub use self::ownership::ownership;
 pub(crate) use self::references::references_of;
 pub use self::references::{outside_references, upstreams_only_for_sinks};

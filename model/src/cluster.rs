@@ -32,6 +32,18 @@ pub const NODES_MAX: usize = 256;
 /// The maximum number of join tokens, and also of admin tokens besides those from logins.
 pub const TOKENS_MAX: usize = 1_000;
 
+/// A node is too old for the features that the cluster uses.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "the cluster uses features of level {used}, and the new node supports {supported}: install \
+     the version that the members have, at least {version}"
+)]
+pub struct FeatureLevelError {
+    used: u32,
+    supported: u32,
+    version: String,
+}
+
 /// The replicated state of a cluster besides the configuration. Empty until the cluster is formed.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -244,7 +256,7 @@ impl Cluster {
     ///
     /// # Errors
     /// Returns the version that must be installed on the node.
-    pub fn check_feature_level(&self, level: u32) -> Result<(), String> {
+    pub fn check_feature_level(&self, level: u32) -> Result<(), FeatureLevelError> {
         let FeatureLevel {
             level: used,
             version,
@@ -252,10 +264,11 @@ impl Cluster {
         if level >= *used {
             return Ok(());
         }
-        Err(format!(
-            "the cluster uses features of level {used}, and the new node supports {level}: \
-             install the version that the members have, at least {version}"
-        ))
+        Err(FeatureLevelError {
+            used: *used,
+            supported: level,
+            version: version.to_string(),
+        })
     }
 
     /// Deletes old peppers whose numbers are not in `used`. The newest old pepper is always kept,

@@ -23,14 +23,24 @@ pub const MAX: Duration = Duration::from_secs(36_500 * 86_400);
 /// A regular expression for durations, without anchors.
 pub const PATTERN: &str = "([0-9]+(ms|s|m|h|d))+";
 
+/// Why a text is not a valid duration.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ParseDurationError {
+    /// The text is not a sequence of integers with units.
+    #[error("{0:?} is not a duration: write integers with ms, s, m, h or d, as in 250ms or 1m30s")]
+    Malformed(String),
+    /// The duration is longer than [`MAX`].
+    #[error("{0:?} is too long: no duration may be longer than {max}", max = format(MAX))]
+    TooLong(String),
+}
+
 /// Parses integers with units, the longest unit first: `90s` or `1m30s`. The result is at most
 /// [`MAX`].
-pub fn parse(text: &str) -> Result<Duration, String> {
-    let bad = || {
-        format!(
-            "{text:?} is not a duration: write integers with ms, s, m, h or d, as in 250ms or 1m30s"
-        )
-    };
+///
+/// # Errors
+/// Fails if the text has another form, or if the duration is too long.
+pub fn parse(text: &str) -> Result<Duration, ParseDurationError> {
+    let malformed = || ParseDurationError::Malformed(text.to_owned());
     let mut rest = text;
     let mut shorter_units = UNITS.iter();
     let mut ms = 0u64;
@@ -38,10 +48,10 @@ pub fn parse(text: &str) -> Result<Duration, String> {
         let (number, after) = rest.split_at(rest.bytes().take_while(u8::is_ascii_digit).count());
         let (unit, after) =
             after.split_at(after.bytes().take_while(u8::is_ascii_lowercase).count());
-        let number: u64 = number.parse().map_err(|_| bad())?;
+        let number: u64 = number.parse().map_err(|_| malformed())?;
         let (_, unit_ms) = shorter_units
             .find(|(name, _)| *name == unit)
-            .ok_or_else(bad)?;
+            .ok_or_else(malformed)?;
         ms = ms.saturating_add(number.saturating_mul(*unit_ms));
         rest = after;
         if rest.is_empty() {
@@ -51,10 +61,7 @@ pub fn parse(text: &str) -> Result<Duration, String> {
 
     let duration = Duration::from_millis(ms);
     if duration > MAX {
-        return Err(format!(
-            "{text:?} is too long: no duration may be longer than {}",
-            format(MAX)
-        ));
+        return Err(ParseDurationError::TooLong(text.to_owned()));
     }
     Ok(duration)
 }

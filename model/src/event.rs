@@ -254,21 +254,27 @@ impl Event {
     }
 }
 
+/// Why a message about a change is refused.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum MessageError {
+    /// The message has this many bytes, which exceeds the limit.
+    #[error("the message may have at most {MESSAGE_BYTES_MAX} bytes; this one has {0}")]
+    TooLong(usize),
+    /// The message has a control character, such as a line break.
+    #[error("the message must be one line without control characters; this one has {0:?}")]
+    ControlCharacter(char),
+}
+
 /// Checks a message about a change.
 ///
 /// # Errors
-/// A description of the problem.
-pub fn check_message(message: &str) -> Result<(), String> {
+/// Fails if the message is too long, or has a control character.
+pub fn check_message(message: &str) -> Result<(), MessageError> {
     if message.len() > MESSAGE_BYTES_MAX {
-        return Err(format!(
-            "the message may have at most {MESSAGE_BYTES_MAX} bytes; this one has {}",
-            message.len()
-        ));
+        return Err(MessageError::TooLong(message.len()));
     }
     match message.chars().find(|character| character.is_control()) {
-        Some(character) => Err(format!(
-            "the message must be one line without control characters; this one has {character:?}"
-        )),
+        Some(character) => Err(MessageError::ControlCharacter(character)),
         None => Ok(()),
     }
 }
@@ -283,12 +289,14 @@ mod tests {
         assert!(
             check_message(&"a".repeat(MESSAGE_BYTES_MAX + 1))
                 .unwrap_err()
+                .to_string()
                 .contains("1025")
         );
         for bad in ["a\nb", "\u{1b}[2J", "a\u{0}"] {
             assert!(
                 check_message(bad)
                     .unwrap_err()
+                    .to_string()
                     .contains("control characters"),
                 "{bad:?}"
             );

@@ -30,39 +30,60 @@ const REFUSED_FIELDS: [(&str, &str); 7] = [
 const EMBED_FILES: &str =
     "nodes read no files for it: embed them with `kubectl config view --minify --flatten`";
 
+/// Why a kubeconfig is refused. The error never quotes the text, which is a secret.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum KubeconfigError {
+    /// The text can't be parsed.
+    #[error("the kubeconfig is not a valid YAML or JSON map: store the whole file")]
+    Malformed,
+    /// A cluster or a user has a field that nodes don't support.
+    #[error("the kubeconfig has `{field}`, but {reason}")]
+    RefusedField {
+        /// The name of the field.
+        field: &'static str,
+        /// The reason and the remedy.
+        reason: &'static str,
+    },
+    /// `current-context` names no context.
+    #[error("the kubeconfig has no current context: choose one with `kubectl config use-context`")]
+    NoContext,
+    /// The current context leads to no HTTP or HTTPS URL.
+    #[error("the current context of the kubeconfig needs a cluster with a URL in `server`")]
+    NoServer,
+    /// The current context names an unknown user.
+    #[error("the user of the kubeconfig's current context is missing: add it to `users`")]
+    NoUser,
+}
+
 /// Accepts a kubeconfig that has all its credentials inline, and whose current context leads to a
-/// server. The error never quotes the text, which is a secret.
-pub fn check(text: &str) -> Result<(), String> {
+/// server.
+///
+/// # Errors
+/// Returns the first problem.
+pub fn check(text: &str) -> Result<(), KubeconfigError> {
     // The parser's message can quote the text.
     let config = document::parse(text).ok().filter(Value::is_object);
-    let config =
-        config.ok_or("the kubeconfig is not a valid YAML or JSON map: store the whole file")?;
+    let config = config.ok_or(KubeconfigError::Malformed)?;
     for (field, reason) in REFUSED_FIELDS {
         if has_field(&config["clusters"], field) || has_field(&config["users"], field) {
-            return Err(format!("the kubeconfig has `{field}`, but {reason}"));
+            return Err(KubeconfigError::RefusedField { field, reason });
         }
     }
 
-    let context = find(&config, "context", &config["current-context"]).ok_or(
-        "the kubeconfig has no current context: choose one with `kubectl config use-context`",
-    )?;
+    let context =
+        find(&config, "context", &config["current-context"]).ok_or(KubeconfigError::NoContext)?;
     let server = find(&config, "cluster", &context["cluster"])
         .and_then(|cluster| cluster["server"].as_str());
     let server = server.and_then(|server| server.parse::<http::Uri>().ok());
     if !server.is_some_and(|server| matches!(server.scheme_str(), Some("http" | "https"))) {
-        return Err(
-            "the current context of the kubeconfig needs a cluster with a URL in `server`"
-                .to_owned(),
-        );
+        return Err(KubeconfigError::NoServer);
     }
 
     let has_user = context["user"]
         .as_str()
         .is_some_and(|user| !user.is_empty());
     if has_user && find(&config, "user", &context["user"]).is_none() {
-        return Err(
-            "the user of the kubeconfig's current context is missing: add it to `users`".to_owned(),
-        );
+        return Err(KubeconfigError::NoUser);
     }
     Ok(())
 }
@@ -142,7 +163,7 @@ users: [{name: c, user: {token: hush}}]
             ("token: hush", "hush: 1, hush: 2", "not a valid"),
             (GOOD, "hush", "not a valid"),
         ] {
-            let error = check(&GOOD.replace(old, new)).unwrap_err();
+            let error = check(&GOOD.replace(old, new)).unwrap_err().to_string();
             assert!(
                 error.contains(cause) && !error.contains("hush"),
                 "{new}: {error}"

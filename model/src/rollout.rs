@@ -9,7 +9,10 @@ use serde::{Deserialize, Serialize};
 
 pub use self::{
     canary::{Canaries, CanaryProgress, CanaryState},
-    guard::{DefaultGuard, Guard, GuardReport, GuardRow, NO_ROUTE, Verdict, check_guard_duration},
+    guard::{
+        DefaultGuard, Guard, GuardDurationError, GuardReport, GuardRow, NO_ROUTE, Verdict,
+        check_guard_duration,
+    },
 };
 
 /// The number of requests from which traffic counts as tested: before and after a guarded change,

@@ -16,21 +16,34 @@ const UNITS: [(&str, u64); 4] = [
 /// The maximum size in bytes: 1 PiB. Sums and small multiples of sizes never overflow.
 pub const MAX: u64 = 1 << 50;
 
+/// Why a text is not a valid size.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ParseSizeError {
+    /// The text is not an integer with an optional unit.
+    #[error("{0:?} is not a size: write an integer and B, KiB, MiB or GiB, as in 64KiB")]
+    Malformed(String),
+    /// The size is larger than [`MAX`].
+    #[error("no size may be larger than {}", format(MAX))]
+    TooLarge,
+}
+
 /// Parses an integer with an optional unit, and returns the number of bytes, at most [`MAX`].
-pub fn parse(text: &str) -> Result<u64, String> {
+///
+/// # Errors
+/// Fails if the text has another form, or if the size is too large.
+pub fn parse(text: &str) -> Result<u64, ParseSizeError> {
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();
     let (number, unit) = text.split_at(digits);
-    let bad =
-        || format!("{text:?} is not a size: write an integer and B, KiB, MiB or GiB, as in 64KiB");
-    let number: u64 = number.parse().map_err(|_| bad())?;
+    let malformed = || ParseSizeError::Malformed(text.to_owned());
+    let number: u64 = number.parse().map_err(|_| malformed())?;
     let unit = if unit.is_empty() { "B" } else { unit };
     let (_, bytes) = UNITS
         .iter()
         .find(|(name, _)| *name == unit)
-        .ok_or_else(bad)?;
+        .ok_or_else(malformed)?;
     let bytes = number.saturating_mul(*bytes);
     if bytes > MAX {
-        Err(format!("no size may be larger than {}", format(MAX)))
+        Err(ParseSizeError::TooLarge)
     } else {
         Ok(bytes)
     }

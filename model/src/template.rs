@@ -37,24 +37,42 @@ impl Variable<'_> {
     }
 }
 
+/// Why a text is not a valid path template.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ParseTemplateError {
+    /// The template does not begin with a slash.
+    #[error("{0:?} must begin with /")]
+    NoLeadingSlash(String),
+    /// Braces enclose only a part of this segment.
+    #[error("{0:?}: a variable must be a whole segment, as {{id}}")]
+    PartialSegment(String),
+    /// The variable in this segment has an invalid name.
+    #[error("{0:?}: the name of a variable may only contain letters, digits and _")]
+    InvalidName(String),
+    /// This segment repeats an earlier variable.
+    #[error("{0:?} occurs twice")]
+    DuplicateVariable(String),
+    /// More segments follow this variable for the rest of the path.
+    #[error("\"{{{0}...}}\" matches the rest of the path, so it must be the last segment")]
+    RestNotLast(String),
+}
+
 /// Reads a template.
 ///
 /// # Errors
 /// If the template does not begin with a slash, if braces don't enclose whole segments, or if a
 /// variable has a bad name, occurs twice, or stands for the rest of the path although more segments
 /// follow.
-pub fn parse(template: &str) -> Result<Vec<Segment<'_>>, String> {
+pub fn parse(template: &str) -> Result<Vec<Segment<'_>>, ParseTemplateError> {
     let segments_text = template
         .strip_prefix('/')
-        .ok_or_else(|| format!("{template:?} must begin with /"))?;
+        .ok_or_else(|| ParseTemplateError::NoLeadingSlash(template.to_owned()))?;
     let mut segments: Vec<Segment<'_>> = Vec::new();
     for text in segments_text.split('/') {
         let segment = segment(text);
         let (Segment::Variable(name) | Segment::Rest(name)) = segment else {
             if text.contains(['{', '}']) {
-                return Err(format!(
-                    "{text:?}: a variable must be a whole segment, as {{id}}"
-                ));
+                return Err(ParseTemplateError::PartialSegment(text.to_owned()));
             }
             segments.push(segment);
             continue;
@@ -64,15 +82,13 @@ pub fn parse(template: &str) -> Result<Vec<Segment<'_>>, String> {
                 .bytes()
                 .all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
         {
-            return Err(format!(
-                "{text:?}: the name of a variable may only contain letters, digits and _"
-            ));
+            return Err(ParseTemplateError::InvalidName(text.to_owned()));
         }
 
         let is_same =
             |other: &Segment<'_>| matches!(other, Segment::Variable(other) if *other == name);
         if segments.iter().any(is_same) {
-            return Err(format!("{text:?} occurs twice"));
+            return Err(ParseTemplateError::DuplicateVariable(text.to_owned()));
         }
         segments.push(segment);
     }
@@ -85,9 +101,7 @@ pub fn parse(template: &str) -> Result<Vec<Segment<'_>>, String> {
             None
         }
     }) {
-        Some(name) => Err(format!(
-            "\"{{{name}...}}\" matches the rest of the path, so it must be the last segment"
-        )),
+        Some(name) => Err(ParseTemplateError::RestNotLast(name.to_string())),
         None => Ok(segments),
     }
 }
@@ -282,7 +296,10 @@ mod tests {
             ("/{a}/{a...}", "occurs twice"),
             ("/{a...}/b", "\"{a...}\" matches the rest"),
         ] {
-            assert!(parse(template).unwrap_err().contains(message), "{template}");
+            assert!(
+                parse(template).unwrap_err().to_string().contains(message),
+                "{template}"
+            );
         }
     }
 }

@@ -11,7 +11,7 @@ use futures::{FutureExt, future::BoxFuture};
 use http::StatusCode;
 use model::{
     Code, Purge,
-    api::{self, Operation, PurgeResult, RequestBody, Signature},
+    api::{self, Operation, ParseRequestError, PurgeResult, RequestBody, Signature},
     cluster::Role,
 };
 use serde::Serialize;
@@ -72,7 +72,12 @@ impl Failure {
 /// Resolves to the body of a response, in JSON.
 type PendingResponse = BoxFuture<'static, Result<Vec<u8>, Failure>>;
 /// Parses the parameters and the body of a request, and starts the handler.
-type Start = dyn Fn(Arc<dyn Cluster>, Box<dyn AdminCaller>, &Value, &[u8]) -> Result<PendingResponse, String>
+type Start = dyn Fn(
+        Arc<dyn Cluster>,
+        Box<dyn AdminCaller>,
+        &Value,
+        &[u8],
+    ) -> Result<PendingResponse, ParseRequestError>
     + Send
     + Sync;
 

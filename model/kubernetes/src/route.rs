@@ -234,7 +234,7 @@ fn find_ineffective_part(kind: ResourceKind, rule: &Value) -> Option<String> {
             .filter(|regex| regex.contains("/*"))
             && let Err(glob) = foreign_syntax::check_regex(regex)
         {
-            return Some(glob);
+            return Some(glob.to_string());
         }
     }
 

@@ -192,10 +192,44 @@ impl Signature {
     }
 }
 
+/// Why the body of a request can't be read.
+#[derive(Debug, thiserror::Error)]
+pub enum ReadBodyError {
+    /// The body is not JSON.
+    #[error("the body can't be read: {0}")]
+    Json(serde_json::Error),
+    /// A JSON body is not UTF-8.
+    #[error("the body can't be read: {0}")]
+    JsonEncoding(std::str::Utf8Error),
+    /// The strict reader refuses a JSON body.
+    #[error("the body can't be read: {}", join(.0))]
+    Invalid(Vec<Violation>),
+    /// An [`ObjectSpec`] is not UTF-8.
+    #[error("the body is not UTF-8")]
+    SpecEncoding,
+    /// An [`ObjectSpec`] is neither YAML nor JSON.
+    #[error("{}", .0.message)]
+    SpecSyntax(Violation),
+}
+
+/// Why a request does not fit its operation.
+#[derive(Debug, thiserror::Error)]
+pub enum ParseRequestError {
+    /// The path or the query is invalid.
+    #[error(transparent)]
+    Parameters(#[from] super::ParameterError),
+    /// The body is invalid.
+    #[error(transparent)]
+    Body(#[from] ReadBodyError),
+}
+
 /// A request body. Any deserializable type is accepted as JSON, and unknown fields are errors.
 pub trait RequestBody: Serialize + JsonSchema + Sized + Send + Sync + 'static {
-    /// Parses a body, or returns the error message for the client.
-    fn read(body: &[u8]) -> Result<Self, String>;
+    /// Parses a body.
+    ///
+    /// # Errors
+    /// Fails if the body is malformed, or does not fit this type.
+    fn read(body: &[u8]) -> Result<Self, ReadBodyError>;
 
     /// Returns the body as JSON, or `None` if the request has no body.
     fn write(&self) -> Option<Vec<u8>> {
@@ -204,15 +238,15 @@ pub trait RequestBody: Serialize + JsonSchema + Sized + Send + Sync + 'static {
 }
 
 impl<T: Serialize + DeserializeOwned + JsonSchema + Send + Sync + 'static> RequestBody for T {
-    fn read(body: &[u8]) -> Result<Self, String> {
+    fn read(body: &[u8]) -> Result<Self, ReadBodyError> {
         let body = if body.is_empty() { &b"{}"[..] } else { body };
-        let unreadable =
-            |reason: &dyn std::fmt::Display| format!("the body can't be read: {reason}");
+
         // The parser of documents would also accept YAML.
-        serde_json::from_slice::<IgnoredAny>(body).map_err(|error| unreadable(&error))?;
-        let text = std::str::from_utf8(body).map_err(|error| unreadable(&error))?;
-        let value = document::parse(text).map_err(|violation| unreadable(&violation))?;
-        document::read_as("", &value).map_err(|violations| unreadable(&join(&violations)))
+        serde_json::from_slice::<IgnoredAny>(body).map_err(ReadBodyError::Json)?;
+        let text = std::str::from_utf8(body).map_err(ReadBodyError::JsonEncoding)?;
+        let value =
+            document::parse(text).map_err(|violation| ReadBodyError::Invalid(vec![violation]))?;
+        document::read_as("", &value).map_err(ReadBodyError::Invalid)
     }
 }
 
@@ -231,7 +265,7 @@ pub(super) fn join(violations: &[Violation]) -> String {
 pub struct NoBody;
 
 impl RequestBody for NoBody {
-    fn read(_: &[u8]) -> Result<Self, String> {
+    fn read(_: &[u8]) -> Result<Self, ReadBodyError> {
         Ok(Self)
     }
 
@@ -246,10 +280,10 @@ impl RequestBody for NoBody {
 pub struct ObjectSpec(pub Value);
 
 impl RequestBody for ObjectSpec {
-    fn read(body: &[u8]) -> Result<Self, String> {
-        let text = std::str::from_utf8(body).map_err(|_| "the body is not UTF-8")?;
+    fn read(body: &[u8]) -> Result<Self, ReadBodyError> {
+        let text = std::str::from_utf8(body).map_err(|_| ReadBodyError::SpecEncoding)?;
         document::parse(text)
             .map(Self)
-            .map_err(|violation| violation.message)
+            .map_err(ReadBodyError::SpecSyntax)
     }
 }

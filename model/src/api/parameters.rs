@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Map, Value, json};
 
 use super::{Declaration, GuardChoice, Operation, Signature, operation::join};
-use crate::{Kind, NodeId, cluster::Role, document, duration::OptionalText, schema};
+use crate::{Kind, NodeId, Violation, cluster::Role, document, duration::OptionalText, schema};
 
 /// The common parameters of an operation that reads the config.
 pub const CONFIG_READ: &[&str] = &["consistency", "timeout"];
@@ -76,24 +76,29 @@ pub enum WaitFor {
     Node(NodeId),
 }
 
-impl FromStr for WaitFor {
-    type Err = String;
+/// A text is not a valid value of the parameter `wait`.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("must be all, quorum or the id of a node")]
+pub struct ParseWaitForError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+impl FromStr for WaitFor {
+    type Err = ParseWaitForError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
         match (text, text.parse()) {
             ("none", _) => Ok(Self::Nobody),
             ("quorum", _) => Ok(Self::Quorum),
             ("all", _) => Ok(Self::All),
             (_, Ok(id)) => Ok(Self::Node(NodeId(id))),
-            _ => Err("must be all, quorum or the id of a node".to_owned()),
+            _ => Err(ParseWaitForError),
         }
     }
 }
 
 impl TryFrom<String> for WaitFor {
-    type Error = String;
+    type Error = ParseWaitForError;
 
-    fn try_from(text: String) -> Result<Self, String> {
+    fn try_from(text: String) -> Result<Self, Self::Error> {
         text.parse()
     }
 }
@@ -167,6 +172,49 @@ impl Declaration {
     }
 }
 
+/// Why the parameters of a request are invalid.
+#[derive(Debug, thiserror::Error)]
+pub enum ParameterError {
+    /// The request has a query, but the operation takes none.
+    #[error("this operation takes no query parameters")]
+    UnexpectedQuery,
+    /// A parameter is unknown. The text names it, and suggests known ones.
+    #[error("the query parameter {0}")]
+    Unknown(String),
+    /// This parameter is a field of the body.
+    #[error("{0} belongs in the body, not in the query; nothing was done")]
+    BelongsInBody(String),
+    /// This parameter occurs more than once.
+    #[error("the query has the parameter {0} twice")]
+    Repeated(String),
+    /// This required parameter is absent.
+    #[error("the query parameter {0} is missing")]
+    Missing(String),
+    /// This parameter is neither `true` nor `false`.
+    #[error("{0} must be true or false")]
+    NotBoolean(String),
+    /// A parameter is not an integer in its range.
+    #[error("{name} must be an integer from {}", format_range(*min, *max))]
+    NotInRange {
+        /// The name of the parameter.
+        name: String,
+        /// The minimum value.
+        min: u64,
+        /// The maximum value, if there is one.
+        max: Option<u64>,
+    },
+    /// The values don't fit the type of the operation.
+    #[error("{}", join(.0))]
+    Invalid(Vec<Violation>),
+}
+
+fn format_range(min: u64, max: Option<u64>) -> String {
+    match max {
+        Some(max) => format!("{min} to {max}"),
+        None => min.to_string(),
+    }
+}
+
 impl Signature {
     /// Returns the schema of all parameters, including the common ones. Its description is the
     /// summary of the operation.
@@ -183,12 +231,12 @@ impl Signature {
     /// object for [`read_parameters`].
     ///
     /// # Errors
-    /// The message for the client, if a parameter is unknown, repeated, missing or invalid.
+    /// Fails if a parameter is unknown, repeated, missing or invalid.
     pub fn decode(
         &self,
         path: PathValues,
         query: &str,
-    ) -> Result<(CommonParameters, Value), String> {
+    ) -> Result<(CommonParameters, Value), ParameterError> {
         let schema = self.parameter_schema();
         let mut common = Map::new();
         let mut own = Map::new();
@@ -213,7 +261,7 @@ impl Signature {
                 &mut own
             };
             if values.insert(name.to_string(), value).is_some() {
-                return Err(format!("the query has the parameter {name} twice"));
+                return Err(ParameterError::Repeated(name.to_string()));
             }
         }
 
@@ -223,14 +271,14 @@ impl Signature {
             .flatten()
             .filter_map(Value::as_str);
         match required.find(|name| !own.contains_key(*name)) {
-            Some(name) => Err(format!("the query parameter {name} is missing")),
+            Some(name) => Err(ParameterError::Missing(name.to_owned())),
             None => Ok((read_parameters(&common.into())?, own.into())),
         }
     }
 
-    fn describe_unknown(&self, name: &str, schema: &Value) -> String {
+    fn describe_unknown(&self, name: &str, schema: &Value) -> ParameterError {
         if schema::inline(self.body)["properties"].get(name).is_some() {
-            return format!("{name} belongs in the body, not in the query; nothing was done");
+            return ParameterError::BelongsInBody(name.to_owned());
         }
         let names = schema["properties"]
             .as_object()
@@ -241,11 +289,8 @@ impl Signature {
             .filter(|name| !self.declaration.is_in_path(name))
             .collect();
         match known.is_empty() {
-            true => "this operation takes no query parameters".to_owned(),
-            false => format!(
-                "the query parameter {}",
-                document::unknown_word(name, &known)
-            ),
+            true => ParameterError::UnexpectedQuery,
+            false => ParameterError::Unknown(document::unknown_word(name, &known)),
         }
     }
 }
@@ -253,18 +298,18 @@ impl Signature {
 /// Converts decoded parameters to their type with the strict reader.
 ///
 /// # Errors
-/// The message for the client, with all invalid parameters.
-pub fn read_parameters<T: DeserializeOwned>(values: &Value) -> Result<T, String> {
-    document::read_as("", values).map_err(|violations| join(&violations))
+/// Returns all invalid parameters.
+pub fn read_parameters<T: DeserializeOwned>(values: &Value) -> Result<T, ParameterError> {
+    document::read_as("", values).map_err(ParameterError::Invalid)
 }
 
 /// Converts the text of a parameter to the JSON type in its schema.
-fn to_json(name: &str, text: &str, schema: &Value) -> Result<Value, String> {
+fn to_json(name: &str, text: &str, schema: &Value) -> Result<Value, ParameterError> {
     match schema["type"].as_str() {
         Some("boolean") => text
             .parse()
             .map(Value::Bool)
-            .map_err(|_| format!("{name} must be true or false")),
+            .map_err(|_| ParameterError::NotBoolean(name.to_owned())),
         Some("integer") => {
             let min = schema["minimum"].as_u64().unwrap_or(0);
             let max = schema["maximum"].as_u64();
@@ -272,10 +317,14 @@ fn to_json(name: &str, text: &str, schema: &Value) -> Result<Value, String> {
                 .parse()
                 .ok()
                 .filter(|number| (min..=max.unwrap_or(u64::MAX)).contains(number));
-            let to = max.map(|max| format!(" to {max}")).unwrap_or_default();
+
             number
                 .map(Value::from)
-                .ok_or_else(|| format!("{name} must be an integer from {min}{to}"))
+                .ok_or_else(|| ParameterError::NotInRange {
+                    name: name.to_owned(),
+                    min,
+                    max,
+                })
         }
         _ => Ok(text.into()),
     }
@@ -318,7 +367,7 @@ mod tests {
         Apply, ExplainAttack, GetCluster, GetDiff, GetObject, GetTraffic, ListObjects, PutObject,
     };
 
-    fn read<O: Operation>(target: &str) -> Result<(CommonParameters, O), String> {
+    fn read<O: Operation>(target: &str) -> Result<(CommonParameters, O), ParameterError> {
         let signature = Signature::new::<O>();
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
         let (common, own) =
@@ -327,7 +376,7 @@ mod tests {
     }
 
     fn error<O: Operation>(target: &str) -> String {
-        read::<O>(target).map(drop).unwrap_err()
+        read::<O>(target).map(drop).unwrap_err().to_string()
     }
 
     #[test]

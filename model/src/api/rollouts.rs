@@ -47,23 +47,28 @@ pub enum GuardChoice {
     For(Duration),
 }
 
-impl FromStr for GuardChoice {
-    type Err = String;
+/// A text is neither `off` nor a duration.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}, or off")]
+pub struct ParseGuardChoiceError(duration::ParseDurationError);
 
-    fn from_str(text: &str) -> Result<Self, String> {
+impl FromStr for GuardChoice {
+    type Err = ParseGuardChoiceError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
         match text {
             "off" => Ok(Self::Off),
             _ => duration::parse(text)
                 .map(Self::For)
-                .map_err(|error| format!("{error}, or off")),
+                .map_err(ParseGuardChoiceError),
         }
     }
 }
 
 impl TryFrom<String> for GuardChoice {
-    type Error = String;
+    type Error = ParseGuardChoiceError;
 
-    fn try_from(text: String) -> Result<Self, String> {
+    fn try_from(text: String) -> Result<Self, Self::Error> {
         text.parse()
     }
 }

@@ -77,21 +77,30 @@ pub fn floating_ips_of_members(ops: &[Op], cluster: &Cluster) -> Vec<Violation> 
     ops.iter().filter_map(check).collect()
 }
 
+/// A node advertises a floating IP as its own address.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "{ip} is the floating IP {name}, which moves between nodes: advertise the node's own address"
+)]
+pub struct AdvertisedFloatingIp {
+    name: Name,
+    ip: IpAddr,
+}
+
 /// Checks the addresses that a node advertises.
 ///
 /// # Errors
 /// Fails if its peer address or its admin address is a floating IP.
-pub fn member_addresses(node: &Node, config: &Config) -> Result<(), String> {
+pub fn member_addresses(node: &Node, config: &Config) -> Result<(), AdvertisedFloatingIp> {
     match config
         .floating_ips
         .iter()
         .find(|(_, entry)| has_address(node, entry.spec.ip))
     {
-        Some((name, entry)) => Err(format!(
-            "{} is the floating IP {name}, which moves between nodes: advertise the node's own \
-             address",
-            entry.spec.ip
-        )),
+        Some((name, entry)) => Err(AdvertisedFloatingIp {
+            name: name.clone(),
+            ip: entry.spec.ip,
+        }),
         None => Ok(()),
     }
 }

@@ -38,12 +38,39 @@ static FUTILE_COMPARISON: LazyLock<Regex> = LazyLock::new(|| {
     )
 });
 
+/// A path condition seems to use the syntax of another router.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ForeignSyntaxError {
+    /// An exact path or a prefix looks like a pattern.
+    #[error("{path:?} would be compared literally: {advice}")]
+    Literal {
+        /// The path as it is written.
+        path: String,
+        /// How to write the pattern.
+        advice: String,
+    },
+    /// A literal segment of this template looks like a pattern.
+    #[error(
+        "{0:?} would be compared literally outside of braces: write {{name}} for one segment, and \
+         {{name...}} for the rest of the path. Other patterns need a `regex`"
+    )]
+    Template(String),
+    /// A regular expression probably matches other paths than intended.
+    #[error("{regex:?} {advice}")]
+    Regex {
+        /// The expression as it is written.
+        regex: String,
+        /// The problem and the remedy.
+        advice: &'static str,
+    },
+}
+
 fn compile(pattern: &str) -> Regex {
     Regex::new(pattern).expect("the pattern is valid")
 }
 
 /// Checks a path condition of any kind.
-pub(super) fn check(path: &PathMatch) -> Result<(), String> {
+pub(super) fn check(path: &PathMatch) -> Result<(), ForeignSyntaxError> {
     match path {
         PathMatch::Exact(path) | PathMatch::Prefix(path) => check_literal(path),
         PathMatch::Template(path) => check_template(path),
@@ -60,7 +87,7 @@ pub fn is_method_wildcard(method: &str) -> bool {
 ///
 /// # Errors
 /// Names the right spelling if the path seems to be a pattern.
-pub fn check_literal(path: &str) -> Result<(), String> {
+pub fn check_literal(path: &str) -> Result<(), ForeignSyntaxError> {
     let stem = path.trim_end_matches(['*', '.', '/']);
     let advice = if REGEX_SYNTAX.is_match(path) {
         "write a regular expression as `regex: /users/[0-9]+`. A `prefix` takes all paths below it"
@@ -82,27 +109,26 @@ pub fn check_literal(path: &str) -> Result<(), String> {
     } else {
         return Ok(());
     };
-    Err(format!("{path:?} would be compared literally: {advice}"))
+    Err(ForeignSyntaxError::Literal {
+        path: path.to_owned(),
+        advice,
+    })
 }
 
 /// Checks the literal segments of a path template.
 ///
 /// # Errors
 /// Names the right spelling if a segment seems to be a pattern.
-pub fn check_template(path: &str) -> Result<(), String> {
-    check_literal(&template::without_expressions(path)).map_err(|_| {
-        format!(
-            "{path:?} would be compared literally outside of braces: write {{name}} for one \
-             segment, and {{name...}} for the rest of the path. Other patterns need a `regex`"
-        )
-    })
+pub fn check_template(path: &str) -> Result<(), ForeignSyntaxError> {
+    check_literal(&template::without_expressions(path))
+        .map_err(|_| ForeignSyntaxError::Template(path.to_owned()))
 }
 
 /// Checks a regular expression for paths. A leading `(?:` skips this check.
 ///
 /// # Errors
 /// Names the right spelling if it seems to be a glob, or to match only the beginning of a path.
-pub fn check_regex(regex: &str) -> Result<(), String> {
+pub fn check_regex(regex: &str) -> Result<(), ForeignSyntaxError> {
     if regex.starts_with("(?:") {
         return Ok(());
     }
@@ -126,7 +152,10 @@ pub fn check_regex(regex: &str) -> Result<(), String> {
     } else {
         return Ok(());
     };
-    Err(format!("{regex:?} {advice}"))
+    Err(ForeignSyntaxError::Regex {
+        regex: regex.to_owned(),
+        advice,
+    })
 }
 
 /// Returns a warning for a condition with a comparison whose result is always the same.

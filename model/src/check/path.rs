@@ -64,7 +64,9 @@ pub(super) fn check_match(
 
     // The Gateway API defines how its paths are read. Its controller reports wildcards in a status.
     if route.kubernetes.is_none() {
-        result = foreign_syntax::check(path).and(result);
+        result = foreign_syntax::check(path)
+            .map_err(|error| error.to_string())
+            .and(result);
     }
     violations.report(format!("{location}.{field}"), result);
 }
@@ -72,7 +74,9 @@ pub(super) fn check_match(
 fn check_template(path: &str, is_raw: bool) -> Result<(), String> {
     let plain: String = path.chars().filter(|c| !"{}".contains(*c)).collect();
     check_path(&plain.replace("...", "_"), is_raw)?;
-    template::parse(path).map(drop)
+    template::parse(path)
+        .map(drop)
+        .map_err(|error| error.to_string())
 }
 
 /// Checks a rewritten path, which may contain expressions and a query.

@@ -186,7 +186,7 @@ pub(super) fn check_secrets(after: &Config, change: &Change, violations: &mut Vi
     let secrets: BTreeSet<&Name> = change.put_names(Kind::Secret).collect();
     for (name, entry) in &after.registries {
         let fields: [(&str, &Option<Name>, Check); 2] = [
-            ("kubeconfig", &entry.spec.kubeconfig, kubeconfig::check),
+            ("kubeconfig", &entry.spec.kubeconfig, check_kubeconfig),
             ("token", &entry.spec.token, check_token),
         ];
         for (field, secret, check) in fields {
@@ -200,6 +200,10 @@ pub(super) fn check_secrets(after: &Config, change: &Change, violations: &mut Vi
             }
         }
     }
+}
+
+fn check_kubeconfig(text: &str) -> Result<(), String> {
+    kubeconfig::check(text).map_err(|error| error.to_string())
 }
 
 fn check_token(token: &str) -> Result<(), String> {

@@ -288,7 +288,7 @@ impl Cluster {
                 feature_level,
             } => match self.check_feature_level(*feature_level) {
                 Ok(()) => self.admit(token_id, token_digest, node, NodeId(index), at_ms),
-                Err(reason) => refused(Code::Conflict, &reason),
+                Err(reason) => refused(Code::Conflict, &reason.to_string()),
             },
             ClusterChange::Update { node_id, node } => {
                 let Some(listed) = self.nodes.get(node_id) else {

@@ -14,18 +14,20 @@ const DURATIONS: RangeInclusive<Duration> = Duration::from_secs(10)..=Duration::
 /// Stands for the requests that match no route.
 pub const NO_ROUTE: &str = "(no route)";
 
+/// A guard is too short or too long.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("a guard must last from 10s to 1h, not {}", duration::format(self.0))]
+pub struct GuardDurationError(Duration);
+
 /// Checks the duration of a guard.
 ///
 /// # Errors
-/// The message for the client.
-pub fn check_guard_duration(duration: Duration) -> Result<(), String> {
+/// Fails unless the duration is from 10s to 1h.
+pub fn check_guard_duration(duration: Duration) -> Result<(), GuardDurationError> {
     if DURATIONS.contains(&duration) {
         return Ok(());
     }
-    Err(format!(
-        "a guard must last from 10s to 1h, not {}",
-        duration::format(duration)
-    ))
+    Err(GuardDurationError(duration))
 }
 
 /// The guard of all changes that don't name their own.

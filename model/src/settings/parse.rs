@@ -109,7 +109,10 @@ pub fn size<T: TryFrom<u64> + 'static>() -> Parser<T> {
 
 /// A size in this range of bytes.
 pub fn size_in<T: TryFrom<u64> + 'static>(range: RangeInclusive<u64>) -> Parser<T> {
-    Parser::new("SIZE", size::parse).and_then(move |bytes| {
+    Parser::new("SIZE", |text| {
+        size::parse(text).map_err(|error| error.to_string())
+    })
+    .and_then(move |bytes| {
         T::try_from(bytes)
             .ok()
             .filter(|_| range.contains(&bytes))
@@ -122,5 +125,7 @@ pub fn size_in<T: TryFrom<u64> + 'static>(range: RangeInclusive<u64>) -> Parser<
 
 /// A duration, such as `30s`.
 pub fn duration() -> Parser<Duration> {
-    Parser::new("DURATION", duration::parse)
+    Parser::new("DURATION", |text| {
+        duration::parse(text).map_err(|error| error.to_string())
+    })
 }

@@ -282,7 +282,7 @@ impl Segment {
 
 impl Template {
     fn parse(text: &str, is_raw: bool) -> Result<Self, String> {
-        let parts = template::parse(text)?;
+        let parts = template::parse(text).map_err(|error| error.to_string())?;
         if parts.len() > SEGMENTS_MAX {
             return Err(format!("has more than {SEGMENTS_MAX} segments"));
         }

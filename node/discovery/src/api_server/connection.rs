@@ -73,7 +73,7 @@ pub(crate) fn connect(
 }
 
 pub(super) fn read_kubeconfig(text: &str) -> Result<kube::Config, String> {
-    model::kubeconfig::check(text)?;
+    model::kubeconfig::check(text).map_err(|error| error.to_string())?;
     // The parser's error would quote the text.
     let mut file = Kubeconfig::from_yaml(text).map_err(|_| "it is not a valid kubeconfig")?;
     // `kube` has its own YAML parser, which must not find a file or program that the check missed.

@@ -6,7 +6,9 @@ use bytes::Bytes;
 use futures::{FutureExt, TryFutureExt, future::BoxFuture};
 use http::{HeaderMap, Response};
 use model::{
-    api::{self, CommonParameters, Operation, PathValues, RequestBody, Signature},
+    api::{
+        self, CommonParameters, Operation, ParseRequestError, PathValues, RequestBody, Signature,
+    },
     event::Action,
 };
 use serde_json::Value;
@@ -43,7 +45,12 @@ impl<O: Operation> Deref for Call<O> {
 }
 
 /// Parses the parameters and the body of a request, and starts the handler.
-type Start = dyn Fn(Arc<Node>, Context, &Value, &[u8]) -> Result<BoxFuture<'static, Answer<()>>, String>
+type Start = dyn Fn(
+        Arc<Node>,
+        Context,
+        &Value,
+        &[u8],
+    ) -> Result<BoxFuture<'static, Answer<()>>, ParseRequestError>
     + Send
     + Sync;
 

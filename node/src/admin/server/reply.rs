@@ -58,8 +58,8 @@ impl Refusal {
         }
     }
 
-    pub(crate) fn invalid(detail: impl Into<String>) -> Self {
-        Self::new(StatusCode::BAD_REQUEST, "invalid", detail)
+    pub(crate) fn invalid(detail: impl ToString) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, "invalid", detail.to_string())
     }
 
     pub(crate) fn violations(violations: Vec<Violation>) -> Self {

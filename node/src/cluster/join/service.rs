@@ -192,7 +192,7 @@ impl<G: Group> JoinService<G> {
         }
 
         let checked = cluster.check_feature_level(request.feature_level);
-        checked.map_err(|reason| status(Code::Conflict, reason))?;
+        checked.map_err(|reason| status(Code::Conflict, reason.to_string()))?;
         let authority = identity::authority(&cluster).map_err(refusal)?;
         dial_back(&request.advertise, &public_key)
             .await

@@ -94,7 +94,7 @@ impl Ttl {
                         "is not a status from 200 to 599, or a class such as 2xx".to_owned(),
                     );
                 }
-                (_, Err(message)) => violations.add(path, message),
+                (_, Err(error)) => violations.add(path, error.to_string()),
             }
         }
         ttl.into_iter().collect()

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use model::duration::ParseDurationError;
 use schemars::{Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, de::Error};
 
@@ -18,7 +19,7 @@ const WORDS: [(&str, u64); 5] = [
     ("week", WEEK_S),
 ];
 
-fn parse(text: &str) -> Result<Duration, String> {
+fn parse(text: &str) -> Result<Duration, ParseDurationError> {
     match WORDS.iter().find(|(word, _)| *word == text) {
         Some((_, seconds)) => Ok(Duration::from_secs(*seconds)),
         None => model::duration::parse(text),

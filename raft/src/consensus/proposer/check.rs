@@ -311,10 +311,10 @@ impl ProjectedState<'_> {
             Command::Cluster(
                 ClusterChange::Admit { node, .. } | ClusterChange::Update { node, .. },
             ) => {
-                model::check::member_addresses(node, &self.config).map_err(|reason| {
+                model::check::member_addresses(node, &self.config).map_err(|error| {
                     Error::Refused {
                         code: Code::Invalid,
-                        reason,
+                        reason: error.to_string(),
                     }
                 })?;
             }
