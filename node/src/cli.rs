@@ -241,10 +241,10 @@ async fn run_node(
     files: Option<Files>,
 ) -> anyhow::Result<()> {
     // This comes first, so that a wrong key changes nothing, and does not look like damage.
-    data_key::unlock(&settings.data, settings.data_key.as_ref())?;
+    let unlocked = data_key::unlock(&settings.data, settings.data_key.as_ref())?;
     if let Some(files) = &files {
         panics::with_stack("check", panics::STACK_BYTES, || {
-            files.check_before_start(&settings.data, &catalog)
+            files.check_before_start(&unlocked.data, &catalog)
         })?;
     }
     start_log(&settings.log, settings.log_json)?;

@@ -8,13 +8,11 @@ pub(crate) mod renew;
 mod store;
 mod tls;
 
-use std::{
-    path::{Path, PathBuf},
-    sync::Arc,
-};
+use std::{path::PathBuf, sync::Arc};
 
 use arc_swap::ArcSwap;
 use base::{clock, hex};
+use journal::DataDir;
 use model::{
     Code, NodeId,
     cluster::{Cluster, ClusterChange, Founding, Node, Presence, Role, Secret, Voting},
@@ -118,7 +116,7 @@ pub(crate) struct NodeIdentity {
     pub(crate) members: Arc<PublicKeys>,
     key: Arc<Key>,
     live: Arc<LiveCertificate>,
-    file: Arc<PathBuf>,
+    data: Arc<DataDir>,
 }
 
 /// The data that a node contributes to its entry in the list of members.
@@ -167,7 +165,7 @@ pub(crate) struct Founded {
 
 /// Creates a cluster: its id, CA, gossip key, pepper and first admin token, and the identity of
 /// node 1. Nothing is stored before [`NodeIdentity::store`].
-pub(crate) fn found(data: &Path, info: &NodeInfo) -> Result<Founded, Error> {
+pub(crate) fn found(data: &DataDir, info: &NodeInfo) -> Result<Founded, Error> {
     let cluster_id = hex::encode(&tokens::random::<16>());
     let node_id = NodeId(1);
     let authority = Authority::generate(&cluster_id)?;
@@ -199,7 +197,7 @@ pub(crate) fn found(data: &Path, info: &NodeInfo) -> Result<Founded, Error> {
 /// Creates the first member of a cluster that is restored from a backup or from a member's data.
 /// Returns its identity, which is not stored yet, and its entry in the list of members.
 pub(crate) fn found_restored(
-    data: &Path,
+    data: &DataDir,
     info: &NodeInfo,
     cluster: &Cluster,
     node_id: NodeId,
@@ -218,7 +216,7 @@ pub(crate) fn found_restored(
 
 /// Creates the key and the certificate of the first member of a cluster in this epoch.
 fn first_member(
-    data: &Path,
+    data: &DataDir,
     info: &NodeInfo,
     authority: &Authority,
     (cluster_id, epoch): (&str, u64),
@@ -241,19 +239,18 @@ fn first_member(
 
 impl NodeIdentity {
     /// Reads the identity in this data directory. `None` if the node never joined a cluster.
-    pub(crate) fn load(data: &Path) -> Result<Option<Self>, Error> {
-        let file = data.join(FILE);
-        let Some(stored) = store::read::<store::Stored>(&file)? else {
+    pub(crate) fn load(data: &DataDir) -> Result<Option<Self>, Error> {
+        let Some(stored) = store::read::<store::Stored>(data, FILE)? else {
             return Ok(None);
         };
         let made = Self::new(stored, data);
         made.map(Some).map_err(|error| Error::Corrupt {
-            file,
+            file: data.path().join(FILE),
             reason: error.to_string(),
         })
     }
 
-    fn new(stored: store::Stored, data: &Path) -> Result<Self, Error> {
+    fn new(stored: store::Stored, data: &DataDir) -> Result<Self, Error> {
         let key = Key::from_pem(&stored.key_pem.0)?;
         let certificate = Certificate::new(&key, &stored.certificate_pem, &stored.ca_pem)?;
         Ok(Self {
@@ -263,13 +260,13 @@ impl NodeIdentity {
             members: Arc::new(stored.members),
             key: Arc::new(key),
             live: Arc::new(LiveCertificate(ArcSwap::from_pointee(certificate))),
-            file: Arc::new(data.join(FILE)),
+            data: Arc::new(data.clone()),
         })
     }
 
     /// Creates an identity from a newly issued certificate, without storing it.
     pub(crate) fn issued(
-        data: &Path,
+        data: &DataDir,
         key: &Key,
         reply: cluster_proto::peer::JoinReply,
     ) -> Result<Self, Error> {
@@ -300,7 +297,7 @@ impl NodeIdentity {
             ca_pem: self.ca_pem(),
             members: (*self.members).clone(),
         };
-        store::write(&self.file, &stored)
+        store::write(&self.data, FILE, &stored)
     }
 
     /// Installs and saves a renewed node certificate and its CA certificate. The key is unchanged.

@@ -18,6 +18,7 @@ use std::{
 };
 
 use gateway_proxy::{Catalog, ConfigFreshness, Gateway};
+use journal::DataDir;
 use model::{
     Code, Config, Revision,
     api::{JoinResult, NewCluster},
@@ -96,6 +97,8 @@ pub(crate) trait Formation: Send + Sync {
 /// A running node.
 pub(crate) struct Node {
     pub(crate) settings: Settings,
+    /// The data directory with its cipher, for all files that may contain a secret.
+    pub(crate) data: DataDir,
     /// The policy types of this build.
     pub(crate) catalog: Catalog,
     pub(crate) registry: gateway_proxy::Registry,

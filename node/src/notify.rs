@@ -8,11 +8,12 @@ mod ledger;
 mod message;
 mod tracker;
 
-use std::{collections::BTreeSet, path::Path, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use base::clock;
 use futures::future::join_all;
 use gateway_proxy::{Gateway, WEBHOOK_TIMEOUT, Webhook, WebhookFailure};
+use journal::DataDir;
 use model::{Name, NodeId};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -60,7 +61,7 @@ pub(crate) struct Notifier {
 }
 
 impl Notifier {
-    pub(crate) fn new(doctor: Arc<Doctor>, data: &Path) -> Self {
+    pub(crate) fn new(doctor: Arc<Doctor>, data: &DataDir) -> Self {
         Self {
             ledger: Mutex::new(FILE.load_json(data)),
             doctor,
@@ -206,10 +207,7 @@ pub(crate) async fn keep_stored(notifier: Arc<Notifier>, node: Arc<Node>) {
     loop {
         tokio::time::sleep(STORE_INTERVAL).await;
         let ledger = notifier.ledger.lock().clone();
-        if !FILE
-            .update_json(&node.settings.data, ledger, &mut written)
-            .await
-        {
+        if !FILE.update_json(&node.data, ledger, &mut written).await {
             tokio::time::sleep(INTERVAL).await;
         }
     }

@@ -73,18 +73,19 @@ pub(crate) async fn run(
     let descriptors = Descriptors::claim();
     descriptors.warn_if_too_few(settings.limits.connections_max);
     let _lock = data_dir::lock(&settings.data)?;
-    data_key::encrypt(&settings.data, settings.data_key.as_ref())?;
+    let data = data_key::encrypt(&settings.data, settings.data_key.as_ref())?;
     warn_of_plain_tokens(&settings);
-    rejoin::set_old_data_aside(&settings.data, &settings.name)?;
+    rejoin::set_old_data_aside(&data, &settings.name)?;
 
-    let identity = NodeIdentity::load(&settings.data)?;
-    let opened = start::open_storage(&settings, &catalog, descriptors, identity.as_ref()).await?;
+    let identity = NodeIdentity::load(&data)?;
+    let opened =
+        start::open_storage(&settings, &data, &catalog, descriptors, identity.as_ref()).await?;
     let ControlFlow::Continue(storage) = opened else {
         return Ok(());
     };
     if let Some(files) = &files {
         files.check_cluster(
-            &settings.data,
+            &data,
             &storage.cluster().borrow(),
             &storage.config().borrow(),
         )?;
@@ -92,18 +93,16 @@ pub(crate) async fn run(
 
     let served = files
         .as_ref()
-        .map(|files| files.load_state(&settings.data))
+        .map(|files| files.load_state(&data))
         .unwrap_or_default();
-    let (runner, collector) = start::start(
-        settings,
-        catalog,
-        registry,
-        descriptors,
+    let stored = start::StoredState {
+        data,
         storage,
         identity,
         served,
-    )
-    .await?;
+    };
+    let (runner, collector) =
+        start::start(settings, catalog, registry, descriptors, stored).await?;
     if let Some(files) = files {
         runner
             .node
@@ -242,7 +241,7 @@ impl Runner {
         let _ = tokio::time::timeout(admin::STOP_GRACE, node.tasks.stop()).await;
         if let Some(member) = node.member.replace(None) {
             let view = member.limits.clone();
-            let data = node.settings.data.clone();
+            let data = node.data.clone();
             write_to_disk("save the counts of rate limits", move || {
                 view.save_windows(&data)
             })

@@ -15,6 +15,7 @@ use std::{
 
 use backup_keys::PublicKey;
 use gateway_proxy::{AccessLog, Destination};
+use journal::DataDir;
 use model::{
     Name,
     cluster::Voting,
@@ -154,7 +155,11 @@ model::declare_settings! {
 
 impl Settings {
     /// Returns the settings for a new data plane.
-    pub(crate) fn data_plane(&self, descriptors: &Descriptors) -> gateway_proxy::Settings {
+    pub(crate) fn data_plane(
+        &self,
+        data: &DataDir,
+        descriptors: &Descriptors,
+    ) -> gateway_proxy::Settings {
         let mut proxy = gateway_proxy::Settings::new(self.proxy);
         proxy.name.clone_from(&self.name);
         proxy.listen_tls = self.proxy_tls;
@@ -164,7 +169,7 @@ impl Settings {
             json: self.log_json,
         });
         proxy.route_log.json = self.log_json;
-        proxy.data = Some(self.data.join("gateway"));
+        proxy.data = Some(data.subdirectory("gateway"));
         proxy.options.clone_from(&self.options);
         proxy.limits.clone_from(&self.limits);
         proxy.limits.connections_max =

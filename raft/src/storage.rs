@@ -17,7 +17,7 @@ pub(crate) mod sync;
 use std::{path::Path, sync::Arc};
 
 use ::journal::{
-    Files, SystemFiles,
+    DataDir, Files, SystemFiles,
     encryption::{self, Cipher},
 };
 use model::{Config, Purges, Usage, cluster::Cluster};
@@ -52,8 +52,7 @@ use crate::{
 ///   snapshot if it is damaged or mostly unused, or if the machine has restarted.
 /// - `store-boot`: the boot id of the machine under which the store was built.
 ///
-/// If a [`Cipher`] is mounted on the directory, it encrypts the log, the snapshots and the values
-/// in the store.
+/// The cipher of the [`DataDir`] encrypts the log, the snapshots and the values in the store.
 pub struct Storage {
     pub(crate) log: Log,
     pub(crate) state_machine: StateMachine,
@@ -91,13 +90,14 @@ impl Storage {
         ))
     }
 
-    /// Deletes the storage in `dir` if it exists and has never had a log entry. Returns whether it
+    /// Deletes the storage in `data` if it exists and has never had a log entry. Returns whether it
     /// did.
     ///
     /// # Errors
     /// The same as for [`Storage::open`].
-    pub fn delete_if_unused(dir: &Path) -> Result<bool, Error> {
-        if !dir.join("log").is_dir() || Self::salvage(dir)?.applied.is_some() {
+    pub fn delete_if_unused(data: &DataDir) -> Result<bool, Error> {
+        let dir = data.path();
+        if !dir.join("log").is_dir() || Self::salvage(data)?.applied.is_some() {
             return Ok(false);
         }
         let paths =
@@ -134,7 +134,8 @@ impl Storage {
     /// # Errors
     /// [`Error::Storage`] if a file is damaged, foreign, or older than what this node acknowledged.
     /// Then the node must not start. [`Error::Io`] if a file can't be read or written.
-    pub fn open(dir: &Path) -> Result<Self, Error> {
+    pub fn open(data: &DataDir) -> Result<Self, Error> {
+        let dir = data.path();
         if !dir.exists() {
             std::fs::create_dir_all(dir).map_err(|error| Error::io(dir, &error))?;
             let parent = dir
@@ -152,9 +153,9 @@ impl Storage {
                 files: SystemFiles,
                 watch: disk.clone(),
             }),
-            cipher: Cipher::for_path(dir),
+            cipher: data.cipher().cloned(),
             stores: Arc::new(SledStores {
-                dir: dir.join("store"),
+                dir: data.subdirectory("store"),
                 watch: disk.clone(),
             }),
             boot: boot::current(),
@@ -166,13 +167,13 @@ impl Storage {
         Ok(Self { disk, ..storage })
     }
 
-    /// Reads the state that results from the snapshot and the whole log in `dir`, committed or not.
+    /// Reads the state that results from the snapshot and the whole log, committed or not.
     /// This is for clusters that have permanently lost their quorum. Writes nothing.
     ///
     /// # Errors
     /// The same as for [`Storage::open`].
-    pub(crate) fn salvage(dir: &Path) -> Result<State, Error> {
-        Self::read(dir, |journal, mark| {
+    pub(crate) fn salvage(data: &DataDir) -> Result<State, Error> {
+        Self::read(data, |journal, mark| {
             journal.last().map(|last| last.index).max(mark.applied)
         })
     }
@@ -182,15 +183,16 @@ impl Storage {
     ///
     /// # Errors
     /// The same as for [`Storage::open`].
-    pub fn last_config(dir: &Path) -> Result<Config, Error> {
-        Self::read(dir, |_, mark| mark.applied).map(|state| state.past().served_by(None))
+    pub fn last_config(data: &DataDir) -> Result<Config, Error> {
+        Self::read(data, |_, mark| mark.applied).map(|state| state.past().served_by(None))
     }
 
-    /// Reads the state that results from the snapshot and the log in `dir`, up to the entry that
+    /// Reads the state that results from the snapshot and the log in `data`, up to the entry that
     /// `upto` returns.
-    fn read(dir: &Path, upto: impl Fn(&Journal, &Mark) -> Option<u64>) -> Result<State, Error> {
+    fn read(data: &DataDir, upto: impl Fn(&Journal, &Mark) -> Option<u64>) -> Result<State, Error> {
+        let dir = data.path();
         Self::check_log_exists(dir)?;
-        let files = encryption::layer(Arc::new(SystemFiles), Cipher::for_path(dir));
+        let files = data.files();
         let snapshots = Snapshots::open(files.clone(), dir.join("snapshots"))?;
         let journal = Journal::open(files, dir.join("log"), SEGMENT_BYTES)?;
         let high_water =

@@ -16,6 +16,7 @@ use gateway_core::{
     support::{limits::Limit, memory::Memory, request_budget::RequestBudget},
     tls::tickets::Tickets,
 };
+use journal::DataDir;
 use model::{
     Config, Name, Revision,
     api::{
@@ -350,7 +351,7 @@ fn start_policy_types(
         limits: &settings.limits,
         workers: settings.worker_count(),
         http_client: HttpClient::new(settings.options.connector()),
-        data: settings.data.as_deref(),
+        data: settings.data.as_ref().map(DataDir::path),
         shutdown,
         token_source: None,
         registry,

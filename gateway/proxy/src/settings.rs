@@ -6,7 +6,6 @@ mod options;
 use std::{
     collections::BTreeMap,
     net::{IpAddr, SocketAddr},
-    path::PathBuf,
     sync::{Arc, mpsc::SyncSender},
 };
 
@@ -19,6 +18,7 @@ use gateway_core::{
     support::{freshness::ConfigFreshness, limits::Limits, rate_limits::RateLimits},
     tls::Challenges,
 };
+use journal::DataDir;
 use model::{Name, event::Event};
 use tokio::sync::watch;
 use upstream::{health::checks::Checks, sources::SourceAnswers};
@@ -73,7 +73,7 @@ pub struct Settings {
     pub source_answers: SourceAnswers,
     /// The data directory, for identity provider keys and sink spools. If `None`, nothing is
     /// stored.
-    pub data: Option<PathBuf>,
+    pub data: Option<DataDir>,
     /// Receives a record of each request, with its route, consumer and targets. Each worker sends a
     /// batch at least every second. If `None`, nothing is counted.
     pub traffic: Option<SyncSender<traffic::Batch>>,

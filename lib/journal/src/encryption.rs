@@ -1,15 +1,14 @@
 //! Encryption at rest: a layer of [`Files`] below chains, spools and snapshots (docs/adr/0145).
 //!
-//! A process [mounts](Cipher::mount) a key on a directory. Code that opens a file asks for the key
-//! of its path, so no caller has to pass keys around.
+//! A [`DataDir`] carries the cipher of a directory to the code that opens its files.
 
+mod data_dir;
 mod file;
 #[cfg(test)]
 mod tests;
 
 use std::{
-    fs::{self, File},
-    io::{self, Read},
+    io,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -18,9 +17,9 @@ use aws_lc_rs::{
     aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey},
     hmac,
 };
-use parking_lot::Mutex;
 
-use self::file::{EncryptedFile, MAGIC, Tail};
+pub use self::data_dir::DataDir;
+use self::file::{EncryptedFile, MAGIC};
 use crate::{
     files::{Files, OpenFile, Sequential},
     segment,
@@ -35,9 +34,6 @@ const NONCE: [u8; 12] = [0; 12];
 /// The extension of the copy that [`rewrite`] has not finished.
 const UNFINISHED: &str = "encrypting";
 
-/// The encrypted directories of this process.
-static MOUNTS: Mutex<Vec<(PathBuf, Cipher)>> = Mutex::new(Vec::new());
-
 /// A key that encrypts messages with AES-256-GCM. Cheap to clone.
 ///
 /// Each message has its own key, derived from a random salt with HMAC-SHA-256. So there is no
@@ -51,22 +47,6 @@ impl Cipher {
     #[must_use]
     pub fn new(key: &[u8; KEY_BYTES]) -> Self {
         Self(Arc::new(hmac::Key::new(hmac::HMAC_SHA256, key)))
-    }
-
-    /// Makes this the cipher of all paths that begin with `folder`, until the process ends. Paths
-    /// are compared as they are written.
-    pub fn mount(&self, folder: &Path) {
-        MOUNTS.lock().push((folder.to_owned(), self.clone()));
-    }
-
-    /// Returns the cipher that was mounted last on a directory of this path.
-    #[must_use]
-    pub fn for_path(path: &Path) -> Option<Self> {
-        MOUNTS
-            .lock()
-            .iter()
-            .rfind(|(folder, _)| path.starts_with(folder))
-            .map(|(_, cipher)| cipher.clone())
     }
 
     fn derive(&self, salt: &[u8]) -> LessSafeKey {
@@ -164,34 +144,6 @@ impl Files for EncryptedFiles {
     fn free_space(&self, folder: &Path) -> io::Result<u64> {
         self.files.free_space(folder)
     }
-}
-
-/// Returns the bytes to store for a small file at `path`: `content`, encrypted if the path has a
-/// cipher.
-///
-/// # Errors
-/// If the content is too large for a file.
-pub fn encode(path: &Path, content: &[u8]) -> io::Result<Vec<u8>> {
-    match Cipher::for_path(path) {
-        Some(cipher) => Ok(Tail::default().encode(&cipher, content, 0)?.0),
-        None => Ok(content.to_vec()),
-    }
-}
-
-/// Reads the content of a small file, which may be encrypted. The content needs its own checksum,
-/// because damage shortens it.
-///
-/// # Errors
-/// The error of the operating system.
-pub fn read(path: &Path) -> io::Result<Vec<u8>> {
-    let stored = fs::read(path)?;
-    let Some(cipher) = Cipher::for_path(path).filter(|_| stored.starts_with(MAGIC)) else {
-        return Ok(stored);
-    };
-    let mut content = Vec::new();
-    let file = EncryptedFile::open(Arc::new(File::open(path)?), cipher)?;
-    Sequential::new(Arc::new(file)).read_to_end(&mut content)?;
-    Ok(content)
 }
 
 /// True if the file begins like an encrypted one.

@@ -25,6 +25,7 @@ mod spool;
 
 pub use archive::{Archive, Selection, Series};
 pub use chain::{Chain, PendingSync, Replay, Stored};
+pub use encryption::DataDir;
 pub use error::Error;
 pub use files::{Files, OpenFile, Sequential, SystemFiles};
 pub use record::{BadRecord, open, seal};

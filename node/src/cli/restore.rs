@@ -12,6 +12,7 @@ use std::{
 use anyhow::{Context, bail};
 use gateway_proxy::Catalog;
 use jiff::Timestamp;
+use journal::DataDir;
 use raft::{RestoreSource, Storage};
 
 pub(crate) use self::decryption::Key;
@@ -30,6 +31,12 @@ use crate::{
 /// The maximum number of secrets of each kind that are listed by name.
 const NAMES_MAX: usize = 1_000;
 
+/// The source of the traffic statistics.
+enum Statistics {
+    Backup(Days),
+    Member(DataDir),
+}
+
 /// Checks a backup or the data directory of a member, and lists its contents. `key` decrypts an
 /// encrypted backup, and `data_key` is for both data directories. With `settings`, restores the
 /// cluster into their data directory. Write errors on stdout are ignored, because a reader such as
@@ -46,45 +53,52 @@ pub(crate) async fn run(
     } else {
         None
     };
-    let (remains, days) = if from.is_dir() {
+    let (remains, statistics) = if from.is_dir() {
         if !key.is_none() {
             bail!(
                 "{} is a data directory, whose only key is --data-key-file: leave out the key",
                 from.display()
             );
         }
-        if !data_key::unlock(&from, data_key.as_ref())? {
+        let member = data_key::unlock(&from, data_key.as_ref())?;
+        if member.is_partly_encrypted {
             bail!(
                 "{} is only partly encrypted: start its node once with the data key",
                 from.display()
             );
         }
-        (RestoreSource::from_data_dir(&from), None)
+        (
+            RestoreSource::from_data_dir(&member.data),
+            Statistics::Member(member.data),
+        )
     } else {
         let read = Days::read(key.open(&from)?);
         let (days, snapshot) = read.map_err(|error| {
             anyhow::anyhow!("nothing was restored: {}: {error:#}", from.display())
         })?;
-        (RestoreSource::from_backup(&from, snapshot), Some(days))
+        (
+            RestoreSource::from_backup(&from, snapshot),
+            Statistics::Backup(days),
+        )
     };
 
     // Erase the error type, so that a corrupt source is not mistaken for corrupt local data.
     let remains = remains.map_err(|error| anyhow::anyhow!("nothing was restored: {error}"))?;
-    describe(&from, &remains, days.as_ref(), &catalog)?;
+    describe(&from, &remains, &statistics, &catalog)?;
     let cluster = remains.cluster();
     let Some(settings) = settings else {
         return Ok(());
     };
 
-    let data = settings.data.clone();
     let voting = settings.voting();
     let advertise = settings.advertise.context(
         "the address at which other nodes reach this one is missing: --advertise HOST:PORT",
     )?;
-    data_key::unlock(&data, data_key.as_ref())?;
 
-    let (_lock, _) = (lock(&data)?, must_be_unused(&data)?);
-    data_key::encrypt(&data, data_key.as_ref())?;
+    let unlocked = data_key::unlock(&settings.data, data_key.as_ref())?;
+    let _lock = lock(&settings.data)?;
+    must_be_unused(&unlocked.data)?;
+    let data = data_key::encrypt(&settings.data, data_key.as_ref())?;
     // Stores this address, which is used until the address in the settings changes.
     address::choose(&data, None, Some(&advertise), None);
 
@@ -102,13 +116,13 @@ pub(crate) async fn run(
     let revision = remains
         .found(&data, node, tokens::gossip_key(newest.wrapping_add(1)))
         .await?;
-    match days {
-        Some(days) => days
-            .restore(&data, &members)
+    match statistics {
+        Statistics::Backup(days) => days
+            .restore(data.path(), &members)
             .context("restore the traffic statistics")?,
         // A damaged disk must not prevent the recovery of the cluster.
-        None => {
-            if let Err(error) = restore_from_member(&from, &data, &members) {
+        Statistics::Member(member) => {
+            if let Err(error) = restore_from_member(&member, data.path(), &members) {
                 let _ = writeln!(
                     io::stderr(),
                     "Some traffic statistics were not restored: {error}"
@@ -125,6 +139,7 @@ pub(crate) async fn run(
         "the backup"
     };
     let socket = data
+        .path()
         .join(crate::os::data_dir::SOCKET_FILE)
         .display()
         .to_string();
@@ -145,10 +160,10 @@ pub(crate) async fn run(
          backup_encrypt_to: without them, it writes no backups.\n\n\
          All changes and traffic statistics since {since} are lost. API keys and admin tokens \
          that were revoked since then are valid again: revoke them once more.",
-        data.display(),
+        data.path().display(),
         identity.node_id,
         identity.epoch,
-        data.display(),
+        data.path().display(),
     );
     Ok(())
 }
@@ -157,7 +172,7 @@ pub(crate) async fn run(
 fn describe(
     from: &Path,
     remains: &RestoreSource,
-    days: Option<&Days>,
+    statistics: &Statistics,
     catalog: &Catalog,
 ) -> anyhow::Result<()> {
     let cluster = remains.cluster();
@@ -183,7 +198,7 @@ fn describe(
     if let Some(time) = changed_ms.and_then(|ms| Timestamp::from_millisecond(ms).ok()) {
         let _ = writeln!(io::stdout(), "Time of its last change: {time:.0}");
     }
-    if let Some(days) = days {
+    if let Statistics::Backup(days) = statistics {
         let _ = writeln!(io::stdout(), "Days of traffic statistics: {}", days.count());
     }
 
@@ -213,16 +228,16 @@ fn lock_member(folder: &Path) -> anyhow::Result<File> {
 
 /// Accepts an empty directory, or the directory of a node that has run without a cluster, as after
 /// the installation of a package. Deletes the empty storage of such a node.
-fn must_be_unused(data: &Path) -> anyhow::Result<()> {
+fn must_be_unused(data: &DataDir) -> anyhow::Result<()> {
     let has_cluster = ["identity.json", "forming.json"]
         .iter()
-        .any(|name| data.join(name).exists());
+        .any(|name| data.path().join(name).exists());
     if !has_cluster && Storage::delete_if_unused(data).is_ok_and(|is_deleted| is_deleted) {
         return Ok(());
     }
 
-    let what = || format!("read the data directory {}", data.display());
-    for entry in std::fs::read_dir(data).with_context(what)? {
+    let what = || format!("read the data directory {}", data.path().display());
+    for entry in std::fs::read_dir(data.path()).with_context(what)? {
         let name = entry.with_context(what)?.file_name();
         if name != "lock"
             && name != "lost+found"
@@ -231,7 +246,7 @@ fn must_be_unused(data: &Path) -> anyhow::Result<()> {
         {
             bail!(
                 "{} is not empty (it contains {}): move the directory away, or choose an empty one",
-                data.display(),
+                data.path().display(),
                 name.to_string_lossy()
             );
         }

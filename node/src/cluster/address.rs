@@ -3,8 +3,7 @@
 //! When a node joins, gwctl can give an address that differs from the settings. It is used until
 //! the address in the settings changes.
 
-use std::path::Path;
-
+use journal::DataDir;
 use serde::{Deserialize, Serialize};
 
 use crate::identity;
@@ -22,14 +21,15 @@ struct StoredAddress {
 /// gwctl, `settings` the one in the settings, and `listed` the one in the cluster's list of
 /// members.
 pub(crate) fn choose(
-    data: &Path,
+    data: &DataDir,
     given: Option<String>,
     settings: Option<&String>,
     listed: Option<String>,
 ) -> Option<String> {
-    let file = data.join(FILE);
     // If the file is damaged, the cluster still knows the address.
-    let before = identity::read_file::<StoredAddress>(&file).ok().flatten();
+    let before = identity::read_file::<StoredAddress>(data, FILE)
+        .ok()
+        .flatten();
     let is_unchanged = before
         .as_ref()
         .is_some_and(|before| before.settings.as_ref() == settings);
@@ -47,7 +47,7 @@ pub(crate) fn choose(
         settings: settings.cloned(),
     };
     if before.as_ref() != Some(&chosen)
-        && let Err(error) = identity::write_file(&file, &chosen)
+        && let Err(error) = identity::write_file(data, FILE, &chosen)
     {
         // A full disk must not keep the node from serving. It chooses again at the next start.
         tracing::warn!(%error, "the address of this node was not stored");
@@ -57,7 +57,7 @@ pub(crate) fn choose(
 
 #[cfg(test)]
 mod tests {
-    use super::FILE;
+    use super::{DataDir, FILE};
 
     #[test]
     fn the_address_from_gwctl_is_used_until_the_settings_change() {
@@ -66,7 +66,7 @@ mod tests {
             let given = given.map(str::to_owned);
             let settings = settings.map(str::to_owned);
             super::choose(
-                data.path(),
+                &DataDir::plain(data.path()),
                 given,
                 settings.as_ref(),
                 Some("listed:1".to_owned()),

@@ -24,11 +24,12 @@ mod transport;
 #[doc(hidden)]
 pub mod window;
 
-use std::{net::SocketAddr, path::Path, sync::Arc, time::Instant};
+use std::{net::SocketAddr, sync::Arc, time::Instant};
 
 use anyhow::Context as _;
 use base::clock;
 use gateway_proxy::Registry;
+use journal::DataDir;
 use model::{NodeId, cluster::Cluster, usage::NodeProcess};
 use parking_lot::Mutex;
 use tokio::{net::UdpSocket, sync::watch};
@@ -202,21 +203,22 @@ impl Gossip {
 ///
 /// # Errors
 /// Fails if the boot time can't be stored.
-pub(crate) fn record_start(data: &Path) -> anyhow::Result<LocalBoot> {
+pub(crate) fn record_start(data: &DataDir) -> anyhow::Result<LocalBoot> {
     Ok(LocalBoot::new(started_ms(data)?))
 }
 
 /// Returns the boot timestamp. It is always later than the previous one, even if the clock was set
 /// back, because members treat the latest boot as the current one.
-fn started_ms(data: &Path) -> anyhow::Result<u64> {
-    let file = data.join("boot.json");
+fn started_ms(data: &DataDir) -> anyhow::Result<u64> {
+    const FILE: &str = "boot.json";
+
     // The file holds only a number that must grow, so a corrupt file is treated like a missing one.
-    let last = identity::read_file::<u64>(&file)
+    let last = identity::read_file::<u64>(data, FILE)
         .ok()
         .flatten()
         .unwrap_or(0);
     let started = clock::unix_ms().max(last.saturating_add(1));
-    identity::write_file(&file, &started)?;
+    identity::write_file(data, FILE, &started)?;
     Ok(started)
 }
 

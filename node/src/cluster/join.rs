@@ -12,16 +12,12 @@ mod rate;
 mod service;
 mod surplus;
 
-use std::{
-    io,
-    path::{Path, PathBuf},
-    sync::Arc,
-    time::Duration,
-};
+use std::{io, sync::Arc, time::Duration};
 
 use base::{address::network, connection_limiter::ConnectionLimiter};
 use cluster_proto::peer::{JoinReply, JoinRequest, join_client::JoinClient};
 use hyper_util::rt::TokioIo;
+use journal::DataDir;
 use model::{Code, cluster::Secret};
 use parking_lot::Mutex;
 use resolver::Resolver;
@@ -65,9 +61,8 @@ struct Joining {
     key_pem: Secret<String>,
 }
 
-fn joining_file(data: &Path) -> PathBuf {
-    data.join("joining.json")
-}
+/// The file in the data directory with the [`Joining`] state.
+const JOINING_FILE: &str = "joining.json";
 
 /// The credential with which a node joins a cluster.
 pub(crate) enum Invitation<'a> {
@@ -84,7 +79,7 @@ pub(crate) enum Invitation<'a> {
 /// After an error, nothing has changed, with one exception: if the answer was lost, the node may be
 /// a member already. Then the next attempt gets the same id.
 pub(crate) async fn join(
-    data: &Path,
+    data: &DataDir,
     address: &str,
     invitation: &Invitation<'_>,
     info: &NodeInfo,
@@ -96,8 +91,8 @@ pub(crate) async fn join(
     };
     identity::check_address("the advertised address", &info.advertise)?;
 
-    let file = joining_file(data);
-    let key = match identity::read_file::<Joining>(&file)? {
+    let file = data.path().join(JOINING_FILE);
+    let key = match identity::read_file::<Joining>(data, JOINING_FILE)? {
         Some(joining) => Key::from_pem(&joining.key_pem.0).map_err(|error| Error::Corrupt {
             file: file.clone(),
             reason: error.to_string(),
@@ -105,7 +100,8 @@ pub(crate) async fn join(
         None => {
             let key = Key::generate()?;
             identity::write_file(
-                &file,
+                data,
+                JOINING_FILE,
                 &Joining {
                     key_pem: Secret(key.pem()),
                 },

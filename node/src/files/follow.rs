@@ -116,7 +116,7 @@ async fn apply(
         errors: vec![error],
         invalid_at: None,
     };
-    let data = &node.settings.data;
+    let data = &node.data;
     let owned = ownership::load(data).unwrap_or_default();
     let document =
         block_in_place(|| read_document(node, config, &text, &owned)).map_err(invalid)?;

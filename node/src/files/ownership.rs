@@ -1,8 +1,9 @@
 //! The objects that came from the served files. Only these are deleted when the files lose them.
 //! Likewise, the files enable only the consumers that they have disabled themselves.
 
-use std::{collections::BTreeSet, path::Path, sync::Arc};
+use std::{collections::BTreeSet, sync::Arc};
 
+use journal::DataDir;
 use model::{
     Config, Consumer, Kind, Name, Op, Revision,
     document::{self, Document},
@@ -17,17 +18,17 @@ const LAST_SAVE_FILE: &str = "served-save.json";
 pub(super) type Objects = BTreeSet<(Kind, Name)>;
 
 /// Returns the stored list, or `None` if the cluster does not follow files or the list is damaged.
-pub(super) fn load(data: &Path) -> Option<Objects> {
-    identity::read_file(&data.join(FILE)).ok().flatten()
+pub(super) fn load(data: &DataDir) -> Option<Objects> {
+    identity::read_file(data, FILE).ok().flatten()
 }
 
-pub(super) fn remove(data: &Path) -> Result<(), identity::Error> {
-    identity::remove_file(&data.join(LAST_SAVE_FILE))?;
-    identity::remove_file(&data.join(FILE))
+pub(super) fn remove(data: &DataDir) -> Result<(), identity::Error> {
+    identity::remove_file(&data.path().join(LAST_SAVE_FILE))?;
+    identity::remove_file(&data.path().join(FILE))
 }
 
-pub(super) fn store(data: &Path, objects: &Objects) -> Result<(), identity::Error> {
-    identity::write_file(&data.join(FILE), objects)
+pub(super) fn store(data: &DataDir, objects: &Objects) -> Result<(), identity::Error> {
+    identity::write_file(data, FILE, objects)
 }
 
 /// The last save that was applied.
@@ -43,15 +44,15 @@ pub(super) struct LastSave {
 
 impl LastSave {
     /// Returns the stored record. If it is missing or damaged, the default keeps all blocks.
-    pub(super) fn load(data: &Path) -> Self {
-        identity::read_file(&data.join(LAST_SAVE_FILE))
+    pub(super) fn load(data: &DataDir) -> Self {
+        identity::read_file(data, LAST_SAVE_FILE)
             .ok()
             .flatten()
             .unwrap_or_default()
     }
 
-    pub(super) fn store(&self, data: &Path) -> Result<(), identity::Error> {
-        identity::write_file(&data.join(LAST_SAVE_FILE), self)
+    pub(super) fn store(&self, data: &DataDir) -> Result<(), identity::Error> {
+        identity::write_file(data, LAST_SAVE_FILE, self)
     }
 
     /// True if the files have disabled this consumer, and nobody has changed it since.

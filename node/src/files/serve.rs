@@ -1,10 +1,11 @@
 //! `gwnode serve`: a cluster of one node that follows files.
 
-use std::{path::Path, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use anyhow::{anyhow, bail, ensure};
 use base::contexts::{self, Context};
 use gateway_proxy::{Catalog, Gateway};
+use journal::DataDir;
 use model::{
     Config, Op, Revision,
     cluster::{Cluster, ClusterChange, Role},
@@ -57,8 +58,13 @@ pub(crate) fn settings(given: RawSettings) -> anyhow::Result<Settings> {
 impl Files {
     /// Fails if the files can't be followed, or if they have errors at the first start. Later, the
     /// node has a config that it can serve instead.
-    pub(crate) fn check_before_start(&self, data: &Path, catalog: &Catalog) -> anyhow::Result<()> {
-        let real_data = std::fs::canonicalize(data).or_else(|_| std::path::absolute(data))?;
+    pub(crate) fn check_before_start(
+        &self,
+        data: &DataDir,
+        catalog: &Catalog,
+    ) -> anyhow::Result<()> {
+        let real_data =
+            std::fs::canonicalize(data.path()).or_else(|_| std::path::absolute(data.path()))?;
         for path in &self.paths() {
             let is_stream =
                 std::fs::metadata(path).is_ok_and(|file| !file.is_file() && !file.is_dir());
@@ -76,7 +82,7 @@ impl Files {
                     .any(|name| name.as_encoded_bytes().starts_with(b"."))),
                 "{path}: this folder contains the data directory {}, whose files are no \
                  documents. Name the files, or choose another directory with --data",
-                data.display()
+                data.path().display()
             );
         }
 
@@ -94,7 +100,7 @@ impl Files {
 
     /// Returns the state of a node that starts. The state does not depend on the content of the
     /// files, which may be broken.
-    pub(crate) fn load_state(&self, data: &Path) -> Served {
+    pub(crate) fn load_state(&self, data: &DataDir) -> Served {
         Served {
             is_starting: true,
             name: self.name(),
@@ -108,7 +114,7 @@ impl Files {
     /// they would change an object of a cluster that has not followed files.
     pub(crate) fn check_cluster(
         &self,
-        data: &Path,
+        data: &DataDir,
         cluster: &Cluster,
         config: &Config,
     ) -> anyhow::Result<()> {
@@ -135,7 +141,7 @@ impl Files {
                 "{} has a config that is not from files, and {name} would overwrite its {kind} \
                  {object}. {ADVICE}. Or serve the output of `gwctl export`, or choose another \
                  directory with --data",
-                data.display()
+                data.path().display()
             ),
             None => Ok(()),
         }
@@ -171,7 +177,7 @@ pub(crate) async fn run((node, files): (Arc<Node>, Files)) {
 
     Box::pin(follow(&node, &member, &files)).await;
     *node.served.lock() = Served::default();
-    if let Err(error) = ownership::remove(&node.settings.data) {
+    if let Err(error) = ownership::remove(&node.data) {
         tracing::warn!(%error, "the list of the objects from the files was not cleared");
     }
     tracing::warn!(

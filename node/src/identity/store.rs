@@ -4,7 +4,7 @@
 use std::{fs, io::ErrorKind, path::Path};
 
 use base::file::{sync_parent, write_atomically};
-use journal::encryption;
+use journal::DataDir;
 use model::{NodeId, cluster::Secret};
 use raft::PublicKeys;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -29,19 +29,17 @@ pub(super) struct Stored {
 }
 
 /// Reads a file. Returns `None` if it does not exist.
-pub(crate) fn read<T: DeserializeOwned>(file: &Path) -> Result<Option<T>, Error> {
-    let text = match encryption::read(file) {
+pub(crate) fn read<T: DeserializeOwned>(data: &DataDir, name: &str) -> Result<Option<T>, Error> {
+    let file = data.path().join(name);
+    let text = match data.read(name) {
         Ok(text) => text,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         Err(source) => {
-            return Err(Error::File {
-                file: file.to_owned(),
-                source,
-            });
+            return Err(Error::File { file, source });
         }
     };
     let corrupt = |reason: String| Error::Corrupt {
-        file: file.to_owned(),
+        file: file.clone(),
         reason,
     };
 
@@ -67,16 +65,15 @@ fn seal(json: &[u8]) -> String {
 }
 
 /// Replaces the file durably. Only its owner can read it.
-pub(crate) fn write<T: Serialize>(file: &Path, value: &T) -> Result<(), Error> {
+pub(crate) fn write<T: Serialize>(data: &DataDir, name: &str, value: &T) -> Result<(), Error> {
     let mut text =
         serde_json::to_vec_pretty(value).map_err(|error| Error::Certificate(error.to_string()))?;
     text.extend_from_slice(seal(&text).as_bytes());
-    encryption::encode(file, &text)
-        .and_then(|stored| write_atomically(file, &stored))
-        .map_err(|source| Error::File {
-            file: file.to_owned(),
-            source,
-        })
+
+    let file = data.path().join(name);
+    data.encode(&text)
+        .and_then(|stored| write_atomically(&file, &stored))
+        .map_err(|source| Error::File { file, source })
 }
 
 /// Removes the file durably, if it exists.

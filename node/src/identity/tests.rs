@@ -65,7 +65,11 @@ async fn handshake(
 async fn tls_between_nodes_shows_the_key_of_either_side_whoever_it_is() {
     let data = tempfile::tempdir().unwrap();
     let (one, other) = [(); 2]
-        .map(|()| found(data.path(), &node_info()).unwrap().identity)
+        .map(|()| {
+            found(&DataDir::plain(data.path()), &node_info())
+                .unwrap()
+                .identity
+        })
         .into();
     let server = one.peer_tls().unwrap().server;
     let client = other.peer_tls().unwrap().client;
@@ -79,7 +83,7 @@ async fn tls_between_nodes_shows_the_key_of_either_side_whoever_it_is() {
 #[tokio::test]
 async fn a_client_with_a_long_chain_of_certificates_is_refused() {
     let data = tempfile::tempdir().unwrap();
-    let tls = found(data.path(), &node_info())
+    let tls = found(&DataDir::plain(data.path()), &node_info())
         .unwrap()
         .identity
         .peer_tls()
@@ -102,7 +106,7 @@ async fn a_client_with_a_long_chain_of_certificates_is_refused() {
 #[tokio::test]
 async fn a_renewed_certificate_is_stored_and_shown_to_new_connections() {
     let data = tempfile::tempdir().unwrap();
-    let founded = found(data.path(), &node_info()).unwrap();
+    let founded = found(&DataDir::plain(data.path()), &node_info()).unwrap();
     let one = founded.identity.clone();
     one.store().unwrap();
 
@@ -124,13 +128,17 @@ async fn a_renewed_certificate_is_stored_and_shown_to_new_connections() {
 
     let second = handshake(server, client, &name).await.unwrap();
     assert_ne!(first, second);
-    let loaded = NodeIdentity::load(data.path()).unwrap().unwrap();
+    let loaded = NodeIdentity::load(&DataDir::plain(data.path()))
+        .unwrap()
+        .unwrap();
     assert_eq!(
         (loaded.node_id, loaded.certificate_pem()),
         (NodeId(1), renewed)
     );
 
-    let other = found(data.path(), &node_info()).unwrap().identity;
+    let other = found(&DataDir::plain(data.path()), &node_info())
+        .unwrap()
+        .identity;
     assert!(one.renew(&other.certificate_pem(), &one.ca_pem()).is_err());
     assert_eq!(one.certificate_pem(), loaded.certificate_pem());
 }
@@ -140,8 +148,12 @@ fn an_identity_is_private_to_its_owner_and_a_corrupt_one_says_so() {
     use std::os::unix::fs::PermissionsExt;
 
     let data = tempfile::tempdir().unwrap();
-    assert!(NodeIdentity::load(data.path()).unwrap().is_none());
-    found(data.path(), &node_info())
+    assert!(
+        NodeIdentity::load(&DataDir::plain(data.path()))
+            .unwrap()
+            .is_none()
+    );
+    found(&DataDir::plain(data.path()), &node_info())
         .unwrap()
         .identity
         .store()
@@ -156,7 +168,10 @@ fn an_identity_is_private_to_its_owner_and_a_corrupt_one_says_so() {
     let sound = std::fs::read(&file).unwrap();
     let refused = |bytes: &[u8]| {
         std::fs::write(&file, bytes).unwrap();
-        let error = NodeIdentity::load(data.path()).err().unwrap().to_string();
+        let error = NodeIdentity::load(&DataDir::plain(data.path()))
+            .err()
+            .unwrap()
+            .to_string();
         assert!(error.contains("identity.json is corrupt"), "{error}");
     };
 
@@ -168,13 +183,17 @@ fn an_identity_is_private_to_its_owner_and_a_corrupt_one_says_so() {
         refused(&sound[..at]);
     }
     std::fs::write(&file, &sound).unwrap();
-    assert!(NodeIdentity::load(data.path()).unwrap().is_some());
+    assert!(
+        NodeIdentity::load(&DataDir::plain(data.path()))
+            .unwrap()
+            .is_some()
+    );
 }
 
 #[test]
 fn only_the_key_is_taken_from_a_signing_request() {
     let data = tempfile::tempdir().unwrap();
-    let founded = found(data.path(), &node_info()).unwrap();
+    let founded = found(&DataDir::plain(data.path()), &node_info()).unwrap();
     let cluster = signer(&founded);
     let key = Key::generate().unwrap();
     let mut node = cluster.nodes[&NodeId(1)].clone();

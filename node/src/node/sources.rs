@@ -3,7 +3,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    path::Path,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
@@ -13,6 +12,7 @@ use std::{
 
 use base::backoff::Backoff;
 use gateway_proxy::{Resolution, Source, SourceAnswers, Sources};
+use journal::DataDir;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
@@ -124,7 +124,7 @@ fn overlay(older: SourceAnswers, newer: SourceAnswers) -> SourceAnswers {
 }
 
 /// Returns the answers in the data directory `data`. Blocks on file I/O.
-pub(crate) fn load(data: &Path) -> SourceAnswers {
+pub(crate) fn load(data: &DataDir) -> SourceAnswers {
     let mut answers = overlay(FILE.load_json(data), RECENT_FILE.load_json(data));
     // The previous process may have run for one more interval after its last touch.
     let downtime = FILE
@@ -143,7 +143,7 @@ pub(crate) fn load(data: &Path) -> SourceAnswers {
 /// answers are those of the previous round.
 pub(crate) async fn keep_stored(node: Arc<Node>) {
     let sources = &node.sources;
-    let data = &node.settings.data;
+    let data = &node.data;
     let mut changes = sources.table.changes();
     let mut written = Vec::new();
     let mut written_at = Instant::now();
@@ -239,24 +239,21 @@ mod tests {
     #[tokio::test]
     async fn the_downtime_counts_from_the_last_touch() {
         let dir = tempfile::tempdir().unwrap();
+        let data = DataDir::plain(dir.path());
         let service = json!({"registry": "dc1", "service": "billing", "tags": []});
         assert!(FILE.save(
-            dir.path(),
+            &data,
             json!([[service, {"instances": []}]]).to_string().as_bytes()
         ));
 
-        let downtime_ms = || {
-            json!(load(dir.path()))[0][1]["downtime_ms"]
-                .as_u64()
-                .unwrap()
-        };
+        let downtime_ms = || json!(load(&data))[0][1]["downtime_ms"].as_u64().unwrap();
         let stopped = SystemTime::now() - WRITE_INTERVAL - Duration::from_secs(3_600);
         File::open(dir.path().join(FILE.0))
             .unwrap()
             .set_modified(stopped)
             .unwrap();
         assert!(downtime_ms() > 3_000_000);
-        FILE.touch(dir.path()).await;
+        FILE.touch(&data).await;
         assert_eq!(downtime_ms(), 0);
     }
 }

@@ -15,7 +15,7 @@ use base::{
     secret::{self, Form},
 };
 use journal::{
-    SystemFiles,
+    DataDir, SystemFiles,
     encryption::{self, Cipher, KEY_BYTES},
 };
 use raft::Storage;
@@ -55,6 +55,14 @@ pub(crate) struct DataKey {
 pub(crate) struct Locked {
     data: PathBuf,
     reason: String,
+}
+
+/// A data directory whose small files can be read.
+#[derive(Debug)]
+pub(crate) struct Unlocked {
+    pub(crate) data: DataDir,
+    /// True if [`encrypt`] was interrupted. Then the log and the snapshot can't be read yet.
+    pub(crate) is_partly_encrypted: bool,
 }
 
 /// The content of [`FILE`].
@@ -118,9 +126,9 @@ impl Wrapped {
     }
 }
 
-/// Mounts the key of an encrypted directory. Returns it, and whether the current data key wraps it.
+/// Returns the key of an encrypted directory, and whether the current data key wraps it.
 /// Returns `None` for a plain directory.
-fn mount(data: &Path, key: Option<&DataKey>) -> anyhow::Result<Option<(Wrapped, bool)>> {
+fn unwrap_key(data: &Path, key: Option<&DataKey>) -> anyhow::Result<Option<(Wrapped, bool)>> {
     let locked = |reason: String| Locked {
         data: data.to_owned(),
         reason,
@@ -156,18 +164,25 @@ fn mount(data: &Path, key: Option<&DataKey>) -> anyhow::Result<Option<(Wrapped, 
             key.file.display()
         ))
     })?;
-    Cipher::new(&wrapped.key).mount(data);
     Ok(Some((wrapped, is_current)))
 }
 
-/// Lets this process read the small files of a data directory, which may be encrypted. Changes
-/// nothing. Returns `false` if [`encrypt`] was interrupted: then the log and the snapshot can't be
-/// read yet.
+/// Opens a data directory for reading, which may be encrypted. Changes nothing. To write files,
+/// use the result of [`encrypt`].
 ///
 /// # Errors
 /// [`Locked`] if the key is missing or wrong.
-pub(crate) fn unlock(data: &Path, key: Option<&DataKey>) -> anyhow::Result<bool> {
-    Ok(mount(data, key)?.is_none_or(|(wrapped, _)| wrapped.is_complete))
+pub(crate) fn unlock(data: &Path, key: Option<&DataKey>) -> anyhow::Result<Unlocked> {
+    Ok(match unwrap_key(data, key)? {
+        Some((wrapped, _)) => Unlocked {
+            data: DataDir::encrypted(data, Cipher::new(&wrapped.key)),
+            is_partly_encrypted: !wrapped.is_complete,
+        },
+        None => Unlocked {
+            data: DataDir::plain(data),
+            is_partly_encrypted: false,
+        },
+    })
 }
 
 /// Prepares a locked data directory for use. With a key, encrypts the files that are still plain,
@@ -175,9 +190,13 @@ pub(crate) fn unlock(data: &Path, key: Option<&DataKey>) -> anyhow::Result<bool>
 ///
 /// # Errors
 /// [`Locked`] if the key is missing or wrong. Also fails if the disk does.
-pub(crate) fn encrypt(data: &Path, key: Option<&DataKey>) -> anyhow::Result<()> {
-    let found = mount(data, key)?;
-    let Some(key) = key else { return Ok(()) };
+pub(crate) fn encrypt(data: &Path, key: Option<&DataKey>) -> anyhow::Result<DataDir> {
+    let found = unwrap_key(data, key)?;
+    let Some(key) = key else {
+        // Without a key, `unwrap_key` has refused an encrypted directory.
+        return Ok(DataDir::plain(data));
+    };
+
     let what = || format!("encrypt the data directory {}", data.display());
     let (mut wrapped, is_current) = found.unwrap_or_else(|| {
         (
@@ -194,15 +213,15 @@ pub(crate) fn encrypt(data: &Path, key: Option<&DataKey>) -> anyhow::Result<()> 
     } else {
         wrapped.store(data, key).with_context(what)?;
     }
+
+    let cipher = Cipher::new(&wrapped.key);
     if !wrapped.is_complete {
-        let cipher = Cipher::new(&wrapped.key);
-        cipher.mount(data);
         rewrite(data, &cipher).with_context(what)?;
         wrapped.is_complete = true;
         wrapped.store(data, key).with_context(what)?;
         tracing::info!(folder = %data.display(), "encrypted the data directory");
     }
-    Ok(())
+    Ok(DataDir::encrypted(data, cipher))
 }
 
 fn rewrite(data: &Path, cipher: &Cipher) -> anyhow::Result<()> {
@@ -328,15 +347,18 @@ mod tests {
         // The copy of this file can't be created.
         fs::create_dir(data.join("log/1.encrypting")).unwrap();
         assert!(!encrypt(data, Some(&key)).unwrap_err().is::<Locked>());
-        assert!(!unlock(data, Some(&key)).unwrap());
+        assert!(unlock(data, Some(&key)).unwrap().is_partly_encrypted);
         assert!(unlock(data, None).unwrap_err().is::<Locked>());
 
         fs::remove_dir(data.join("log/1.encrypting")).unwrap();
-        encrypt(data, Some(&key)).unwrap();
-        assert!(unlock(data, Some(&key)).unwrap());
-        for path in names.map(|name| data.join(name)) {
+        let encrypted = encrypt(data, Some(&key)).unwrap();
+        let unlocked = unlock(data, Some(&key)).unwrap();
+        assert!(!unlocked.is_partly_encrypted);
+        for name in names {
+            let path = data.join(name);
             assert!(!String::from_utf8_lossy(&fs::read(&path).unwrap()).contains("secret"));
-            assert_eq!(encryption::read(&path).unwrap(), b"a secret");
+            assert_eq!(encrypted.read(name).unwrap(), b"a secret");
+            assert_eq!(unlocked.data.read(name).unwrap(), b"a secret");
         }
         assert!(stores.iter().all(|name| !data.join(name).exists()));
 

@@ -4,15 +4,14 @@
 use std::{
     fs::File,
     io::ErrorKind,
-    path::Path,
     time::{Duration, SystemTime},
 };
 
 use base::file::write_atomically;
-use journal::encryption;
+use journal::DataDir;
 use serde::{Serialize, de::DeserializeOwned};
 
-/// The name of such a file. All methods get the data directory as `data`.
+/// The name of such a file.
 #[derive(Clone, Copy)]
 pub(crate) struct StoredFile(pub(crate) &'static str);
 
@@ -20,12 +19,12 @@ impl StoredFile {
     /// Reads the file. A missing or damaged file counts as empty. Blocks on file I/O.
     pub(crate) fn load<T: Default>(
         self,
-        data: &Path,
+        data: &DataDir,
         decode: impl Fn(&[u8]) -> anyhow::Result<T>,
     ) -> T {
-        let file = data.join(self.0);
+        let file = data.path().join(self.0);
         let read = || -> anyhow::Result<T> {
-            match encryption::read(&file) {
+            match data.read(self.0) {
                 Err(error) if error.kind() == ErrorKind::NotFound => Ok(T::default()),
                 sealed => decode(journal::open(self.0.as_bytes(), &sealed?)?),
             }
@@ -41,9 +40,9 @@ impl StoredFile {
     }
 
     /// Replaces the file. Logs an error, and returns `false` then. Blocks on file I/O.
-    pub(crate) fn save(self, data: &Path, content: &[u8]) -> bool {
-        let file = data.join(self.0);
-        encryption::encode(&file, &journal::seal(self.0.as_bytes(), content))
+    pub(crate) fn save(self, data: &DataDir, content: &[u8]) -> bool {
+        let file = data.path().join(self.0);
+        data.encode(&journal::seal(self.0.as_bytes(), content))
             .and_then(|stored| write_atomically(&file, &stored))
             .inspect_err(
                 |error| tracing::warn!(%error, file = %file.display(), "can't store a file"),
@@ -52,8 +51,9 @@ impl StoredFile {
     }
 
     /// Returns the time since the file was last saved or touched. Blocks on file I/O.
-    pub(crate) fn age(self, data: &Path) -> Option<Duration> {
-        data.join(self.0)
+    pub(crate) fn age(self, data: &DataDir) -> Option<Duration> {
+        data.path()
+            .join(self.0)
             .metadata()
             .ok()?
             .modified()
@@ -63,14 +63,14 @@ impl StoredFile {
     }
 
     /// Records that the file is still up to date, if it exists.
-    pub(crate) async fn touch(self, data: &Path) {
-        let file = data.join(self.0);
+    pub(crate) async fn touch(self, data: &DataDir) {
+        let file = data.path().join(self.0);
         let _ =
             panics::spawn_blocking(move || File::open(file)?.set_modified(SystemTime::now())).await;
     }
 
     /// Like [`Self::load`], for JSON.
-    pub(crate) fn load_json<T: Default + DeserializeOwned>(self, data: &Path) -> T {
+    pub(crate) fn load_json<T: Default + DeserializeOwned>(self, data: &DataDir) -> T {
         self.load(data, |json| Ok(serde_json::from_slice(json)?))
     }
 
@@ -78,12 +78,12 @@ impl StoredFile {
     /// `false` if that fails.
     pub(crate) async fn update_json<T: PartialEq + Serialize>(
         self,
-        data: &Path,
+        data: &DataDir,
         value: T,
         written: &mut T,
     ) -> bool {
         if value != *written {
-            let data = data.to_owned();
+            let data = data.clone();
             let json = serde_json::to_vec(&value);
             let saving =
                 panics::spawn_blocking(move || json.is_ok_and(|json| self.save(&data, &json)));
@@ -103,13 +103,11 @@ mod tests {
     #[tokio::test]
     async fn a_missing_or_damaged_file_counts_as_empty() {
         let dir = tempfile::tempdir().unwrap();
+        let data = DataDir::plain(dir.path());
         let file = StoredFile("numbers");
-        let load = || file.load_json::<Vec<u8>>(dir.path());
+        let load = || file.load_json::<Vec<u8>>(&data);
         assert!(load().is_empty());
-        assert!(
-            file.update_json(dir.path(), vec![7_u8], &mut Vec::new())
-                .await
-        );
+        assert!(file.update_json(&data, vec![7_u8], &mut Vec::new()).await);
         assert_eq!(load(), [7]);
         std::fs::write(dir.path().join("numbers"), "[7]").unwrap();
         assert!(load().is_empty());

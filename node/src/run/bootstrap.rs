@@ -55,7 +55,7 @@ pub(super) fn must_be_first_init(settings: &Settings) -> anyhow::Result<()> {
 impl Runner {
     /// Starts the member that the data directory belongs to.
     pub(super) async fn resume(self: &Arc<Self>, identity: NodeIdentity) -> anyhow::Result<()> {
-        let forming = identity::read_file(&self.forming_file())?;
+        let forming = identity::read_file(&self.node.data, FORMING_FILE)?;
         let admin = self.admin_listener().await?;
         self.become_member(identity.clone(), forming, admin, None)
             .await?;
@@ -206,7 +206,7 @@ impl Runner {
         let nodes = &self.node.settings.join;
         let began = Instant::now();
         let is_own = |node: &&String| Some(*node) == self.node.settings.advertise.as_ref();
-        let former = rejoin::former_members(&self.node.settings.data);
+        let former = rejoin::former_members(&self.node.data);
         let may_form = self.node.settings.bootstrap == Bootstrap::Auto
             && nodes.first().as_ref().is_some_and(is_own)
             && former.is_empty()

@@ -173,10 +173,10 @@ impl Runner {
 
         // Bind before writing anything, because the port may be in use.
         let admin = self.admin_listener().await.map_err(unavailable)?;
-        let founded = identity::found(&self.node.settings.data, &info)?;
+        let founded = identity::found(&self.node.data, &info)?;
         // Kept until the change is committed: a crash before that must not lose the CA's key or the
         // pepper.
-        identity::write_file(&self.forming_file(), &founded.change)?;
+        identity::write_file(&self.node.data, FORMING_FILE, &founded.change)?;
         if let (Bootstrap::Init, Some(file)) = (
             &self.node.settings.bootstrap,
             &self.node.settings.admin_token_file,
@@ -269,14 +269,7 @@ impl Runner {
                 let reason = "this node is forming or joining a cluster already";
                 return Err(Error::refused(Code::Conflict, reason));
             };
-            join::join(
-                &self.node.settings.data,
-                address,
-                invitation,
-                &info,
-                &port.tcp,
-            )
-            .await?
+            join::join(&self.node.data, address, invitation, &info, &port.tcp).await?
         };
         let joined = join_result(&identity, false);
 

@@ -77,7 +77,7 @@ impl Runner {
             .get(&identity.node_id)
             .map(|entry| entry.address.clone());
         let advertise = address::choose(
-            &settings.data,
+            &self.node.data,
             advertise,
             settings.advertise.as_ref(),
             listed,
@@ -150,7 +150,7 @@ impl Runner {
         tasks.spawn(quotas::follow(consensus.usage(), member.limits.clone()));
         tasks.spawn(windows::catch_up(
             member.clone(),
-            node.settings.data.clone(),
+            node.data.clone(),
             node.clocks.subscribe(),
         ));
         tasks.spawn(audit_log::publish(
@@ -281,7 +281,7 @@ async fn start_member(
     consensus.follow_installed(node.installed.clone());
 
     let server = Tasks::default();
-    let boot = gossip::record_start(&node.settings.data)?;
+    let boot = gossip::record_start(&node.data)?;
     let joining = (
         node.auth_failures.clone(),
         node.settings.join_secret.clone(),

@@ -4,6 +4,7 @@ use std::{ops::ControlFlow, sync::Arc};
 
 use anyhow::Context;
 use gateway_proxy::{Catalog, Gateway};
+use journal::DataDir;
 use raft::Storage;
 use tokio::{net::TcpListener, sync::watch, task::JoinSet};
 use tokio_util::sync::CancellationToken;
@@ -27,12 +28,13 @@ use crate::{
 /// Fails if there is no config to serve.
 pub(super) async fn serve_last_config(
     settings: &Settings,
+    data: &DataDir,
     catalog: &Catalog,
     descriptors: Descriptors,
     identity: &NodeIdentity,
     error: &raft::Error,
 ) -> anyhow::Result<ControlFlow<()>> {
-    let config = Storage::last_config(&settings.data).map_err(|_| error.clone())?;
+    let config = Storage::last_config(data).map_err(|_| error.clone())?;
     let revision = config.revision;
     tracing::error!(
         %error,
@@ -42,8 +44,8 @@ pub(super) async fn serve_last_config(
     );
 
     let (_config, configs) = watch::channel(Arc::new(config));
-    let mut proxy = settings.data_plane(&descriptors);
-    proxy.source_answers = sources::load(&settings.data);
+    let mut proxy = settings.data_plane(data, &descriptors);
+    proxy.source_answers = sources::load(data);
     let gateway = Gateway::start(
         proxy,
         catalog.clone(),

@@ -9,6 +9,7 @@ use std::{
 
 use anyhow::Context;
 use cluster_proto::peer::{EvictionRequest, join_client::JoinClient};
+use journal::DataDir;
 use model::{NodeId, cluster::Cluster};
 use tokio::time::{sleep, timeout};
 
@@ -57,30 +58,30 @@ impl Runner {
         }
 
         let cluster = member.consensus.cluster().borrow().clone();
-        let reason =
-            match mark_removed(&self.node.settings.data, &cluster, member.identity.node_id) {
-                Ok(()) => "this node was removed from its cluster. It restarts, and joins again"
-                    .to_owned(),
-                Err(error) => error.to_string(),
-            };
+        let reason = match mark_removed(&self.node.data, &cluster, member.identity.node_id) {
+            Ok(()) => {
+                "this node was removed from its cluster. It restarts, and joins again".to_owned()
+            }
+            Err(error) => error.to_string(),
+        };
         self.failed.send_replace(Some(reason));
     }
 }
 
 /// Stores the addresses of the other members, and then the marker.
-fn mark_removed(data: &Path, cluster: &Cluster, me: NodeId) -> Result<(), identity::Error> {
+fn mark_removed(data: &DataDir, cluster: &Cluster, me: NodeId) -> Result<(), identity::Error> {
     let others = member::others(cluster, me)
         .into_iter()
         .filter_map(|id| cluster.nodes.get(&id));
     let addresses: Vec<&String> = others.map(|node| &node.address).collect();
-    identity::write_file(&data.join(ADDRESSES_FILE), &addresses)?;
-    identity::write_file(&data.join(MARKER_FILE), &me)
+    identity::write_file(data, ADDRESSES_FILE, &addresses)?;
+    identity::write_file(data, MARKER_FILE, &me)
 }
 
 /// Returns the addresses of the members that this node knew when it was removed. They are only
 /// hints, so a file that can't be read counts as empty.
-pub(super) fn former_members(data: &Path) -> Vec<String> {
-    identity::read_file(&data.join(ADDRESSES_FILE))
+pub(super) fn former_members(data: &DataDir) -> Vec<String> {
+    identity::read_file(data, ADDRESSES_FILE)
         .ok()
         .flatten()
         .unwrap_or_default()
@@ -153,16 +154,17 @@ pub(super) fn has_old_data(data: &Path) -> bool {
 ///
 /// # Errors
 /// Fails if the data directory can't be read or changed.
-pub(super) fn set_old_data_aside(data: &Path, name: &str) -> anyhow::Result<()> {
-    let marker = data.join(MARKER_FILE);
-    let Some(id) = identity::read_file::<NodeId>(&marker)? else {
+pub(super) fn set_old_data_aside(data: &DataDir, name: &str) -> anyhow::Result<()> {
+    let Some(id) = identity::read_file::<NodeId>(data, MARKER_FILE)? else {
         return Ok(());
     };
+
+    let data = data.path();
     let old = data.join(format!("{OLD_DIR_PREFIX}{id}"));
     set_statistics_aside(data, &old, id, name)
         .and_then(|()| move_entries(data, &old, &PRESERVED_ENTRIES))
         .with_context(|| format!("move the old data to {}", old.display()))?;
-    identity::remove_file(&marker)?;
+    identity::remove_file(&data.join(MARKER_FILE))?;
     tracing::warn!(
         folder = %old.display(),
         "this node joins as a new member. You can delete its old data"
@@ -222,10 +224,11 @@ mod tests {
             );
         }
 
-        mark_removed(dir.path(), &cluster, NodeId(2)).unwrap();
-        set_old_data_aside(dir.path(), "gw").unwrap();
+        let data = DataDir::plain(dir.path());
+        mark_removed(&data, &cluster, NodeId(2)).unwrap();
+        set_old_data_aside(&data, "gw").unwrap();
         assert!(has_old_data(dir.path()));
-        assert_eq!(former_members(dir.path()), ["gw1:7000", "gw3:7000"]);
+        assert_eq!(former_members(&data), ["gw1:7000", "gw3:7000"]);
     }
 
     #[test]
@@ -234,10 +237,10 @@ mod tests {
         let data = dir.path();
         fs::create_dir_all(data.join("traffic/minutes")).unwrap();
         fs::create_dir_all(data.join("traffic/copies")).unwrap();
-        identity::write_file(&data.join(MARKER_FILE), &NodeId(7)).unwrap();
+        identity::write_file(&DataDir::plain(data), MARKER_FILE, &NodeId(7)).unwrap();
         assert!(!has_old_data(data));
 
-        set_old_data_aside(data, "gw").unwrap();
+        set_old_data_aside(&DataDir::plain(data), "gw").unwrap();
         assert!(has_old_data(data));
         let folders = [
             "traffic/copies",

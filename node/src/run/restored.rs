@@ -43,7 +43,7 @@ impl Runner {
         advertise: Option<String>,
     ) -> Result<bool, Error> {
         let own = &member.identity;
-        let data = &self.node.settings.data;
+        let data = &self.node.data;
         let listed = member
             .consensus
             .cluster()
@@ -79,7 +79,7 @@ impl Runner {
                 other.epoch,
                 other.restored_revision,
                 own.epoch,
-                data.display()
+                data.path().display()
             );
             return Err(Error::refused(Code::Conflict, reason));
         }
@@ -89,8 +89,8 @@ impl Runner {
             token: Secret(token.to_owned()),
             advertise,
         };
-        identity::write_file(&data.join(MOVE_FILE), &pending)?;
-        identity::write_file(&data.join(rejoin::MARKER_FILE), &own.node_id)?;
+        identity::write_file(data, MOVE_FILE, &pending)?;
+        identity::write_file(data, rejoin::MARKER_FILE, &own.node_id)?;
         self.failed.send_replace(Some(
             "this node restarts, and joins the restored cluster".to_owned(),
         ));
@@ -99,17 +99,17 @@ impl Runner {
 
     /// Joins the restored cluster. If the token has expired, an admin can join with another one.
     pub(super) async fn finish_move(&self) -> Result<(), Error> {
-        let file = self.node.settings.data.join(MOVE_FILE);
+        let data = &self.node.data;
         let Some(Move {
             address,
             token,
             advertise,
-        }) = identity::read_file(&file)?
+        }) = identity::read_file(data, MOVE_FILE)?
         else {
             return Ok(());
         };
         self.join_with_token(&[address], Some(advertise), || Ok(token.0.clone()))
             .await;
-        identity::remove_file(&file)
+        identity::remove_file(&data.path().join(MOVE_FILE))
     }
 }

@@ -9,6 +9,7 @@ use std::{
 
 use anyhow::Context;
 use gateway_proxy::{Catalog, Gateway, Registry};
+use journal::DataDir;
 use parking_lot::Mutex;
 use raft::Storage;
 use tokio::sync::watch;
@@ -49,6 +50,7 @@ use crate::{
 /// config. Returns `Break` if the process receives a signal to stop during that time.
 pub(super) async fn open_storage(
     settings: &Settings,
+    data: &DataDir,
     catalog: &Catalog,
     descriptors: Descriptors,
     identity: Option<&NodeIdentity>,
@@ -58,15 +60,15 @@ pub(super) async fn open_storage(
         None => bootstrap::must_be_first_init(settings)?,
     }
 
-    let storage = match (Storage::open(&settings.data), identity) {
+    let storage = match (Storage::open(data), identity) {
         (Err(error @ raft::Error::Io { .. }), Some(identity)) => {
-            if outage::serve_last_config(settings, catalog, descriptors, identity, &error)
+            if outage::serve_last_config(settings, data, catalog, descriptors, identity, &error)
                 .await?
                 .is_break()
             {
                 return Ok(ControlFlow::Break(()));
             }
-            Storage::open(&settings.data)?
+            Storage::open(data)?
         }
         (opened, _) => opened?,
     };
@@ -81,16 +83,30 @@ pub(super) async fn open_storage(
     Ok(ControlFlow::Continue(storage))
 }
 
+/// The data directory, and the state that was loaded from it.
+pub(super) struct StoredState {
+    pub(super) data: DataDir,
+    pub(super) storage: Storage,
+    /// `None` if the node is in no cluster.
+    pub(super) identity: Option<NodeIdentity>,
+    pub(super) served: Served,
+}
+
 /// Starts all parts. Also returns the thread that collects the traffic statistics.
 pub(super) async fn start(
     settings: Settings,
     catalog: Catalog,
     registry: Registry,
     descriptors: Descriptors,
-    storage: Storage,
-    identity: Option<NodeIdentity>,
-    served: Served,
+    stored: StoredState,
 ) -> anyhow::Result<(Arc<Runner>, JoinHandle<()>)> {
+    let StoredState {
+        data,
+        storage,
+        identity,
+        served,
+    } = stored;
+
     admin::check_operations(&catalog)?;
     admin::register_build_info(&registry).context("metrics of the build")?;
     let auth_failures = Arc::new(AuthFailures::new(&registry).context("metrics of logins")?);
@@ -98,15 +114,15 @@ pub(super) async fn start(
     let backups = BackupStatus::new(&registry).context("metrics of backups")?;
     let clock_offsets = tasks::clocks::register_metric(&registry).context("metrics of clocks")?;
     let doctor = Arc::new(Doctor::new(&registry).context("metrics of problems")?);
-    let notifier = Arc::new(Notifier::new(doctor.clone(), &settings.data));
+    let notifier = Arc::new(Notifier::new(doctor.clone(), &data));
 
-    let mut proxy = settings.data_plane(&descriptors);
+    let mut proxy = settings.data_plane(&data, &descriptors);
     let floating =
         Arc::new(floating_ips::Outputs::new(&registry).context("metrics of floating IPs")?);
     proxy.handovers = settings.announcer.is_some().then(|| floating.handovers());
 
     let freshness = proxy.freshness.clone();
-    let counters = share_rate_limits(&mut proxy, &settings, &storage, &registry)?;
+    let counters = share_rate_limits(&mut proxy, &settings, &data, &storage, &registry)?;
     let challenges = proxy.challenges.clone();
     let audit_log = watch::Sender::new(gateway_proxy::AuditLog::default());
     proxy.audit_log = audit_log.subscribe();
@@ -124,7 +140,7 @@ pub(super) async fn start(
     proxy.traffic = Some(sender);
     proxy.samples = traffic.samples.clone();
 
-    let source_answers = sources::load(&settings.data);
+    let source_answers = sources::load(&data);
     proxy.source_answers.clone_from(&source_answers);
     let health = HealthGossip::new(proxy.checks.clone(), &registry).context("metrics of checks")?;
     let rollouts = Arc::new(Rollouts::new(storage.past()));
@@ -145,6 +161,7 @@ pub(super) async fn start(
     let runner = Arc::new_cyclic(|runner: &Weak<Runner>| {
         let node = Arc::new(Node {
             settings,
+            data,
             catalog,
             registry,
             descriptors,
@@ -264,6 +281,7 @@ pub(super) async fn start(
 fn share_rate_limits(
     proxy: &mut gateway_proxy::Settings,
     settings: &Settings,
+    data: &DataDir,
     storage: &Storage,
     registry: &Registry,
 ) -> anyhow::Result<Counters> {
@@ -279,7 +297,7 @@ fn share_rate_limits(
     // These counts are on the disk, so they are known before clients are served.
     let view = counters.view();
     view.set_usage(storage.usage().borrow().clone());
-    view.load_windows(&settings.data);
+    view.load_windows(data);
 
     proxy.rate_limits = rates;
     Ok(counters)

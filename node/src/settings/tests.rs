@@ -1,4 +1,5 @@
 use clap::{Args, FromArgMatches};
+use journal::DataDir;
 
 use super::*;
 
@@ -148,7 +149,7 @@ fn the_access_log_is_off_by_default() {
         flags(&format!("--log-format json {line}"))
             .check()
             .unwrap()
-            .data_plane(&descriptors)
+            .data_plane(&DataDir::plain("data"), &descriptors)
             .access_log
     };
     assert_eq!(

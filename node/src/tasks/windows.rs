@@ -1,13 +1,13 @@
 //! Learns the counts of long rate limit windows from the other members after a start.
 
 use std::{
-    path::PathBuf,
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
 use base::backoff::Backoff;
 use futures::future::join_all;
+use journal::DataDir;
 use model::NodeId;
 use tokio::{sync::watch, time::sleep};
 
@@ -24,10 +24,10 @@ const BACKOFF: Backoff = Backoff {
 const SECOND_ROUND_AFTER: Duration = Duration::from_secs(3);
 
 /// Learns the counts now, and again after each step of the time: by a wrong time, they may have
-/// seemed expired. `data` is the data directory.
+/// seemed expired.
 pub(crate) async fn catch_up(
     member: Arc<Member>,
-    data: PathBuf,
+    data: DataDir,
     mut clocks: watch::Receiver<Clocks>,
 ) {
     if clocks.wait_for(|clocks| clocks.is_compared).await.is_err() {

@@ -19,6 +19,7 @@ use anyhow::{Context, ensure};
 use base::clock;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use futures::future::join_all;
+use journal::DataDir;
 use model::{
     NodeId,
     cluster::{Node, Presence},
@@ -310,11 +311,11 @@ fn read_number(input: &mut impl Read) -> io::Result<u64> {
 /// # Errors
 /// The error of the operating system.
 pub(crate) fn restore_from_member(
-    member: &Path,
+    member: &DataDir,
     data: &Path,
     members: &BTreeMap<NodeId, Node>,
 ) -> io::Result<()> {
-    copy_folder(&member.join(FOLDER), &data.join(FOLDER))?;
+    copy_folder(&member.path().join(FOLDER), &data.join(FOLDER))?;
     let own_id = NodeIdentity::load(member)
         .ok()
         .flatten()

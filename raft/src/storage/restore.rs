@@ -12,10 +12,7 @@ use std::{
     sync::Arc,
 };
 
-use journal::{
-    SystemFiles,
-    encryption::{self, Cipher},
-};
+use journal::DataDir;
 use model::{
     NodeId, PolicyCatalog, Revision,
     cluster::{Cluster, GossipKey, Node},
@@ -64,8 +61,8 @@ impl RestoreSource {
     ///
     /// # Errors
     /// [`Error::Storage`] if a file is damaged, [`Error::Io`] if a file can't be read.
-    pub fn from_data_dir(dir: &Path) -> Result<Self, Error> {
-        Self::new(dir, Storage::salvage(dir)?)
+    pub fn from_data_dir(data: &DataDir) -> Result<Self, Error> {
+        Self::new(data.path(), Storage::salvage(data)?)
     }
 
     fn new(from: &Path, state: State) -> Result<Self, Error> {
@@ -118,7 +115,7 @@ impl RestoreSource {
         NodeId(self.index)
     }
 
-    /// Writes the state of the new cluster to `dir`, durably. The new cluster has the
+    /// Writes the state of the new cluster to `data`, durably. The new cluster has the
     /// config, CA and admin tokens of the old one, the next epoch, a higher revision, `node` as its
     /// only member, and a gossip key that the old members don't know. Join tokens and the tokens
     /// of logins are not kept. Returns the revision.
@@ -127,7 +124,7 @@ impl RestoreSource {
     /// [`Error::Io`] if the directory can't be written.
     pub async fn found(
         self,
-        dir: &Path,
+        data: &DataDir,
         node: Node,
         gossip_key: GossipKey,
     ) -> Result<Revision, Error> {
@@ -170,16 +167,15 @@ impl RestoreSource {
         cluster.freeze = None;
         cluster.gossip_keys = vec![gossip_key];
 
-        let files = encryption::layer(Arc::new(SystemFiles), Cipher::for_path(dir));
-        Snapshots::open(files, dir.join("snapshots"))?.write(&state)?;
+        Snapshots::open(data.files(), data.path().join("snapshots"))?.write(&state)?;
         // The storage reads its own copy of the state.
         let revision = state.config.revision;
         drop(state);
 
-        let mut storage = Storage::open(dir)?;
+        let mut storage = Storage::open(data)?;
         // The term continues from the old cluster, because the terms in a log never decrease.
         let voted = storage.log.save_vote(&Vote::new(term, me)).await;
-        voted.map_err(|error| Error::io(dir.join("log"), &error))?;
+        voted.map_err(|error| Error::io(data.path().join("log"), &error))?;
         Ok(revision)
     }
 }

@@ -8,7 +8,7 @@ use std::{
 };
 
 use futures::stream;
-use journal::encryption::Cipher;
+use journal::{DataDir, encryption::Cipher};
 use model::{
     Change, Kind, Name, NodeId, Op, Outcome, Purge, Revision,
     cluster::{AdminToken, ClusterChange, Founding, GossipKey, Login, Node, Role, Secret},
@@ -161,6 +161,11 @@ async fn write(storage: &mut Storage, entries: Vec<Entry>) {
 /// Opens the storage, waiting for its lock. The sync thread releases the lock some time after the
 /// last handle is dropped.
 async fn reopen(dir: &Path) -> Result<Storage, Error> {
+    reopen_data(&DataDir::plain(dir)).await
+}
+
+/// Like [`reopen`], for a directory that may be encrypted.
+async fn reopen_data(dir: &DataDir) -> Result<Storage, Error> {
     let mut ticks = tokio::time::interval(Duration::from_millis(5));
     loop {
         ticks.tick().await;
@@ -227,7 +232,7 @@ fn files(dir: &Path) -> Vec<PathBuf> {
 async fn acknowledged_writes_survive_a_crash() {
     let dir = tempfile::tempdir().unwrap();
     let crashed = tempfile::tempdir().unwrap();
-    let mut storage = Storage::open(dir.path()).unwrap();
+    let mut storage = Storage::open(&DataDir::plain(dir.path())).unwrap();
     write(&mut storage, history()).await;
 
     // Copies the files as a crash at this moment leaves them, because nothing is closed.
@@ -347,7 +352,7 @@ async fn large_objects_survive_restarts_and_snapshots() {
         vec![Some(200_000), None],
     ] {
         let dir = tempfile::tempdir().unwrap();
-        let mut storage = Storage::open(dir.path()).unwrap();
+        let mut storage = Storage::open(&DataDir::plain(dir.path())).unwrap();
         let changes = (4..)
             .zip(sizes)
             .map(|(index, bytes)| change(index, index - 2, None, schema(bytes)));
@@ -369,7 +374,7 @@ async fn large_objects_survive_restarts_and_snapshots() {
 #[tokio::test]
 async fn quota_usage_and_purges_survive_restarts_and_snapshots() {
     let dir = tempfile::tempdir().unwrap();
-    let mut storage = Storage::open(dir.path()).unwrap();
+    let mut storage = Storage::open(&DataDir::plain(dir.path())).unwrap();
     let more = vec![
         usage(4, 9, 5),
         usage(5, 8, 1),
@@ -404,7 +409,7 @@ async fn quota_usage_and_purges_survive_restarts_and_snapshots() {
 #[tokio::test]
 async fn truncated_and_purged_logs_do_not_count_as_damaged() {
     let dir = tempfile::tempdir().unwrap();
-    let mut storage = Storage::open(dir.path()).unwrap();
+    let mut storage = Storage::open(&DataDir::plain(dir.path())).unwrap();
     write(&mut storage, history()).await;
     storage
         .log
@@ -436,7 +441,7 @@ async fn truncated_and_purged_logs_do_not_count_as_damaged() {
 async fn uncommitted_entries_are_salvaged_into_a_new_epoch() {
     let dir = tempfile::tempdir().unwrap();
     let new = tempfile::tempdir().unwrap();
-    let mut storage = Storage::open(dir.path()).unwrap();
+    let mut storage = Storage::open(&DataDir::plain(dir.path())).unwrap();
     write(&mut storage, history()).await;
     storage
         .log
@@ -450,7 +455,7 @@ async fn uncommitted_entries_are_salvaged_into_a_new_epoch() {
         files.map(|file| (fs::read(&file).unwrap(), file)).collect()
     };
     let before = contents();
-    let remains = crate::RestoreSource::from_data_dir(dir.path()).unwrap();
+    let remains = crate::RestoreSource::from_data_dir(&DataDir::plain(dir.path())).unwrap();
     assert!(contents() == before);
     assert_eq!((remains.revision(), remains.objects()), (Revision(3), 3));
 
@@ -461,7 +466,10 @@ async fn uncommitted_entries_are_salvaged_into_a_new_epoch() {
         secret: Secret("cd".repeat(32)),
     };
     assert_eq!(
-        remains.found(new.path(), node, key).await.unwrap(),
+        remains
+            .found(&DataDir::plain(new.path()), node, key)
+            .await
+            .unwrap(),
         Revision(3 + crate::EPOCH_STRIDE)
     );
     assert_eq!(id, NodeId(4 + crate::EPOCH_STRIDE));
@@ -513,7 +521,7 @@ async fn a_restore_keeps_admin_tokens_but_no_logins() {
         id: "b".into(),
         login,
     });
-    let mut storage = Storage::open(dir.path()).unwrap();
+    let mut storage = Storage::open(&DataDir::plain(dir.path())).unwrap();
     write(
         &mut storage,
         vec![form(1), change(2, 0, None, put_sso), entry(3, None, log_in)],
@@ -521,14 +529,17 @@ async fn a_restore_keeps_admin_tokens_but_no_logins() {
     .await;
     drop(storage);
 
-    let remains = crate::RestoreSource::from_data_dir(dir.path()).unwrap();
+    let remains = crate::RestoreSource::from_data_dir(&DataDir::plain(dir.path())).unwrap();
     assert!(remains.cluster().logins.get("b").is_some());
     let node = remains.cluster().nodes[&NodeId(1)].clone();
     let key = GossipKey {
         id: 9,
         secret: Secret("cd".repeat(32)),
     };
-    remains.found(new.path(), node, key).await.unwrap();
+    remains
+        .found(&DataDir::plain(new.path()), node, key)
+        .await
+        .unwrap();
 
     let restored = reopen(new.path()).await.unwrap();
     let cluster = restored.cluster().borrow().clone();
@@ -538,7 +549,7 @@ async fn a_restore_keeps_admin_tokens_but_no_logins() {
 #[tokio::test]
 async fn purged_entries_are_in_a_snapshot_even_after_a_crash() {
     let dir = tempfile::tempdir().unwrap();
-    let mut storage = Storage::open(dir.path()).unwrap();
+    let mut storage = Storage::open(&DataDir::plain(dir.path())).unwrap();
     write(&mut storage, history()).await;
     storage.log.purge(log_id(1, 3)).await.unwrap();
     drop(storage);
@@ -555,7 +566,7 @@ async fn purged_entries_are_in_a_snapshot_even_after_a_crash() {
 #[tokio::test]
 async fn an_entry_of_many_parts_is_read_back() {
     let dir = tempfile::tempdir().unwrap();
-    let mut storage = Storage::open(dir.path()).unwrap();
+    let mut storage = Storage::open(&DataDir::plain(dir.path())).unwrap();
     let large = format!(r#"{{"targets":[],"note":"{}"}}"#, "x".repeat(300_000));
     let entries = vec![
         change(1, 0, None, put("large", &large)),
@@ -589,19 +600,16 @@ async fn damage_to_any_encrypted_file_is_detected_or_harmless() {
 }
 
 async fn damage_each_file(cipher: Option<Cipher>) {
-    let new_dir = || {
-        let dir = tempfile::tempdir().unwrap();
-        if let Some(cipher) = &cipher {
-            cipher.mount(dir.path());
-        }
-        dir
+    let data_dir = |path: &Path| match &cipher {
+        Some(cipher) => DataDir::encrypted(path, cipher.clone()),
+        None => DataDir::plain(path),
     };
-    let dir = new_dir();
-    let mut storage = Storage::open(dir.path()).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let mut storage = Storage::open(&data_dir(dir.path())).unwrap();
     write(&mut storage, history()).await;
     storage.state_machine.build_snapshot().await.unwrap();
     drop(storage);
-    drop(reopen(dir.path()).await.unwrap());
+    drop(reopen_data(&data_dir(dir.path())).await.unwrap());
 
     let as_before = expected(&history());
     let mut refused = 0;
@@ -622,14 +630,14 @@ async fn damage_each_file(cipher: Option<Cipher>) {
             [0, written / 3, written / 2, written.saturating_sub(1)].map(|to| good[..to].to_vec()),
         );
         for damage in damages {
-            let copied = new_dir();
+            let copied = tempfile::tempdir().unwrap();
             copy(dir.path(), copied.path());
             fs::write(
                 copied.path().join(file.strip_prefix(dir.path()).unwrap()),
                 &damage,
             )
             .unwrap();
-            match reopen(copied.path()).await {
+            match reopen_data(&data_dir(copied.path())).await {
                 Ok(mut storage) => {
                     same(&storage, &as_before);
                     assert_eq!(
@@ -666,7 +674,7 @@ async fn damage_each_file(cipher: Option<Cipher>) {
 async fn a_missing_or_outdated_log_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let older = tempfile::tempdir().unwrap();
-    let mut storage = Storage::open(dir.path()).unwrap();
+    let mut storage = Storage::open(&DataDir::plain(dir.path())).unwrap();
     write(&mut storage, vec![form(1)]).await;
     drop(storage);
     drop(reopen(dir.path()).await.unwrap());
@@ -707,7 +715,7 @@ async fn a_missing_or_outdated_log_is_rejected() {
 async fn an_outdated_damaged_or_missing_store_is_rebuilt() {
     for has_snapshot in [false, true] {
         let dir = tempfile::tempdir().unwrap();
-        let mut storage = Storage::open(dir.path()).unwrap();
+        let mut storage = Storage::open(&DataDir::plain(dir.path())).unwrap();
         let mut entries = history();
         let last = entries.pop().unwrap();
         write(&mut storage, entries).await;
@@ -738,10 +746,10 @@ async fn an_outdated_damaged_or_missing_store_is_rebuilt() {
 async fn an_interrupted_snapshot_install_continues_at_the_next_start() {
     let from = tempfile::tempdir().unwrap();
     let to = tempfile::tempdir().unwrap();
-    let mut sender = Storage::open(from.path()).unwrap();
+    let mut sender = Storage::open(&DataDir::plain(from.path())).unwrap();
     write(&mut sender, history()).await;
     let snapshot = sender.state_machine.build_snapshot().await.unwrap();
-    drop(Storage::open(to.path()).unwrap());
+    drop(Storage::open(&DataDir::plain(to.path())).unwrap());
     fs::copy(
         snapshot.snapshot.path(),
         to.path().join("snapshots/current"),
@@ -756,12 +764,12 @@ async fn an_interrupted_snapshot_install_continues_at_the_next_start() {
 async fn a_snapshot_contains_the_whole_state_and_damage_is_detected() {
     let from = tempfile::tempdir().unwrap();
     let to = tempfile::tempdir().unwrap();
-    let mut sender = Storage::open(from.path()).unwrap();
+    let mut sender = Storage::open(&DataDir::plain(from.path())).unwrap();
     write(&mut sender, history()).await;
 
     let snapshot = sender.state_machine.build_snapshot().await.unwrap();
     let bytes = fs::read(snapshot.snapshot.path()).unwrap();
-    let mut receiver = Storage::open(to.path()).unwrap();
+    let mut receiver = Storage::open(&DataDir::plain(to.path())).unwrap();
     // The receiver has a different state before.
     apply(
         &mut receiver,

@@ -1,5 +1,6 @@
 //! Runs openraft's test suite for storages on this crate's storage.
 
+use journal::DataDir;
 use openraft::{StorageError, testing::log::StoreBuilder};
 
 use crate::{
@@ -13,7 +14,7 @@ struct Builder;
 impl StoreBuilder<Types, Log, StateMachine, tempfile::TempDir> for Builder {
     async fn build(&self) -> Result<(tempfile::TempDir, Log, StateMachine), StorageError<Types>> {
         let dir = tempfile::tempdir().unwrap();
-        let storage = Storage::open(dir.path()).unwrap();
+        let storage = Storage::open(&DataDir::plain(dir.path())).unwrap();
         Ok((dir, storage.log, storage.state_machine))
     }
 }

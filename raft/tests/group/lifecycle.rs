@@ -1,5 +1,7 @@
 //! A group forms, changes its leader, and survives failures.
 
+use journal::DataDir;
+
 use super::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -173,7 +175,7 @@ async fn without_a_majority_nothing_is_proposed_and_the_config_stays() {
         loop {
             ticks.tick().await;
             // The old process releases the lock when its last task ends.
-            if let Ok(storage) = Storage::open(dirs[0].path()) {
+            if let Ok(storage) = Storage::open(&DataDir::plain(dirs[0].path())) {
                 return storage;
             }
         }

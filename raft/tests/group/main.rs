@@ -18,6 +18,7 @@ use std::{
     time::Duration,
 };
 
+use journal::DataDir;
 use model::{
     Change, Code, Config, Kind, Name, NodeId, Op, Outcome, Revision, Violation,
     cluster::{
@@ -168,7 +169,7 @@ async fn open_storage(dir: &Path) -> Storage {
     let mut ticks = tokio::time::interval(Duration::from_millis(5));
     loop {
         ticks.tick().await;
-        match Storage::open(dir) {
+        match Storage::open(&DataDir::plain(dir)) {
             Err(Error::Io { reason, .. }) if reason.contains("lock") => {}
             opened => return opened.unwrap(),
         }

@@ -1,6 +1,7 @@
 //! The peer port refuses unauthenticated callers and removed nodes.
 
 use cluster_proto::forward::{ClusterChangeRequest, forward_client::ForwardClient};
+use journal::DataDir;
 use model::cluster::MemberSecrets;
 use tokio::{io::AsyncReadExt, net::TcpStream};
 
@@ -466,7 +467,7 @@ async fn a_removed_node_never_receives_the_new_secrets() {
     assert!(cluster.gossip_keys != old && cluster.ticket_secret.is_some());
     assert_eq!(second.consensus.cluster().borrow().gossip_keys, old);
     second.stop().await;
-    let seen = Storage::open(dirs[1].path()).unwrap();
+    let seen = Storage::open(&DataDir::plain(dirs[1].path())).unwrap();
     assert_eq!(seen.cluster().borrow().gossip_keys, old);
     first.stop().await;
 }

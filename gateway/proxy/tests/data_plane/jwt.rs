@@ -15,6 +15,7 @@ use aws_lc_rs::{
 };
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use gateway_proxy::{AccessLog, Destination, Settings};
+use journal::DataDir;
 use model::Kind;
 use serde_json::{Value, json};
 
@@ -300,7 +301,7 @@ async fn without_the_provider_stored_keys_serve_after_a_restart() {
     let target = Origin::with_body("hello").await;
     let folder = tempfile::tempdir().unwrap();
     let with_folder = || Settings {
-        data: Some(folder.path().to_owned()),
+        data: Some(DataDir::plain(folder.path())),
         ..settings()
     };
     let token = provider.token("k1", "ann");

@@ -10,6 +10,7 @@ use std::{
 };
 
 use gateway_proxy::{AuditLog, SinkState};
+use journal::DataDir;
 use model::{Change, Config, Kind, Op, Outcome, event::Event};
 use serde_json::{Value, json};
 use tokio::{
@@ -348,7 +349,7 @@ async fn a_spool_keeps_data_until_a_repaired_sink_has_it_and_is_deleted_with_the
     };
     let begin = |upstream: &str| {
         let mut settings = settings();
-        settings.data = Some(dir.path().to_owned());
+        settings.data = Some(DataDir::plain(dir.path()));
         let dead = (Kind::Upstream, "dead", target(unused_address()));
         start(
             settings,
@@ -465,7 +466,7 @@ async fn only_audit_records_that_the_history_may_soon_drop_move_to_the_spool() {
     let leader = watch::Sender::new(audit_log(1..=5_010, 0));
     let delivered = settings.audit_delivered.subscribe();
     settings.audit_log = leader.subscribe();
-    settings.data = Some(dir.path().to_owned());
+    settings.data = Some(DataDir::plain(dir.path()));
 
     let sink = json!({"type": "syslog", "upstream": "up", "audit": true, "spool": "8MiB"});
     let gateway = start(

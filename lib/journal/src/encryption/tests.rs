@@ -1,3 +1,5 @@
+use std::{fs, io::Read};
+
 use proptest::prelude::*;
 
 use super::*;
@@ -77,18 +79,37 @@ fn a_torn_write_ends_the_file_and_later_writes_never_return() {
 }
 
 #[test]
-fn small_files_are_encrypted_only_below_a_mount() {
+fn small_files_are_encrypted_only_with_a_cipher() {
     let dir = tempfile::tempdir().unwrap();
     let old = dir.path().join("old");
-    let new = dir.path().join("new");
-    fs::write(&old, encode(&old, b"a secret").unwrap()).unwrap();
+    let plain = DataDir::plain(dir.path());
+    fs::write(&old, plain.encode(b"a secret").unwrap()).unwrap();
     assert_eq!(fs::read(&old).unwrap(), b"a secret");
-    cipher().mount(dir.path());
-    assert_eq!(read(&old).unwrap(), b"a secret");
-    fs::write(&new, encode(&new, b"a secret").unwrap()).unwrap();
-    for path in [&old, &old, &new] {
-        rewrite(&SystemFiles, &cipher(), path).unwrap();
+
+    let encrypted = DataDir::encrypted(dir.path(), cipher());
+    assert_eq!(encrypted.read("old").unwrap(), b"a secret");
+    let stored = encrypted.encode(b"a secret").unwrap();
+    assert!(stored.starts_with(MAGIC));
+    fs::write(dir.path().join("new"), stored).unwrap();
+
+    for name in ["old", "old", "new"] {
+        let path = dir.path().join(name);
+        rewrite(&SystemFiles, &cipher(), &path).unwrap();
         assert!(!String::from_utf8_lossy(&fs::read(path).unwrap()).contains("secret"));
-        assert_eq!(read(path).unwrap(), b"a secret");
+        assert_eq!(encrypted.read(name).unwrap(), b"a secret");
     }
+}
+
+#[test]
+fn a_subdirectory_has_the_cipher_of_its_parent() {
+    let dir = tempfile::tempdir().unwrap();
+    let parent = DataDir::encrypted(dir.path(), cipher());
+    let child = parent.subdirectory("child");
+    fs::create_dir(child.path()).unwrap();
+
+    let path = child.path().join("file");
+    let file = child.files().create(&path).unwrap();
+    file.write_at(b"a secret", 0).unwrap();
+    assert!(fs::read(path).unwrap().starts_with(MAGIC));
+    assert_eq!(parent.read("child/file").unwrap(), b"a secret");
 }

@@ -71,7 +71,7 @@ async fn run(node: Arc<Node>, call: Call<TryRequest>) -> Answer<Trial> {
         }
     };
     let revision = config.revision;
-    let settings = node.settings.data_plane(&node.descriptors);
+    let settings = node.settings.data_plane(&node.data, &node.descriptors);
     let outcome = trial::run(settings, node.catalog.clone(), config, &request)
         .await
         .map_err(|error| match error {

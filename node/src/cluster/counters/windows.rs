@@ -1,9 +1,10 @@
 //! Keeps the counts of long rate limit windows through restarts (docs/adr/0015). A node that stops
 //! saves its own counts in a file. A node that starts reads this file, and asks the other members.
 
-use std::{path::Path, sync::Arc};
+use std::sync::Arc;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
+use journal::DataDir;
 use limits::{Node, Timestamp};
 use model::{NodeId, usage::NodeProcess};
 use serde::{Deserialize, Serialize};
@@ -39,7 +40,7 @@ pub(super) async fn respond(
 
 impl View {
     /// Saves this node's counts in the data directory `data`. Blocks on file I/O.
-    pub(crate) fn save_windows(&self, data: &Path) {
+    pub(crate) fn save_windows(&self, data: &DataDir) {
         FILE.save(
             data,
             &self
@@ -50,7 +51,7 @@ impl View {
 
     /// Continues with the counts that a former process of this node has saved in the data directory
     /// `data`. Blocks on file I/O.
-    pub(crate) fn load_windows(&self, data: &Path) {
+    pub(crate) fn load_windows(&self, data: &DataDir) {
         FILE.load(data, |snapshot| {
             Ok(self.limiter.restore_saved(snapshot, Timestamp::now())?)
         });

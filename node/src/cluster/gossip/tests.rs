@@ -1,6 +1,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use base::clock;
+use journal::DataDir;
 use model::{
     Revision,
     cluster::{ClusterChange, MemberSecrets, Node},
@@ -104,7 +105,7 @@ impl Ring {
     }
 
     async fn start(&self, id: NodeId, data: usize, socket: UdpSocket) -> Gossip {
-        let boot = record_start(self.data[data].path()).unwrap();
+        let boot = record_start(&DataDir::plain(self.data[data].path())).unwrap();
         self.boots.lock().insert(id, boot.clone());
         let boots = self.boots.clone();
         let ask: Ask = Arc::new(move |node| {
@@ -438,8 +439,8 @@ async fn a_member_may_need_many_slow_round_trips_to_confirm_its_boot() {
 fn start_times_increase_even_if_the_clock_goes_back() {
     let data = tempfile::tempdir().unwrap();
     let ahead = clock::unix_ms() + 3_600_000;
-    identity::write_file(&data.path().join("boot.json"), &ahead).unwrap();
-    assert_eq!(started_ms(data.path()).unwrap(), ahead + 1);
+    identity::write_file(&DataDir::plain(data.path()), "boot.json", &ahead).unwrap();
+    assert_eq!(started_ms(&DataDir::plain(data.path())).unwrap(), ahead + 1);
     std::fs::write(data.path().join("boot.json"), "?").unwrap();
-    assert!(started_ms(data.path()).unwrap() < ahead);
+    assert!(started_ms(&DataDir::plain(data.path())).unwrap() < ahead);
 }

@@ -64,7 +64,7 @@ async fn start(
     listener: TcpListener,
     socket: UdpSocket,
 ) -> Member {
-    let storage = Storage::open(data.path()).unwrap();
+    let storage = Storage::open(&DataDir::plain(data.path())).unwrap();
     let settings = Settings {
         promote_after: Duration::from_millis(100),
         ..Settings::default()
@@ -75,7 +75,7 @@ async fn start(
     let consensus = Consensus::start(storage, who, &tls, members, Arc::new(Anything), settings)
         .await
         .unwrap();
-    let boot = gossip::record_start(data.path()).unwrap();
+    let boot = gossip::record_start(&DataDir::plain(data.path())).unwrap();
     let auth_failures = Arc::new(AuthFailures::new(&gateway_proxy::Registry::new()).unwrap());
     let responders = questions::Responders::default();
     let routes = peer_service::routes(
@@ -151,7 +151,7 @@ async fn until(what: &str, condition: impl Fn() -> bool) {
 async fn nodes_join_by_any_member_and_become_voters_that_gossip() {
     let (listener, socket, info) = port().await;
     let data = tempfile::tempdir().unwrap();
-    let founded = identity::found(data.path(), &info).unwrap();
+    let founded = identity::found(&DataDir::plain(data.path()), &info).unwrap();
     founded.identity.store().unwrap();
     let one = start(founded.identity, data, listener, socket).await;
     one.consensus
@@ -176,7 +176,7 @@ async fn nodes_join_by_any_member_and_become_voters_that_gossip() {
         let (listener, socket, info) = port().await;
         let data = tempfile::tempdir().unwrap();
         let joined = join(
-            data.path(),
+            &DataDir::plain(data.path()),
             &address,
             &Invitation::Token(&token.text()),
             &info,

@@ -136,7 +136,7 @@ impl Fixture {
         let data = tempfile::tempdir().unwrap();
         let listener = listen().await;
         let info = node_info("one", &listener);
-        let founded = found(data.path(), &info).unwrap();
+        let founded = found(&DataDir::plain(data.path()), &info).unwrap();
         let mut cluster = Cluster::default();
         cluster.apply(&founded.change, 1, 0);
 
@@ -174,7 +174,7 @@ async fn retries_of_a_join_return_the_same_id_and_count_as_one_use() {
     let info = node_info("two", &listener);
     let text = fixture.token.text();
     let two = join(
-        data.path(),
+        &DataDir::plain(data.path()),
         &fixture.address,
         &Invitation::Token(&text),
         &info,
@@ -185,23 +185,25 @@ async fn retries_of_a_join_return_the_same_id_and_count_as_one_use() {
     assert_eq!(two.node_id, NodeId(101));
     assert_eq!(fixture.before().join_tokens[&fixture.token.id].uses_left, 1);
 
-    let loaded = NodeIdentity::load(data.path()).unwrap().unwrap();
+    let loaded = NodeIdentity::load(&DataDir::plain(data.path()))
+        .unwrap()
+        .unwrap();
     assert_eq!(
         (loaded.node_id, &loaded.cluster_id),
         (two.node_id, &fixture.group.identity.cluster_id)
     );
-    assert!(!joining_file(data.path()).exists());
+    assert!(!data.path().join(JOINING_FILE).exists());
 
     // Simulates that the first answer was lost: the key is stored, but the identity is not.
-    let file = data.path().join(identity::FILE);
-    let stored = identity::read_file::<serde_json::Value>(&file)
+    let data_dir = DataDir::plain(data.path());
+    let stored = identity::read_file::<serde_json::Value>(&data_dir, identity::FILE)
         .unwrap()
         .unwrap();
     let key_pem = Secret(stored["key_pem"].as_str().unwrap().to_owned());
-    identity::write_file(&joining_file(data.path()), &Joining { key_pem }).unwrap();
+    identity::write_file(&data_dir, JOINING_FILE, &Joining { key_pem }).unwrap();
 
     let again = join(
-        data.path(),
+        &DataDir::plain(data.path()),
         &fixture.address,
         &Invitation::Token(&text),
         &info,
@@ -221,7 +223,7 @@ async fn a_follower_passes_a_join_on_and_a_member_renews_its_own_certificate() {
     let second_info = node_info("two", &listener);
     let text = fixture.token.text();
     let two = join(
-        data.path(),
+        &DataDir::plain(data.path()),
         &fixture.address,
         &Invitation::Token(&text),
         &second_info,
@@ -240,7 +242,7 @@ async fn a_follower_passes_a_join_on_and_a_member_renews_its_own_certificate() {
     let listener = listen().await;
     let third_info = node_info("three", &listener);
     let three = join(
-        other.path(),
+        &DataDir::plain(other.path()),
         &second_info.advertise,
         &Invitation::Token(&text),
         &third_info,
@@ -256,7 +258,7 @@ async fn a_follower_passes_a_join_on_and_a_member_renews_its_own_certificate() {
     renew::renew(&two, &cluster.borrow()).unwrap();
     assert_ne!(before, two.certificate_pem());
     assert_eq!(
-        NodeIdentity::load(data.path())
+        NodeIdentity::load(&DataDir::plain(data.path()))
             .unwrap()
             .unwrap()
             .certificate_pem(),
@@ -340,7 +342,7 @@ async fn a_join_into_a_full_cluster_evicts_a_stopped_member() {
     let info = node_info("two", &listener);
     let text = fixture.token.text();
     join(
-        data.path(),
+        &DataDir::plain(data.path()),
         &fixture.address,
         &Invitation::Token(&text),
         &info,
@@ -437,7 +439,7 @@ async fn invalid_joins_are_rejected_with_a_reason() {
     for (token, info, expected) in cases {
         let data = tempfile::tempdir().unwrap();
         let error = join(
-            data.path(),
+            &DataDir::plain(data.path()),
             &fixture.address,
             &Invitation::Token(&token),
             &info,
@@ -450,7 +452,11 @@ async fn invalid_joins_are_rejected_with_a_reason() {
             error.to_string().contains(expected),
             "{error} (not {expected:?})"
         );
-        assert!(NodeIdentity::load(data.path()).unwrap().is_none());
+        assert!(
+            NodeIdentity::load(&DataDir::plain(data.path()))
+                .unwrap()
+                .is_none()
+        );
         assert_eq!(fixture.before(), before, "{expected}");
     }
     assert!(fixture.data.path().exists());
@@ -466,7 +472,7 @@ async fn without_a_leader_or_within_a_foreign_version_nobody_joins() {
 
     let text = fixture.token.text();
     let error = join(
-        data.path(),
+        &DataDir::plain(data.path()),
         &fixture.address,
         &Invitation::Token(&text),
         &info,

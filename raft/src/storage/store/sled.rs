@@ -3,14 +3,14 @@
 
 use std::{
     io,
-    path::{Path, PathBuf},
+    path::Path,
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicUsize, Ordering},
     },
 };
 
-use journal::encryption::Cipher;
+use journal::{DataDir, encryption::Cipher};
 
 use super::{Pair, Store, Stores};
 use crate::{
@@ -29,7 +29,7 @@ const MAKE_BYTES: usize = 32 << 20;
 
 /// The folder of a node's store.
 pub(crate) struct SledStores {
-    pub(crate) dir: PathBuf,
+    pub(crate) dir: DataDir,
     pub(crate) watch: DiskWatch,
 }
 
@@ -39,14 +39,12 @@ impl Stores for SledStores {
     }
 
     fn make(&self) -> Result<Arc<dyn Store>, Error> {
-        let make = || match std::fs::remove_dir_all(&self.dir) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                Err(Error::io(&self.dir, &error))
-            }
+        let path = self.dir.path();
+        let make = || match std::fs::remove_dir_all(path) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Error::io(path, &error)),
             _ => self.open(),
         };
-        self.watch
-            .run(Access::Write, self.dir.as_path(), MAKE_BYTES, make)
+        self.watch.run(Access::Write, path, MAKE_BYTES, make)
     }
 }
 
@@ -66,8 +64,8 @@ struct SledStore {
 
 impl SledStore {
     /// Opens the store in this folder, or creates it.
-    fn open(dir: &Path, watch: DiskWatch) -> Result<Self, Error> {
-        let file = dir.join("db");
+    fn open(dir: &DataDir, watch: DiskWatch) -> Result<Self, Error> {
+        let file = dir.path().join("db");
         let failed = |error: sled::Error| match error {
             // Another process uses the store, or the disk can't be read. This doesn't mean that the
             // store is damaged.
@@ -77,14 +75,14 @@ impl SledStore {
             error => Error::damaged(&file, "opening it", error.to_string()),
         };
         let db = sled::Config::new()
-            .path(dir)
+            .path(dir.path())
             .cache_capacity(CACHE_BYTES)
             .flush_every_ms(None)
             .open()
             .map_err(failed)?;
         Ok(Self {
             db,
-            cipher: Cipher::for_path(dir),
+            cipher: dir.cipher().cloned(),
             file: file.into(),
             watch,
             unflushed: AtomicUsize::new(0),

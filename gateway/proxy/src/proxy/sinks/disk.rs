@@ -1,17 +1,9 @@
 //! A sink's disk spool. I/O runs on other threads, so a slow disk delays only this sink.
 
-use std::{
-    cell::Cell,
-    collections::VecDeque,
-    path::{Path, PathBuf},
-    sync::Arc,
-};
+use std::{cell::Cell, collections::VecDeque, path::Path, sync::Arc};
 
 use gateway_core::observe::queue::Chunk;
-use journal::{
-    Error, Spool, SystemFiles,
-    encryption::{self, Cipher},
-};
+use journal::{DataDir, Error, Spool};
 use model::Name;
 use parking_lot::Mutex;
 
@@ -19,7 +11,7 @@ use crate::plan::sinks::CompiledSink;
 
 /// The spool of a sink, which is opened when it is first needed.
 pub(super) struct Disk {
-    directory: PathBuf,
+    directory: DataDir,
     spool: Arc<Mutex<Option<Spool>>>,
     /// False if the spool is known to be empty.
     may_have_data: Cell<bool>,
@@ -27,8 +19,8 @@ pub(super) struct Disk {
 }
 
 impl Disk {
-    pub(super) fn new(directory: PathBuf) -> Self {
-        let may_have_data = Cell::new(directory.exists());
+    pub(super) fn new(directory: DataDir) -> Self {
+        let may_have_data = Cell::new(directory.path().exists());
         Self {
             directory,
             spool: Arc::default(),
@@ -110,7 +102,7 @@ impl Disk {
         let removing = panics::spawn_blocking(move || {
             let mut spool = spool.lock();
             if spool.take_if(|spool| spool.is_empty()).is_some() {
-                remove(&directory);
+                remove(directory.path());
                 queue.set_spool_bytes(0);
             }
         });
@@ -128,10 +120,10 @@ impl Disk {
         let queue = sink.queue.clone();
         let working = panics::spawn_blocking(move || -> Result<T, Error> {
             let mut slot = spool.lock();
-            let files = || encryption::layer(Arc::new(SystemFiles), Cipher::for_path(&directory));
-            let opened = slot
-                .take()
-                .map_or_else(|| Spool::open(files(), &directory), Ok)?;
+            let opened = match slot.take() {
+                Some(opened) => opened,
+                None => Spool::open(directory.files(), directory.path())?,
+            };
             let spool = slot.insert(opened);
             let result = work(spool);
             queue.set_spool_bytes(spool.bytes());
@@ -152,8 +144,9 @@ impl Disk {
 }
 
 /// Deletes the spools in this directory that belong to none of these sinks.
-pub(super) fn remove_orphaned_spools(spools: &Path, sinks: &[Name]) {
-    for spool in std::fs::read_dir(spools).into_iter().flatten().flatten() {
+pub(super) fn remove_orphaned_spools(spools: &DataDir, sinks: &[Name]) {
+    let entries = std::fs::read_dir(spools.path());
+    for spool in entries.into_iter().flatten().flatten() {
         if !sinks.iter().any(|sink| spool.file_name() == sink.as_str()) {
             remove(&spool.path());
         }

@@ -4,7 +4,6 @@
 use std::{
     cell::{Cell, RefCell},
     collections::VecDeque,
-    path::PathBuf,
     rc::Rc,
     sync::Arc,
     time::Duration,
@@ -13,6 +12,7 @@ use std::{
 use base::{backoff::Backoff, random};
 use futures::future::join_all;
 use gateway_core::{observe::queue::Chunk, support::timer};
+use journal::DataDir;
 use tokio::{sync::Notify, time::Instant};
 use tokio_util::sync::CancellationToken;
 
@@ -58,7 +58,7 @@ impl Sender {
     pub(super) fn new(
         services: Rc<Services>,
         sink: Arc<CompiledSink>,
-        spool_folder: Option<PathBuf>,
+        spool_folder: Option<DataDir>,
         ending: CancellationToken,
     ) -> Self {
         Self {

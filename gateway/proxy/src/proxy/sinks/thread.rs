@@ -1,8 +1,9 @@
 //! The thread that sends to all sinks. It starts and ends a task for each sink of the config.
 
-use std::{collections::BTreeMap, io, path::PathBuf, rc::Rc, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, io, rc::Rc, sync::Arc, time::Duration};
 
 use gateway_core::support::timer;
+use journal::DataDir;
 use model::{Name, Revision};
 use tokio::{runtime::LocalOptions, sync::mpsc, task::JoinHandle, time::Instant};
 use tokio_util::sync::CancellationToken;
@@ -45,7 +46,7 @@ pub(crate) fn run(
             .data
             .as_ref()
             .filter(|_| !shared.settings.is_trial);
-        let spools = data.map(|data| data.join("spools"));
+        let spools = data.map(|data| data.subdirectory("spools"));
         let services = Services::new(number, shared, counts);
         Senders {
             services,
@@ -63,7 +64,7 @@ pub(crate) fn run(
 struct Senders {
     services: Rc<Services>,
     /// The directory with a spool for each sink.
-    spools: Option<PathBuf>,
+    spools: Option<DataDir>,
     ending: CancellationToken,
     posts: mpsc::UnboundedReceiver<Post>,
     all: BTreeMap<Name, (Rc<Sender>, JoinHandle<()>)>,
@@ -119,7 +120,7 @@ impl Senders {
             let directory = self
                 .spools
                 .as_ref()
-                .map(|spools| spools.join(sink.name.as_str()));
+                .map(|spools| spools.subdirectory(sink.name.as_str()));
             let sender = Rc::new(Sender::new(
                 self.services.clone(),
                 Arc::clone(sink),

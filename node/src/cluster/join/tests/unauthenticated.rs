@@ -40,7 +40,7 @@ async fn the_token_is_checked_before_the_signing_request_and_unknown_tokens_do_n
     let text = fixture.token.text();
     let second = node_info("two", &listener);
     let two = join(
-        data.path(),
+        &DataDir::plain(data.path()),
         &fixture.address,
         &Invitation::Token(&text),
         &second,
@@ -81,7 +81,7 @@ async fn the_token_is_checked_before_the_signing_request_and_unknown_tokens_do_n
         };
         fixture.group.propose(change, "").await.unwrap();
         join(
-            data.path(),
+            &DataDir::plain(data.path()),
             member,
             &Invitation::Token(&token.text()),
             &node_info(name, &listener),
@@ -158,7 +158,7 @@ async fn silent_connections_do_not_keep_the_leader_from_calling_back() {
         silent.push(TcpStream::connect(&info.advertise).await.unwrap());
     }
     join(
-        data.path(),
+        &DataDir::plain(data.path()),
         &fixture.address,
         &Invitation::Token(&fixture.token.text()),
         &info,

@@ -1,6 +1,6 @@
 use std::path::Path;
 
-use journal::SystemFiles;
+use journal::{DataDir, SystemFiles};
 use model::{Change, Kind, Name, Op};
 use openraft::EntryPayload;
 
@@ -79,7 +79,7 @@ fn start(dir: &Path) -> (Arc<StoreWriter>, Arc<Mutex<Hooks>>) {
     let hooks = Arc::<Mutex<Hooks>>::default();
     let stores = Arc::new(Hooked(
         SledStores {
-            dir: dir.join("store"),
+            dir: DataDir::plain(dir.join("store")),
             watch: Default::default(),
         },
         hooks.clone(),
