@@ -29,7 +29,7 @@ use self::{
     extended_connect::open_websocket,
     response::{OpenRequest, TargetResponse},
     silence::Waited,
-    timeouts::{AttemptLimits, Timeouts, next_check_ms, remaining_time, timeout_reason},
+    timeouts::{AttemptLimits, Timeouts, next_check, remaining_time, timeout_reason},
 };
 use crate::{
     client::{
@@ -160,7 +160,7 @@ pub(crate) async fn attempt(
     let descriptor = reserve_descriptor(to, caller)?;
 
     // The total timeout may expire before this attempt's timeout.
-    let queue_end_ms = limits.end_ms.into_iter().chain(times.end_ms).min();
+    let queue_ends_at = limits.ends_at.into_iter().chain(times.ends_at).min();
     // Servers support connection-based authentication (NTLM, Negotiate) only over HTTP/1.1.
     let obtained = match (upstream.transport.protocols, is_upgrade || has_login) {
         (Protocols::Http1, _) | (Protocols::Both, true) => {
@@ -172,19 +172,19 @@ pub(crate) async fn attempt(
             match idle {
                 Some(connection) => Some(Ok((TargetConnection::Http1(connection), true))),
                 None => {
-                    let obtaining = obtain::http1(to, &pool, reservation, fresh, queue_end_ms);
+                    let obtaining = obtain::http1(to, &pool, reservation, fresh, queue_ends_at);
                     client
                         .deadlines
-                        .until(limits.end_ms, Box::pin(obtaining))
+                        .until(limits.ends_at, Box::pin(obtaining))
                         .await
                 }
             }
         }
         (Protocols::Http2, _) | (Protocols::Both, false) => {
-            let obtaining = obtain::http2(to, &pool, reservation, fresh, queue_end_ms);
+            let obtaining = obtain::http2(to, &pool, reservation, fresh, queue_ends_at);
             client
                 .deadlines
-                .until(limits.end_ms, Box::pin(obtaining))
+                .until(limits.ends_at, Box::pin(obtaining))
                 .await
         }
     };
@@ -274,7 +274,7 @@ async fn send_on_http1(
     let upload = exchange.request().body().progress();
     let AttemptLimits {
         response: limit,
-        end_ms,
+        ends_at,
     } = limits;
     let bytes_max = client.limits.head_bytes_max;
     let mut wait = limit;
@@ -288,20 +288,16 @@ async fn send_on_http1(
                 }
             }
         });
-        let check_ms = next_check_ms(wait, end_ms);
-        let silent_at_ms = Some(upstream.silent_at_ms(check_ms));
-        if let Some(received) = client
-            .deadlines
-            .until(silent_at_ms, &mut reading_head)
-            .await
-        {
+        let check_at = next_check(wait, ends_at);
+        let silent_at = Some(upstream.silent_at(check_at));
+        if let Some(received) = client.deadlines.until(silent_at, &mut reading_head).await {
             break received;
         }
 
-        let remaining = match Box::pin(silence::wait(to, check_ms, reading_head)).await {
+        let remaining = match Box::pin(silence::wait(to, check_at, reading_head)).await {
             Waited::Response(received) => break received,
-            Waited::Deadline => remaining_time(limit, end_ms, upload.as_deref(), |_| {
-                exchange.blocked_since_ms()
+            Waited::Deadline => remaining_time(limit, ends_at, upload.as_deref(), |_| {
+                exchange.blocked_since()
             }),
             Waited::Gone => Err(FailureKind::Timeout),
         };
@@ -310,7 +306,7 @@ async fn send_on_http1(
             Err(why) => {
                 let (request, unsent) = exchange.into_request();
                 return Err(FailedAttempt::resendable(
-                    timeout_reason(end_ms),
+                    timeout_reason(ends_at),
                     why,
                     request,
                     unsent,
@@ -403,7 +399,7 @@ async fn send_on_http2(
     } = to;
     let AttemptLimits {
         response: limit,
-        end_ms,
+        ends_at,
     } = limits;
     let upload = request.body().progress();
     let head = http2::to_http2(
@@ -432,19 +428,19 @@ async fn send_on_http2(
     let mut sending = std::pin::pin!(sent.response());
     let mut wait = limit;
     let sent = loop {
-        let check_ms = next_check_ms(wait, end_ms);
+        let check_at = next_check(wait, ends_at);
         if let Some(sent) = client
             .deadlines
-            .until(Some(upstream.silent_at_ms(check_ms)), sending.as_mut())
+            .until(Some(upstream.silent_at(check_at)), sending.as_mut())
             .await
         {
             break sent;
         }
 
-        let remaining = match Box::pin(silence::wait(to, check_ms, sending.as_mut())).await {
+        let remaining = match Box::pin(silence::wait(to, check_at, sending.as_mut())).await {
             Waited::Response(sent) => break sent,
             Waited::Deadline => {
-                remaining_time(limit, end_ms, upload.as_deref(), Progress::unread_since_ms)
+                remaining_time(limit, ends_at, upload.as_deref(), Progress::unread_since)
             }
             Waited::Gone => Err(FailureKind::Timeout),
         };
@@ -453,7 +449,7 @@ async fn send_on_http2(
             Err(why) => {
                 slot.timed_out();
                 return Err(FailedAttempt::resendable(
-                    timeout_reason(end_ms),
+                    timeout_reason(ends_at),
                     why,
                     head,
                     false,

@@ -110,7 +110,7 @@ impl Client {
             ..
         } = *answer;
         let idle = times.idle(&upstream.spec.timeout);
-        let timeout = BodyTimeout::new(self.deadlines.clone(), idle, times.end_ms);
+        let timeout = BodyTimeout::new(self.deadlines.clone(), idle, times.ends_at);
         Ok(response.map(|body| TargetBody::new(body, timeout, (open_request, in_flight))))
     }
 }
@@ -156,7 +156,7 @@ pub async fn forward(
     };
     let answer = match client
         .deadlines
-        .until(times.end_ms, pin!(forwarding.run(request, record)))
+        .until(times.ends_at, pin!(forwarding.run(request, record)))
         .await
     {
         Some(answer) => answer,
@@ -339,7 +339,7 @@ impl<'a> Forwarding<'a> {
     fn is_fully_sent(&self) -> bool {
         self.upload
             .as_ref()
-            .is_none_or(|upload| upload.ended_at_ms().is_some())
+            .is_none_or(|upload| upload.ended_at().is_some())
     }
 
     /// Records a failure of the current target after the total timeout, unless the client was still
@@ -419,17 +419,19 @@ impl<'a> Forwarding<'a> {
     /// True if this wait ends before the total timeout. Don't call this with a random backoff:
     /// identical requests would then get different statuses.
     fn has_time_for(&self, wait: Duration) -> bool {
-        let begin_ms = timer::after(wait);
-        self.times.end_ms.is_none_or(|end_ms| begin_ms < end_ms)
+        let begins_at = timer::after(wait);
+        self.times.ends_at.is_none_or(|ends_at| begins_at < ends_at)
     }
 
     /// Takes one retry from the upstream's retry budget. Returns `false` if the budget is empty.
     fn spend_budget(&self) -> bool {
         let state = &self.upstream.state;
         let requests = state.stats.sum(|stats| stats.requests.get());
-        state
-            .budget
-            .take(&self.upstream.spec.retry.budget, requests, timer::now_ms())
+        state.budget.take(
+            &self.upstream.spec.retry.budget,
+            requests,
+            timer::now().as_millis(),
+        )
     }
 
     fn reserve_retry(&self) -> bool {

@@ -7,6 +7,7 @@ use std::{
     io,
     pin::Pin,
     task::{Context, Poll, ready},
+    time::Duration,
 };
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -29,14 +30,14 @@ pub struct Linger {
 
 impl Linger {
     /// The time limit for a client that may send all of its upload before it reads the response.
-    pub const LONG_MS: u64 = 30_000;
+    pub const LONG: Duration = Duration::from_secs(30);
     /// The time limit for a client that reads while it sends, as in HTTP/2. It applies to all
     /// clients during a graceful shutdown.
-    pub const SHORT_MS: u64 = 1_000;
+    pub const SHORT: Duration = Duration::from_secs(1);
 
-    /// Makes the close of the connection linger for at most `limit_ms`.
-    pub fn enable(&self, limit_ms: u64) {
-        self.limit_ms.set(limit_ms);
+    /// Makes the close of the connection linger for at most `limit`.
+    pub fn enable(&self, limit: Duration) {
+        self.limit_ms.set(timer::millis(limit));
     }
 
     /// Shuts down writing. If lingering is enabled, then discards data until the client closes its
@@ -67,7 +68,7 @@ impl Linger {
     pub(super) fn end_ms(&self, is_urgent: bool) -> Option<u64> {
         let since_ms = Some(self.since_ms.get()).filter(|since_ms| *since_ms != 0)?;
         let limit_ms = if is_urgent {
-            Self::SHORT_MS
+            timer::millis(Self::SHORT)
         } else {
             self.limit_ms.get()
         };
@@ -82,15 +83,15 @@ mod tests {
     #[test]
     fn data_prolongs_lingering_up_to_its_time_limit() {
         assert_eq!(Linger::default().end_ms(true), None);
-        for (limit_ms, read_at_ms, is_urgent, end_ms) in [
-            (Linger::LONG_MS, 0, false, 5_100),
-            (Linger::LONG_MS, 20_000, false, 25_000),
-            (Linger::LONG_MS, 29_000, false, 30_100),
-            (Linger::LONG_MS, 900, true, 1_100),
-            (Linger::SHORT_MS, 900, false, 1_100),
+        for (limit, read_at_ms, is_urgent, end_ms) in [
+            (Linger::LONG, 0, false, 5_100),
+            (Linger::LONG, 20_000, false, 25_000),
+            (Linger::LONG, 29_000, false, 30_100),
+            (Linger::LONG, 900, true, 1_100),
+            (Linger::SHORT, 900, false, 1_100),
         ] {
             let linger = Linger {
-                limit_ms: limit_ms.into(),
+                limit_ms: timer::millis(limit).into(),
                 since_ms: 100.into(),
                 read_at_ms: read_at_ms.into(),
             };

@@ -216,7 +216,7 @@ impl Body for ReplayReader {
             let progress = source
                 .body
                 .progress()
-                .filter(|progress| progress.ended_at_ms().is_none());
+                .filter(|progress| progress.ended_at().is_none());
             if is_last && let Some(progress) = progress {
                 progress.end();
             }

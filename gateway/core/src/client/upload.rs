@@ -30,7 +30,7 @@ use crate::{
         error::ErrorResponse,
         headers,
     },
-    support::timer,
+    support::timer::{self, CoarseInstant},
 };
 
 /// The maximum number of bytes drained from an unneeded body to keep the connection open.
@@ -42,18 +42,18 @@ const CLOSE: HeaderValue = HeaderValue::from_static("close");
 /// How much of a request body has arrived and was forwarded.
 #[derive(Debug, Default)]
 pub struct Progress {
-    /// When the last byte was forwarded ([`timer::now_ms`]), or 0 before that.
-    ended_at_ms: Cell<u64>,
-    /// When a part of the body was last received or sent ([`timer::now_ms`]), or 0 before that.
-    moved_at_ms: Cell<u64>,
+    /// When the last byte was forwarded, or zero before that.
+    ended_at: Cell<CoarseInstant>,
+    /// When a part of the body was last received or sent, or zero before that.
+    moved_at: Cell<CoarseInstant>,
     /// How many bytes have been forwarded.
     bytes: Cell<u64>,
-    /// When the gateway began to wait for the target to read more ([`timer::now_ms`]), or 0 while
+    /// When the gateway began to wait for the target to read more, or zero while
     /// it waits for the client.
-    unread_since_ms: Cell<u64>,
-    /// When the last wait for the client ended ([`timer::now_ms`]): 0 if there was none, and
-    /// `u64::MAX` during a wait.
-    waited_until_ms: Cell<u64>,
+    unread_since: Cell<CoarseInstant>,
+    /// When the last wait for the client ended: zero if there was none, and
+    /// `NEVER` during a wait.
+    waited_until: Cell<CoarseInstant>,
     /// True if the client did not send the body completely, or sent an invalid one.
     is_broken: Cell<bool>,
     /// Why a filter or the gateway itself has rejected the body.
@@ -71,49 +71,49 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Returns when the last byte was forwarded ([`timer::now_ms`]).
-    pub fn ended_at_ms(&self) -> Option<u64> {
-        Some(self.ended_at_ms.get()).filter(|at| *at != 0)
+    /// Returns when the last byte was forwarded.
+    pub fn ended_at(&self) -> Option<CoarseInstant> {
+        Some(self.ended_at.get()).filter(|at| *at != CoarseInstant::ZERO)
     }
 
     /// Records that the last byte was forwarded.
     pub fn end(&self) {
-        self.ended_at_ms.set(timer::now_ms());
+        self.ended_at.set(timer::now());
     }
 
-    /// Returns when a part of the body was last received or sent ([`timer::now_ms`]), or 0 before
+    /// Returns when a part of the body was last received or sent, or zero before
     /// that.
-    pub fn moved_at_ms(&self) -> u64 {
-        self.moved_at_ms.get()
+    pub fn moved_at(&self) -> CoarseInstant {
+        self.moved_at.get()
     }
 
     /// Records that a part of the body was received from the client, or sent to a target.
     pub fn record_movement(&self) {
-        self.moved_at_ms.set(timer::now_ms());
+        self.moved_at.set(timer::now());
     }
 
     /// Resets the progress, because the body will be sent again.
     pub(crate) fn begin_again(&self) {
-        self.ended_at_ms.set(0);
+        self.ended_at.set(CoarseInstant::ZERO);
     }
 
-    /// Returns when the gateway began to wait for the target to read more ([`timer::now_ms`]), or 0
+    /// Returns when the gateway began to wait for the target to read more, or zero
     /// while it waits for the client.
-    pub fn unread_since_ms(&self) -> u64 {
-        self.unread_since_ms.get()
+    pub fn unread_since(&self) -> CoarseInstant {
+        self.unread_since.get()
     }
 
     /// Returns the part of `elapsed`, a time that ends now, that follows the last wait for the
     /// client.
     pub fn exclude_upload_time(&self, elapsed: Duration) -> Duration {
         // Rounded up, so that a body without waits leaves `elapsed` as it is.
-        let since_wait_ms = (timer::now_ms() + 1).saturating_sub(self.waited_until_ms.get());
-        elapsed.min(Duration::from_millis(since_wait_ms))
+        let since_wait = timer::after(Duration::from_millis(1)).since(self.waited_until.get());
+        elapsed.min(since_wait)
     }
 
     /// Records that the target can read the body from now on.
     pub fn offer(&self) {
-        self.unread_since_ms.set(timer::now_ms());
+        self.unread_since.set(timer::now());
     }
 
     /// True if the client did not send the body completely, or sent an invalid one.
@@ -393,7 +393,7 @@ impl Upload {
     /// connection closes. The connection also closes if the client may omit the body or sent an
     /// invalid one (RFC 9110, sections 9.3 and 10.1.1; RFC 9112, section 9.6).
     pub fn discard(self, response: &mut HeaderMap) {
-        if self.progress.ended_at_ms().is_some() {
+        if self.progress.ended_at().is_some() {
             return;
         }
         let is_valid = !self.expected && !self.progress.is_broken();

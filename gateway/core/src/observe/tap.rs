@@ -23,7 +23,10 @@ use tokio::sync::Semaphore;
 pub(crate) use self::capture::Capture;
 use self::capture::CapturedMessage;
 use super::access::{Condition, Fields, Line, LogField};
-use crate::support::{memory::Memory, timer};
+use crate::support::{
+    memory::Memory,
+    timer::{self, CoarseInstant},
+};
 
 /// The maximum number of taps on a node.
 const TAPS_MAX: usize = 4;
@@ -185,10 +188,11 @@ impl Taps {
         self.change(|all| all.retain(|tap| tap.id != id));
     }
 
-    /// Closes abandoned taps. `now_ms` is [`timer::now_ms`].
-    pub fn close_unread(&self, now_ms: u64) {
-        let is_unread =
-            |tap: &Arc<Tap>| tap.read_at_ms.load(Relaxed) + timer::millis(UNREAD_MAX) < now_ms;
+    /// Closes abandoned taps.
+    pub fn close_unread(&self, now: CoarseInstant) {
+        let is_unread = |tap: &Arc<Tap>| {
+            tap.read_at_ms.load(Relaxed) + timer::millis(UNREAD_MAX) < now.as_millis()
+        };
         if self.is_active() && self.all.load().iter().any(is_unread) {
             self.change(|all| all.retain(|tap| !is_unread(tap)));
         }
@@ -416,9 +420,9 @@ mod tests {
         let batch = tap.read(&[]);
         assert!(batch.skipped == 1_000 - waiting as u64 && batch.requests.len() < 40);
         let end_ms = tap.read_at_ms.load(Relaxed) + timer::millis(UNREAD_MAX);
-        taps.close_unread(end_ms);
+        taps.close_unread(CoarseInstant::from_millis(end_ms));
         assert!(taps.records_all_requests());
-        taps.close_unread(end_ms + 1);
+        taps.close_unread(CoarseInstant::from_millis(end_ms + 1));
         assert!(!taps.records_all_requests());
     }
 

@@ -14,6 +14,8 @@ use std::{
 
 use base::address::network;
 
+use crate::support::timer::CoarseInstant;
+
 /// A connection's allowance grows by one cancellation per this many milliseconds.
 const REFILL_INTERVAL_MS: u64 = 100;
 /// A new connection begins with the maximum allowance divided by this number.
@@ -41,14 +43,14 @@ pub struct Allowance {
 
 impl Allowance {
     /// Sets the allowance of a new connection. `max` is the maximum allowance.
-    pub fn reset(&self, max: u64, is_busy: bool, now_ms: u64) {
+    pub fn reset(&self, max: u64, is_busy: bool, now: CoarseInstant) {
         self.left.set(max.div_ceil(if is_busy {
             BUSY_INITIAL_DIVISOR
         } else {
             INITIAL_DIVISOR
         }));
         self.max.set(max);
-        self.as_of_ms.set(now_ms);
+        self.as_of_ms.set(now.as_millis());
         self.may_be_cancelled.set(is_busy);
     }
 
@@ -58,9 +60,9 @@ impl Allowance {
     }
 
     /// Counts a cancelled request. Returns `false` if the allowance was already used up.
-    pub fn spend(&self, now_ms: u64) -> bool {
+    pub fn spend(&self, now: CoarseInstant) -> bool {
         self.may_be_cancelled.set(true);
-        let earned = now_ms.saturating_sub(self.as_of_ms.get()) / REFILL_INTERVAL_MS;
+        let earned = now.as_millis().saturating_sub(self.as_of_ms.get()) / REFILL_INTERVAL_MS;
         self.as_of_ms
             .set(self.as_of_ms.get() + earned * REFILL_INTERVAL_MS);
         let left = self.max.get().min(self.left.get().saturating_add(earned));
@@ -102,9 +104,9 @@ impl CancellationsByAddress {
     }
 
     /// Adds to the count of an address. Returns `true` if the address is busy.
-    pub fn add(&self, address: IpAddr, count: u64, now_ms: u64) -> bool {
+    pub fn add(&self, address: IpAddr, count: u64, now: CoarseInstant) -> bool {
         // Only 32 bits of the time fit into a cell. They wrap around after 497 days.
-        let now = (now_ms / DECAY_INTERVAL_MS) & u64::from(u32::MAX);
+        let now = (now.as_millis() / DECAY_INTERVAL_MS) & u64::from(u32::MAX);
         let after = |cell: u64| {
             let passed = now.saturating_sub(cell >> 32);
             // The count is capped near the limit, so that an address recovers soon after an attack.
@@ -126,13 +128,19 @@ impl CancellationsByAddress {
 mod tests {
     use super::*;
 
+    fn time(millis: u64) -> CoarseInstant {
+        CoarseInstant::from_millis(millis)
+    }
+
     #[test]
     fn an_allowance_grows_with_time_and_with_answers() {
         let spent = |allowance: &Allowance, now_ms| {
-            (0..1_000).take_while(|_| allowance.spend(now_ms)).count()
+            (0..1_000)
+                .take_while(|_| allowance.spend(time(now_ms)))
+                .count()
         };
         let allowance = Allowance::default();
-        allowance.reset(200, false, 1_000);
+        allowance.reset(200, false, time(1_000));
         assert!(!allowance.may_be_cancelled());
         assert_eq!(spent(&allowance, 1_000), 50);
         assert!(allowance.may_be_cancelled());
@@ -149,10 +157,10 @@ mod tests {
         );
         assert_eq!(spent(&allowance, 1_000_000), 200);
 
-        allowance.reset(200, true, 0);
+        allowance.reset(200, true, time(0));
         assert!(allowance.may_be_cancelled());
         assert_eq!(spent(&allowance, 0), 10);
-        allowance.reset(1, true, 0);
+        allowance.reset(1, true, time(0));
         assert_eq!(spent(&allowance, 0), 1);
     }
 
@@ -161,15 +169,15 @@ mod tests {
         let counts = CancellationsByAddress::new(200);
         let one = "192.0.2.1".parse().unwrap();
         let other = "192.0.2.2".parse().unwrap();
-        assert!((0..1_000).all(|_| !counts.add(one, 1, 5_000)));
-        assert!(counts.add(one, 1, 5_000));
-        assert!(!counts.add(other, 1, 5_000));
-        assert!(counts.add(one, 5_000_000, 5_000));
-        assert!(counts.add(one, 0, 5_009));
+        assert!((0..1_000).all(|_| !counts.add(one, 1, time(5_000))));
+        assert!(counts.add(one, 1, time(5_000)));
+        assert!(!counts.add(other, 1, time(5_000)));
+        assert!(counts.add(one, 5_000_000, time(5_000)));
+        assert!(counts.add(one, 0, time(5_009)));
         assert!(
-            !counts.add(one, 0, 5_010),
+            !counts.add(one, 0, time(5_010)),
             "more cancellations don't prolong the busy time"
         );
-        assert!(!counts.add(one, 900, 15_010));
+        assert!(!counts.add(one, 900, time(15_010)));
     }
 }

@@ -1,5 +1,7 @@
 //! Time for workers: a coarse clock, and deadlines that cost almost nothing for each request.
 
+mod instant;
+
 use std::{
     cell::{Cell, RefCell},
     pin::Pin,
@@ -12,6 +14,8 @@ pub use base::clock::millis;
 use rustix::time::{ClockId, clock_gettime};
 use slab::Slab;
 
+pub use self::instant::CoarseInstant;
+
 /// The interval at which deadlines are checked. A deadline can be late by this much.
 pub const TICK: Duration = Duration::from_millis(50);
 
@@ -23,16 +27,21 @@ thread_local! {
     static LAST: Cell<Option<Instant>> = const { Cell::new(None) };
 }
 
-/// Returns this thread's coarse time in milliseconds, which is never 0. It is the time of the last
-/// [`refresh`].
+/// Returns this thread's coarse time, which is the time of the last [`refresh`].
+#[inline]
+pub fn now() -> CoarseInstant {
+    CoarseInstant::from_millis(now_ms())
+}
+
+/// Returns [`now`] in milliseconds, which is never 0.
 pub fn now_ms() -> u64 {
     NOW_MS.get()
 }
 
 /// Returns the coarse time `duration` from now.
 #[inline]
-pub fn after(duration: Duration) -> u64 {
-    now_ms().saturating_add(millis(duration))
+pub fn after(duration: Duration) -> CoarseInstant {
+    now() + duration
 }
 
 /// Returns the CPU time of this thread.
@@ -65,7 +74,7 @@ pub struct Deadlines {
 
 #[derive(Debug)]
 struct DeadlineEntry {
-    at_ms: u64,
+    expires_at: CoarseInstant,
     waker: Waker,
 }
 
@@ -77,27 +86,27 @@ impl Deadlines {
 
     /// Wakes each task whose deadline has passed, once.
     pub fn tick(&self) {
-        let now = now_ms();
+        let now = now();
         let mut waiting = self.waiting.borrow_mut();
         for (_, waiting) in waiting
             .iter_mut()
-            .filter(|(_, waiting)| waiting.at_ms <= now)
+            .filter(|(_, waiting)| waiting.expires_at <= now)
         {
-            waiting.at_ms = u64::MAX;
+            waiting.expires_at = CoarseInstant::NEVER;
             waiting.waker.wake_by_ref();
         }
     }
 
     /// Wakes the task at this time. Replaces the earlier deadline of this slot.
-    pub fn set(&self, slot: &mut Option<usize>, at_ms: u64, waker: &Waker) {
+    pub fn set(&self, slot: &mut Option<usize>, expires_at: CoarseInstant, waker: &Waker) {
         let mut waiting = self.waiting.borrow_mut();
         if let Some(entry) = slot.and_then(|slot| waiting.get_mut(slot)) {
-            entry.at_ms = at_ms;
+            entry.expires_at = expires_at;
             entry.waker.clone_from(waker);
             return;
         }
         *slot = Some(waiting.insert(DeadlineEntry {
-            at_ms,
+            expires_at,
             waker: waker.clone(),
         }));
     }
@@ -114,14 +123,18 @@ impl Deadlines {
         self.until(Some(after(limit)), future)
     }
 
-    /// Returns the future's output, or `None` once the deadline `at_ms` (see [`now_ms`]) has
-    /// passed. Without `at_ms` there is no deadline.
-    pub fn until<F: Future + Unpin>(&self, at_ms: Option<u64>, future: F) -> Until<'_, F> {
+    /// Returns the future's output, or `None` once `expires_at` has passed.
+    /// Without `expires_at` there is no deadline.
+    pub fn until<F: Future + Unpin>(
+        &self,
+        expires_at: Option<CoarseInstant>,
+        future: F,
+    ) -> Until<'_, F> {
         Until {
             future,
-            deadline: at_ms.map(|at_ms| Deadline {
+            deadline: expires_at.map(|expires_at| Deadline {
                 deadlines: self,
-                at_ms,
+                expires_at,
                 slot: None,
             }),
         }
@@ -144,14 +157,14 @@ impl<F: Future + Unpin> Future for Until<'_, F> {
         }
         if let Some(Deadline {
             deadlines,
-            at_ms,
+            expires_at,
             slot,
         }) = &mut self.deadline
         {
-            if *at_ms <= now_ms() {
+            if *expires_at <= now() {
                 return Poll::Ready(None);
             }
-            deadlines.set(slot, *at_ms, cx.waker());
+            deadlines.set(slot, *expires_at, cx.waker());
         }
         Poll::Pending
     }
@@ -159,7 +172,7 @@ impl<F: Future + Unpin> Future for Until<'_, F> {
 
 struct Deadline<'a> {
     deadlines: &'a Deadlines,
-    at_ms: u64,
+    expires_at: CoarseInstant,
     slot: Option<usize>,
 }
 

@@ -17,7 +17,10 @@ use gateway_core::{
         reason::Reason,
     },
     observe::{Outcome, record::ExchangeRecord, traffic::Verdict},
-    support::{held_resource::HeldResource, timer},
+    support::{
+        held_resource::HeldResource,
+        timer::{self, CoarseInstant},
+    },
 };
 use http::{HeaderValue, StatusCode};
 use http_body::{Body, Frame, SizeHint};
@@ -246,12 +249,12 @@ impl ClientBody {
         }
     }
 
-    /// Returns when the request's body last moved ([`timer::now_ms`]), or 0.
-    pub(crate) fn upload_moved_at_ms(&self) -> u64 {
+    /// Returns when the request's body last moved, or zero.
+    pub(crate) fn upload_moved_at(&self) -> CoarseInstant {
         self.exchange
             .upload
             .as_deref()
-            .map_or(0, Progress::moved_at_ms)
+            .map_or(CoarseInstant::ZERO, Progress::moved_at)
     }
 
     /// Records that the client gets this status instead, for this reason.

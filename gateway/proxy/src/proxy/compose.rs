@@ -53,7 +53,7 @@ use self::{
     facts::ClientRequest,
     large::{Document, Unreadable},
     respond::INCOMPLETE_PARTS,
-    run::{Composed, FailedStep, StepReport, end_ms, run},
+    run::{Composed, FailedStep, StepReport, deadline_after, run},
     send::Upstreams,
 };
 use super::{Flow, Rejection, Target, authorize::unreadable};
@@ -149,8 +149,8 @@ impl Flow<'_> {
             delivery: self.hooks.delivery().cloned(),
         };
         let whole = route.timeout().request.filter(|limit| !limit.is_zero());
-        let end_ms = whole.map(|limit| end_ms(self.ending.began, limit));
-        let composed = run(composition, &request, &upstreams, end_ms).await;
+        let ends_at = whole.map(|limit| deadline_after(self.ending.began, limit));
+        let composed = run(composition, &request, &upstreams, ends_at).await;
         let reservation = upstreams.budget.into_reservation();
         self.record(composition, &composed);
 

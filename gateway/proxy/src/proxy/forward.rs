@@ -1,6 +1,6 @@
 //! The phases in which a request is prepared for its upstream, and forwarded.
 
-use std::{borrow::Cow, net::IpAddr};
+use std::{borrow::Cow, net::IpAddr, time::Duration};
 
 use base::clock::Timestamp;
 use bytes::Bytes;
@@ -20,7 +20,7 @@ use gateway_core::{
         reason::Reason,
         refusal::Refusal,
     },
-    support::timer,
+    support::timer::{self, CoarseInstant},
 };
 use http::{
     HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, Version, header,
@@ -58,7 +58,7 @@ const TE: HeaderValue = HeaderValue::from_static("te");
 const SHORT_BODY_BYTES_MAX: u64 = 1024 * 1024;
 /// A gRPC call whose messages take longer to forward is an upload, like any other request with a
 /// body.
-const CALL_UPLOAD_MS_MAX: u64 = 20;
+const CALL_UPLOAD_TIME_MAX: Duration = Duration::from_millis(20);
 
 /// Where a request is forwarded, and for whom.
 #[derive(Clone)]
@@ -280,7 +280,7 @@ impl Flow<'_> {
             self.hooks.hold(in_flight);
         }
 
-        let began_ms = timer::now_ms();
+        let began_at = timer::now();
         let body = self
             .upload
             .as_mut()
@@ -332,7 +332,7 @@ impl Flow<'_> {
         if let Some(copies) = copies {
             copies.send(client, self.connection);
         }
-        if is_latency_sample(&forwarded, self.is_upload(began_ms)) {
+        if is_latency_sample(&forwarded, self.is_upload(began_at)) {
             self.hooks.responded(Timestamp::now);
         }
 
@@ -342,7 +342,7 @@ impl Flow<'_> {
             self.hooks.add_personal_header(header::SET_COOKIE, cookie);
         }
         if answer.response.status() == StatusCode::SWITCHING_PROTOCOLS {
-            let response = Box::pin(self.switch_protocols(answer, upgrade, times.end_ms)).await?;
+            let response = Box::pin(self.switch_protocols(answer, upgrade, times.ends_at)).await?;
             return Ok(self.finish_target_response(route, split, response));
         }
 
@@ -372,7 +372,7 @@ impl Flow<'_> {
         }
 
         let idle = times.idle(&upstream.spec.timeout);
-        let timeout = BodyTimeout::new(client.deadlines.clone(), idle, times.end_ms);
+        let timeout = BodyTimeout::new(client.deadlines.clone(), idle, times.ends_at);
         let mut body = ResponseBody::stream(TargetBody::new(body, timeout, (open_request, None)));
         if !self.hooks.is_response_shared() {
             self.watch_access(&mut body);
@@ -401,13 +401,13 @@ impl Flow<'_> {
     }
 
     /// True if the client's body may have delayed the response to a request that was forwarded at
-    /// `began_ms`.
-    fn is_upload(&self, began_ms: u64) -> bool {
+    /// `began_at`.
+    fn is_upload(&self, began_at: CoarseInstant) -> bool {
         self.ending.upload.as_ref().is_some_and(|upload| {
             self.call.is_none()
                 || upload
-                    .ended_at_ms()
-                    .is_none_or(|at_ms| at_ms > began_ms + CALL_UPLOAD_MS_MAX)
+                    .ended_at()
+                    .is_none_or(|ended_at| ended_at > began_at + CALL_UPLOAD_TIME_MAX)
         })
     }
 
@@ -417,7 +417,7 @@ impl Flow<'_> {
         &mut self,
         answer: Box<TargetResponse>,
         upgrade: Option<Box<upgrade::RequestedUpgrade>>,
-        end_ms: Option<u64>,
+        ends_at: Option<CoarseInstant>,
     ) -> Result<Response<ResponseBody>, Rejection> {
         let TargetResponse {
             mut response,
@@ -430,7 +430,7 @@ impl Flow<'_> {
             self.services
                 .client
                 .deadlines
-                .until(end_ms, std::pin::pin!(uploading))
+                .until(ends_at, std::pin::pin!(uploading))
                 .await;
         }
 

@@ -8,7 +8,11 @@ use std::{
     time::Duration,
 };
 
-use gateway_core::{message::h1::io::Duplex, observe::metrics::End, support::timer};
+use gateway_core::{
+    message::h1::io::Duplex,
+    observe::metrics::End,
+    support::timer::{self, CoarseInstant},
+};
 use socket2::SockRef;
 use tokio::{io::ReadBuf, net::TcpStream};
 
@@ -139,7 +143,7 @@ pub(crate) struct Relay<S: Side> {
     idle_ms: u64,
     /// For a tunnel, the idle timeout while a direction is closed or blocked, in milliseconds.
     pub(crate) stall_ms: Option<u64>,
-    moved_at_ms: u64,
+    moved_at: CoarseInstant,
     /// True if the target closed its connection while the client was still sending.
     has_target_closed: bool,
     /// True if the relay has ended cleanly.
@@ -177,7 +181,7 @@ impl<S: Side> Relay<S> {
             down: Direction::default(),
             idle_ms: timer::millis(idle),
             stall_ms: None,
-            moved_at_ms: timer::now_ms(),
+            moved_at: timer::now(),
             has_target_closed: false,
             is_finished: false,
         }
@@ -193,7 +197,7 @@ impl<S: Side> Relay<S> {
         let mut idle_timer = IdleTimer {
             services,
             slot: None,
-            at_ms: 0,
+            armed_for: CoarseInstant::ZERO,
         };
         std::future::poll_fn(move |cx| {
             let polled = BUFFER.with_borrow_mut(|buffer| {
@@ -201,7 +205,7 @@ impl<S: Side> Relay<S> {
                 self.poll(buffer, cx)
             });
             moved(self);
-            if polled.is_pending() && idle_timer.is_closed(self.idle_until_ms(), cx) {
+            if polled.is_pending() && idle_timer.is_closed(self.idle_until(), cx) {
                 // A blocked direction loses data.
                 self.is_finished = !self.is_blocked();
                 return Poll::Ready(End::Idle);
@@ -216,7 +220,7 @@ impl<S: Side> Relay<S> {
         let before = self.progress();
         let polled = self.poll_directions(buffer, cx);
         if self.progress() != before {
-            self.moved_at_ms = timer::now_ms();
+            self.moved_at = timer::now();
         }
         polled
     }
@@ -264,7 +268,7 @@ impl<S: Side> Relay<S> {
     }
 
     /// Returns when the idle timeout expires, or `None` if there is none.
-    fn idle_until_ms(&self) -> Option<u64> {
+    fn idle_until(&self) -> Option<CoarseInstant> {
         let is_half = self.up.is_closed || self.down.is_closed;
         let of_all = Some(self.idle_ms).filter(|idle_ms| *idle_ms > 0);
         let of_stall = self.stall_ms.filter(|_| is_half || self.is_blocked());
@@ -272,7 +276,7 @@ impl<S: Side> Relay<S> {
             .into_iter()
             .chain(of_stall.or(is_half.then_some(HALF_CLOSED_MS)))
             .min()?;
-        Some(self.moved_at_ms.saturating_add(limit_ms))
+        Some(self.moved_at + Duration::from_millis(limit_ms))
     }
 }
 
@@ -290,24 +294,24 @@ fn end_after_failure(ended: End, direction: &Direction, other: &impl Side) -> En
 struct IdleTimer<'w> {
     services: &'w Services,
     slot: Option<usize>,
-    at_ms: u64,
+    armed_for: CoarseInstant,
 }
 
 impl IdleTimer<'_> {
     /// Returns `true` if the idle timeout has expired. Otherwise arms the timer.
-    fn is_closed(&mut self, idle_until_ms: Option<u64>, cx: &Context<'_>) -> bool {
-        let Some(until_ms) = idle_until_ms else {
+    fn is_closed(&mut self, idle_until: Option<CoarseInstant>, cx: &Context<'_>) -> bool {
+        let Some(until) = idle_until else {
             return false;
         };
-        let now_ms = timer::now_ms();
-        if now_ms >= until_ms {
+        let now = timer::now();
+        if now >= until {
             return true;
         }
-        if self.slot.is_none() || self.at_ms <= now_ms || self.at_ms > until_ms {
-            self.at_ms = until_ms;
+        if self.slot.is_none() || self.armed_for <= now || self.armed_for > until {
+            self.armed_for = until;
             self.services
                 .deadlines
-                .set(&mut self.slot, until_ms, cx.waker());
+                .set(&mut self.slot, until, cx.waker());
         }
         false
     }
@@ -346,10 +350,17 @@ mod tests {
                 first,
                 Duration::from_millis(idle),
             );
-            let began_ms = relay.moved_at_ms;
-            assert_eq!(relay.idle_until_ms(), open_ms.map(|ms| began_ms + ms));
+            let began_at = relay.moved_at;
+            assert_eq!(
+                relay.idle_until(),
+                open_ms.map(|ms| began_at + Duration::from_millis(ms))
+            );
             relay.up.is_closed = true;
-            assert_eq!(relay.idle_until_ms(), Some(began_ms + half_ms), "{idle}");
+            assert_eq!(
+                relay.idle_until(),
+                Some(began_at + Duration::from_millis(half_ms)),
+                "{idle}"
+            );
         }
     }
 }

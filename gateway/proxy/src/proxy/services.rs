@@ -332,6 +332,6 @@ impl Services {
         !connection.trusted
             && self
                 .cancellations
-                .add(connection.peer.ip(), count, timer::now_ms())
+                .add(connection.peer.ip(), count, timer::now())
     }
 }

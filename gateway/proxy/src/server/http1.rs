@@ -347,7 +347,7 @@ async fn read_rest(
     let mut left = UNWANTED_BYTES_MAX;
     let unwanted = wire.is_body_unwanted();
     loop {
-        let before = (left, body.upload_moved_at_ms());
+        let before = (left, body.upload_moved_at());
         let reading = std::future::poll_fn(|cx| {
             if connection.must_end() {
                 return Poll::Ready(false);
@@ -361,7 +361,7 @@ async fn read_rest(
         });
         match services.deadlines.within(UPLOAD_WAIT, reading).await {
             Some(read) => return read,
-            None if before == (left, body.upload_moved_at_ms()) => return false,
+            None if before == (left, body.upload_moved_at()) => return false,
             None => {}
         }
     }
@@ -404,7 +404,7 @@ async fn send_error(
 /// Closes the connection. Lingers if the client may still be sending.
 async fn close(wire: &Wire, connection: &Connection) {
     if wire.is_sending() {
-        connection.watch.linger.enable(Linger::LONG_MS);
+        connection.watch.linger.enable(Linger::LONG);
     }
     std::future::poll_fn(|cx| {
         if connection.must_end() {

@@ -42,11 +42,11 @@ pub(crate) async fn has_preface(stream: &TcpStream) -> io::Result<bool> {
 /// Serves a connection until it ends.
 pub(crate) async fn serve(services: &Rc<Services>, io: Io, connection: &Rc<Connection>) {
     services.metrics.http2_connections_total.add(1);
-    connection.watch.linger.enable(Linger::SHORT_MS);
+    connection.watch.linger.enable(Linger::SHORT);
     let limits = &services.settings.limits;
     let allowance = &connection.streams.allowance;
     let is_busy = services.count_for_address(connection, 1);
-    allowance.reset(limits.http2.resets_max.into(), is_busy, timer::now_ms());
+    allowance.reset(limits.http2.resets_max.into(), is_busy, timer::now());
 
     let transport = Transport::for_client(io);
     let mut handshake = builder(limits).handshake(transport.clone());
@@ -62,7 +62,7 @@ pub(crate) async fn serve(services: &Rc<Services>, io: Io, connection: &Rc<Conne
         .ping_interval
         .and_then(|interval| Some((h2.ping_pong()?, interval)));
     let heads = Allowance::default();
-    heads.reset(LOST_HEADS_MAX, false, timer::now_ms());
+    heads.reset(LOST_HEADS_MAX, false, timer::now());
 
     let mut server = Server {
         services,
@@ -154,7 +154,7 @@ impl Server<'_> {
             self.heads.earn();
         }
 
-        if !(0..self.transport.take_heads()).all(|_| self.heads.spend(timer::now_ms())) {
+        if !(0..self.transport.take_heads()).all(|_| self.heads.spend(timer::now())) {
             stream::end_flood(self.services, connection);
         }
         Poll::Pending

@@ -5,6 +5,7 @@ use std::{
     pin::pin,
     rc::Rc,
     task::{Context, Poll, Waker},
+    time::Duration,
 };
 
 use base::budget::Permit;
@@ -14,7 +15,12 @@ use gateway_core::{
         http2::{self, BodySender, Chunk, Inboxes, ReceivedBody, SendError, TunnelStream},
         reason::Reason,
     },
-    support::{limits::Limit, request_budget::Account, task, timer},
+    support::{
+        limits::Limit,
+        request_budget::Account,
+        task,
+        timer::{self, CoarseInstant},
+    },
 };
 use h2::{RecvStream, server::SendResponse};
 use http::{HeaderMap, Method, Request, Response, StatusCode, Uri, header, request::Parts};
@@ -25,7 +31,7 @@ use crate::proxy::{self, client_body::ClientBody, services::Services, upgrade::T
 
 /// Only a reset within this time after its request counts as a rapid reset. A client that waits
 /// longer causes no more work than with ordinary requests.
-const RAPID_RESET_MS: u64 = 100;
+const RAPID_RESET_TIME: Duration = Duration::from_millis(100);
 /// The approximate overhead of a `HeaderMap` entry, excluding its name and value.
 const LINE_BYTES: usize = 64;
 
@@ -37,7 +43,7 @@ struct OpenStream {
     respond: SendResponse<Chunk>,
     account: Account,
     _memory: Option<Permit>,
-    opened_at_ms: u64,
+    opened_at: CoarseInstant,
 }
 
 /// Serves a new stream in its own task, or refuses it. The client may repeat a refused request (RFC
@@ -88,7 +94,7 @@ pub(super) fn accept(
         respond,
         account,
         _memory: memory,
-        opened_at_ms: timer::now_ms(),
+        opened_at: timer::now(),
     };
     let head = Box::new(head);
     let serving = task::pin_in_place(|| stream.serve(head, body));
@@ -125,7 +131,7 @@ impl OpenStream {
             connection,
             state,
             respond,
-            opened_at_ms,
+            opened_at,
             ..
         } = &mut self;
         let response = {
@@ -140,7 +146,7 @@ impl OpenStream {
                 if let Poll::Ready(reset) = respond.poll_reset(cx) {
                     // h2 also resets a stream if the client sends an invalid frame on it
                     // (CVE-2025-8671).
-                    if reset.is_ok() && timer::now_ms() <= *opened_at_ms + RAPID_RESET_MS {
+                    if reset.is_ok() && timer::now() <= *opened_at + RAPID_RESET_TIME {
                         count_rapid_reset(services, connection);
                     }
                     return Poll::Ready(None);
@@ -265,7 +271,7 @@ async fn write_before_reset(sender: &BodySender) {
 /// A cancelled request costs the client almost nothing, but a target may already have worked on it.
 fn count_rapid_reset(services: &Services, connection: &Connection) {
     services.count_for_address(connection, 1);
-    if !connection.streams.allowance.spend(timer::now_ms()) {
+    if !connection.streams.allowance.spend(timer::now()) {
         end_flood(services, connection);
     }
 }

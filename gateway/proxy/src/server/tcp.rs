@@ -148,7 +148,7 @@ async fn decide_tls(
     mut stream: TcpStream,
     connection: &Rc<Connection>,
 ) -> Option<TlsDecision> {
-    let since_ms = timer::now_ms();
+    let since = timer::now();
     let mut reader = Reader::default();
     let reading = connection.unless_ended(reader.read(&mut stream));
     match services
@@ -169,7 +169,7 @@ async fn decide_tls(
             else {
                 let stream = Watched::new(stream, connection.watch.clone());
                 let start = Box::new(StartHandshake::from_parts(accepted, stream));
-                let passed = Duration::from_millis(timer::now_ms().saturating_sub(since_ms));
+                let passed = timer::now().since(since);
                 let left = services
                     .settings
                     .limits

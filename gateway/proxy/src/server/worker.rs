@@ -312,11 +312,11 @@ impl Worker {
                 // The next connection wakes this task. The pools still need a check from time to
                 // time.
                 let rest = TICKS_PER_SWEEP * 2 * timer::TICK;
-                due_ms.store(timer::after(rest), Relaxed);
+                due_ms.store(timer::after(rest).as_millis(), Relaxed);
                 let _ = tokio::time::timeout(rest, self.changed.notified()).await;
                 ticks = 0;
             } else {
-                due_ms.store(timer::after(timer::TICK), Relaxed);
+                due_ms.store(timer::after(timer::TICK).as_millis(), Relaxed);
                 tokio::time::sleep(timer::TICK).await;
             }
 
@@ -327,7 +327,7 @@ impl Worker {
             self.services.access.flush();
             self.services.client.traffic.flush();
             self.services.sinks.flush(&self.services.plan().sinks);
-            self.services.taps.close_unread(timer::now_ms());
+            self.services.taps.close_unread(timer::now());
 
             // Also releases an old Plan that a worker without requests would keep.
             self.services.end_revoked_streams();
@@ -337,7 +337,7 @@ impl Worker {
                         self.services.metrics.count_limit(limit);
                     }
                 }
-                self.services.client.pools.sweep(timer::now_ms());
+                self.services.client.pools.sweep(timer::now());
                 let latest = self.services.client.descriptor_shortages();
                 if std::mem::replace(&mut shortages, latest) != latest {
                     while self.services.client.pools.close_oldest() {}

@@ -10,7 +10,7 @@ use super::{
     FailedAttempt,
     response::TargetResponse,
     response_on_stream,
-    timeouts::{AttemptLimits, next_check_ms},
+    timeouts::{AttemptLimits, next_check},
 };
 use crate::{
     client::{Destination, caller::Caller},
@@ -33,14 +33,14 @@ pub(crate) async fn open_websocket(
         upstream,
         target,
     } = to;
-    let connect_end_ms = next_check_ms(upstream.spec.timeout.connect, limits.end_ms);
+    let connect_ends_at = next_check(upstream.spec.timeout.connect, limits.ends_at);
 
     // The target must announce support for WebSockets first (RFC 8441, section 3). Its settings are
     // the first frame.
     let waiting = slot.supports_websockets();
     match client
         .deadlines
-        .until(Some(connect_end_ms), std::pin::pin!(waiting))
+        .until(Some(connect_ends_at), std::pin::pin!(waiting))
         .await
     {
         Some(Some(true)) => {}
@@ -76,10 +76,10 @@ pub(crate) async fn open_websocket(
         return Err(FailedAttempt::reset(request, true));
     };
 
-    let until_ms = Some(next_check_ms(limits.response, limits.end_ms));
+    let until = Some(next_check(limits.response, limits.ends_at));
     let Some(received) = client
         .deadlines
-        .until(until_ms, std::pin::pin!(sent.response()))
+        .until(until, std::pin::pin!(sent.response()))
         .await
     else {
         slot.timed_out();

@@ -3,6 +3,8 @@
 
 use std::pin::pin;
 
+use gateway_core::support::timer::CoarseInstant;
+
 use crate::{
     client::{Destination, connect},
     compiled::dns::SILENCE_MAX,
@@ -18,10 +20,10 @@ pub(super) enum Waited<T> {
     Gone,
 }
 
-/// Waits for `response` until `end_ms`. Meanwhile, the target's name is resolved again.
+/// Waits for `response` until `ends_at`. Meanwhile, the target's name is resolved again.
 pub(super) async fn wait<F: Future>(
     to: Destination<'_>,
-    end_ms: u64,
+    ends_at: CoarseInstant,
     response: F,
 ) -> Waited<F::Output> {
     let waiting = pin!(async {
@@ -33,7 +35,7 @@ pub(super) async fn wait<F: Future>(
     });
     to.client
         .deadlines
-        .until(Some(end_ms), waiting)
+        .until(Some(ends_at), waiting)
         .await
         .unwrap_or(Waited::Deadline)
 }

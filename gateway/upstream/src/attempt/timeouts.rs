@@ -2,7 +2,11 @@
 
 use std::time::Duration;
 
-use gateway_core::{client::upload::Progress, message::reason::Reason, support::timer};
+use gateway_core::{
+    client::upload::Progress,
+    message::reason::Reason,
+    support::timer::{self, CoarseInstant},
+};
 use model::{route::RouteTimeout, upstream::Timeout};
 
 use crate::retry::FailureKind;
@@ -15,8 +19,8 @@ pub struct Timeouts {
     attempt: Option<Duration>,
     /// From the start of forwarding to the end of the response, including all retries.
     total: Option<Duration>,
-    /// The deadline that follows from `total`, on the clock of [`timer::now_ms`].
-    pub end_ms: Option<u64>,
+    /// The deadline that follows from `total`.
+    pub ends_at: Option<CoarseInstant>,
     /// True if the client has chosen `total`.
     pub(crate) is_from_client: bool,
     /// True if the upstream's `response` applies.
@@ -30,8 +34,8 @@ pub struct Timeouts {
 pub(crate) struct AttemptLimits {
     /// From the last byte of the request.
     pub(super) response: Duration,
-    /// The deadline, on the clock of [`timer::now_ms`].
-    pub(super) end_ms: Option<u64>,
+    /// The deadline.
+    pub(super) ends_at: Option<CoarseInstant>,
 }
 
 impl Timeouts {
@@ -56,7 +60,7 @@ impl Timeouts {
         Self {
             attempt,
             total,
-            end_ms: total.map(timer::after),
+            ends_at: total.map(timer::after),
             is_from_client: false,
             has_response_limit: !replaces_response,
             has_idle_limit: upstream.idle.is_some() || total.is_none(),
@@ -83,14 +87,14 @@ impl Timeouts {
 
     /// Starts the clock of an attempt.
     pub(super) fn start_attempt(&self, upstream: &Timeout) -> AttemptLimits {
-        let mut end_ms = self.attempt.map(timer::after);
+        let mut ends_at = self.attempt.map(timer::after);
         if !self.has_response_limit && !self.is_from_client {
             // Only an attempt that sees its own timeout retires a dead HTTP/2 connection.
-            end_ms = end_ms.or(self.end_ms);
+            ends_at = ends_at.or(self.ends_at);
         }
         AttemptLimits {
             response: self.response(upstream),
-            end_ms,
+            ends_at,
         }
     }
 
@@ -99,10 +103,10 @@ impl Timeouts {
         match given.filter(|given| self.total.is_none_or(|total| *given < total)) {
             None => self,
             Some(given) => {
-                let end_ms = timer::after(given);
+                let ends_at = timer::after(given);
                 Self {
                     total: Some(given),
-                    end_ms: Some(end_ms),
+                    ends_at: Some(ends_at),
                     is_from_client: true,
                     ..self
                 }
@@ -112,8 +116,8 @@ impl Timeouts {
 }
 
 /// Returns which timeout has expired: the total timeout or the response timeout.
-pub(super) fn timeout_reason(end_ms: Option<u64>) -> Reason {
-    let is_over = end_ms.is_some_and(|end_ms| timer::now_ms() >= end_ms);
+pub(super) fn timeout_reason(ends_at: Option<CoarseInstant>) -> Reason {
+    let is_over = ends_at.is_some_and(|ends_at| timer::now() >= ends_at);
     if is_over {
         Reason::RequestTimeout
     } else {
@@ -122,34 +126,34 @@ pub(super) fn timeout_reason(end_ms: Option<u64>) -> Reason {
 }
 
 /// When to check the time limits again: after `wait`, or at the end of the attempt.
-pub(super) fn next_check_ms(wait: Duration, end_ms: Option<u64>) -> u64 {
-    let at_ms = timer::after(wait);
-    end_ms.map_or(at_ms, |end_ms| at_ms.min(end_ms))
+pub(super) fn next_check(wait: Duration, ends_at: Option<CoarseInstant>) -> CoarseInstant {
+    let check_at = timer::after(wait);
+    ends_at.map_or(check_at, |ends_at| check_at.min(ends_at))
 }
 
 /// Returns the time left until the response timeout, or which side caused it to expire. The timer
 /// starts when the last byte of the request is sent. During the upload, it runs only while the
-/// target accepts no data: `unread_since_ms` returns when that began, or 0.
+/// target accepts no data: `unread_since` returns when that began, or zero.
 pub(super) fn remaining_time(
     limit: Duration,
-    end_ms: Option<u64>,
+    ends_at: Option<CoarseInstant>,
     upload: Option<&Progress>,
-    unread_since_ms: impl FnOnce(&Progress) -> u64,
+    unread_since: impl FnOnce(&Progress) -> CoarseInstant,
 ) -> Result<Duration, FailureKind> {
-    let is_over = end_ms.is_some_and(|end_ms| timer::now_ms() >= end_ms);
+    let is_over = ends_at.is_some_and(|ends_at| timer::now() >= ends_at);
     let Some(upload) = upload else {
         return Err(FailureKind::Timeout);
     };
 
-    let since = match (upload.ended_at_ms(), unread_since_ms(upload)) {
+    let since = match (upload.ended_at(), unread_since(upload)) {
         // A buffered body counts as ended while its bytes are still being written.
-        (Some(ended), _) => ended.max(upload.moved_at_ms()),
-        (None, 0) if is_over => return Err(FailureKind::Client),
+        (Some(ended), _) => ended.max(upload.moved_at()),
+        (None, CoarseInstant::ZERO) if is_over => return Err(FailureKind::Client),
         // The target is waiting for the client.
-        (None, 0) => return Ok(limit),
+        (None, CoarseInstant::ZERO) => return Ok(limit),
         (None, since) => since,
     };
-    let passed = Duration::from_millis(timer::now_ms().saturating_sub(since));
+    let passed = timer::now().since(since);
     limit
         .checked_sub(passed)
         .filter(|left| !is_over && !left.is_zero())

@@ -250,13 +250,13 @@ async fn with_connect_timeout<T>(
     mut connecting: impl Future<Output = Result<T, ConnectError>> + Unpin,
 ) -> Result<T, Reason> {
     let deadlines = &to.client.deadlines;
-    let end_ms = timer::after(to.upstream.spec.timeout.connect);
+    let ends_at = timer::after(to.upstream.spec.timeout.connect);
     let mut connected = deadlines
-        .until(Some(to.upstream.silent_at_ms(end_ms)), &mut connecting)
+        .until(Some(to.upstream.silent_at(ends_at)), &mut connecting)
         .await;
     if connected.is_none() {
         to.upstream.suspect_address(to.target);
-        connected = deadlines.until(Some(end_ms), &mut connecting).await;
+        connected = deadlines.until(Some(ends_at), &mut connecting).await;
     }
     connected
         .unwrap_or(Err(ConnectError::Timeout))

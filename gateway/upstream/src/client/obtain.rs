@@ -2,7 +2,10 @@
 
 use std::{pin::pin, rc::Rc, sync::Arc};
 
-use gateway_core::{message::reason::Reason, support::timer};
+use gateway_core::{
+    message::reason::Reason,
+    support::timer::{self, CoarseInstant},
+};
 
 use super::{
     Destination,
@@ -15,14 +18,14 @@ use crate::connection::{
 };
 
 /// Returns an HTTP/1.1 connection to this target for requests with this reservation, and `true` if
-/// it was idle before. If the upstream's limit is reached, waits until `end_ms` for a permit or an
+/// it was idle before. If the upstream's limit is reached, waits until `ends_at` for a permit or an
 /// idle connection. With `fresh`, it never uses an idle connection.
 pub(crate) async fn http1(
     to: Destination<'_>,
     pool: &Pool,
     reservation: Option<Box<Reservation>>,
     fresh: bool,
-    end_ms: Option<u64>,
+    ends_at: Option<CoarseInstant>,
 ) -> Result<(TargetConnection, bool), Reason> {
     let permit = match &to.upstream.connections {
         None => None,
@@ -32,7 +35,7 @@ pub(crate) async fn http1(
             } else {
                 Some(reservation.as_deref())
             };
-            match Box::pin(acquire(to, connections, pool, idle, end_ms)).await? {
+            match Box::pin(acquire(to, connections, pool, idle, ends_at)).await? {
                 Acquired::Idle(idle) => return Ok((TargetConnection::Http1(idle), true)),
                 Acquired::Permit(permit) => Some(permit),
             }
@@ -47,13 +50,13 @@ pub(crate) async fn http1(
 /// Returns a connection to a target that may use HTTP/2, and `true` if it was open before. In this
 /// order: a stream on an open connection, an idle HTTP/1.1 connection unless `fresh`, a connection
 /// that is being opened, or a new one. If the upstream limits connections, waits for a permit until
-/// `end_ms`.
+/// `ends_at`.
 pub(crate) async fn http2(
     to: Destination<'_>,
     pool: &Pool,
     reservation: Option<Box<Reservation>>,
     fresh: bool,
-    end_ms: Option<u64>,
+    ends_at: Option<CoarseInstant>,
 ) -> Result<(TargetConnection, bool), Reason> {
     let connections = &pool.http2;
     let limit = to.upstream.transport.http2.streams_max as usize;
@@ -70,15 +73,15 @@ pub(crate) async fn http2(
             return Ok((TargetConnection::Http1(idle), true));
         }
         if connections.speaks_http1.get() {
-            let connection = open(to, pool, reservation, end_ms).await?;
+            let connection = open(to, pool, reservation, ends_at).await?;
             return Ok((connection, false));
         }
 
         let Some(opening) = connections.opening(reservation.as_deref(), limit) else {
             let guard = connections.open(reservation.as_deref());
-            let opened = open(to, pool, reservation, end_ms).await;
+            let opened = open(to, pool, reservation, ends_at).await;
             // If only this request has timed out, don't fail the other waiting requests.
-            let is_late = end_ms.is_some_and(|end_ms| timer::now_ms() >= end_ms);
+            let is_late = ends_at.is_some_and(|ends_at| timer::now() >= ends_at);
             guard.end(opened.as_ref().err().copied().filter(|_| !is_late));
             return opened.map(|connection| (connection, false));
         };
@@ -91,24 +94,24 @@ async fn open(
     to: Destination<'_>,
     pool: &Pool,
     reservation: Option<Box<Reservation>>,
-    end_ms: Option<u64>,
+    ends_at: Option<CoarseInstant>,
 ) -> Result<TargetConnection, Reason> {
-    let permit = permit(to, pool, end_ms).await?;
+    let permit = permit(to, pool, ends_at).await?;
     let connection = connect(to, pool, reservation, permit, Offer::All).await?;
     pool.http2.add(&connection);
     Ok(connection)
 }
 
-/// Returns a permit for a new connection, if the upstream limits them. Waits for it until `end_ms`.
+/// Returns a permit for a new connection, if the upstream limits them. Waits until `ends_at`.
 pub(crate) async fn permit(
     to: Destination<'_>,
     pool: &Pool,
-    end_ms: Option<u64>,
+    ends_at: Option<CoarseInstant>,
 ) -> Result<Option<Rc<ConnectionPermit>>, Reason> {
     let Some(connections) = &to.upstream.connections else {
         return Ok(None);
     };
-    match acquire(to, connections, pool, None, end_ms).await? {
+    match acquire(to, connections, pool, None, ends_at).await? {
         Acquired::Permit(permit) => Ok(Some(permit)),
         Acquired::Idle(_) => Err(Reason::Overflow),
     }
@@ -126,7 +129,7 @@ async fn acquire(
     connections: &Arc<Connections>,
     pool: &Pool,
     idle: Option<Option<&Reservation>>,
-    end_ms: Option<u64>,
+    ends_at: Option<CoarseInstant>,
 ) -> Result<Acquired, Reason> {
     if let Some(permit) = connections.try_acquire() {
         return Ok(Acquired::Permit(permit));
@@ -153,13 +156,9 @@ async fn acquire(
             }
         }
     };
-    let limit_ms = timer::after(spec.timeout.connect);
-    let until_ms = end_ms.map_or(limit_ms, |end_ms| end_ms.min(limit_ms));
-    let acquired = to
-        .client
-        .deadlines
-        .until(Some(until_ms), pin!(waiting))
-        .await;
+    let connect_ends_at = timer::after(spec.timeout.connect);
+    let until = ends_at.map_or(connect_ends_at, |ends_at| ends_at.min(connect_ends_at));
+    let acquired = to.client.deadlines.until(Some(until), pin!(waiting)).await;
     acquired.flatten().ok_or(Reason::Overflow)
 }
 

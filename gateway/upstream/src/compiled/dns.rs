@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use gateway_core::support::timer;
+use gateway_core::support::timer::{self, CoarseInstant};
 
 use super::{CompiledUpstream, TargetHost};
 use crate::{
@@ -43,12 +43,12 @@ impl CompiledUpstream {
             .for_each(|name| name.entry.schedule.report_failure());
     }
 
-    /// Returns when a wait for a target that begins now counts as silence, at the latest `end_ms`.
-    pub(crate) fn silent_at_ms(&self, end_ms: u64) -> u64 {
+    /// Returns when a wait for a target that begins now counts as silence, at the latest `ends_at`.
+    pub(crate) fn silent_at(&self, ends_at: CoarseInstant) -> CoarseInstant {
         if self.names.is_empty() {
-            end_ms
+            ends_at
         } else {
-            end_ms.min(timer::after(SILENCE_MAX))
+            ends_at.min(timer::after(SILENCE_MAX))
         }
     }
 

@@ -24,7 +24,7 @@ use gateway_core::{
             response::{self, Head},
         },
     },
-    support::timer,
+    support::timer::{self, CoarseInstant},
 };
 use http::{HeaderMap, Method, Request, header};
 use http_body::{Body, Frame, SizeHint};
@@ -229,14 +229,14 @@ impl Exchange {
         self.connection.reservation.get_or_insert_default().login = Some(owner);
     }
 
-    /// Returns when the target stopped accepting data ([`timer::now_ms`]), or 0 if it accepts data.
-    pub(crate) fn blocked_since_ms(&self) -> u64 {
+    /// Returns when the target stopped accepting data, or zero if it accepts data.
+    pub(crate) fn blocked_since(&self) -> CoarseInstant {
         let is_blocked = self.outbox.as_ref().is_some_and(Outbox::is_waiting);
         self.request
             .body()
             .progress()
             .filter(|_| is_blocked)
-            .map_or(0, |upload| upload.moved_at_ms())
+            .map_or(CoarseInstant::ZERO, |upload| upload.moved_at())
     }
 
     /// Returns the request, and `true` if nothing of it was sent or read from the client.
@@ -291,7 +291,7 @@ impl Exchange {
             Ok(()) => {
                 // All bytes of the body are sent. Its sender may never signal the end separately.
                 if let Some(progress) = self.request.body().progress()
-                    && progress.ended_at_ms().is_none()
+                    && progress.ended_at().is_none()
                 {
                     progress.end();
                 }

@@ -35,7 +35,7 @@ const CONNECTIONS_MAX: usize = 64;
 const RESETS_MAX: usize = 64;
 const RESETS_WINDOW_MS: u64 = 30_000;
 /// An upload that has made no progress for this long may have filled the window of its connection.
-const BLOCKED_MS: u64 = 100;
+const BLOCKED_AFTER: Duration = Duration::from_millis(100);
 
 /// An HTTP/2 connection to a target.
 #[derive(Debug)]
@@ -120,7 +120,7 @@ impl Http2Connection {
     fn has_blocked_upload(&self) -> bool {
         let uploads = self.uploads.borrow();
         let mut uploads = uploads.iter().filter_map(Weak::upgrade);
-        uploads.any(|upload| upload.exceeded_limit(timer::now_ms(), BLOCKED_MS).is_some())
+        uploads.any(|upload| upload.is_stalled(BLOCKED_AFTER))
     }
 
     /// True if the connection accepts new requests.

@@ -10,7 +10,10 @@ use std::{
 use base::log_limit::LogLimit;
 use gateway_core::{
     client::connection_auth::LoginOwner,
-    support::{limits::Limits, timer},
+    support::{
+        limits::Limits,
+        timer::{self, CoarseInstant},
+    },
 };
 use tokio::sync::{Notify, OwnedSemaphorePermit};
 
@@ -128,7 +131,8 @@ impl Pools {
     }
 
     /// Closes connections that have been idle for too long, and forgets targets with no connection.
-    pub fn sweep(&self, now_ms: u64) {
+    pub fn sweep(&self, now: CoarseInstant) {
+        let now_ms = now.as_millis();
         self.by_target.borrow_mut().retain(|_, pool| {
             let mut idle = pool.idle.borrow_mut();
             pool.idle_limit.expire(now_ms);
@@ -331,12 +335,12 @@ mod tests {
         let is_kept_for = |idle_ms: u64| {
             let (open, _target_end) = connection(None);
             pools.get(1, 1).put(open);
-            pools.sweep(now + idle_ms);
+            pools.sweep(CoarseInstant::from_millis(now + idle_ms));
             pools.get(1, 1).take(None).is_some()
         };
         let find_closed_after = |idle_ms: u64| {
             pools.get(1, 1).put(connection(None).0);
-            pools.sweep(now + idle_ms);
+            pools.sweep(CoarseInstant::from_millis(now + idle_ms));
         };
         find_closed_after(500);
         assert!(
@@ -346,7 +350,7 @@ mod tests {
 
         find_closed_after(2_400);
         assert!(is_kept_for(700) && !is_kept_for(1_900));
-        pools.sweep(now + 3_600_000);
+        pools.sweep(CoarseInstant::from_millis(now + 3_600_000));
         assert!(is_kept_for(20_000), "the limit is forgotten");
     }
 
@@ -389,7 +393,7 @@ mod tests {
         };
         let (recent, _target) = connection(Some(login.clone()));
         pool.put(recent);
-        pools.sweep(timer::now_ms());
+        pools.sweep(timer::now());
         pool.clear();
 
         let kept = pool.take(Some(&login)).unwrap();
@@ -407,7 +411,7 @@ mod tests {
         );
 
         drop(client);
-        pools.sweep(timer::now_ms());
+        pools.sweep(timer::now());
         assert!(pool.idle.borrow().is_empty());
         let (late, _target) = connection(Some(login));
         pool.put(late);

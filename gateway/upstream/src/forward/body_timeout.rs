@@ -2,66 +2,59 @@
 
 use std::{rc::Rc, task::Context, time::Duration};
 
-use gateway_core::support::timer::{self, Deadlines};
+use gateway_core::support::timer::{self, CoarseInstant, Deadlines};
 
 /// The time limits of one response body.
 pub struct BodyTimeout {
     deadlines: Rc<Deadlines>,
-    idle_ms: u64,
-    /// The deadline of the whole exchange, on the clock of [`timer::now_ms`].
-    end_ms: u64,
-    /// When the wait for the next part of the body began, or 0 if there is no wait.
-    waiting_since_ms: u64,
+    idle: Duration,
+    /// The deadline of the whole exchange.
+    ends_at: CoarseInstant,
+    /// When the wait for the next part of the body began, or zero if there is no wait.
+    waiting_since: CoarseInstant,
     slot: Option<usize>,
 }
 
 impl BodyTimeout {
-    /// `idle` is the idle timeout; zero means no limit. `end_ms` is the deadline of the whole
-    /// exchange, on the clock of [`timer::now_ms`].
-    pub fn new(deadlines: Rc<Deadlines>, idle: Duration, end_ms: Option<u64>) -> Self {
-        let idle_ms = if idle.is_zero() {
-            u64::MAX
-        } else {
-            timer::millis(idle)
-        };
+    /// `idle` is the idle timeout; zero means no limit. `ends_at` is the deadline of the whole
+    /// exchange.
+    pub fn new(deadlines: Rc<Deadlines>, idle: Duration, ends_at: Option<CoarseInstant>) -> Self {
+        let idle = if idle.is_zero() { Duration::MAX } else { idle };
         Self {
             deadlines,
-            idle_ms,
-            end_ms: end_ms.unwrap_or(u64::MAX),
-            waiting_since_ms: 0,
+            idle,
+            ends_at: ends_at.unwrap_or(CoarseInstant::NEVER),
+            waiting_since: CoarseInstant::ZERO,
             slot: None,
         }
     }
 
     /// Returns `true` if a time limit has passed. Must be called after each poll of the body;
-    /// `pending` says whether the body had no data. `upload_at_ms` is when the request body last
-    /// moved, or 0: data in either direction resets the idle timeout.
+    /// `pending` says whether the body had no data. `upload_moved_at` is when the request body last
+    /// moved, or zero: data in either direction resets the idle timeout.
     pub(crate) fn has_expired(
         &mut self,
         pending: bool,
-        upload_at_ms: u64,
+        upload_moved_at: CoarseInstant,
         cx: &Context<'_>,
     ) -> bool {
         if !pending {
-            self.waiting_since_ms = 0;
-            return self.end_ms != u64::MAX && timer::now_ms() >= self.end_ms;
+            self.waiting_since = CoarseInstant::ZERO;
+            return self.ends_at != CoarseInstant::NEVER && timer::now() >= self.ends_at;
         }
 
-        let now_ms = timer::now_ms();
-        if self.waiting_since_ms == 0 {
-            self.waiting_since_ms = now_ms;
+        let now = timer::now();
+        if self.waiting_since == CoarseInstant::ZERO {
+            self.waiting_since = now;
         }
 
-        let until_ms = self
-            .waiting_since_ms
-            .max(upload_at_ms)
-            .saturating_add(self.idle_ms)
-            .min(self.end_ms);
-        if now_ms >= until_ms {
+        let idle_since = self.waiting_since.max(upload_moved_at);
+        let until = (idle_since + self.idle).min(self.ends_at);
+        if now >= until {
             return true;
         }
-        if until_ms != u64::MAX {
-            self.deadlines.set(&mut self.slot, until_ms, cx.waker());
+        if until != CoarseInstant::NEVER {
+            self.deadlines.set(&mut self.slot, until, cx.waker());
         }
         false
     }

@@ -6,9 +6,12 @@ use std::{
 };
 
 use bytes::Bytes;
-use gateway_core::message::{
-    body::{BodyError, BodyStream, FramePoll},
-    headers,
+use gateway_core::{
+    message::{
+        body::{BodyError, BodyStream, FramePoll},
+        headers,
+    },
+    support::timer::CoarseInstant,
 };
 use http_body::{Body, SizeHint};
 
@@ -68,11 +71,11 @@ impl Body for TargetBody {
             ..
         } = self.get_mut();
         let frame = Pin::new(body).poll_frame(cx);
-        let upload_at_ms = open_request
+        let upload_moved_at = open_request
             .upload
             .as_ref()
-            .map_or(0, |upload| upload.moved_at_ms());
-        if timeout.has_expired(frame.is_pending(), upload_at_ms, cx) {
+            .map_or(CoarseInstant::ZERO, |upload| upload.moved_at());
+        if timeout.has_expired(frame.is_pending(), upload_moved_at, cx) {
             return Poll::Ready(Some(Err(BodyError::Timeout)));
         }
 

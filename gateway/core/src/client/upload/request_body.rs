@@ -17,7 +17,7 @@ use crate::{
         body::{BodyError, FramePoll},
         error::ErrorResponse,
     },
-    support::timer,
+    support::timer::{self, CoarseInstant},
 };
 
 /// A request body on its way to a target.
@@ -52,9 +52,7 @@ impl RequestBody {
         match self {
             Self::Empty => true,
             Self::Incoming(_, progress) => {
-                progress.bytes.get() == 0
-                    && progress.ended_at_ms().is_none()
-                    && !progress.is_broken()
+                progress.bytes.get() == 0 && progress.ended_at().is_none() && !progress.is_broken()
             }
             Self::Full(bytes) => bytes.is_some(),
             // The owner of the copy can restart the body.
@@ -108,18 +106,18 @@ impl Body for RequestBody {
             }
             Self::Incoming(body, progress) => {
                 let Poll::Ready(mut frame) = Pin::new(&mut *body).poll_frame(cx) else {
-                    progress.unread_since_ms.set(0);
-                    progress.waited_until_ms.set(u64::MAX);
+                    progress.unread_since.set(CoarseInstant::ZERO);
+                    progress.waited_until.set(CoarseInstant::NEVER);
                     if let Some(stream) = progress.stream.get() {
                         stream.wait_for_body();
                     }
                     return Poll::Pending;
                 };
                 progress.record_movement();
-                progress.unread_since_ms.set(timer::now_ms());
+                progress.unread_since.set(timer::now());
                 progress
-                    .waited_until_ms
-                    .update(|until_ms| until_ms.min(timer::now_ms()));
+                    .waited_until
+                    .update(|until| until.min(timer::now()));
                 progress
                     .is_broken
                     .set(frame.as_ref().is_some_and(Result::is_err));

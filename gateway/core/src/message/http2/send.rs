@@ -5,6 +5,7 @@ use std::{
     pin::Pin,
     rc::Rc,
     task::{Context, Poll, Waker, ready},
+    time::Duration,
 };
 
 use bytes::{Buf, Bytes};
@@ -64,8 +65,14 @@ impl Backlog {
 
     /// Returns the limit that the peer has exceeded, if its reading is behind by more than
     /// `stall_ms`.
-    pub fn exceeded_limit(&self, now_ms: u64, stall_ms: u64) -> Option<Limit> {
+    pub(crate) fn exceeded_limit(&self, now_ms: u64, stall_ms: u64) -> Option<Limit> {
         self.lag.exceeded_limit(now_ms, stall_ms)
+    }
+
+    /// True if the receiver is behind by more than `limit`.
+    pub fn is_stalled(&self, limit: Duration) -> bool {
+        self.exceeded_limit(timer::now_ms(), timer::millis(limit))
+            .is_some()
     }
 }
 

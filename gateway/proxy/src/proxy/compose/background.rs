@@ -175,10 +175,10 @@ impl Detached {
         // Nobody waits for the response, so only the time limits of the route and the upstream
         // apply.
         let limit = route.timeout().request.filter(|limit| !limit.is_zero());
-        let end_ms = limit.map(|limit| timer::now_ms().saturating_add(timer::millis(limit)));
+        let ends_at = limit.map(timer::after);
         let mut sending = StepRequestState {
             step,
-            end_ms,
+            ends_at,
             record: ExchangeRecord::default(),
             span: None,
         };

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 
 use expression::Value;
 use futures::{StreamExt, stream::FuturesUnordered};
+use gateway_core::support::timer::CoarseInstant;
 
 use super::{
     call::Call,
@@ -28,7 +29,7 @@ pub(super) async fn run<T: Targets>(
     run: &Run<'_, T>,
     at: usize,
     each: &Each,
-    end_ms: Option<u64>,
+    ends_at: Option<CoarseInstant>,
 ) -> Result<Option<Finished>, StepFailure> {
     let step = &run.composition.steps[at];
     let list = large::run(&each.list, &run.facts(None), &CpuBudget::new(1, 0)).await?;
@@ -56,7 +57,7 @@ pub(super) async fn run<T: Targets>(
         while running.len() < each.parallel
             && let Some((index, call)) = waiting.next()
         {
-            running.push(async move { (index, run.send(at, call, end_ms).await) });
+            running.push(async move { (index, run.send(at, call, ends_at).await) });
         }
 
         let Some((index, response)) = running.next().await else {

@@ -12,6 +12,7 @@ use gateway_core::{
         pattern::PathPattern,
         reason::Reason,
     },
+    support::timer::CoarseInstant,
 };
 use http::{Request, Response, header};
 use model::Name;
@@ -61,7 +62,7 @@ impl Upstreams<'_> {
         mut start: Start,
         sending: &mut StepRequestState,
     ) -> Result<Response<Bytes>, StepFailure> {
-        let end_ms = sending.end_ms;
+        let ends_at = sending.ends_at;
         start.hooks.secrets = self.composition.steps[sending.step].secrets.clone();
         start
             .hooks
@@ -71,7 +72,10 @@ impl Upstreams<'_> {
 
         // A cache can wait for another request's response, which has a different deadline.
         let passed = self
-            .with_deadline(end_ms, self.run_policies(sending.step, request, &mut start))
+            .with_deadline(
+                ends_at,
+                self.run_policies(sending.step, request, &mut start),
+            )
             .await;
         let is_from_policy = matches!(passed, Ok(PolicyOutcome::Response(_)));
         let (outcome, received) = match passed {
@@ -93,7 +97,7 @@ impl Upstreams<'_> {
         };
         let response = self
             .with_deadline(
-                end_ms,
+                ends_at,
                 self.change_response(outcome, start.hooks, is_from_policy),
             )
             .await;
@@ -102,18 +106,18 @@ impl Upstreams<'_> {
         let (head, body) = response?.into_parts();
         let body = match body.content().ok().cloned() {
             Some(content) => self.budget.spend(content.len()).map(|()| content)?,
-            None => self.with_deadline(end_ms, self.budget.read(body)).await?,
+            None => self.with_deadline(ends_at, self.budget.read(body)).await?,
         };
         Ok(Response::from_parts(head, body))
     }
 
-    /// Runs `work`, and fails with a timeout if it is not complete at `end_ms`.
+    /// Runs `work`, and fails with a timeout if it is not complete at `ends_at`.
     async fn with_deadline<T>(
         &self,
-        end_ms: Option<u64>,
+        ends_at: Option<CoarseInstant>,
         work: impl Future<Output = Result<T, StepFailure>>,
     ) -> Result<T, StepFailure> {
-        let done = self.services.deadlines.until(end_ms, pin!(work)).await;
+        let done = self.services.deadlines.until(ends_at, pin!(work)).await;
         done.unwrap_or_else(|| Err(Cause::Gateway(Reason::RequestTimeout).into()))
     }
 

@@ -13,7 +13,11 @@ use expression::COST_ON_WORKER;
 use futures::{StreamExt, stream::FuturesUnordered};
 use gateway_core::{
     message::{reading::Ambiguous, reason::Reason},
-    support::{DIAGNOSTIC, memory::Memory, timer},
+    support::{
+        DIAGNOSTIC,
+        memory::Memory,
+        timer::{self, CoarseInstant},
+    },
 };
 use http::{Response, StatusCode};
 use policy::facts::Decision;
@@ -33,9 +37,13 @@ use crate::plan::compose::{Composition, PlannedStep, counts::StepOutcome};
 /// Sends the requests of steps. The proxy's implementation sends them to upstreams; others fake the
 /// responses, to try out a config or test the step order.
 pub(crate) trait Targets {
-    /// Sends one request of a step, and reads the whole response. `end_ms` is the deadline on the
-    /// clock of [`timer::now_ms`].
-    fn send(&self, step: usize, call: Call, end_ms: Option<u64>) -> impl Future<Output = Received>;
+    /// Sends one request of a step, and reads the whole response. `ends_at` is the deadline.
+    fn send(
+        &self,
+        step: usize,
+        call: Call,
+        ends_at: Option<CoarseInstant>,
+    ) -> impl Future<Output = Received>;
 
     /// Counts memory that a composition needs besides the responses, until it ends.
     fn reserve(&self, bytes: usize) -> Result<(), StepFailure>;
@@ -93,20 +101,19 @@ pub(crate) struct Composed {
     pub(crate) steps: Vec<StepReport>,
 }
 
-/// Runs all steps, and builds the response. `end_ms` is the deadline, on the clock of
-/// [`timer::now_ms`].
+/// Runs all steps, and builds the response. `ends_at` is the deadline.
 pub(crate) async fn run<T: Targets>(
     composition: &Composition,
     request: &ClientRequest<'_>,
     targets: &T,
-    end_ms: Option<u64>,
+    ends_at: Option<CoarseInstant>,
 ) -> Composed {
     let steps = composition.steps.len();
     let run = Run {
         composition,
         request,
         targets,
-        end_ms,
+        ends_at,
         values: (0..steps).map(|_| OnceCell::new()).collect(),
         reports: RefCell::new(vec![StepReport::default(); steps]),
         // The response is private if there is a caller, because every target sees its identity.
@@ -133,8 +140,8 @@ pub(super) struct Run<'r, T> {
     pub(super) composition: &'r Composition,
     pub(super) request: &'r ClientRequest<'r>,
     pub(super) targets: &'r T,
-    /// The deadline for the response, on the clock of [`timer::now_ms`].
-    end_ms: Option<u64>,
+    /// The deadline for the response.
+    ends_at: Option<CoarseInstant>,
     /// The value of each finished step.
     pub(super) values: Vec<OnceCell<StepValue>>,
     /// The report of each step.
@@ -231,11 +238,11 @@ impl<T: Targets> Run<'_, T> {
         step: &PlannedStep,
         passed: &mut Option<Response<Bytes>>,
     ) -> Result<Option<Finished>, StepFailure> {
-        let end_ms = match step.timeout {
-            None => self.end_ms,
+        let ends_at = match step.timeout {
+            None => self.ends_at,
             Some(timeout) => {
-                let end_ms = timer::now_ms().saturating_add(timer::millis(timeout));
-                Some(self.end_ms.map_or(end_ms, |whole| whole.min(end_ms)))
+                let ends_at = timer::after(timeout);
+                Some(self.ends_at.map_or(ends_at, |whole| whole.min(ends_at)))
             }
         };
         let facts = self.facts(None);
@@ -265,12 +272,12 @@ impl<T: Targets> Run<'_, T> {
         }
 
         if let Some(each) = &step.each {
-            return each::run(self, at, each, end_ms).await;
+            return each::run(self, at, each, ends_at).await;
         }
         let call = Call::build(step, &facts, &CpuBudget::for_step(step, 1)).await?;
         self.targets.reserve(call.body.len())?;
 
-        let response = self.send(at, call, end_ms).await?;
+        let response = self.send(at, call, ends_at).await?;
         // A 407 response is addressed to the gateway, not to the client.
         let is_for_client = (response.status().is_client_error()
             || response.status().is_server_error())
@@ -307,14 +314,14 @@ impl<T: Targets> Run<'_, T> {
         &self,
         at: usize,
         call: Call,
-        end_ms: Option<u64>,
+        ends_at: Option<CoarseInstant>,
     ) -> Result<Response<Bytes>, StepFailure> {
-        if end_ms.is_some_and(|end_ms| end_ms <= timer::now_ms()) {
+        if ends_at.is_some_and(|ends_at| ends_at <= timer::now()) {
             return Err(Cause::Gateway(Reason::RequestTimeout).into());
         }
         self.reports.borrow_mut()[at].requests += 1;
 
-        let Received { response, retries } = self.targets.send(at, call, end_ms).await;
+        let Received { response, retries } = self.targets.send(at, call, ends_at).await;
         let mut reports = self.reports.borrow_mut();
         let report = &mut reports[at];
         report.retries += retries;
@@ -331,8 +338,8 @@ impl<T: Targets> Run<'_, T> {
     }
 }
 
-/// Returns the deadline `began + limit`, on the clock of [`timer::now_ms`].
-pub(super) fn end_ms(began: Instant, limit: Duration) -> u64 {
+/// Returns the deadline `began + limit`.
+pub(super) fn deadline_after(began: Instant, limit: Duration) -> CoarseInstant {
     let passed = timer::last().saturating_duration_since(began);
-    timer::now_ms().saturating_add(timer::millis(limit.saturating_sub(passed)))
+    timer::after(limit.saturating_sub(passed))
 }

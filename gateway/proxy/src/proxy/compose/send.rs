@@ -7,7 +7,11 @@ use gateway_core::{
     client::{client_address::ClientAddress, connection::Connection, upload},
     message::{header_map::AppendLine, headers, reason::Reason},
     observe::{record::ExchangeRecord, traffic::RouteLabel},
-    support::{delivery::Delivery, memory::Memory, timer},
+    support::{
+        delivery::Delivery,
+        memory::Memory,
+        timer::{self, CoarseInstant},
+    },
 };
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, header};
 use http_body::Body;
@@ -73,8 +77,8 @@ pub(super) struct Upstreams<'f> {
 pub(super) struct StepRequestState {
     /// The index of the step.
     pub(super) step: usize,
-    /// When the response must be complete, on the clock of [`timer::now_ms`].
-    pub(super) end_ms: Option<u64>,
+    /// When the response must be complete.
+    pub(super) ends_at: Option<CoarseInstant>,
     /// Records the attempts.
     pub(super) record: ExchangeRecord,
     /// The number of the request's span, once the request is sent.
@@ -82,7 +86,7 @@ pub(super) struct StepRequestState {
 }
 
 impl Targets for Upstreams<'_> {
-    async fn send(&self, step: usize, call: Call, end_ms: Option<u64>) -> Received {
+    async fn send(&self, step: usize, call: Call, ends_at: Option<CoarseInstant>) -> Received {
         if self.composition.steps[step].writes {
             // Let the server read the connection first: the client may have left just now.
             tokio::task::yield_now().await;
@@ -91,7 +95,7 @@ impl Targets for Upstreams<'_> {
 
         let mut sending = StepRequestState {
             step,
-            end_ms,
+            ends_at,
             record: ExchangeRecord::default(),
             span: None,
         };
@@ -205,9 +209,9 @@ impl Upstreams<'_> {
             .begin_step_request(sending.step, &method, request.headers_mut());
 
         let until =
-            |end_ms: u64| Duration::from_millis(end_ms.saturating_sub(timer::now_ms()).max(1));
+            |ends_at: CoarseInstant| ends_at.since(timer::now()).max(Duration::from_millis(1));
         let of_route = self.route.timeout();
-        let request_timeout = sending.end_ms.map(until).or(of_route.request);
+        let request_timeout = sending.ends_at.map(until).or(of_route.request);
         let of_step = RouteTimeout {
             request: request_timeout,
             attempt: of_route.attempt,

@@ -13,7 +13,7 @@ use base::clock::Timestamp;
 use bytes::Bytes;
 use gateway_core::{
     message::{pattern::PathPattern, reason::Reason},
-    support::{memory::Memory, violations::Violations},
+    support::{memory::Memory, timer::CoarseInstant, violations::Violations},
 };
 use http::{HeaderMap, Method, Response};
 use model::Route;
@@ -155,7 +155,7 @@ impl Future for Delay {
 }
 
 impl Targets for Simulated<'_> {
-    async fn send(&self, _: usize, call: Call, _: Option<u64>) -> Received {
+    async fn send(&self, _: usize, call: Call, _: Option<CoarseInstant>) -> Received {
         let target = call.target.to_string();
         let at: usize = call.target.path()[1..].parse().unwrap();
         assert!(

@@ -78,7 +78,7 @@ impl Senders {
             let is_ending = self.ending.is_cancelled();
             timer::refresh();
             self.services.deadlines.tick();
-            self.services.client.pools.sweep(timer::now_ms());
+            self.services.client.pools.sweep(timer::now());
             self.services.client.traffic.flush();
 
             let plan = self.services.plan();
