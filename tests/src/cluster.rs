@@ -17,7 +17,7 @@ use crate::{
     links::Links,
     member::{Member, is_leader},
     node::Node,
-    until,
+    until, until_true,
 };
 
 /// Returns the path of `gwnode`, which has `gwctl` next to it. This is `$PHALANX_GWNODE`, which
@@ -105,9 +105,7 @@ pub fn back_up_and_restore(admin: &Admin) -> Restored {
         (State::read(admin).config == before.config).then_some(before)
     });
     let restored = Cluster::restored(&file);
-    until("the restored node leads", || {
-        restored.admin(0).is_ready().then_some(())
-    });
+    until_true("the restored node leads", || restored.admin(0).is_ready());
     Restored {
         before,
         after: State::read(restored.admin(0)),

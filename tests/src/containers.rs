@@ -14,7 +14,7 @@ use crate::{
     gwctl::GwctlOutput,
     leftovers::{self, Cleanup},
     member::{is_leader, is_whole},
-    until,
+    until, until_true,
 };
 
 const NODES: [&str; 3] = ["node1", "node2", "node3"];
@@ -108,16 +108,14 @@ impl Containers {
 
     /// Waits until each node sees three healthy voters, and docker reports healthy containers.
     pub fn wait_until_whole(&self) {
-        until("each node sees three healthy voters", || {
-            (0..NODES.len())
-                .all(|index| is_whole(&self.status(index), NODES.len()))
-                .then_some(())
+        until_true("each node sees three healthy voters", || {
+            (0..NODES.len()).all(|index| is_whole(&self.status(index), NODES.len()))
         });
-        until("docker reports healthy nodes", || {
+        until_true("docker reports healthy nodes", || {
             let is_healthy = |id: &String| {
                 docker(&["inspect", "-f", "{{.State.Health.Status}}", id]) == "healthy"
             };
-            self.nodes.iter().all(is_healthy).then_some(())
+            self.nodes.iter().all(is_healthy)
         });
     }
 

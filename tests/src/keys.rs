@@ -18,7 +18,7 @@ use crate::{
     invariant::{KeyCheck, RevokedKey},
     member::installed,
     rng::Rng,
-    until,
+    until, until_true,
 };
 
 /// The path prefix of the route that needs a key.
@@ -131,8 +131,8 @@ impl Keys {
             .filter_map(|revoked| revoked.revision)
             .max();
         for member in last {
-            until("a healthy node has the newest revocation", || {
-                (installed(&member.admin.status()) >= newest).then_some(())
+            until_true("a healthy node has the newest revocation", || {
+                installed(&member.admin.status()) >= newest
             });
         }
         for (revoked, key) in recording.revoked.iter_mut().zip(&keys) {

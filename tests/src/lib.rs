@@ -60,6 +60,16 @@ pub fn until<T>(what: &str, condition: impl FnMut() -> Option<T>) -> T {
         .unwrap_or_else(|| panic!("timed out after {PATIENCE:?} while waiting until {what}"))
 }
 
+/// Waits until `condition` is true. `what` describes the condition in the error message.
+pub fn until_true(what: &str, mut condition: impl FnMut() -> bool) {
+    until(what, || condition().then_some(()));
+}
+
+/// Like [`until_true`], but returns `false` after the timeout.
+pub fn try_until_true(mut condition: impl FnMut() -> bool) -> bool {
+    try_until(|| condition().then_some(())).is_some()
+}
+
 /// Like [`until`], but returns `None` after the timeout.
 pub fn try_until<T>(mut condition: impl FnMut() -> Option<T>) -> Option<T> {
     let begun = Instant::now();

@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::{Member, balancer::Balancer, http, until};
+use crate::{Member, balancer::Balancer, http, until_true};
 
 /// Sends one request. An error says why it failed.
 pub type Client = Box<dyn FnMut() -> Result<(), String> + Send>;
@@ -103,9 +103,7 @@ impl Load {
     /// Waits until `more` more requests have been sent.
     pub fn wait_for_requests(&self, more: usize) {
         let so_far = self.done();
-        until("more requests are sent", || {
-            (self.done() >= so_far + more).then_some(())
-        });
+        until_true("more requests are sent", || self.done() >= so_far + more);
     }
 
     /// Stops the clients, and returns the number of requests and the failures.

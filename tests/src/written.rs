@@ -11,7 +11,7 @@ use std::{
 
 use serde_json::json;
 
-use crate::{Admin, until};
+use crate::{Admin, until, until_true};
 
 /// Routes that were written, by the outcome of the request.
 #[derive(Default)]
@@ -167,8 +167,8 @@ impl Writers {
     /// Waits until `more` more writes are acknowledged.
     pub fn wait_for_writes(&self, more: usize) {
         let enough = self.acknowledged.load(Ordering::Relaxed) + more;
-        until("writes are acknowledged", || {
-            (self.acknowledged.load(Ordering::Relaxed) >= enough).then_some(())
+        until_true("writes are acknowledged", || {
+            self.acknowledged.load(Ordering::Relaxed) >= enough
         });
     }
 

@@ -23,7 +23,7 @@ use phalanx_tests::{
     leftovers::{self, Cleanup},
     links::Links,
     member::{is_leader, is_whole},
-    until,
+    until, until_true,
 };
 use serde_json::{Map, Value, json};
 
@@ -217,10 +217,10 @@ impl Compose {
     /// Waits until each node sees that all nodes are healthy.
     pub fn wait_until_whole(&self) {
         let indexes = self.indexes();
-        until("each node sees that all nodes are healthy", || {
+        until_true("each node sees that all nodes are healthy", || {
             let whole =
                 |index: &usize| is_whole(&self.member(*index).admin.status(), indexes.len());
-            indexes.iter().all(whole).then_some(())
+            indexes.iter().all(whole)
         });
     }
 

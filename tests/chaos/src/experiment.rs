@@ -19,7 +19,7 @@ use phalanx_tests::{
     invariant::{DamagedStart, ImpairedPeriod, Impairment, RepeatedRequest},
     links::Links,
     rng::Rng,
-    until,
+    until, until_true,
 };
 use serde_json::{Value, json};
 
@@ -257,9 +257,9 @@ impl Experiment {
         let others = self.nodes.others(index);
         let revision = |index: usize| self.nodes.admin(index).status()["revision"].as_u64();
         let newest = others.into_iter().filter_map(revision).max();
-        until("the node has caught up", || {
+        until_true("the node has caught up", || {
             let status = self.nodes.admin(index).status();
-            (status["revision"].as_u64() >= newest && status["quorum"] == true).then_some(())
+            status["revision"].as_u64() >= newest && status["quorum"] == true
         });
         self.measure(Metric::CaughtUp, since);
     }
@@ -273,7 +273,7 @@ impl Experiment {
             .iter()
             .filter_map(|index| status(*index)["revision"].as_u64())
             .max();
-        until(
+        until_true(
             "all nodes have the newest config, and agree on a leader",
             || {
                 let statuses: Vec<_> = all.iter().copied().map(status).collect();
@@ -282,7 +282,7 @@ impl Experiment {
                         && status["quorum"] == true
                         && status["leader"] == statuses[0]["leader"]
                 };
-                statuses.iter().all(agree).then_some(())
+                statuses.iter().all(agree)
             },
         );
         self.measure(Metric::CaughtUp, since);

@@ -11,7 +11,7 @@ use std::{
 };
 
 use super::{Action, ClientFault, Condition, History, Operation, Outcome, Values, client::Client};
-use crate::{Member, rng::Rng, until};
+use crate::{Member, rng::Rng, until_true};
 
 /// How many requests are sent.
 #[derive(Debug, Clone)]
@@ -143,18 +143,14 @@ impl Recording {
     pub fn wait_for_writes(&self, more: usize) {
         let acknowledged = || self.log.acknowledged.load(Ordering::Relaxed);
         let enough = acknowledged() + more;
-        until("writes are acknowledged", || {
-            (acknowledged() >= enough).then_some(())
-        });
+        until_true("writes are acknowledged", || acknowledged() >= enough);
     }
 
     /// Waits until this many operations have ended since the recording began.
     pub fn wait_for_operations(&self, operations: usize) {
         while self.done() < operations {
             let more = (self.done() + 1_000).min(operations);
-            until("clients are answered", || {
-                (self.done() >= more).then_some(())
-            });
+            until_true("clients are answered", || self.done() >= more);
         }
     }
 

@@ -1,7 +1,7 @@
 use std::io::{ErrorKind, Read, Write};
 
 use super::*;
-use crate::until;
+use crate::{until, until_true};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -207,8 +207,8 @@ fn dropping_the_links_stops_the_relays() {
     let Nodes { links, relays, .. } = nodes();
     drop(links);
     for relay in relays {
-        until("the relay has stopped", || {
-            TcpStream::connect(relay).is_err().then_some(())
+        until_true("the relay has stopped", || {
+            TcpStream::connect(relay).is_err()
         });
     }
 }

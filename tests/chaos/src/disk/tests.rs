@@ -189,8 +189,8 @@ fn an_fsync_takes_as_long_as_configured() {
 
     let before = it.disk.counters().fsyncs;
     let waiting = thread::spawn(move || file.sync_all());
-    phalanx_tests::until("the fsync is waiting", || {
-        (it.disk.counters().fsyncs > before).then_some(())
+    phalanx_tests::until_true("the fsync is waiting", || {
+        it.disk.counters().fsyncs > before
     });
 
     // Other requests are not blocked.

@@ -1,6 +1,6 @@
 //! Gives the cluster floating IPs, and observes their holders.
 
-use phalanx_tests::{floating::FloatingIpState, try_until};
+use phalanx_tests::{floating::FloatingIpState, try_until_true};
 use serde_json::{Map, Value, json};
 
 use super::Experiment;
@@ -51,12 +51,9 @@ impl Experiment {
                 .collect()
         };
         let mut states = Vec::new();
-        try_until(|| {
+        try_until_true(|| {
             states = observe();
-            states
-                .iter()
-                .all(|state| state.serving_holder().is_some())
-                .then_some(())
+            states.iter().all(|state| state.serving_holder().is_some())
         });
 
         let at_us = self.recording.now_us();

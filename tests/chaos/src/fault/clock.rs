@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use phalanx_tests::{invariant::Impairment, until};
+use phalanx_tests::{invariant::Impairment, until_true};
 
 use super::{Fault, Requirement};
 use crate::{
@@ -121,7 +121,7 @@ fn make_adjustable(experiment: &mut Experiment) -> [usize; 2] {
     }
 
     let to = serde_json::json!({"to": experiment.nodes.admin(indexes[0]).id()});
-    until("the first of the two nodes leads again", || {
+    until_true("the first of the two nodes leads again", || {
         let leader = experiment.nodes.leader();
         if leader != indexes[0] {
             // The leader refuses this until the node has caught up.
@@ -130,7 +130,7 @@ fn make_adjustable(experiment: &mut Experiment) -> [usize; 2] {
                 .admin(leader)
                 .ask("POST", "/v1/cluster/transfer", &to);
         }
-        (leader == indexes[0]).then_some(())
+        leader == indexes[0]
     });
 
     experiment.wait_for_writes();

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use phalanx_tests::{invariant::Impairment, until};
+use phalanx_tests::{invariant::Impairment, until, until_true};
 
 use super::{Fault, Requirement};
 use crate::{
@@ -114,8 +114,8 @@ pub(super) const FAULTS: &[Fault] = &[
 fn fill(experiment: &mut Experiment, index: usize) {
     experiment.begin_impairment(index, Impairment::DiskFull);
     experiment.disks().get(index).set_room(Some(0));
-    until("a write has failed", || {
-        (experiment.disks().get(index).counters().full > 0).then_some(())
+    until_true("a write has failed", || {
+        experiment.disks().get(index).counters().full > 0
     });
 }
 
@@ -161,8 +161,8 @@ fn release(experiment: &mut Experiment, index: usize) {
         .get(index)
         .set_fsync_delay(Duration::ZERO);
     experiment.measure_catch_up(index, released);
-    until("the node is ready", || {
-        experiment.nodes.admin(index).is_ready().then_some(())
+    until_true("the node is ready", || {
+        experiment.nodes.admin(index).is_ready()
     });
     experiment.end_impairments(index);
 }

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use phalanx_tests::{
     links::{NetworkQuality, Protocol},
-    until,
+    until_true,
 };
 use serde_json::{Map, Value, json};
 
@@ -36,9 +36,9 @@ pub(super) const FAULTS: &[Fault] = &[
                 delay_ms: 300..301,
             });
             experiment.wait_for_writes();
-            until("the status shows the round trip", || {
+            until_true("the status shows the round trip", || {
                 let is_far = |member: &Value| member["round_trip_ms"].as_u64() >= Some(600);
-                any_member(experiment, 0, is_far).then_some(())
+                any_member(experiment, 0, is_far)
             });
             experiment.nodes.heal();
             experiment.measure_convergence(Instant::now());
@@ -106,9 +106,9 @@ fn thin_link(experiment: &mut Experiment) {
             .expect("a change has a revision")
     });
 
-    until("the status shows the progress", || {
+    until_true("the status shows the progress", || {
         let is_receiving = |member: &Value| member["transfer"]["done_bytes"].as_u64() > Some(0);
-        any_member(experiment, leader, is_receiving).then_some(())
+        any_member(experiment, leader, is_receiving)
     });
     experiment.measure_catch_up(far, since);
     experiment.nodes.heal();

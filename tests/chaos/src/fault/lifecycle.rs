@@ -2,7 +2,7 @@
 
 use std::{fs, time::Instant};
 
-use phalanx_tests::{invariant::Impairment, until};
+use phalanx_tests::{invariant::Impairment, until, until_true};
 use serde_json::{Value, json};
 
 use super::{Fault, Requirement, scaling::grow};
@@ -147,8 +147,8 @@ fn recover(experiment: &mut Experiment) {
 
     let mut remaining = experiment.nodes.others(leader);
     remaining.retain(|index| !lost.contains(index));
-    until("the leader has lost its quorum", || {
-        (experiment.nodes.admin(leader).status()["quorum"] == false).then_some(())
+    until_true("the leader has lost its quorum", || {
+        experiment.nodes.admin(leader).status()["quorum"] == false
     });
     for index in &remaining {
         experiment.begin_impairment(*index, Impairment::Isolated);

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use phalanx_tests::{
     invariant::{Impairment, RepeatedRequest},
-    until,
+    until, until_true,
 };
 use serde_json::{Value, json};
 
@@ -252,7 +252,7 @@ fn remove(experiment: &mut Experiment, index: usize) {
     });
 
     let removed = experiment.nodes.admin(index).clone();
-    until("the node knows that it was removed", || {
-        (removed.status()["removed"] == true || removed.status().is_null()).then_some(())
+    until_true("the node knows that it was removed", || {
+        removed.status()["removed"] == true || removed.status().is_null()
     });
 }

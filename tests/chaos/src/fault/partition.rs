@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use phalanx_tests::{invariant::Impairment, until};
+use phalanx_tests::{invariant::Impairment, until_true};
 
 use super::Fault;
 use crate::{
@@ -79,8 +79,8 @@ fn isolate(experiment: &mut Experiment, index: usize) {
     experiment.begin_impairment(index, Impairment::Isolated);
     experiment.nodes.leader_among(&others);
     let admin = experiment.nodes.admin(index).clone();
-    until("the node notices that it has no quorum", || {
-        (admin.status()["quorum"] == false).then_some(())
+    until_true("the node notices that it has no quorum", || {
+        admin.status()["quorum"] == false
     });
     let refused = admin.put_route("apart", "1s");
     assert_eq!(refused.status, 503, "{}", refused.json());

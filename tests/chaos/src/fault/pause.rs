@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use phalanx_tests::{invariant::Impairment, until};
+use phalanx_tests::{invariant::Impairment, until_true};
 
 use super::Fault;
 use crate::metrics::Metric::{Failed, Lost, NewLeader, SteppedDown};
@@ -33,9 +33,9 @@ pub(super) const FAULTS: &[Fault] = &[Fault {
 
         let resumed = Instant::now();
         experiment.nodes.resume(leader);
-        until("the node is no longer the leader", || {
+        until_true("the node is no longer the leader", || {
             let status = experiment.nodes.admin(leader).status();
-            (status.is_object() && status["leader"] != status["node_id"]).then_some(())
+            status.is_object() && status["leader"] != status["node_id"]
         });
         experiment.measure(SteppedDown, resumed);
         experiment.wait_until_serving(leader);

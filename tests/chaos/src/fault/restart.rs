@@ -1,6 +1,6 @@
 //! Restarts and upgrades one node after another.
 
-use phalanx_tests::{Load, invariant::Impairment, until};
+use phalanx_tests::{Load, invariant::Impairment, until_true};
 
 use super::{Fault, Requirement};
 use crate::{
@@ -52,8 +52,8 @@ fn roll(experiment: &mut Experiment, builds: &[Option<String>]) {
                 experiment.nodes.set_build(index, build);
             }
             experiment.restart_node(index);
-            until("the node is ready", || {
-                experiment.nodes.admin(index).is_ready().then_some(())
+            until_true("the node is ready", || {
+                experiment.nodes.admin(index).is_ready()
             });
             load.wait_for_requests(100);
         }

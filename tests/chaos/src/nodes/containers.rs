@@ -5,7 +5,7 @@ use std::{net::IpAddr, path::Path};
 use phalanx_tests::{
     Admin, Member,
     links::{Links, Protocol},
-    until,
+    until, until_true,
 };
 use serde_json::Value;
 
@@ -61,9 +61,7 @@ impl Nodes for Compose {
             joins_manually: true,
             ..NodeOptions::default()
         });
-        until("the admin socket responds", || {
-            self.responds(index).then_some(())
-        });
+        until_true("the admin socket responds", || self.responds(index));
         index
     }
 

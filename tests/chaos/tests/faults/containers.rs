@@ -1,7 +1,7 @@
 //! Tests the control of clusters in containers.
 
 use chaos::compose::{Compose, NetworkMode, NodeOptions, Options};
-use phalanx_tests::{http, links::NetworkQuality, until};
+use phalanx_tests::{http, links::NetworkQuality, until, until_true};
 use serde_json::Value;
 
 /// Returns the health of the node `of` as reported by the node `at`.
@@ -39,12 +39,12 @@ fn test_partitions(compose: &Compose) {
     let (one, other, leader) = roles(compose);
     compose.cut_datagrams(one, other);
     compose.cut_datagrams(one, leader);
-    until(
+    until_true(
         "the others miss its gossip, while it receives theirs",
         || {
             let missed = health(compose, other, one) != "healthy"
                 && health(compose, leader, one) != "healthy";
-            (missed && health(compose, one, leader) == "healthy").then_some(())
+            missed && health(compose, one, leader) == "healthy"
         },
     );
     assert_eq!(write(compose, one, "gossip-cut"), 200);
@@ -55,8 +55,8 @@ fn test_partitions(compose: &Compose) {
     until("the others elect a leader", || {
         compose.find_leader(&[one, other])
     });
-    until("the isolated node rejects writes", || {
-        (write(compose, leader, "alone") == 503).then_some(())
+    until_true("the isolated node rejects writes", || {
+        write(compose, leader, "alone") == 503
     });
     assert!(is_serving(compose, leader));
     compose.heal();
@@ -82,8 +82,8 @@ fn nodes_in_containers_can_be_controlled() {
         loss_percent: 10,
         delay_ms: 10..50,
     });
-    until("a write succeeds over bad links", || {
-        (write(&compose, 0, "weather") < 300).then_some(())
+    until_true("a write succeeds over bad links", || {
+        write(&compose, 0, "weather") < 300
     });
     compose.heal();
     compose.wait_until_whole();
@@ -136,16 +136,14 @@ fn nodes_in_containers_can_be_controlled() {
     compose.start(0);
     compose.wait_until_whole();
     assert!(compose.member(0).admin.id() > old);
-    until("the node has caught up", || {
-        is_serving(&compose, 0).then_some(())
-    });
+    until_true("the node has caught up", || is_serving(&compose, 0));
 
     let added = compose.add_node(NodeOptions::default());
     compose.wait_until_whole();
     assert!(is_serving(&compose, added));
     compose.partition(&[added]);
-    until("the new node has no quorum", || {
-        (compose.member(added).admin.status()["quorum"] == false).then_some(())
+    until_true("the new node has no quorum", || {
+        compose.member(added).admin.status()["quorum"] == false
     });
     compose.heal();
     compose.wait_until_whole();
@@ -187,8 +185,8 @@ fn links_without_relays_can_be_cut() {
     until("the others have a leader", || {
         compose.find_leader(&compose.others(&[follower]))
     });
-    until("the isolated node rejects writes", || {
-        (write(&compose, follower, "refused") == 503).then_some(())
+    until_true("the isolated node rejects writes", || {
+        write(&compose, follower, "refused") == 503
     });
     compose.heal();
     compose.wait_until_whole();

@@ -4,7 +4,7 @@ use chaos::{disk::Disk, disks::Disks, nodes::Platform};
 use phalanx_tests::{
     Load,
     history::{self, Pace, Recording},
-    until,
+    until, until_true,
 };
 use serde_json::Value;
 
@@ -39,9 +39,7 @@ fn test_broken_disks(
         let affected_load = Load::start(&[nodes.member(affected).proxy], 2, 100, "/load");
         recording.wait_for_writes(20);
         break_disk(disks.get(affected));
-        until("the node has noticed", || {
-            is_broken(disks.get(affected)).then_some(())
-        });
+        until_true("the node has noticed", || is_broken(disks.get(affected)));
 
         let new = nodes.leader_among(&others);
         recording.wait_for_writes(40);

@@ -1,6 +1,6 @@
 //! The history of the config: who changed what, and how to undo it.
 
-use phalanx_tests::{Admin, Cluster, gwctl::formed, http, until};
+use phalanx_tests::{Admin, Cluster, gwctl::formed, http, until, until_true};
 use serde_json::{Value, json};
 
 /// Applies a document with these routes, which respond with a status each. Returns the revision.
@@ -166,9 +166,9 @@ fn an_unconfirmed_change_is_reverted_although_the_leader_is_killed() {
     );
     cluster.nodes[leader].kill();
     for index in [one, other] {
-        until("the change is reverted on this node", || {
+        until_true("the change is reverted on this node", || {
             let admin = cluster.admin(index);
-            (status_of(admin, "a") == 201 && status_of(admin, "b") == Value::Null).then_some(())
+            status_of(admin, "a") == 201 && status_of(admin, "b") == Value::Null
         });
     }
 
@@ -242,7 +242,7 @@ fn new_nodes_and_restored_clusters_know_the_history() {
     gwctl.must(&format!("cluster backup {backup}"));
     let restored = Cluster::restored(backup.as_ref());
     let admin = restored.admin(0);
-    until("the restored node leads", || admin.is_ready().then_some(()));
+    until_true("the restored node leads", || admin.is_ready());
     assert_eq!(history(admin)["items"], seen["items"]);
     admin.must("POST", "/v1/rollback", &json!({"revision": first}));
     let route = admin.must("GET", "/v1/routes/a", &Value::Null);

@@ -10,7 +10,7 @@ use std::{
 use phalanx_tests::{
     Cluster, IdentityProvider, Origin, gwnode,
     http::{self, Answer},
-    until,
+    until, until_true,
 };
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned, crypto::aws_lc_rs};
 use rustls_pki_types::{CertificateDer, ServerName, pem::PemObject};
@@ -267,8 +267,8 @@ fn a_session_is_valid_on_every_node_until_its_token_is_deleted() {
     };
     let read = ("GET", "/v1/routes");
     let own = "same-origin";
-    until("the other node accepts the cookie", || {
-        (status(1, read, own) == 200).then_some(())
+    until_true("the other node accepts the cookie", || {
+        status(1, read, own) == 200
     });
     assert_eq!(
         [status(0, read, "same-site"), status(0, read, "cross-site")],
@@ -332,9 +332,7 @@ fn a_session_is_valid_on_every_node_until_its_token_is_deleted() {
         .environment
         .insert("PHALANX_CONSOLE".to_owned(), "off".to_owned());
     cluster.nodes[1].start();
-    until("the node is ready", || {
-        cluster.admin(1).is_ready().then_some(())
-    });
+    until_true("the node is ready", || cluster.admin(1).is_ready());
     assert_eq!(
         [status(1, ("GET", "/console/"), own), status(1, read, own)],
         [404, 401]
@@ -346,10 +344,10 @@ fn a_session_is_valid_on_every_node_until_its_token_is_deleted() {
 
     assert_eq!(status(0, read, own), 200);
     let path = format!("/v1/tokens/{}", token["id"].as_str().unwrap());
-    until("the session has ended", || {
+    until_true("the session has ended", || {
         // The two nodes may still be electing a leader.
         let _ = cluster.admin(0).ask("DELETE", &path, &Value::Null);
-        (status(0, read, own) == 401).then_some(())
+        status(0, read, own) == 401
     });
 }
 

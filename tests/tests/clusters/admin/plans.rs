@@ -1,6 +1,6 @@
 //! `gwctl plan`: what a change would do to requests.
 
-use phalanx_tests::{gwctl::formed, http, until};
+use phalanx_tests::{gwctl::formed, http, until_true};
 use serde_json::{Value, json};
 
 fn route(prefix: &str, policies: &[&str]) -> Value {
@@ -33,7 +33,7 @@ fn shares_are_right_across_nodes() {
     let file = dir.path().join("new.json");
     let routes = json!({"a": route("/a", &[]), "b": route("/b", &[]), "c": route("/c", &[])});
     std::fs::write(&file, json!({"version": 1, "routes": routes}).to_string()).unwrap();
-    until("each share is within 5 points", || {
+    until_true("each share is within 5 points", || {
         let planned = gwctl.json(&format!("plan -f {}", file.display()));
         let is_right = |(at, (to, share)): (usize, (&str, f64))| {
             let reroute = &planned["reroutes"][at];
@@ -46,7 +46,6 @@ fn shares_are_right_across_nodes() {
             .into_iter()
             .enumerate()
             .all(is_right)
-            .then_some(())
     });
 }
 

@@ -13,7 +13,7 @@ use phalanx_tests::{
     gwctl::{Gwctl, GwctlOutput},
     links::Links,
     member::is_whole,
-    until,
+    until, until_true,
 };
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -219,8 +219,8 @@ impl Shop {
 
     /// Waits until a node gives this response for `orders`.
     fn wait_until_serves(&self, index: usize, response: &str) {
-        until(&format!("node {index} responds with {response}"), || {
-            (fetch(self.cluster.nodes[index].proxy, 0) == response).then_some(())
+        until_true(&format!("node {index} responds with {response}"), || {
+            fetch(self.cluster.nodes[index].proxy, 0) == response
         });
     }
 
@@ -233,13 +233,10 @@ impl Shop {
     /// Waits until all nodes are ready, and see each other as healthy.
     fn wait_until_whole(&self) {
         let nodes = &self.cluster.nodes;
-        until("all nodes are healthy", || {
+        until_true("all nodes are healthy", || {
             let is_healthy =
                 |admin: &Admin| admin.is_ready() && is_whole(&admin.status(), nodes.len());
-            nodes
-                .iter()
-                .all(|node| is_healthy(&node.admin))
-                .then_some(())
+            nodes.iter().all(|node| is_healthy(&node.admin))
         });
     }
 }

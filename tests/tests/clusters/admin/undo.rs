@@ -6,7 +6,7 @@ use std::{
     thread,
 };
 
-use phalanx_tests::{Admin, Cluster, http, rng::Rng, until};
+use phalanx_tests::{Admin, Cluster, http, rng::Rng, until, until_true};
 use serde_json::{Value, json};
 
 /// The routes have conditions for these headers. A request with several of them fits several routes
@@ -107,8 +107,8 @@ fn every_change_has_its_event_and_every_event_its_change_although_leaders_are_ki
             scope.spawn(move || write_routes(admins, writer, made, CHANGES));
         }
         for goal in [50, 150] {
-            until("the writers get on", || {
-                (made.load(Ordering::Relaxed) >= goal).then_some(())
+            until_true("the writers get on", || {
+                made.load(Ordering::Relaxed) >= goal
             });
             let leader = cluster.leader();
             cluster.nodes[leader].kill();

@@ -51,8 +51,8 @@ fn a_context_learns_all_members_and_works_without_the_first_node() {
     // Without a quorum, gwctl shows the reason given by the node, even with a short timeout.
     cluster.nodes[2].kill();
     // Until the node notices the loss, it accepts changes, and their outcome is unknown.
-    phalanx_tests::until("the node knows that it has no quorum", || {
-        (cluster.nodes[0].admin.status()["quorum"] == false).then_some(())
+    phalanx_tests::until_true("the node knows that it has no quorum", || {
+        cluster.nodes[0].admin.status()["quorum"] == false
     });
     gwctl.fails("consumer add acme --timeout 4s", 5, "no quorum");
 }
@@ -81,8 +81,8 @@ fn commands_skip_a_removed_node_that_still_runs() {
     );
     assert_eq!(addresses(&gwctl), [member]);
 
-    phalanx_tests::until("the node knows that it was removed", || {
-        (cluster.nodes[0].admin.status()["removed"] == true).then_some(())
+    phalanx_tests::until_true("the node knows that it was removed", || {
+        cluster.nodes[0].admin.status()["removed"] == true
     });
     other.must("consumer add acme");
     other.must("consumer get acme");

@@ -6,7 +6,7 @@ use std::{
     process::{Child, Command},
 };
 
-use phalanx_tests::{gwnode, until};
+use phalanx_tests::{gwnode, until, until_true};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
@@ -77,10 +77,10 @@ fn the_demo_feeds_its_canary_and_reverts_the_guarded_change_that_it_prints() {
         (gwctl(&["traffic", "--route", "orders"])["total"]["requests"].as_u64()? >= 100)
             .then_some(())
     });
-    until("both sides of the canary get requests", || {
+    until_true("both sides of the canary get requests", || {
         let status = gwctl(&["rollout", "status"]);
         let has_requests = |side: &str| status["canaries"][0][side]["requests"].as_u64() > Some(0);
-        (has_requests("stable") && has_requests("canary")).then_some(())
+        has_requests("stable") && has_requests("canary")
     });
 
     let guarded = text.lines().find(|line| line.contains("--guard")).unwrap();

@@ -7,7 +7,7 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-use phalanx_tests::{Admin, gwnode, node::free_port, until};
+use phalanx_tests::{Admin, gwnode, node::free_port, until, until_true};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -165,13 +165,12 @@ impl Reader {
             .split_once(" # ")
             .and_then(|(_, comment)| comment.get(..3)?.parse::<u16>().ok());
         let expected = format!("status {}", comment.unwrap_or(200));
-        until(&format!("`{line}` gets {expected}"), || {
+        until_true(&format!("`{line}` gets {expected}"), || {
             self.shell(line)
                 .output()
                 .unwrap()
                 .stdout
                 .ends_with(expected.as_bytes())
-                .then_some(())
         });
     }
 

@@ -1,6 +1,6 @@
 //! Tests `gwctl` from end to end, with real nodes.
 
-use phalanx_tests::{Origin, gwctl::formed, http, until};
+use phalanx_tests::{Origin, gwctl::formed, http, until_true};
 use serde_json::Value;
 
 #[test]
@@ -138,12 +138,11 @@ fn nodes_can_join_and_be_removed_and_errors_have_exit_codes() {
     let address = made["address"].as_str().unwrap();
     let token = made["token"].as_str().unwrap();
     let data = cluster.add().data.display().to_string();
-    until("the second node responds", || {
+    until_true("the second node responds", || {
         cluster.nodes[1]
             .admin
             .ask("GET", "/healthz", &Value::Null)
             .is_ok()
-            .then_some(())
     });
     gwctl.must(&format!(
         "cluster join {address} --token {token} --data {data}"
@@ -156,9 +155,9 @@ fn nodes_can_join_and_be_removed_and_errors_have_exit_codes() {
 
     // A removed node reports that, and rejects changes.
     gwctl.must(&format!("cluster remove {id}"));
-    until("the removed node knows that it was removed", || {
+    until_true("the removed node knows that it was removed", || {
         let status = gwctl.run(&format!("--socket {data}/admin.sock cluster status"));
-        (status.code == 5 && status.out.contains("REMOVED")).then_some(())
+        status.code == 5 && status.out.contains("REMOVED")
     });
     gwctl.fails(
         &format!("--socket {data}/admin.sock consumer add acme"),

@@ -10,7 +10,7 @@ use phalanx_tests::{
     gwctl::{Gwctl, formed},
     http,
     node::free_port,
-    until,
+    until, until_true,
 };
 use serde_json::{Value, json};
 
@@ -175,8 +175,8 @@ fn a_backup_can_be_written_to_a_pipe() {
     assert!(!dir.path().join("-").exists());
 
     let restored = Cluster::restored(&file);
-    until("the restored node is the leader", || {
-        restored.admin(0).is_ready().then_some(())
+    until_true("the restored node is the leader", || {
+        restored.admin(0).is_ready()
     });
 }
 
@@ -252,16 +252,16 @@ fn keys_can_be_imported_and_expired_keys_do_not_block_deletion() {
         401
     );
     gwctl.must("key create --consumer acme --ttl 1s");
-    until("the key is expired", || {
-        gwctl.must("key list").contains("(expired)").then_some(())
+    until_true("the key is expired", || {
+        gwctl.must("key list").contains("(expired)")
     });
     gwctl.must("consumer delete acme");
     assert_eq!(gwctl.json("key list"), json!({"items": []}));
 
     gwctl.must("consumer add temp");
     gwctl.must("key create --consumer temp --ttl 1s");
-    until("the key is expired", || {
-        gwctl.must("key list").contains("(expired)").then_some(())
+    until_true("the key is expired", || {
+        gwctl.must("key list").contains("(expired)")
     });
     let pruned = gwctl.feed("apply -f - --prune", "version: 1\n");
     assert_eq!(pruned.code, 0, "{}", pruned.err);

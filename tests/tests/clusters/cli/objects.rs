@@ -4,7 +4,7 @@ use std::{path::Path, process::Command};
 
 use phalanx_tests::{
     gwctl::{Gwctl, formed},
-    http, until,
+    http, until_true,
 };
 use serde_json::json;
 
@@ -307,7 +307,7 @@ fn the_limit_in_the_help_counts_each_consumer_separately() {
                 .status
         };
         assert_eq!(status(), 200, "{consumer}");
-        until("the limit is used up", || (status() == 429).then_some(()));
+        until_true("the limit is used up", || status() == 429);
     }
 }
 

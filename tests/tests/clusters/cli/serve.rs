@@ -2,7 +2,7 @@
 
 use std::{fs, os::unix::fs::symlink, path::PathBuf};
 
-use phalanx_tests::{Load, Node, gwctl::Gwctl, gwnode, http, until};
+use phalanx_tests::{Load, Node, gwctl::Gwctl, gwnode, http, until_true};
 use serde_json::json;
 use tempfile::TempDir;
 
@@ -60,9 +60,7 @@ impl Served {
 
     fn start(&mut self) {
         self.node.start();
-        until("the node is ready", || {
-            self.node.admin.is_ready().then_some(())
-        });
+        until_true("the node is ready", || self.node.admin.is_ready());
     }
 
     fn restart(&mut self) {
@@ -84,13 +82,11 @@ impl Served {
     }
 
     fn wait_for(&self, path: &str, status: u16) {
-        until("the save is applied", || {
-            (self.status(path) == status).then_some(())
-        });
+        until_true("the save is applied", || self.status(path) == status);
     }
 
     fn wait_for_log(&self, text: &str) {
-        until(text, || self.node.log_text().contains(text).then_some(()));
+        until_true(text, || self.node.log_text().contains(text));
     }
 }
 
@@ -184,20 +180,15 @@ fn a_broken_file_ends_only_the_first_start() {
             |text| fs::write(&served.file, text),
         )
         .unwrap();
-        until(problem, || {
-            served
-                .gwctl
-                .run("doctor -o json")
-                .out
-                .contains(problem)
-                .then_some(())
+        until_true(problem, || {
+            served.gwctl.run("doctor -o json").out.contains(problem)
         });
         assert_eq!(served.status("/a"), 200, "{problem}");
     }
 
     fs::write(&served.file, routes(&[("a", 200)])).unwrap();
-    until("the problem ends", || {
-        (!served.gwctl.run("doctor").out.contains("gateway.yaml")).then_some(())
+    until_true("the problem ends", || {
+        !served.gwctl.run("doctor").out.contains("gateway.yaml")
     });
 
     fs::write(&served.file, broken).unwrap();
@@ -238,9 +229,7 @@ fn a_consumer_with_keys_is_only_disabled() {
         .to_owned();
     let wait_for = |status| {
         let answer = || http::get(served.node.proxy, "/a", &[("x-api-key", &key)]).unwrap();
-        until("the key has its status", || {
-            (answer().status == status).then_some(())
-        });
+        until_true("the key has its status", || answer().status == status);
     };
     wait_for(200);
     fs::write(&served.file, &base).unwrap();

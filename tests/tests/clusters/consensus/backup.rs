@@ -10,7 +10,7 @@ use std::{
     sync::atomic::{AtomicU32, Ordering},
 };
 
-use phalanx_tests::{Cluster, Node, until};
+use phalanx_tests::{Cluster, Node, until, until_true};
 use serde_json::{Value, json};
 
 /// Two key pairs of `age-keygen`.
@@ -200,8 +200,8 @@ fn only_its_key_opens_an_encrypted_backup() {
     }
 
     let restored = Cluster::restored_with(&by_passphrase, &["--passphrase-file", &passphrase]);
-    until("the restored node is the leader", || {
-        restored.admin(0).is_ready().then_some(())
+    until_true("the restored node is the leader", || {
+        restored.admin(0).is_ready()
     });
     assert!(restored.admin(0).has_route("orders"));
 }
@@ -302,8 +302,8 @@ fn wait_for_two_backups(cluster: &Cluster, folder: &Path, prefix: &str) {
     for _ in 0..2 {
         let newest = until("there is a backup", || list_backups(folder, prefix).pop());
         let name = format!("r{}", ROUTES.fetch_add(1, Ordering::Relaxed));
-        until("the route is added", || {
-            (cluster.admin(0).put_route(&name, "10s").status == 200).then_some(())
+        until_true("the route is added", || {
+            cluster.admin(0).put_route(&name, "10s").status == 200
         });
         until("there is a newer backup", || {
             list_backups(folder, prefix)
@@ -332,9 +332,7 @@ fn the_last_node_writes_backups_that_restore_the_cluster() {
     let key = dir.path().join("key");
     fs::write(&key, KEYS[0].1).unwrap();
     schedule(&mut cluster.nodes[0], &folder, "1s");
-    until("the node is ready again", || {
-        cluster.admin(0).is_ready().then_some(())
-    });
+    until_true("the node is ready again", || cluster.admin(0).is_ready());
 
     // `None` if no node has answered in time.
     let has_failed = |cluster: &Cluster| {
@@ -350,8 +348,8 @@ fn the_last_node_writes_backups_that_restore_the_cluster() {
     });
 
     assert_eq!(cluster.admin(0).put_route("orders", "10s").status, 200);
-    until("the first node has the route", || {
-        cluster.admin(0).has_route("orders").then_some(())
+    until_true("the first node has the route", || {
+        cluster.admin(0).has_route("orders")
     });
     cluster.nodes[1].kill();
     cluster.nodes[2].kill();
@@ -367,8 +365,8 @@ fn the_last_node_writes_backups_that_restore_the_cluster() {
         0o600
     );
     let restored = Cluster::restored_with(newest, &["--identity", key.to_str().unwrap()]);
-    until("the restored node is the leader", || {
-        restored.admin(0).is_ready().then_some(())
+    until_true("the restored node is the leader", || {
+        restored.admin(0).is_ready()
     });
     assert!(restored.admin(0).has_route("orders"));
 }
@@ -383,9 +381,7 @@ fn a_change_without_a_revision_is_backed_up_and_a_new_cluster_keeps_the_old_back
     assert_eq!(old.admin(0).put_route("orders", "10s").status, 200);
 
     schedule(&mut old.nodes[0], folder, "1s");
-    until("the node is ready again", || {
-        old.admin(0).is_ready().then_some(())
-    });
+    until_true("the node is ready again", || old.admin(0).is_ready());
     wait_for_backup_with(&old.nodes[0], folder, &key, " 1 admin tokens");
     old.admin(0).must(
         "POST",
@@ -398,9 +394,7 @@ fn a_change_without_a_revision_is_backed_up_and_a_new_cluster_keeps_the_old_back
 
     let mut new = Cluster::form(1);
     schedule(&mut new.nodes[0], folder, "1s");
-    until("the new node is ready", || {
-        new.admin(0).is_ready().then_some(())
-    });
+    until_true("the new node is ready", || new.admin(0).is_ready());
     assert_eq!(
         list_backups(folder, ""),
         before,
@@ -449,11 +443,11 @@ fn neither_a_restart_nor_a_removed_node_adds_a_backup() {
     assert_eq!(list_backups(folder, first), [only]);
 
     schedule(&mut cluster.nodes[0], folder, "1s");
-    until("the second node has left", || {
+    until_true("the second node has left", || {
         let _ = cluster
             .admin(1)
             .ask("POST", "/v1/cluster/leave", &json!({}));
-        (cluster.admin(1).status()["removed"] == true).then_some(())
+        cluster.admin(1).status()["removed"] == true
     });
 
     let newest_time = |prefix: &str| {

@@ -6,7 +6,7 @@ use std::{fs, os::unix::fs::PermissionsExt, path::Path};
 use phalanx_tests::{
     Cluster, Node, Origin, http,
     invariant::{Restored, State},
-    until,
+    until_true,
 };
 use serde_json::{Value, json};
 
@@ -18,8 +18,8 @@ fn backup(cluster: &Cluster, index: usize, file: &Path) {
 }
 
 fn wait_until_ready(cluster: &Cluster) {
-    until("the restored node is the leader", || {
-        cluster.admin(0).is_ready().then_some(())
+    until_true("the restored node is the leader", || {
+        cluster.admin(0).is_ready()
     });
 }
 
@@ -97,8 +97,8 @@ fn a_backup_is_restored_exactly_with_a_new_epoch_and_a_higher_revision() {
     let others = new.others(index);
     new.leader_among(&others);
     new.nodes[index].start();
-    until("the restarted node has the newest config", || {
-        new.admin(index).has_route("new").then_some(())
+    until_true("the restarted node has the newest config", || {
+        new.admin(index).has_route("new")
     });
     assert_eq!(status_with_key(&new.nodes[index], key), 200);
 
@@ -135,16 +135,16 @@ fn a_cluster_without_a_majority_is_restored_from_one_member() {
         );
     }
 
-    until("the third node has all routes", || {
-        old.admin(2).has_route("route-9").then_some(())
+    until_true("the third node has all routes", || {
+        old.admin(2).has_route("route-9")
     });
     let before = State::read(old.admin(2));
     for index in [0, 1] {
         old.nodes[index].kill();
         fs::remove_dir_all(&old.nodes[index].data).unwrap();
     }
-    until("there is no quorum", || {
-        (old.admin(2).put_route("in-vain", "10s").status == 503).then_some(())
+    until_true("there is no quorum", || {
+        old.admin(2).put_route("in-vain", "10s").status == 503
     });
     assert_eq!(http::get(old.nodes[2].proxy, "/", &[]).unwrap().status, 200);
 
@@ -198,9 +198,7 @@ fn a_node_that_has_run_without_a_cluster_accepts_a_restore() {
     );
 
     node.start();
-    until("the restored node is the leader", || {
-        node.admin.is_ready().then_some(())
-    });
+    until_true("the restored node is the leader", || node.admin.is_ready());
     assert!(node.admin.has_route("a"));
 }
 
@@ -257,11 +255,11 @@ fn the_traffic_of_all_nodes_survives_restores_and_counts_once() {
 
     let send = |node: &Node| assert_eq!(http::get(node.proxy, "/", &[]).unwrap().status, 200);
     let until_counted = |cluster: &Cluster, index: usize, requests: u64| {
-        until("each request counts once", || {
+        until_true("each request counts once", || {
             let report = cluster
                 .admin(index)
                 .must("GET", "/v1/traffic?since=90d", &Value::Null);
-            (report["silent"].is_null() && report["total"]["requests"] == requests).then_some(())
+            report["silent"].is_null() && report["total"]["requests"] == requests
         });
     };
     old.nodes.iter().for_each(send);

@@ -1,6 +1,6 @@
 //! Promises of a cluster, tested with real processes.
 
-use phalanx_tests::{Cluster, Load, Origin, http, until};
+use phalanx_tests::{Cluster, Load, Origin, http, until, until_true};
 use serde_json::{Value, json};
 
 #[test]
@@ -117,8 +117,8 @@ fn a_wiped_node_can_only_join_as_a_new_member() {
         "{joined} has no id above {old_id}"
     );
 
-    until("the cluster tolerates a failure again", || {
-        (cluster.admin(0).status()["tolerates"] == 1).then_some(())
+    until_true("the cluster tolerates a failure again", || {
+        cluster.admin(0).status()["tolerates"] == 1
     });
 }
 
@@ -144,24 +144,21 @@ fn a_leader_can_leave_without_failed_requests() {
 
     let others = cluster.others(leader);
     cluster.leader_among(&others);
-    until("the cluster has two members", || {
+    until_true("the cluster has two members", || {
         let members = |index: &usize| {
             cluster.admin(*index).status()["members"]
                 .as_array()
                 .map(Vec::len)
         };
-        others
-            .iter()
-            .all(|index| members(index) == Some(2))
-            .then_some(())
+        others.iter().all(|index| members(index) == Some(2))
     });
     assert_eq!(
         cluster.admin(others[0]).put_route("after", "10s").status,
         200
     );
 
-    until("the node is not ready for load balancers", || {
-        (!cluster.admin(leader).is_ready()).then_some(())
+    until_true("the node is not ready for load balancers", || {
+        !cluster.admin(leader).is_ready()
     });
     load.wait_for_requests(100);
     load.stop_without_failure();

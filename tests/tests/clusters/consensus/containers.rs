@@ -8,7 +8,7 @@ use std::{
     thread,
 };
 
-use phalanx_tests::{Containers, Load, docker::must, gwctl::GwctlOutput, http, until};
+use phalanx_tests::{Containers, Load, docker::must, gwctl::GwctlOutput, http, until, until_true};
 
 /// Routes all requests to both origins with one command, and waits until all nodes have the route.
 fn route(containers: &Containers) {
@@ -47,9 +47,9 @@ fn wait_until_all_serve(containers: &Containers, names: &[String]) {
     for index in 0..3 {
         let proxy = containers.proxy(index);
         let mut remaining = names.iter().peekable();
-        until("the node serves all acknowledged routes", || {
+        until_true("the node serves all acknowledged routes", || {
             while remaining.next_if(|name| serves(proxy, name)).is_some() {}
-            remaining.peek().is_none().then_some(())
+            remaining.peek().is_none()
         });
     }
 }
@@ -75,8 +75,8 @@ impl Writer<'_> {
     /// Waits until `more` more writes are acknowledged.
     fn wait_for_writes(&self, more: usize) {
         let so_far = self.done.load(Ordering::Relaxed);
-        until("writes are acknowledged", || {
-            (self.done.load(Ordering::Relaxed) >= so_far + more).then_some(())
+        until_true("writes are acknowledged", || {
+            self.done.load(Ordering::Relaxed) >= so_far + more
         });
     }
 }
@@ -129,7 +129,7 @@ fn containers_form_a_cluster_and_one_command_adds_a_route() {
     for index in 0..3 {
         let proxy = containers.proxy(index);
         let mut seen = BTreeSet::new();
-        until("both origins respond", || {
+        until_true("both origins respond", || {
             let answer = http::get(proxy, "/x", &[]).expect("the node responds");
             assert_eq!(answer.status, 200);
             seen.insert(
@@ -138,7 +138,7 @@ fn containers_form_a_cluster_and_one_command_adds_a_route() {
                     .expect("an origin's name")
                     .to_owned(),
             );
-            (seen.len() == 2).then_some(())
+            seen.len() == 2
         });
         assert_eq!(
             seen,
@@ -197,19 +197,17 @@ fn an_isolated_node_serves_clients_rejects_writes_and_catches_up() {
         acknowledged.extend(while_writing(&containers, others[0], role, |writer| {
             let proxy = containers.proxy(cut);
             let first = format!("{role}-0");
-            until("the node has the first route", || {
-                serves(proxy, &first).then_some(())
-            });
+            until_true("the node has the first route", || serves(proxy, &first));
             containers.disconnect(cut);
             writer.wait_for_writes(3);
             containers.leader_among(&others);
 
             // The first write may have been sent on a connection that still worked, so its outcome
             // is unknown.
-            until("the isolated node reports that it has no quorum", || {
+            until_true("the isolated node reports that it has no quorum", || {
                 let output = add(&containers, cut, &format!("refused-{role}"));
                 assert_ne!(output.code, 0, "{output:?}");
-                (output.code == 5 && output.err.contains("no quorum")).then_some(())
+                output.code == 5 && output.err.contains("no quorum")
             });
             assert!(serves(proxy, &first));
 

@@ -2,18 +2,18 @@
 
 use std::{path::Path, process::Command, time::Duration};
 
-use phalanx_tests::{Cluster, Preload, http, member, until};
+use phalanx_tests::{Cluster, Preload, http, member, until, until_true};
 use serde_json::{Value, json};
 
 fn wait_until_whole(cluster: &Cluster, route: &str) {
-    until(
+    until_true(
         "all nodes are healthy and ready, and have the route",
         || {
             let is_well = |index: usize| {
                 let admin = cluster.admin(index);
                 member::is_whole(&admin.status(), 3) && admin.is_ready() && admin.has_route(route)
             };
-            (0..3).all(is_well).then_some(())
+            (0..3).all(is_well)
         },
     );
 }
@@ -37,14 +37,14 @@ fn a_leader_whose_disk_hangs_is_replaced_and_named_and_not_ready() {
     let id = until("the node is a member again", || {
         hung.status()["node_id"].as_u64()
     });
-    until("the node leads", || {
+    until_true("the node leads", || {
         drop(other.ask("POST", "/v1/cluster/transfer", &json!({"to": id})));
-        (other.status()["leader"] == id).then_some(())
+        other.status()["leader"] == id
     });
 
     preload.set_sync_time(Duration::from_secs(3_600));
-    until("a change is accepted", || {
-        (other.put_route("new", "10s").status == 200).then_some(())
+    until_true("a change is accepted", || {
+        other.put_route("new", "10s").status == 200
     });
 
     let refusal = until("the node is not ready", || {
@@ -113,9 +113,7 @@ fn a_node_whose_disk_hangs_announces_its_shutdown_and_exits() {
             },
         },
     });
-    until("the node is ready", || {
-        cluster.admin(1).is_ready().then_some(())
-    });
+    until_true("the node is ready", || cluster.admin(1).is_ready());
     cluster.admin(0).must(
         "POST",
         "/v1/apply?wait=all",
@@ -172,10 +170,9 @@ fn a_node_whose_data_directory_is_rolled_back_says_so_and_catches_up() {
     copy_tree(&copy, &data);
     cluster.nodes[follower].start();
     wait_until_whole(&cluster, "last");
-    until("the node logs the cause", || {
+    until_true("the node logs the cause", || {
         cluster.nodes[follower]
             .log_text()
             .contains("was rolled back")
-            .then_some(())
     });
 }

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use phalanx_tests::{Cluster, Node, gwctl::Gwctl, http, node::free_port, until};
+use phalanx_tests::{Cluster, Node, gwctl::Gwctl, http, node::free_port, until, until_true};
 use serde_json::{Value, json};
 
 /// Nodes that were installed together, and their folder.
@@ -68,8 +68,8 @@ fn nodes_with_the_same_secret_find_together_and_replace_a_lost_one() {
         .nodes
         .iter_mut()
         .for_each(Node::start_in_background);
-    until("all nodes are in one cluster", || {
-        (0..3).all(|at| installed.voters(at) == 3).then_some(())
+    until_true("all nodes are in one cluster", || {
+        (0..3).all(|at| installed.voters(at) == 3)
     });
 
     // An administrator of the machine needs no context.
@@ -87,8 +87,8 @@ fn nodes_with_the_same_secret_find_together_and_replace_a_lost_one() {
     installed.nodes[0].kill();
     std::fs::remove_dir_all(installed.dir.path().join("node0")).unwrap();
     installed.nodes[0].start_in_background();
-    until("the first node has joined the others", || {
-        (installed.voters(0) == 3).then_some(())
+    until_true("the first node has joined the others", || {
+        installed.voters(0) == 3
     });
     assert_eq!(installed.members(0), installed.members(1));
     assert!(!installed.members(1).contains(&lost));
@@ -122,27 +122,26 @@ fn a_surplus_member_is_removed_when_it_is_silent_and_joins_again_by_itself() {
         .nodes
         .iter_mut()
         .for_each(Node::start_in_background);
-    until("all nodes are in one cluster", || {
-        (0..3).all(|at| installed.voters(at) == 2).then_some(())
+    until_true("all nodes are in one cluster", || {
+        (0..3).all(|at| installed.voters(at) == 2)
     });
 
     let removed = installed.nodes[2].admin.id();
     installed.nodes[2].kill();
-    until("the leader has removed the node", || {
-        (installed.members(0).len() == 2).then_some(())
+    until_true("the leader has removed the node", || {
+        installed.members(0).len() == 2
     });
 
     // The node learns of its removal at its start, and needs no supervisor.
     installed.nodes[2].start_in_background();
     let wait_for_rejoin = |old: u64| {
-        until("the node has joined again", || {
+        until_true("the node has joined again", || {
             let is_new = installed
                 .dir
                 .path()
                 .join(format!("node2/removed-{old}"))
                 .is_dir();
-            (is_new && installed.voters(2) == 2 && installed.nodes[2].admin.is_ready())
-                .then_some(())
+            is_new && installed.voters(2) == 2 && installed.nodes[2].admin.is_ready()
         });
         assert_ne!(installed.nodes[2].admin.id(), old);
         until("the node knows that the config is empty", || {
@@ -155,8 +154,8 @@ fn a_surplus_member_is_removed_when_it_is_silent_and_joins_again_by_itself() {
     std::fs::remove_file(binary).unwrap();
     let removed = installed.nodes[2].admin.id();
     installed.nodes[2].pause();
-    until("the leader has removed the node", || {
-        (!installed.members(0).contains(&removed)).then_some(())
+    until_true("the leader has removed the node", || {
+        !installed.members(0).contains(&removed)
     });
     installed.nodes[2].resume();
     wait_for_rejoin(removed);
@@ -170,8 +169,8 @@ fn new_nodes_form_no_cluster_beside_a_member_that_has_lost_its_majority() {
             .insert("PHALANX_PROMOTE_AFTER".to_owned(), "200ms".to_owned());
         node.start_in_background();
     }
-    until("all nodes are in one cluster", || {
-        (0..3).all(|at| installed.voters(at) == 3).then_some(())
+    until_true("all nodes are in one cluster", || {
+        (0..3).all(|at| installed.voters(at) == 3)
     });
     installed.nodes[..2].iter_mut().for_each(Node::kill);
 
@@ -183,15 +182,14 @@ fn new_nodes_form_no_cluster_beside_a_member_that_has_lost_its_majority() {
         std::fs::remove_dir_all(installed.dir.path().join(format!("node{at}"))).unwrap();
         installed.nodes[at].start_in_background();
     }
-    until(
+    until_true(
         "the first node has found the second one twice, and still waits",
         || {
-            (installed.nodes[0]
+            installed.nodes[0]
                 .log_text()
                 .matches("is in no cluster yet")
                 .count()
-                >= before + 2)
-                .then_some(())
+                >= before + 2
         },
     );
     assert!(!installed.nodes[0].admin.is_ready());
@@ -216,8 +214,8 @@ fn new_nodes_at_the_addresses_in_join_find_a_cluster_that_has_moved() {
             .insert("PHALANX_PROMOTE_AFTER".to_owned(), "200ms".to_owned());
         node.start_in_background();
     }
-    until("both nodes vote", || {
-        (0..2).all(|at| installed.voters(at) == 2).then_some(())
+    until_true("both nodes vote", || {
+        (0..2).all(|at| installed.voters(at) == 2)
     });
 
     let target = format!("/v1/cluster/members/{}", installed.nodes[0].admin.id());
@@ -229,8 +227,8 @@ fn new_nodes_at_the_addresses_in_join_find_a_cluster_that_has_moved() {
 
     // No address in `join` leads to a member, and the new node alone is a majority of them.
     installed.nodes[0].start_in_background();
-    until("the new node has joined", || {
-        (0..2).all(|at| installed.voters(at) == 2).then_some(())
+    until_true("the new node has joined", || {
+        (0..2).all(|at| installed.voters(at) == 2)
     });
     assert_eq!(installed.members(0), installed.members(1));
 }
@@ -246,11 +244,8 @@ fn another_secret_is_refused() {
         .environment
         .insert("PHALANX_JOIN".to_owned(), format!("{other},{peer}"));
     stranger.start();
-    until("the member has refused the stranger", || {
-        stranger
-            .log_text()
-            .contains("token is unknown")
-            .then_some(())
+    until_true("the member has refused the stranger", || {
+        stranger.log_text().contains("token is unknown")
     });
     assert_eq!(
         cluster

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use phalanx_tests::{Cluster, Load, Origin, http, until};
+use phalanx_tests::{Cluster, Load, Origin, http, until, until_true};
 use serde_json::{Value, json};
 
 /// Runs `step` while clients use these nodes. No request may fail.
@@ -23,9 +23,7 @@ fn restore(cluster: &mut Cluster, index: usize) {
     let restored = node.restore(&old);
     assert!(restored.status.success(), "{restored:?}");
     node.start();
-    until("the restored node is the leader", || {
-        node.admin.is_ready().then_some(())
-    });
+    until_true("the restored node is the leader", || node.admin.is_ready());
     let socket = node.admin.socket().display().to_string();
     cluster.gwctl(&["--socket", &socket, "cluster", "rotate-secrets"]);
 }
@@ -75,13 +73,13 @@ fn a_lost_quorum_is_recovered_while_the_other_nodes_serve() {
     for index in lost {
         cluster.nodes[*index].kill();
     }
-    until("the doctor names the recipe and the newest node", || {
+    until_true("the doctor names the recipe and the newest node", || {
         let report = cluster
             .admin(first)
             .must("GET", "/v1/problems", &Value::Null)
             .to_string();
         let has_advice = report.contains("recovery.md") && report.contains("has the newest config");
-        (has_advice && !report.contains("cluster remove")).then_some(())
+        has_advice && !report.contains("cluster remove")
     });
 
     under_load(&mut cluster, &others, |cluster| restore(cluster, first));
@@ -115,12 +113,10 @@ fn a_lost_quorum_is_recovered_while_the_other_nodes_serve() {
     }
     let returned = cluster.admin(lost[0]);
     let (token, address) = invite(&cluster, first);
-    until("the old voters accept a change", || {
-        (returned.put_route("old", "10s").status == 200).then_some(())
+    until_true("the old voters accept a change", || {
+        returned.put_route("old", "10s").status == 200
     });
-    until("the node has the change", || {
-        returned.has_route("old").then_some(())
-    });
+    until_true("the node has the change", || returned.has_route("old"));
 
     let refused = returned
         .ask(

@@ -2,7 +2,9 @@
 
 use std::thread;
 
-use phalanx_tests::{Cluster, Load, Node, Origin, Writers, Written, http, origin, until};
+use phalanx_tests::{
+    Cluster, Load, Node, Origin, Writers, Written, http, origin, until, until_true,
+};
 use serde_json::{Value, json};
 
 #[test]
@@ -29,8 +31,8 @@ fn killing_the_leader_fails_no_requests_and_neither_loses_nor_repeats_writes() {
     // The killed node catches up.
     assert_eq!(cluster.admin(new).put_route("after", "10s").status, 200);
     cluster.nodes[leader].start();
-    until("the killed node has the newest route", || {
-        cluster.admin(leader).has_route("after").then_some(())
+    until_true("the killed node has the newest route", || {
+        cluster.admin(leader).has_route("after")
     });
 }
 
@@ -70,11 +72,9 @@ fn a_paused_leader_returns_no_stale_reads_and_follows_the_new_leader() {
         response.json()
     );
 
-    until("the node follows the new leader", || {
-        (read().status == 200).then_some(())
-    });
-    until("the node accepts writes again", || {
-        (cluster.admin(leader).put_route("newest", "10s").status == 200).then_some(())
+    until_true("the node follows the new leader", || read().status == 200);
+    until_true("the node accepts writes again", || {
+        cluster.admin(leader).put_route("newest", "10s").status == 200
     });
     load.stop_without_failure();
 }
@@ -137,10 +137,10 @@ fn a_node_serves_requests_during_the_shutdown_delay() {
     node.environment
         .insert("PHALANX_SHUTDOWN_DELAY".to_owned(), "10m".to_owned());
     node.start();
-    until("the node is ready", || node.admin.is_ready().then_some(()));
+    until_true("the node is ready", || node.admin.is_ready());
     node.terminate();
-    until("the node reports that it is not ready", || {
-        (!node.admin.is_ready()).then_some(())
+    until_true("the node reports that it is not ready", || {
+        !node.admin.is_ready()
     });
     assert_eq!(http::get(node.proxy, "/new", &[]).unwrap().status, 200);
     node.terminate();
@@ -156,16 +156,14 @@ fn a_rolling_restart_behind_a_load_balancer_fails_no_requests() {
     for index in 0..3 {
         let proxy = cluster.nodes[index].proxy;
         let in_flight = thread::spawn(move || http::get(proxy, origin::HELD, &[]));
-        until("the request is in flight", || {
-            (origin.held() == 1).then_some(())
-        });
+        until_true("the request is in flight", || origin.held() == 1);
         cluster.nodes[index].terminate();
-        until("the node reports that it is not ready", || {
+        until_true("the node reports that it is not ready", || {
             let answer = cluster
                 .admin(index)
                 .ask("GET", "/readyz", &Value::Null)
                 .unwrap();
-            (answer.status == 503).then_some(())
+            answer.status == 503
         });
         load.wait_for_requests(100);
         origin.release();
@@ -177,8 +175,8 @@ fn a_rolling_restart_behind_a_load_balancer_fails_no_requests() {
         assert_eq!(cluster.admin(other).put_route(&name, "10s").status, 200);
         load.wait_for_requests(100);
         cluster.nodes[index].start();
-        until("the node is ready and up to date", || {
-            (cluster.admin(index).is_ready() && cluster.admin(index).has_route(&name)).then_some(())
+        until_true("the node is ready and up to date", || {
+            cluster.admin(index).is_ready() && cluster.admin(index).has_route(&name)
         });
         load.wait_for_requests(100);
     }
@@ -241,8 +239,8 @@ fn a_node_with_a_damaged_log_does_not_start_and_explains_how_to_rejoin() {
     assert_eq!(status["members"].as_array().unwrap().len(), 3);
     assert_eq!(cluster.admin(2).routes().1.len(), 20);
 
-    until("the cluster tolerates a failure again", || {
-        (cluster.admin(0).status()["tolerates"] == 1).then_some(())
+    until_true("the cluster tolerates a failure again", || {
+        cluster.admin(0).status()["tolerates"] == 1
     });
 }
 
@@ -266,8 +264,8 @@ fn a_missing_store_is_rebuilt_from_the_log() {
     cluster.nodes[0].kill();
     std::fs::remove_dir_all(cluster.nodes[0].data.join("store")).unwrap();
     cluster.nodes[0].start();
-    until("the node is the leader again", || {
-        cluster.admin(0).is_ready().then_some(())
+    until_true("the node is the leader again", || {
+        cluster.admin(0).is_ready()
     });
     assert_eq!(cluster.admin(0).routes().1.len(), 1);
     assert_eq!(cluster.admin(0).put_route("b", "10s").status, 200);

@@ -1,6 +1,6 @@
 //! A bug costs one operation, and an input that crashes a node reaches no second one.
 
-use phalanx_tests::{Cluster, Load, Origin, gwnode, http, until};
+use phalanx_tests::{Cluster, Load, Origin, gwnode, http, until, until_true};
 use serde_json::{Value, json};
 
 /// Forms a cluster in which policies with certain names cause a bug when they are compiled.
@@ -146,9 +146,7 @@ fn a_panic_in_a_check_refuses_the_change_and_one_in_an_installation_keeps_the_co
         })
     };
     admin.must("PUT", "/v1/policies/panic-in-install", &fault());
-    until("the doctor reports the panic", || {
-        reported(&cluster).then_some(())
-    });
+    until_true("the doctor reports the panic", || reported(&cluster));
     assert_eq!(http::get(proxy, "/", &[]).unwrap().status, 200);
     assert_eq!(
         ["check", "admin", "install"].map(|kind| panic_count(&cluster, 0, kind)),

@@ -2,30 +2,28 @@
 
 use std::thread;
 
-use phalanx_tests::{Cluster, Load, Origin, Written, http, until};
+use phalanx_tests::{Cluster, Load, Origin, Written, http, until, until_true};
 use serde_json::{Value, json};
 
 /// Writes through this node until it reports that there is no quorum. No write may be acknowledged.
 fn assert_writes_fail(cluster: &Cluster, written: &mut Written, index: usize) {
     let mut n = 0;
-    until("a write fails without a quorum", || {
+    until_true("a write fails without a quorum", || {
         n += 1;
         let name = format!("cut-off-{index}-{n}");
         assert!(
             !written.write(cluster.admin(index), name, "1s"),
             "a node without a quorum acknowledged a write"
         );
-        (!written.unchanged.is_empty()).then_some(())
+        !written.unchanged.is_empty()
     });
 }
 
 fn wait_until_writable(cluster: &Cluster, written: &mut Written, index: usize) {
     let mut n = 0;
-    until("a write succeeds again", || {
+    until_true("a write succeeds again", || {
         n += 1;
-        written
-            .write(cluster.admin(index), format!("after-{n}"), "10s")
-            .then_some(())
+        written.write(cluster.admin(index), format!("after-{n}"), "10s")
     });
 }
 
@@ -132,9 +130,9 @@ fn a_follower_that_is_isolated_together_with_the_leader_reports_no_quorum() {
         cluster.cut(inside, outside);
         cluster.cut(outside, inside);
     }
-    until("the follower reports that there is no quorum", || {
+    until_true("the follower reports that there is no quorum", || {
         let status = cluster.admin(others[0]).status();
-        (status["quorum"] == false && status["is_electing"] != true).then_some(())
+        status["quorum"] == false && status["is_electing"] != true
     });
 }
 

@@ -12,7 +12,7 @@ use std::{
 };
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use phalanx_tests::{Node, Preload, gwctl::Gwctl, gwnode, http, until};
+use phalanx_tests::{Node, Preload, gwctl::Gwctl, gwnode, http, until_true};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -105,9 +105,7 @@ impl Recorded {
 
     fn start(&mut self) {
         self.node.start();
-        until("the node is ready", || {
-            self.node.admin.is_ready().then_some(())
-        });
+        until_true("the node is ready", || self.node.admin.is_ready());
     }
 
     /// Prepends the node's socket to the arguments of `gwctl`.
@@ -131,12 +129,11 @@ impl Recorded {
     fn check_records(&self) {
         let read = |line: &str| self.gwctl.json(&self.on_socket(line));
         let requests = &self.expected["requests"];
-        until("the quota has the recorded usage", || {
-            (read("usage --consumer acme")["items"][0]["used"] == *requests).then_some(())
+        until_true("the quota has the recorded usage", || {
+            read("usage --consumer acme")["items"][0]["used"] == *requests
         });
-        until("the statistics have the recorded requests", || {
-            (read("traffic --route orders --since 1d")["total"]["requests"] == *requests)
-                .then_some(())
+        until_true("the statistics have the recorded requests", || {
+            read("traffic --route orders --since 1d")["total"]["requests"] == *requests
         });
 
         let history = read("history");
@@ -189,8 +186,8 @@ impl Recorded {
             "--address {address} --token {token} --ca {} certificate list",
             ca.display()
         );
-        until("the admin token can list the certificate", || {
-            self.gwctl.run(&line).out.contains("CN=a1").then_some(())
+        until_true("the admin token can list the certificate", || {
+            self.gwctl.run(&line).out.contains("CN=a1")
         });
     }
 }

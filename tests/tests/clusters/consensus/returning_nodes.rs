@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use phalanx_tests::{Cluster, Node, Preload, http, member, until};
+use phalanx_tests::{Cluster, Node, Preload, http, member, until, until_true};
 use serde_json::{Value, json};
 
 const MONTH_S: i64 = 35 * 24 * 3600;
@@ -52,12 +52,8 @@ fn assert_writable(cluster: &Cluster, name: &str) {
         "{}",
         String::from_utf8_lossy(&written.body)
     );
-    until("all nodes have the new route", || {
-        cluster
-            .nodes
-            .iter()
-            .all(|node| node.admin.has_route(name))
-            .then_some(())
+    until_true("all nodes have the new route", || {
+        cluster.nodes.iter().all(|node| node.admin.has_route(name))
     });
 }
 
@@ -179,8 +175,8 @@ fn a_leader_is_elected_and_writes_work_while_every_sync_takes_a_second() {
     cluster.nodes[leader].kill();
     let others = cluster.others(leader);
     let new_leader = cluster.leader_among(&others);
-    until("changes are accepted", || {
-        (cluster.admin(new_leader).put_route("slow", "20s").status == 200).then_some(())
+    until_true("changes are accepted", || {
+        cluster.admin(new_leader).put_route("slow", "20s").status == 200
     });
 }
 
@@ -240,11 +236,10 @@ fn a_copy_of_a_member_stops_and_the_original_stays_healthy() {
         copy.log_text()
     );
 
-    until("the original knows of the copy", || {
+    until_true("the original knows of the copy", || {
         cluster.nodes[1]
             .log_text()
             .contains("with the identity of this node")
-            .then_some(())
     });
     wait_until_whole(&cluster);
     assert_writable(&cluster, "original");
@@ -266,11 +261,11 @@ fn a_founder_that_lost_its_disk_forms_no_second_cluster() {
         .environment
         .extend(set.map(|(name, value)| (name.to_owned(), value)));
     founder.start();
-    until("the cluster is formed", || join.exists().then_some(()));
+    until_true("the cluster is formed", || join.exists());
     founder.kill();
     founder.start();
-    until("a restart with the data is fine", || {
-        founder.admin.is_ready().then_some(())
+    until_true("a restart with the data is fine", || {
+        founder.admin.is_ready()
     });
     founder.kill();
 
@@ -336,9 +331,7 @@ fn a_node_that_starts_with_a_full_disk_serves_clients_and_recovers() {
 
     let proxy = cluster.nodes[1].proxy;
     let is_served = || http::get(proxy, "/before", &[]).is_ok_and(|answer| answer.status == 200);
-    until("clients are served from the last config", || {
-        is_served().then_some(())
-    });
+    until_true("clients are served from the last config", is_served);
 
     let admin = cluster.admin(1).clone();
     let ask = |path| admin.ask("GET", path, &Value::Null).ok();
@@ -369,8 +362,8 @@ fn a_write_that_waits_for_all_nodes_waits_for_one_that_restarts() {
     let spec = json!({"match": [{"path": {"exact": "/x"}}], "respond": {"status": 200}});
     let writing =
         std::thread::spawn(move || admin.must("PUT", "/v1/routes/x?wait=all&timeout=50s", &spec));
-    until("the change is made, and the write still waits", || {
-        cluster.admin(1).has_route("x").then_some(())
+    until_true("the change is made, and the write still waits", || {
+        cluster.admin(1).has_route("x")
     });
     assert!(!writing.is_finished());
     cluster.nodes[2].start();

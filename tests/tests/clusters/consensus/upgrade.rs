@@ -5,7 +5,7 @@
 //! next release, in which freezing the config is the new feature. It can also report the level of
 //! version 0.2.0.
 
-use phalanx_tests::{Cluster, Load, Node, Origin, until};
+use phalanx_tests::{Cluster, Load, Node, Origin, until, until_true};
 use serde_json::{Value, json};
 
 /// The feature level of the real build.
@@ -37,9 +37,7 @@ fn replace(cluster: &mut Cluster, index: usize, build: Build) {
     assert!(node.stop().success(), "the node shuts down gracefully");
     install(node, build);
     node.start();
-    until("the node is ready", || {
-        cluster.admin(index).is_ready().then_some(())
-    });
+    until_true("the node is ready", || cluster.admin(index).is_ready());
 }
 
 /// Freezes the config through this node. Returns the reason if the cluster refuses that.
@@ -93,7 +91,7 @@ fn a_new_feature_waits_for_the_last_node_and_until_then_all_can_go_back() {
 
         let older = &ids[index + 1..];
         if !older.is_empty() {
-            until(
+            until_true(
                 "the cluster names the nodes to upgrade, and no others",
                 || {
                     let refused = freeze(&cluster, index).expect("the feature has to wait");
@@ -105,16 +103,15 @@ fn a_new_feature_waits_for_the_last_node_and_until_then_all_can_go_back() {
                         "an upgrade alone raises nothing"
                     );
                     let is_shown = status["held_back_by"] == json!(older);
-                    (refused.contains("upgrade") && named.into_iter().eq(older) && is_shown)
-                        .then_some(())
+                    refused.contains("upgrade") && named.into_iter().eq(older) && is_shown
                 },
             );
         }
     }
 
-    until(
+    until_true(
         "the last node is upgraded, so the feature can be used",
-        || freeze(&cluster, 1).is_none().then_some(()),
+        || freeze(&cluster, 1).is_none(),
     );
 
     let refused = cluster.admin(2).put_route("frozen", "10s");
@@ -175,9 +172,7 @@ fn an_older_build_refuses_the_data_folder(cluster: &mut Cluster) {
     );
     install(node, Build::Newer);
     node.start();
-    until("the node is ready again", || {
-        cluster.admin(1).is_ready().then_some(())
-    });
+    until_true("the node is ready again", || cluster.admin(1).is_ready());
 }
 
 #[test]
@@ -226,7 +221,7 @@ fn on_partition_local_on_a_quota_waits_for_the_last_node() {
             (answer.status == 200).then_some(())
         },
     );
-    until("the cluster has the new level", || {
-        (cluster.admin(0).status()["feature_level"] == 2).then_some(())
+    until_true("the cluster has the new level", || {
+        cluster.admin(0).status()["feature_level"] == 2
     });
 }

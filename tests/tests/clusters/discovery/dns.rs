@@ -8,7 +8,9 @@ use std::{
     time::Duration,
 };
 
-use phalanx_tests::{Cluster, Origin, Preload, dns::Dns, gwnode, http, node::free_port, until};
+use phalanx_tests::{
+    Cluster, Origin, Preload, dns::Dns, gwnode, http, node::free_port, until, until_true,
+};
 use serde_json::{Value, json};
 
 /// Returns a name server with long TTLs, and a node that uses it.
@@ -42,9 +44,7 @@ fn status(cluster: &Cluster, index: usize) -> u16 {
 }
 
 fn until_served(cluster: &Cluster) {
-    until("the target responds", || {
-        (status(cluster, 0) == 200).then_some(())
-    });
+    until_true("the target responds", || status(cluster, 0) == 200);
 }
 
 #[test]
@@ -53,9 +53,7 @@ fn a_refused_connection_causes_a_lookup() {
     let origin = Origin::start();
     dns.set_addresses("web.test", &["127.0.0.2"]);
     route_to_name(&cluster, origin.address.port(), json!({}));
-    until("the old address refuses", || {
-        (status(&cluster, 0) == 502).then_some(())
-    });
+    until_true("the old address refuses", || status(&cluster, 0) == 502);
     dns.set_addresses("web.test", &["127.0.0.1"]);
     until_served(&cluster);
 }
@@ -73,13 +71,9 @@ fn a_failed_health_check_causes_a_lookup() {
         origin.address.port(),
         json!({"health": {"active": active}}),
     );
-    until("the old address is checked", || {
-        (old.served() > 0).then_some(())
-    });
+    until_true("the old address is checked", || old.served() > 0);
     dns.set_addresses("web.test", &["127.0.0.1"]);
-    until("the new address is checked", || {
-        (origin.served() > 0).then_some(())
-    });
+    until_true("the new address is checked", || origin.served() > 0);
 }
 
 #[test]
@@ -137,8 +131,8 @@ fn an_added_address_is_found_before_the_ttl_expires() {
         origin.address.port(),
         json!({"dns_refresh": "1s"}),
     );
-    until("the added address gets requests", || {
-        (status(&cluster, 0) == 200 && added.served() > 0).then_some(())
+    until_true("the added address gets requests", || {
+        status(&cluster, 0) == 200 && added.served() > 0
     });
 }
 
@@ -148,25 +142,19 @@ fn restarted_and_new_nodes_have_addresses_while_the_dns_is_down() {
     let origin = Origin::start();
     dns.set_addresses("web.test", &["127.0.0.1"]);
     route_to_name(&cluster, origin.address.port(), json!({}));
-    until("the answer is stored", || {
-        cluster.nodes[0]
-            .data
-            .join("dns-answers")
-            .exists()
-            .then_some(())
+    until_true("the answer is stored", || {
+        cluster.nodes[0].data.join("dns-answers").exists()
     });
     dns.silence(true);
     cluster.nodes[0].kill();
     cluster.nodes[0].start();
-    until("the node is ready", || {
-        cluster.admin(0).is_ready().then_some(())
-    });
+    until_true("the node is ready", || cluster.admin(0).is_ready());
     assert_eq!(status(&cluster, 0), 200);
 
     cluster.leader();
     cluster.join();
-    until("the new node has asked the first one", || {
-        (status(&cluster, 1) == 200).then_some(())
+    until_true("the new node has asked the first one", || {
+        status(&cluster, 1) == 200
     });
 }
 
@@ -182,9 +170,7 @@ fn no_name_is_resolved_by_the_c_library() {
     let node = cluster.add();
     let request = json!({"address": address, "token": token, "advertise": by_name(node.peer)});
     node.admin.must("POST", "/v1/cluster/join", &request);
-    until("the new node is ready", || {
-        cluster.admin(1).is_ready().then_some(())
-    });
+    until_true("the new node is ready", || cluster.admin(1).is_ready());
 
     let authority = by_name(free_port());
     let spec =

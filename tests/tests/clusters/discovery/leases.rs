@@ -2,7 +2,7 @@
 
 use std::{io::Read, net::SocketAddr, process::Stdio};
 
-use phalanx_tests::{Cluster, Origin, gwctl::Gwctl, http, origin::HELD, until};
+use phalanx_tests::{Cluster, Origin, gwctl::Gwctl, http, origin::HELD, until, until_true};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -68,17 +68,15 @@ fn a_registrar_adds_and_removes_targets_of_its_upstream_and_can_do_nothing_else(
     let register = format!("{host} upstream register jobs {address} --ttl 6s --timeout 5m");
     let mut running = gwctl.command(&register).spawn().unwrap();
     let proxy = cluster.nodes[2].proxy;
-    until("the target gets requests", || {
-        (http::get(proxy, "/", &[]).unwrap().status == 200).then_some(())
+    until_true("the target gets requests", || {
+        http::get(proxy, "/", &[]).unwrap().status == 200
     });
 
     let request = std::thread::spawn(move || http::get(proxy, HELD, &[]).unwrap().status);
-    until("the request has arrived", || {
-        (origin.held() == 1).then_some(())
-    });
+    until_true("the request has arrived", || origin.held() == 1);
     kill_process(Pid::from_child(&running), Signal::TERM).unwrap();
-    until("no target is left", || {
-        (http::get(proxy, "/", &[]).unwrap().status == 503).then_some(())
+    until_true("no target is left", || {
+        http::get(proxy, "/", &[]).unwrap().status == 503
     });
     gwctl.fails(
         &format!("{host} upstream deregister jobs {address} --timeout 3s"),
@@ -101,12 +99,12 @@ fn a_registrar_adds_and_removes_targets_of_its_upstream_and_can_do_nothing_else(
         );
     };
     put(silent, "4s");
-    until("the silent host is listed", || {
-        has_target(&cluster, 1, silent).then_some(())
+    until_true("the silent host is listed", || {
+        has_target(&cluster, 1, silent)
     });
-    until("its lease has expired", || {
+    until_true("its lease has expired", || {
         put(address, "1h");
-        (!has_target(&cluster, 1, silent)).then_some(())
+        !has_target(&cluster, 1, silent)
     });
     cluster.nodes[2].kill();
     cluster.nodes[2].start();
@@ -125,9 +123,7 @@ fn a_registrar_adds_and_removes_targets_of_its_upstream_and_can_do_nothing_else(
     ));
 
     let restored = Cluster::restored(&backup);
-    until("the restored node leads", || {
-        restored.admin(0).is_ready().then_some(())
-    });
+    until_true("the restored node leads", || restored.admin(0).is_ready());
     assert!(has_target(&restored, 0, address) && !has_target(&restored, 0, silent));
 }
 

@@ -10,7 +10,9 @@ pub(crate) mod site;
 
 use std::{fs, net::SocketAddr, thread};
 
-use phalanx_tests::{Load, Origin, load::Client, namespace::in_own_network, origin::HELD, until};
+use phalanx_tests::{
+    Load, Origin, load::Client, namespace::in_own_network, origin::HELD, until, until_true,
+};
 use serde_json::{Value, json};
 
 use self::{
@@ -124,9 +126,7 @@ fn check_slices_and_drains(site: &Site, api: &ApiServer) {
             .unwrap()
             .status
     });
-    until("the request has arrived", || {
-        (second.held() == 1).then_some(())
-    });
+    until_true("the request has arrived", || second.held() == 1);
     api.delete("EndpointSlice shop/orders-2");
     site.wait_for_status("orders.example", 503);
     second.release();
@@ -306,7 +306,7 @@ fn check_start_without_registries(site: &mut Site, pods: &[Origin]) {
         node.start();
     }
     for node in &site.cluster.nodes {
-        until("the node is ready", || node.admin.is_ready().then_some(()));
+        until_true("the node is ready", || node.admin.is_ready());
         for url in ["orders.example", "billing.example"] {
             assert_eq!(
                 send(node.proxy, "POST", url).unwrap().status,

@@ -5,7 +5,7 @@ use std::{
     thread::{self, JoinHandle},
 };
 
-use phalanx_tests::{Cluster, Origin, http, origin::HELD, until};
+use phalanx_tests::{Cluster, Origin, http, origin::HELD, until, until_true};
 use serde_json::{Value, json};
 
 const LIMIT: u32 = 6;
@@ -76,15 +76,15 @@ fn three_nodes_share_a_limit_of_concurrent_requests() {
     let limits = |index: usize| cluster.admin(index).ask("GET", "/v1/limits", &Value::Null);
     let clients = (0..LIMIT).map(|at| {
         let client = send_delayed(&cluster, at as usize % 3);
-        until("the origin has the request", || {
-            (origin.held() == at as usize + 1).then_some(())
+        until_true("the origin has the request", || {
+            origin.held() == at as usize + 1
         });
         client
     });
     let clients: Vec<_> = clients.collect();
     for index in 0..3 {
-        until("the node knows that the limit is reached", || {
-            (status(&cluster, index) == 429).then_some(())
+        until_true("the node knows that the limit is reached", || {
+            status(&cluster, index) == 429
         });
     }
 
@@ -132,8 +132,8 @@ fn three_nodes_share_a_limit_of_concurrent_requests() {
         assert_eq!(client.join().expect("the thread does not panic"), 200);
     }
     for index in 0..3 {
-        until("the node accepts requests again", || {
-            (status(&cluster, index) == 200).then_some(())
+        until_true("the node accepts requests again", || {
+            status(&cluster, index) == 200
         });
     }
 }
@@ -150,14 +150,14 @@ fn fill_limit(
     let mut clients = Vec::new();
     for held in 1..=LIMIT as usize {
         let mut client = send();
-        until("the origin has the request", || {
+        until_true("the origin has the request", || {
             // A slow node may not have raised its share of the limit yet.
             if client.is_finished() {
                 let refused = std::mem::replace(&mut client, send());
                 let status = refused.join().expect("the thread does not panic");
                 assert_eq!(status.expect("the node responds"), 429);
             }
-            (origin.held() == held).then_some(())
+            origin.held() == held
         });
         clients.push(client);
     }
@@ -194,12 +194,12 @@ fn requests_of_a_dead_node_no_longer_count() {
     let origin = Origin::start();
     apply_limits(&cluster, &origin);
     let clients = fill_limit(&cluster, 2, &origin);
-    until("another node rejects requests", || {
-        (status(&cluster, 0) == 429).then_some(())
+    until_true("another node rejects requests", || {
+        status(&cluster, 0) == 429
     });
     cluster.nodes[2].kill();
-    until("the other node accepts requests again", || {
-        (status(&cluster, 0) == 200).then_some(())
+    until_true("the other node accepts requests again", || {
+        status(&cluster, 0) == 200
     });
     origin.release();
     for client in clients {

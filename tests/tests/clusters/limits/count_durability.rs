@@ -2,7 +2,7 @@
 
 use std::time::UNIX_EPOCH;
 
-use phalanx_tests::{Cluster, Preload, http, until};
+use phalanx_tests::{Cluster, Preload, http, until, until_true};
 use serde_json::{Value, json};
 
 const LIMIT: u64 = 30;
@@ -83,9 +83,9 @@ fn admits(cluster: &Cluster, index: usize, (path, key): (&str, &str), times: u64
 /// share of the rest is small for a moment.
 fn use_up(cluster: &Cluster, index: usize, client: (&str, &str), count: u64) {
     let mut admitted = 0;
-    until("the node has admitted the requests", || {
+    until_true("the node has admitted the requests", || {
         admitted += admits(cluster, index, client, count - admitted);
-        (admitted == count).then_some(())
+        admitted == count
     });
 }
 
@@ -95,13 +95,13 @@ fn use_up(cluster: &Cluster, index: usize, client: (&str, &str), count: u64) {
 fn assert_left(cluster: &Cluster, client: (&str, &str), expected: u64) -> u64 {
     let mut admitted = 0;
     let mut refused = 0;
-    until("all nodes refuse requests", || {
+    until_true("all nodes refuse requests", || {
         let now: u64 = (0..cluster.nodes.len())
             .map(|index| admits(cluster, index, client, 1))
             .sum();
         admitted += now;
         refused = if now == 0 { refused + 1 } else { 0 };
-        (refused >= 10).then_some(())
+        refused >= 10
     });
 
     // Each node may admit the last request at the same time.
@@ -137,8 +137,8 @@ fn usage(cluster: &Cluster) -> Value {
 
 /// Waits until the Raft log has this usage. Before that, a killed node can lose its last counts.
 fn wait_until_committed(cluster: &Cluster, used: u64) {
-    until("the usage is committed", || {
-        (usage(cluster)["replicated"] == used).then_some(())
+    until_true("the usage is committed", || {
+        usage(cluster)["replicated"] == used
     });
 }
 
@@ -171,11 +171,10 @@ fn no_wrong_clock_changes_the_usage_and_the_next_period_shows_it() {
     clients
         .iter()
         .for_each(|client| use_up(&cluster, leader, *client, 5));
-    until("the leader has compared the clocks", || {
+    until_true("the leader has compared the clocks", || {
         cluster.nodes[leader]
             .log_text()
             .contains("another member differ")
-            .then_some(())
     });
     let mut used = 15 + clients.map(|client| assert_left(&cluster, client, LIMIT - 15))[0];
     wait_until_committed(&cluster, used);
@@ -196,15 +195,15 @@ fn no_wrong_clock_changes_the_usage_and_the_next_period_shows_it() {
         .nodes
         .iter()
         .for_each(|node| preload.set_clock(node, right_s + 9 * HOUR_S));
-    until("the node is in the next day", || {
-        (usage(&cluster)["over"] == true).then_some(())
+    until_true("the node is in the next day", || {
+        usage(&cluster)["over"] == true
     });
-    until("the quota is there again", || {
-        (admits(&cluster, 0, clients[0], 1) == 1).then_some(())
+    until_true("the quota is there again", || {
+        admits(&cluster, 0, clients[0], 1) == 1
     });
-    until("both days are shown", || {
+    until_true("both days are shown", || {
         let shown = usage(&cluster);
-        (shown["used"] == 1 && shown["previous"] == used).then_some(())
+        shown["used"] == 1 && shown["previous"] == used
     });
 }
 
@@ -235,9 +234,7 @@ fn a_single_node_keeps_its_counts_through_a_wrong_clock() {
             };
             let before = steps();
             preload.set_clock(&cluster.nodes[0], ahead_s);
-            until("the node follows its clock", || {
-                (steps() > before).then_some(())
-            });
+            until_true("the node follows its clock", || steps() > before);
             assert_eq!(
                 clients.map(|client| admits(&cluster, 0, client, 1)),
                 expected,
@@ -286,11 +283,11 @@ fn every_node_finds_the_limits_of_a_consumer_that_only_one_node_has_served() {
     let [acme, _] = apply_limits(&cluster, zone_far_from_midnight());
     wait_until_ready(&cluster);
     use_up(&cluster, 0, (PATHS[1], &acme), 20);
-    until("another node shows the consumer", || {
+    until_true("another node shows the consumer", || {
         let report = cluster
             .admin(1)
             .must("GET", "/v1/limits?consumer=acme", &Value::Null);
-        (report["items"][0]["by"] == "consumer acme").then_some(())
+        report["items"][0]["by"] == "consumer acme"
     });
 }
 
@@ -329,8 +326,8 @@ fn a_reset_applies_to_one_consumer_on_all_nodes_and_is_not_undone() {
         }
     }
 
-    until("only the new requests are committed", || {
-        (usage(&cluster)["replicated"] == 12).then_some(())
+    until_true("only the new requests are committed", || {
+        usage(&cluster)["replicated"] == 12
     });
     assert!(cluster.nodes[2].stop().success());
 

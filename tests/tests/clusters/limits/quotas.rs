@@ -1,7 +1,7 @@
 //! Quotas for calendar periods: all nodes share them, and they survive a restart of the whole
 //! cluster.
 
-use phalanx_tests::{Cluster, http, until};
+use phalanx_tests::{Cluster, http, until, until_true};
 use serde_json::{Value, json};
 
 const QUOTA: u64 = 60;
@@ -54,8 +54,8 @@ fn committed_usage(cluster: &Cluster, index: usize, tenant: &str) -> Option<u64>
 }
 
 fn wait_for_usage(cluster: &Cluster, index: usize, tenant: &str, expected: u64) {
-    until("the usage is committed", || {
-        (committed_usage(cluster, index, tenant) == Some(expected)).then_some(())
+    until_true("the usage is committed", || {
+        committed_usage(cluster, index, tenant) == Some(expected)
     });
 }
 
@@ -122,11 +122,11 @@ fn usage_is_shared_and_survives_a_restart_of_all_nodes() {
 
     let mut left = 0;
     let mut refused = 0;
-    until("all nodes reject requests", || {
+    until_true("all nodes reject requests", || {
         let now: u64 = (0..3).map(|index| admits(&cluster, index, "a", 1)).sum();
         left += now;
         refused = if now == 0 { refused + 1 } else { 0 };
-        (refused >= 20).then_some(())
+        refused >= 20
     });
     assert!((18..=22).contains(&left), "{left}");
 
@@ -167,8 +167,8 @@ fn the_others_report_the_usage_of_a_dead_node() {
     }
 
     let admitted = admits(&cluster, 2, "a", 2 * QUOTA);
-    until("another node knows that the quota is used up", || {
-        (admits(&cluster, 0, "a", 1) == 0).then_some(())
+    until_true("another node knows that the quota is used up", || {
+        admits(&cluster, 0, "a", 1) == 0
     });
     cluster.nodes[2].kill();
 
@@ -185,8 +185,8 @@ fn the_others_report_the_usage_of_a_dead_node() {
     until("the usage is known after a restart", || {
         is_committed(&cluster)
     });
-    until("the restarted node rejects requests", || {
-        (admits(&cluster, 0, "a", 1) == 0).then_some(())
+    until_true("the restarted node rejects requests", || {
+        admits(&cluster, 0, "a", 1) == 0
     });
 }
 

@@ -1,7 +1,7 @@
 //! Rate limits that the nodes of a cluster share, also during partitions and after restarts and
 //! config changes.
 
-use phalanx_tests::{Cluster, gwnode, http, links::Protocol, until};
+use phalanx_tests::{Cluster, gwnode, http, links::Protocol, until, until_true};
 use serde_json::{Value, json};
 
 /// The limit is per day, so that no window ends during a test.
@@ -50,11 +50,11 @@ fn admits(cluster: &Cluster, index: usize, times: u32) -> u32 {
 fn use_up_limit(cluster: &Cluster, indexes: &[usize]) -> u32 {
     let mut admitted = 0;
     let mut refused = 0;
-    until("all nodes reject requests", || {
+    until_true("all nodes reject requests", || {
         let now: u32 = indexes.iter().map(|index| admits(cluster, *index, 1)).sum();
         admitted += now;
         refused = if now == 0 { refused + 1 } else { 0 };
-        (refused >= 20).then_some(())
+        refused >= 20
     });
     admitted
 }
@@ -78,8 +78,8 @@ fn connected_nodes(cluster: &Cluster, index: usize) -> (u64, bool) {
 
 fn wait_until_connected(cluster: &Cluster) {
     for index in 0..cluster.nodes.len() {
-        until("the node reaches all others", || {
-            (connected_nodes(cluster, index) == (cluster.nodes.len() as u64, false)).then_some(())
+        until_true("the node reaches all others", || {
+            connected_nodes(cluster, index) == (cluster.nodes.len() as u64, false)
         });
     }
 }
@@ -88,11 +88,11 @@ fn wait_until_connected(cluster: &Cluster) {
 /// arrive shortly after the first contact.
 fn wait_for_count(cluster: &Cluster, admitted: u32) {
     for index in 0..cluster.nodes.len() {
-        until("the node knows all admitted requests", || {
+        until_true("the node knows all admitted requests", || {
             let used = cluster
                 .admin(index)
                 .must("GET", "/v1/limits?limit=1", &Value::Null);
-            (used["items"][0]["admitted"] == admitted).then_some(())
+            used["items"][0]["admitted"] == admitted
         });
     }
 }
@@ -164,10 +164,8 @@ fn three_nodes_share_a_limit_and_report_its_usage() {
     // A restarted node gets the counters of the others, and they still have its own.
     cluster.nodes[1].kill();
     cluster.nodes[1].start();
-    until("the restarted node and the others reach each other", || {
-        (0..3)
-            .all(|index| connected_nodes(&cluster, index) == (3, false))
-            .then_some(())
+    until_true("the restarted node and the others reach each other", || {
+        (0..3).all(|index| connected_nodes(&cluster, index) == (3, false))
     });
     assert!(admits(&cluster, 0, 5) + admits(&cluster, 2, 5) <= 2);
 
@@ -192,14 +190,14 @@ fn each_side_of_a_partition_admits_the_whole_limit() {
     apply_limit(&cluster, LIMIT, &json!({}));
     wait_until_connected(&cluster);
     cluster.isolate(2);
-    until("the node notices that it is isolated", || {
-        (connected_nodes(&cluster, 2) == (1, true)).then_some(())
+    until_true("the node notices that it is isolated", || {
+        connected_nodes(&cluster, 2) == (1, true)
     });
-    until("the first of the others notices it too", || {
-        (connected_nodes(&cluster, 0) == (2, false)).then_some(())
+    until_true("the first of the others notices it too", || {
+        connected_nodes(&cluster, 0) == (2, false)
     });
-    until("the second of the others notices it too", || {
-        (connected_nodes(&cluster, 1) == (2, false)).then_some(())
+    until_true("the second of the others notices it too", || {
+        connected_nodes(&cluster, 1) == (2, false)
     });
     assert_eq!(use_up_limit(&cluster, &[2]), LIMIT);
 
@@ -230,8 +228,8 @@ fn nodes_without_gossip_each_admit_the_rest_of_the_limit() {
 
     let mut admitted = Vec::new();
     for index in 0..3 {
-        until("the node notices that it is isolated", || {
-            (connected_nodes(&cluster, index) == (1, true)).then_some(())
+        until_true("the node notices that it is isolated", || {
+            connected_nodes(&cluster, index) == (1, true)
         });
         admitted.push(use_up_limit(&cluster, &[index]));
     }
@@ -294,8 +292,8 @@ fn the_last_of_three_nodes_serves_clients_within_their_limits() {
 
     cluster.nodes[1].kill();
     cluster.nodes[2].kill();
-    until("the node notices that it is isolated", || {
-        (connected_nodes(&cluster, 0) == (1, true)).then_some(())
+    until_true("the node notices that it is isolated", || {
+        connected_nodes(&cluster, 0) == (1, true)
     });
     let metrics = cluster
         .admin(0)
@@ -315,9 +313,7 @@ fn the_last_of_three_nodes_serves_clients_within_their_limits() {
         for request in 120..300 {
             assert_eq!(status(0, path, "ann"), 200, "request {request} for {path}");
         }
-        until("the limit still applies", || {
-            (status(0, path, "ann") == 429).then_some(())
-        });
+        until_true("the limit still applies", || status(0, path, "ann") == 429);
     }
 }
 
@@ -350,8 +346,8 @@ fn an_isolated_node_rejects_requests_with_on_partition_deny() {
     // Two nodes are paused. The remaining one can't know whether they still serve clients.
     cluster.nodes[1].pause();
     cluster.nodes[2].pause();
-    until("the node notices that it is isolated", || {
-        (connected_nodes(&cluster, 0) == (1, true)).then_some(())
+    until_true("the node notices that it is isolated", || {
+        connected_nodes(&cluster, 0) == (1, true)
     });
 
     let answer = http::get(cluster.nodes[0].proxy, "/", &[]).expect("the node responds");

@@ -7,7 +7,7 @@ use std::{
     thread,
 };
 
-use phalanx_tests::{Cluster, http, until};
+use phalanx_tests::{Cluster, http, until, until_true};
 use serde_json::{Value, json};
 
 /// What each request reserves.
@@ -174,7 +174,7 @@ fn a_burst_on_all_nodes_keeps_to_the_budget() {
     let mut round = 0;
     let mut exact_rounds = 0;
     // A node that stalls on a busy machine counts as silent, and its peers then admit too much.
-    until("three bursts keep to the budget", || {
+    until_true("three bursts keep to the budget", || {
         round += 1;
         let tenant = &format!("t{round}");
         let start = &Barrier::new(90);
@@ -199,7 +199,7 @@ fn a_burst_on_all_nodes_keeps_to_the_budget() {
             "round {round}: {at_once} at once, and {later} later"
         );
         exact_rounds += u32::from(at_once + later == REQUESTS);
-        (exact_rounds == 3).then_some(())
+        exact_rounds == 3
     });
 }
 

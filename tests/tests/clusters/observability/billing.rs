@@ -1,6 +1,6 @@
 //! The requests of a consumer and of each side of a split, by their outcome.
 
-use phalanx_tests::{Origin, gwctl::formed, http, until};
+use phalanx_tests::{Origin, gwctl::formed, http, until_true};
 use serde_json::{Value, json};
 
 #[test]
@@ -59,8 +59,8 @@ fn only_admitted_requests_are_billed_and_each_failure_has_its_part() {
             .admin(0)
             .must("GET", &format!("/v1/traffic{path}"), &Value::Null)
     };
-    until("all requests are counted", || {
-        (ask("")["total"]["requests"] == 8).then_some(())
+    until_true("all requests are counted", || {
+        ask("")["total"]["requests"] == 8
     });
 
     let acme = json!({

@@ -6,7 +6,7 @@ use std::{
     path::Path,
 };
 
-use phalanx_tests::{Cluster, Node, Origin, http, until};
+use phalanx_tests::{Cluster, Node, Origin, http, until, until_true};
 use rustix::fs::{CWD, FileType, Mode, OFlags};
 use serde_json::Value;
 
@@ -42,9 +42,9 @@ fn metric(node: &Node, name: &str) -> u64 {
 
 /// Sends requests until lines of this log are dropped.
 fn request_until_dropped(node: &Node, name: &str) {
-    until(&format!("{name} counts"), || {
+    until_true(&format!("{name} counts"), || {
         assert_eq!(http::get(node.proxy, "/", &[]).unwrap().status, 200);
-        (metric(node, name) > 0).then_some(())
+        metric(node, name) > 0
     });
 }
 
@@ -66,7 +66,7 @@ fn a_node_with_a_blocked_standard_error_serves_changes_and_stops() {
         node.environment.insert(name.to_owned(), value.to_owned());
     }
     node.start_in_background();
-    until("the node is ready", || node.admin.is_ready().then_some(()));
+    until_true("the node is ready", || node.admin.is_ready());
     let mut routes = (0..).map(|number| format!("r{number}"));
     until("lines are dropped", || {
         assert!(node.admin.put_route(&routes.next()?, "30s").status < 300);
@@ -94,7 +94,7 @@ fn an_access_log_in_a_named_pipe_gets_lines_once_it_has_a_reader() {
     node.environment
         .insert("PHALANX_ACCESS_LOG".to_owned(), path.display().to_string());
     node.start_in_background();
-    until("the node is ready", || node.admin.is_ready().then_some(()));
+    until_true("the node is ready", || node.admin.is_ready());
     request_until_dropped(node, "phalanx_access_log_dropped_total");
 
     let reader = BufReader::new(File::open(&path).unwrap());

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use phalanx_tests::{Cluster, Origin, Preload, gwnode, links::Protocol, until};
+use phalanx_tests::{Cluster, Origin, Preload, gwnode, links::Protocol, until, until_true};
 use serde_json::{Value, json};
 
 /// The kinds of problems that the cluster has now, and the whole report. The disk of the machine
@@ -111,8 +111,8 @@ fn problems_are_found_and_gone_after_the_cure() {
 
     // A frozen node does not keep the others from answering.
     cluster.nodes[2].pause();
-    until("only the frozen node is silent", || {
-        (problems(&cluster).1["silent"].as_array().unwrap().len() == 1).then_some(())
+    until_true("only the frozen node is silent", || {
+        problems(&cluster).1["silent"].as_array().unwrap().len() == 1
     });
     cluster.nodes[2].resume();
 }
@@ -121,9 +121,7 @@ fn problems_are_found_and_gone_after_the_cure() {
 fn a_start_after_a_kill_is_reported_and_a_start_after_a_stop_is_not() {
     let mut cluster = Cluster::form(1);
     let has_crashed = |cluster: &Cluster| {
-        until("the node is ready", || {
-            cluster.admin(0).is_ready().then_some(())
-        });
+        until_true("the node is ready", || cluster.admin(0).is_ready());
         problems(cluster).1.to_string().contains("NodeCrashed")
     };
     assert!(!has_crashed(&cluster));
@@ -232,11 +230,8 @@ fn a_certificate_that_ends_a_wrong_clock_and_a_lost_majority_are_found() {
     until_found(&cluster, &["FewVoters", "ClockOff"]);
 
     cluster.nodes[1].kill();
-    until("the doctor misses the majority", || {
-        problems(&cluster)
-            .0
-            .contains(&"NoQuorum".to_owned())
-            .then_some(())
+    until_true("the doctor misses the majority", || {
+        problems(&cluster).0.contains(&"NoQuorum".to_owned())
     });
     until(
         "the status shows the dead node as a voter without a phase",
@@ -266,9 +261,7 @@ fn a_slow_disk_a_lost_node_and_blocked_datagrams_are_found() {
         .environment
         .insert("PHALANX_TEST_SILENCE_S".into(), "5".into());
     cluster.nodes[0].start();
-    until("the node is ready", || {
-        cluster.admin(0).is_ready().then_some(())
-    });
+    until_true("the node is ready", || cluster.admin(0).is_ready());
 
     let lost = cluster.admin(2).id().to_string();
     cluster.nodes[2].kill();
@@ -299,11 +292,8 @@ fn a_slow_disk_a_lost_node_and_blocked_datagrams_are_found() {
     });
 
     let blocked = json!(cluster.admin(1).id().to_string());
-    until(
+    until_true(
         "the doctor tells a lost node from blocked datagrams",
-        || {
-            (subjects("NodeDown") == [json!(lost)] && subjects("LimitsCutOff").contains(&blocked))
-                .then_some(())
-        },
+        || subjects("NodeDown") == [json!(lost)] && subjects("LimitsCutOff").contains(&blocked),
     );
 }

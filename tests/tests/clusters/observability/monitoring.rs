@@ -10,7 +10,7 @@ use std::{
     time::SystemTime,
 };
 
-use phalanx_tests::{Cluster, Origin, http, node::free_port, origin::HELD, until};
+use phalanx_tests::{Cluster, Origin, http, node::free_port, origin::HELD, until, until_true};
 use serde_json::{Value, json};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
@@ -279,9 +279,7 @@ fn each_query_of_the_dashboards_and_alerts_finds_data() {
     node.environment
         .insert("PHALANX_BODY_BYTES_MAX".to_owned(), "1KiB".to_owned());
     node.start();
-    until("the node is ready", || {
-        cluster.admin(0).is_ready().then_some(())
-    });
+    until_true("the node is ready", || cluster.admin(0).is_ready());
     cluster.leader();
 
     let prometheus = Prometheus::start(&cluster, dir.path());
@@ -289,9 +287,7 @@ fn each_query_of_the_dashboards_and_alerts_finds_data() {
     let _tunnel = TcpStream::connect(tcp).unwrap();
     let mut held = TcpStream::connect(cluster.nodes[0].proxy).unwrap();
     write!(held, "GET {HELD} HTTP/1.1\r\nhost: a\r\n\r\n").unwrap();
-    until("the upstream is full", || {
-        (origin.held() == 1).then_some(())
-    });
+    until_true("the upstream is full", || origin.held() == 1);
 
     let queries = dashboard_queries();
     let mut rounds = 0..;

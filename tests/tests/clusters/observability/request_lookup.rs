@@ -1,6 +1,6 @@
 //! `gwctl request` finds a failed request on any node, and shows its details.
 
-use phalanx_tests::{gwctl::formed, http, until};
+use phalanx_tests::{gwctl::formed, http, until, until_true};
 use serde_json::json;
 
 #[test]
@@ -172,8 +172,8 @@ fn commands_explain_the_reasons_that_they_show() {
         );
     }
 
-    until("traffic has a legend", || {
-        is_explained(&gwctl.run("traffic --by reason").out).then_some(())
+    until_true("traffic has a legend", || {
+        is_explained(&gwctl.run("traffic --by reason").out)
     });
     assert!(is_explained(&gwctl.run("requests").err));
 

@@ -11,7 +11,7 @@ use std::{
     sync::mpsc,
 };
 
-use phalanx_tests::{Cluster, Origin, gwnode, http, node::free_port, until};
+use phalanx_tests::{Cluster, Origin, gwnode, http, node::free_port, until, until_true};
 use serde_json::{Value, json};
 
 use crate::proxy::grpc_and_soap::python;
@@ -133,8 +133,8 @@ fn the_next_leader_sends_the_audit_records_of_an_outage_and_no_earlier_ones() {
             .unwrap()
     };
     let change = |cluster: &Cluster, index, name: &str| {
-        until("a change is made", || {
-            (cluster.admin(index).put_route(name, "10s").status < 300).then_some(())
+        until_true("a change is made", || {
+            cluster.admin(index).put_route(name, "10s").status < 300
         });
     };
     let first = cluster.leader();
@@ -149,15 +149,15 @@ fn the_next_leader_sends_the_audit_records_of_an_outage_and_no_earlier_ones() {
     change(&cluster, second, "second");
 
     let last = newest(&cluster, second);
-    until("the receiver has all records", || {
+    until_true("the receiver has all records", || {
         numbers.extend(received.try_iter());
-        numbers.iter().copied().eq(1..=last).then_some(())
+        numbers.iter().copied().eq(1..=last)
     });
 
     // A leader that stops saves its position, which is no record itself.
     cluster.nodes[first].start();
-    until("the first leader has caught up", || {
-        cluster.admin(first).has_route("second").then_some(())
+    until_true("the first leader has caught up", || {
+        cluster.admin(first).has_route("second")
     });
     assert!(cluster.nodes[second].stop().success());
     let third = cluster.leader_among(&cluster.others(second));
@@ -225,8 +225,8 @@ fn rsyslog_gets_all_lines_and_the_whole_audit_log_although_the_leader_is_killed(
 
     let next = cluster.leader_among(&cluster.others(leader));
     let _rsyslog = rsyslog(dir.path(), address);
-    until("a change is made", || {
-        (cluster.admin(next).put_route("late", "10s").status < 300).then_some(())
+    until_true("a change is made", || {
+        cluster.admin(next).put_route("late", "10s").status < 300
     });
 
     let newest = cluster.admin(next).must("GET", "/v1/audit", &Value::Null)["items"][0].clone();

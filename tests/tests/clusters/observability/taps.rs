@@ -9,7 +9,7 @@ use std::{
 use phalanx_tests::{
     Origin,
     gwctl::{Gwctl, formed},
-    http, until,
+    http, until, until_true,
 };
 use serde_json::{Value, json};
 
@@ -165,13 +165,13 @@ fn a_node_that_has_missed_the_deletion_of_a_token_cannot_tap_the_others() {
             .to_string()
             .contains(id)
     };
-    until("the token has arrived", || is_known().then_some(()));
+    until_true("the token has arrived", is_known);
     cluster.cut(leader, lagging);
     cluster.cut(lagging, leader);
     cluster
         .admin(leader)
         .must("DELETE", &format!("/v1/tokens/{id}"), &Value::Null);
-    until("the deletion has arrived", || (!is_known()).then_some(()));
+    until_true("the deletion has arrived", || !is_known());
 
     let ca = dir.path().join("ca.pem");
     std::fs::write(&ca, cluster.formed["ca_certificate"].as_str().unwrap()).unwrap();

@@ -1,6 +1,6 @@
 //! `gwctl traffic`: any node knows the requests of all nodes.
 
-use phalanx_tests::{Cluster, Origin, gwctl::formed, http, until};
+use phalanx_tests::{Cluster, Origin, gwctl::formed, http, until, until_true};
 use serde_json::{Value, json};
 
 fn rows(report: &Value) -> Vec<(String, u64)> {
@@ -79,8 +79,8 @@ fn every_request_is_counted_once_and_any_node_knows_it() {
 
     let ask = |index: usize, query: &str| complete(&cluster, index, query);
     for index in 0..3 {
-        until("all requests are counted", || {
-            (ask(index, "")["total"]["requests"] == 12).then_some(())
+        until_true("all requests are counted", || {
+            ask(index, "")["total"]["requests"] == 12
         });
     }
 
@@ -131,8 +131,8 @@ fn every_request_is_counted_once_and_any_node_knows_it() {
     );
     assert_eq!(ask(2, "/unused?since=1d")["routes"], json!(["idle"]));
 
-    until("the samples are counted", || {
-        (rows(&ask(1, "?by=address")) == pairs(&[("127.0.0.1", 12)])).then_some(())
+    until_true("the samples are counted", || {
+        rows(&ask(1, "?by=address")) == pairs(&[("127.0.0.1", 12)])
     });
     assert_eq!(rows(&ask(1, "?by=path")), pairs(&[("/users/{id}", 3)]));
 
@@ -149,9 +149,8 @@ fn every_request_is_counted_once_and_any_node_knows_it() {
     // A node that stops stores its last minute, and knows it after the next start.
     let id = cluster.admin(2).id();
     cluster.nodes[2].stop();
-    until("the node is named as silent", || {
-        (cluster.admin(0).must("GET", "/v1/traffic", &Value::Null)["silent"] == json!([id]))
-            .then_some(())
+    until_true("the node is named as silent", || {
+        cluster.admin(0).must("GET", "/v1/traffic", &Value::Null)["silent"] == json!([id])
     });
     cluster.nodes[2].start();
     assert_eq!(complete(&cluster, 0, "?since=1h")["total"]["requests"], 12);
@@ -189,8 +188,8 @@ fn the_numbers_outlive_the_nodes_that_have_counted_them() {
         .map(|at| (ids[at].to_string(), at as u64 + 1))
         .collect();
     let by_node = |cluster: &Cluster, index| rows(&complete(cluster, index, "?by=node&since=90d"));
-    until("all requests are counted", || {
-        (by_node(&cluster, 0) == expected).then_some(())
+    until_true("all requests are counted", || {
+        by_node(&cluster, 0) == expected
     });
 
     // One node leaves while it runs. Another one is stopped, and removed afterwards.
@@ -205,8 +204,8 @@ fn the_numbers_outlive_the_nodes_that_have_counted_them() {
         .add()
         .admin
         .must("POST", "/v1/cluster/join", &request);
-    until("the new node votes", || {
-        (cluster.admin(0).status()["tolerates"] == 1).then_some(())
+    until_true("the new node votes", || {
+        cluster.admin(0).status()["tolerates"] == 1
     });
     cluster.nodes[1].stop();
     until("the stopped node is removed", || {

@@ -7,7 +7,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use phalanx_tests::{Cluster, dns::Dns, gwnode, node::free_port, until};
+use phalanx_tests::{Cluster, dns::Dns, gwnode, node::free_port, until, until_true};
 use serde_json::{Value, json};
 
 /// Accepts notifications at `/alerts`, records but refuses them at `/busy`, and answers other paths
@@ -42,8 +42,8 @@ impl Receiver {
     }
 
     fn wait_for(&self, key: &str, state: &str) {
-        until(&format!("{key} arrives as {state}"), || {
-            (self.count(key, state) > 0).then_some(())
+        until_true(&format!("{key} arrives as {state}"), || {
+            self.count(key, state) > 0
         });
     }
 }
@@ -227,10 +227,8 @@ fn a_test_notification_is_relayed_uses_the_secret_path_and_reports_the_status() 
     cluster.nodes[2].stop();
     cluster.nodes[2].environment = right;
     cluster.nodes[2].start();
-    until("all nodes are ready", || {
-        (0..3)
-            .all(|index| cluster.admin(index).is_ready())
-            .then_some(())
+    until_true("all nodes are ready", || {
+        (0..3).all(|index| cluster.admin(index).is_ready())
     });
     put(&cluster, "secrets/hook", json!({"value": "/alerts"}));
 
@@ -269,8 +267,8 @@ fn a_test_notification_is_relayed_uses_the_secret_path_and_reports_the_status() 
         });
         assert_eq!(failed.status.code(), Some(1));
     }
-    until("the third node relays the request", || {
-        test(0, "ops").status.success().then_some(())
+    until_true("the third node relays the request", || {
+        test(0, "ops").status.success()
     });
     assert_eq!(receiver.count("test", "test"), 1);
     assert!(

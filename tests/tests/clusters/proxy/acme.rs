@@ -14,7 +14,7 @@ use phalanx_tests::{
     Cluster,
     dns::{Dns, Record},
     node::free_port,
-    until,
+    until, until_true,
 };
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -172,24 +172,20 @@ fn certificates_are_issued_through_any_node_and_renewed_after_the_loss_of_the_le
         .insert("PHALANX_PROXY_TLS".to_owned(), tls.to_string());
     cluster.nodes[other].stop();
     cluster.nodes[other].start();
-    until("all nodes are ready", || {
-        (0..3)
-            .all(|index| cluster.admin(index).is_ready())
-            .then_some(())
+    until_true("all nodes are ready", || {
+        (0..3).all(|index| cluster.admin(index).is_ready())
     });
 
     // This authority finds the port for HTTP closed, and then asks by TLS. It does not know
     // `b.example`.
     let staging = Authority::start(free_port().port(), tls.port(), 86_400);
     staging.order(&cluster, &["b.example"]);
-    until("the doctor names the host and the reason", || {
+    until_true("the doctor names the host and the reason", || {
         let problems = cluster
             .admin(0)
             .must("GET", "/v1/problems", &Value::Null)
             .to_string();
-        problems
-            .contains("check of b.example has failed")
-            .then_some(())
+        problems.contains("check of b.example has failed")
     });
 
     staging.order(&cluster, &["a.example"]);

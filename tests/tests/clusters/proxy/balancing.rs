@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, net::SocketAddr};
 use phalanx_tests::{
     Cluster, Origin,
     dns::{Dns, Record},
-    http, until,
+    http, until_true,
 };
 use serde_json::{Value, json};
 
@@ -17,9 +17,7 @@ fn node_with_dns(dns: &Dns) -> Cluster {
         .insert("PHALANX_DNS_SERVERS".to_owned(), dns.address.to_string());
     assert!(node.stop().success());
     node.start();
-    until("the node is the leader", || {
-        node.admin.is_ready().then_some(())
-    });
+    until_true("the node is the leader", || node.admin.is_ready());
     cluster
 }
 
@@ -76,14 +74,14 @@ fn changed_dns_records_are_used_without_delaying_requests() {
     // Without a DNS response, the known addresses stay in use.
     dns.silence(true);
     let queries = dns.queries();
-    until("the node has sent another query", || {
-        (dns.queries() > queries).then_some(())
+    until_true("the node has sent another query", || {
+        dns.queries() > queries
     });
     assert_eq!(responding_origins(proxy, &origins), BTreeSet::from([0, 1]));
     dns.set_addresses("orders.test", &["127.0.0.2", "127.0.0.3"]);
     dns.silence(false);
-    until("the new addresses are used", || {
-        (responding_origins(proxy, &origins) == BTreeSet::from([1, 2])).then_some(())
+    until_true("the new addresses are used", || {
+        responding_origins(proxy, &origins) == BTreeSet::from([1, 2])
     });
 
     // A name that does not exist yet makes the upstream unavailable until it gets an address.
@@ -97,8 +95,8 @@ fn changed_dns_records_are_used_without_delaying_requests() {
         (503, &json!("unavailable"))
     );
     dns.set_addresses("gone.test", &["127.0.0.3"]);
-    until("the new name is used", || {
-        (http::get(proxy, "/", &[]).expect("the node answers").status == 200).then_some(())
+    until_true("the new name is used", || {
+        http::get(proxy, "/", &[]).expect("the node answers").status == 200
     });
 }
 
@@ -142,9 +140,8 @@ fn srv_records_set_hosts_ports_and_weights() {
     assert_eq!((heavy.served(), light.served()), (30, 10));
 
     dns.set("_http._tcp.orders.test", &[service(1, &v6, "six.test")]);
-    until("the new SRV record is used", || {
-        (responding_origins(cluster.nodes[0].proxy, &[&heavy, &light, &v6]) == BTreeSet::from([2]))
-            .then_some(())
+    until_true("the new SRV record is used", || {
+        responding_origins(cluster.nodes[0].proxy, &[&heavy, &light, &v6]) == BTreeSet::from([2])
     });
 }
 
@@ -214,10 +211,10 @@ fn sticky_cookies_and_hashing_select_the_same_target_on_all_nodes() {
     assert!((0..3).all(|at| expected.contains(&at)), "{expected:?}");
 
     let mut cookies: [Option<String>; 3] = [None, None, None];
-    until("each target has set a cookie", || {
+    until_true("each target has set a cookie", || {
         let (at, cookie) = send(&cluster, 0, &origins, "/shop", &[]);
         cookies[at] = cookie;
-        cookies.iter().all(Option::is_some).then_some(())
+        cookies.iter().all(Option::is_some)
     });
     let cookies = cookies.map(Option::unwrap_or_default);
 

@@ -5,7 +5,7 @@ mod http2_client;
 use std::{fs, path::Path};
 
 use http2_client::Http2Client;
-use phalanx_tests::{Node, Origin, gwnode, http, node::free_port, until};
+use phalanx_tests::{Node, Origin, gwnode, http, node::free_port, until, until_true};
 use serde_json::json;
 
 /// The maximum number of system calls for a plain request on kept connections: two reads and two
@@ -31,7 +31,7 @@ const UNCOUNTED_CALLS: [&str; 3] = ["epoll_wait", "epoll_pwait", "clock_gettime"
 fn form_cluster(node: &mut Node) {
     node.start();
     node.admin.must("POST", "/v1/cluster/init", &json!({}));
-    until("the node is ready", || node.admin.is_ready().then_some(()));
+    until_true("the node is ready", || node.admin.is_ready());
 }
 
 /// Returns the thread id of the first worker.

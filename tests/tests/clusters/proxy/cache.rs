@@ -10,7 +10,7 @@ use std::{
     thread,
 };
 
-use phalanx_tests::{Cluster, http, until};
+use phalanx_tests::{Cluster, http, until_true};
 use serde_json::{Value, json};
 
 /// A server whose pages say which version they have, and may be cached for an hour.
@@ -175,8 +175,8 @@ fn a_response_that_was_under_way_during_a_purge_does_not_come_back() {
 
         let second = scope.spawn(|| page(proxy, "/slow"));
         // The page is asked for again, although the response arrived after the purge.
-        until("the server gets the second request", || {
-            pages.state.is_waiting.lock().unwrap().then_some(())
+        until_true("the server gets the second request", || {
+            *pages.state.is_waiting.lock().unwrap()
         });
         release();
         assert_ne!(second.join().unwrap(), old);
@@ -212,8 +212,8 @@ fn a_node_that_was_cut_off_drops_what_was_purged_meanwhile() {
     assert!(matches!(refused.status, 503 | 504), "{refused:?}");
 
     cluster.heal();
-    until("the node hears of the purge", || {
-        (page(others[lost], "/") == new).then_some(())
+    until_true("the node hears of the purge", || {
+        page(others[lost], "/") == new
     });
 }
 
@@ -237,8 +237,8 @@ fn a_change_by_a_client_removes_the_page_from_all_nodes() {
     );
     assert_eq!(page(proxies[0], "/p"), new);
 
-    until("the other node hears of the change", || {
-        (page(proxies[1], "/p") == new).then_some(())
+    until_true("the other node hears of the change", || {
+        page(proxies[1], "/p") == new
     });
 }
 

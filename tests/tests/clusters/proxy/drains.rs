@@ -2,7 +2,9 @@
 
 use std::net::SocketAddr;
 
-use phalanx_tests::{Cluster, Origin, gwctl::Gwctl, http, node::free_port, origin::HELD, until};
+use phalanx_tests::{
+    Cluster, Origin, gwctl::Gwctl, http, node::free_port, origin::HELD, until, until_true,
+};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -51,9 +53,7 @@ fn a_drain_waits_for_all_nodes_and_survives_changes_restarts_and_backups() {
     route_to(&cluster, &[old.address], 1);
     let proxy = cluster.nodes[2].proxy;
     let request = std::thread::spawn(move || http::get(proxy, HELD, &[]).unwrap().status);
-    until("the request has arrived", || {
-        (old.held() == 1).then_some(())
-    });
+    until_true("the request has arrived", || old.held() == 1);
     let revision = route_to(&cluster, &[old.address, new.address], 1);
 
     gwctl.fails(
@@ -117,17 +117,15 @@ fn a_drain_waits_for_all_nodes_and_survives_changes_restarts_and_backups() {
         &format!("cluster backup {}", backup.display()),
     ));
     let restored = Cluster::restored(&backup);
-    until("the restored node leads", || {
-        restored.admin(0).is_ready().then_some(())
-    });
+    until_true("the restored node leads", || restored.admin(0).is_ready());
     assert_eq!(row(&restored, old.address)["state"], "drained");
 
     let undrain = line(&cluster, &format!("upstream undrain u {}", old.address));
     assert!(gwctl.must(&undrain).contains("has ended"));
     assert!(gwctl.must(&undrain).contains("was not drained"));
-    until("the target gets requests again", || {
+    until_true("the target gets requests again", || {
         http::get(cluster.nodes[2].proxy, "/", &[]).unwrap();
-        (old.served() > served).then_some(())
+        old.served() > served
     });
 }
 

@@ -10,7 +10,7 @@ mod target;
 
 use std::{fs, net::IpAddr, os::unix::fs::PermissionsExt};
 
-use phalanx_tests::{namespace::in_own_network, until};
+use phalanx_tests::{namespace::in_own_network, until, until_true};
 use rustix::process::Signal;
 use serde_json::Value;
 
@@ -69,8 +69,8 @@ fn check_ends_of_announcers(site: &mut Site, ip: IpAddr) {
             0o660
         );
     }
-    until("the kernel removes the address", || {
-        site.holders(ip).is_empty().then_some(())
+    until_true("the kernel removes the address", || {
+        site.holders(ip).is_empty()
     });
 
     // Its socket is stale.
@@ -121,16 +121,15 @@ fn an_address_is_held_only_while_it_is_free_allowed_and_configured() {
             assert!(site.holders(six).is_empty() && site.holders(outside).is_empty());
             other.ip("address delete 2001:db8::100/128 dev eth0");
             site.wait_for_holder(six);
-            until("the problems are gone", || {
+            until_true("the problems are gone", || {
                 ["four", "six"]
                     .into_iter()
                     .all(|name| find_problem(&site, name).is_none())
-                    .then_some(())
             });
 
             site.gwctl("floating-ip delete six");
-            until("no machine has the deleted address", || {
-                site.holders(six).is_empty().then_some(())
+            until_true("no machine has the deleted address", || {
+                site.holders(six).is_empty()
             });
             check_ends_of_announcers(&mut site, four);
         },

@@ -3,7 +3,7 @@
 
 use std::{net::Ipv4Addr, sync::atomic::AtomicU32};
 
-use phalanx_tests::{Cluster, Origin, http, until};
+use phalanx_tests::{Cluster, Origin, http, until, until_true};
 use serde_json::{Value, json};
 
 /// Routes all requests to this target, which `checkers` nodes check.
@@ -113,8 +113,8 @@ fn another_node_checks_a_target_if_its_checker_dies() {
         .collect();
     let checked = checks(&cluster, only);
     let served = origin.served();
-    until("the target is checked 30 times more", || {
-        (origin.served() >= served + 30).then_some(())
+    until_true("the target is checked 30 times more", || {
+        origin.served() >= served + 30
     });
 
     // The other nodes have sent few checks or none. On a busy machine, results may sometimes arrive
@@ -146,8 +146,8 @@ fn another_node_checks_a_target_if_its_checker_dies() {
             .sum::<f64>()
     };
     let before = by_others();
-    until("one of the others has taken over", || {
-        (by_others() >= before + 10.0 && checkers(&cluster, &others).len() == 1).then_some(())
+    until_true("one of the others has taken over", || {
+        by_others() >= before + 10.0 && checkers(&cluster, &others).len() == 1
     });
     for index in &others {
         assert_eq!(
@@ -159,8 +159,8 @@ fn another_node_checks_a_target_if_its_checker_dies() {
     }
 
     cluster.nodes[only].start();
-    until("one of three nodes checks the target again", || {
-        (checkers(&cluster, &all).len() == 1).then_some(())
+    until_true("one of three nodes checks the target again", || {
+        checkers(&cluster, &all).len() == 1
     });
 }
 
@@ -184,17 +184,17 @@ fn isolated_nodes_check_targets_themselves_and_trust_their_own_results() {
     let others = cluster.others(only);
 
     cluster.cut(only, 3);
-    until(
+    until_true(
         "the node without a link to the target does not use it",
-        || (target_health(&cluster, only).0 == "unhealthy").then_some(()),
+        || target_health(&cluster, only).0 == "unhealthy",
     );
 
     let id = cluster.admin(only).id();
-    until(
+    until_true(
         "the others know of the failure, and check the target themselves",
         || {
             let knows = |index: &usize| target_health(&cluster, *index).1.contains(&(id, false));
-            (others.iter().all(knows) && checkers(&cluster, &all).len() == 3).then_some(())
+            others.iter().all(knows) && checkers(&cluster, &all).len() == 3
         },
     );
 
@@ -202,15 +202,15 @@ fn isolated_nodes_check_targets_themselves_and_trust_their_own_results() {
         .iter()
         .map(|index| checks(&cluster, *index))
         .collect();
-    until("the others have sent several checks", || {
+    until_true("the others have sent several checks", || {
         let is_checked =
             |(index, before): (&usize, &f64)| checks(&cluster, *index) >= before + 10.0;
-        others.iter().zip(&before).all(is_checked).then_some(())
+        others.iter().zip(&before).all(is_checked)
     });
     for index in &others {
         // On a busy machine, a late response may count as a failure for a moment.
-        until("the others use the target", || {
-            (target_health(&cluster, *index).0 == "in_use").then_some(())
+        until_true("the others use the target", || {
+            target_health(&cluster, *index).0 == "in_use"
         });
         assert_eq!(
             http::get(cluster.nodes[*index].proxy, "/", &[])
@@ -221,26 +221,26 @@ fn isolated_nodes_check_targets_themselves_and_trust_their_own_results() {
     }
 
     cluster.links().restore(only, 3);
-    until("one node checks the target for all again", || {
+    until_true("one node checks the target for all again", || {
         let in_use = all
             .iter()
             .all(|index| target_health(&cluster, *index).0 == "in_use");
-        (in_use && checkers(&cluster, &all).len() == 1).then_some(())
+        in_use && checkers(&cluster, &all).len() == 1
     });
 
     // During a partition, each side checks the target.
     let isolated = *others.first().expect("two other nodes");
     cluster.isolate(isolated);
-    until("the isolated node checks the target", || {
-        (checkers(&cluster, &[isolated]).len() == 1).then_some(())
+    until_true("the isolated node checks the target", || {
+        checkers(&cluster, &[isolated]).len() == 1
     });
     let rest = cluster.others(isolated);
-    until("one of the others checks it too", || {
-        (checkers(&cluster, &rest).len() == 1).then_some(())
+    until_true("one of the others checks it too", || {
+        checkers(&cluster, &rest).len() == 1
     });
     cluster.heal();
-    until("one node checks the target for all again", || {
-        (checkers(&cluster, &all).len() == 1).then_some(())
+    until_true("one node checks the target for all again", || {
+        checkers(&cluster, &all).len() == 1
     });
 }
 
@@ -262,22 +262,21 @@ fn no_node_uses_a_target_that_does_not_respond() {
         Some(AtomicU32::new(u32::MAX).into()),
     );
     route_to(&cluster, &relay.to_string(), 2);
-    until("two nodes check the target", || {
-        (checkers(&cluster, &all).len() == 2).then_some(())
+    until_true("two nodes check the target", || {
+        checkers(&cluster, &all).len() == 2
     });
     for index in all.iter() {
         links.cut(*index, 3);
     }
-    until("no node uses the target", || {
+    until_true("no node uses the target", || {
         all.iter()
             .all(|index| target_health(&cluster, *index).0 == "unhealthy")
-            .then_some(())
     });
     links.heal();
-    until("all nodes use the target again, and two check it", || {
+    until_true("all nodes use the target again, and two check it", || {
         let in_use = all
             .iter()
             .all(|index| target_health(&cluster, *index).0 == "in_use");
-        (in_use && checkers(&cluster, &all).len() == 2).then_some(())
+        in_use && checkers(&cluster, &all).len() == 2
     });
 }

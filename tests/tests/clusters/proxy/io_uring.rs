@@ -1,7 +1,7 @@
 //! Where io_uring is forbidden, a node uses epoll alone, unless its settings demand io_uring.
 //! A worker whose ring fails also continues with epoll alone.
 
-use phalanx_tests::{Node, Origin, gwnode, http, until};
+use phalanx_tests::{Node, Origin, gwnode, http, until_true};
 use serde_json::json;
 
 #[test]
@@ -35,10 +35,10 @@ fn start_without(system_call: &str) {
     node.environment
         .insert("PHALANX_IO_URING".into(), "auto".into());
     node.start();
-    until("the node logs why it uses epoll", || {
+    until_true("the node logs why it uses epoll", || {
         let is_reason =
             |line: &str| line.contains("using epoll alone") && line.contains("not permitted");
-        node.log_text().lines().any(is_reason).then_some(())
+        node.log_text().lines().any(is_reason)
     });
     http::get(node.proxy, "/", &[]).expect("the node responds to clients");
 }
@@ -59,7 +59,7 @@ fn a_worker_with_io_uring_loses_no_request_if_its_ring_fails() {
         .insert("PHALANX_IO_URING".into(), "on".into());
     node.start();
     node.admin.must("POST", "/v1/cluster/init", &json!({}));
-    until("the node is ready", || node.admin.is_ready().then_some(()));
+    until_true("the node is ready", || node.admin.is_ready());
     node.admin.route_to(&origin);
 
     let mut connection = None;
@@ -71,9 +71,7 @@ fn a_worker_with_io_uring_loses_no_request_if_its_ring_fails() {
             200
         );
     }
-    until("the node logs the failure", || {
-        node.log_text()
-            .contains("io_uring has failed")
-            .then_some(())
+    until_true("the node logs the failure", || {
+        node.log_text().contains("io_uring has failed")
     });
 }

@@ -1,6 +1,6 @@
 //! Tests the effect of the examples in the recipe "Publish and protect APIs".
 
-use phalanx_tests::{gwctl::formed, http, until};
+use phalanx_tests::{gwctl::formed, http, until_true};
 
 use crate::cli::doc_examples::blocks;
 
@@ -53,9 +53,7 @@ fn a_customer_changes_tiers_without_losing_access() {
     assert!(is_limited());
 
     run_next();
-    until("the higher tier applies", || {
-        (status() == 200).then_some(())
-    });
+    until_true("the higher tier applies", || status() == 200);
     assert!((0..10).all(|_| status() == 200));
 
     run_next();

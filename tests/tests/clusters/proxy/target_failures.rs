@@ -8,7 +8,9 @@ use std::{
     thread,
 };
 
-use phalanx_tests::{Cluster, Load, Origin, http, node::free_port, origin::HELD, until};
+use phalanx_tests::{
+    Cluster, Load, Origin, http, node::free_port, origin::HELD, until, until_true,
+};
 use serde_json::Value;
 
 /// A target process: `gwnode origin`. Dropping this kills it.
@@ -122,17 +124,17 @@ fn a_dead_target_is_ejected_without_failed_requests_and_returns() {
     gwctl(&cluster, "route add all --upstream u --wait all");
 
     let proxy = cluster.nodes[0].proxy;
-    until("both targets respond", || {
-        (responding_target(proxy) != responding_target(proxy)).then_some(())
+    until_true("both targets respond", || {
+        responding_target(proxy) != responding_target(proxy)
     });
 
     let load = Load::start(&[proxy], 2, 100, "/");
     dying.kill();
-    until(
+    until_true(
         "the target is ejected, and gwctl reports the reason",
         || {
             let output = gwctl(&cluster, "targets");
-            (output.contains("ejected for") && output.contains("could not connect")).then_some(())
+            output.contains("ejected for") && output.contains("could not connect")
         },
     );
     for _ in 0..10 {
@@ -153,13 +155,11 @@ fn a_dead_target_is_ejected_without_failed_requests_and_returns() {
     assert!(metric(&cluster, "phalanx_upstream_ejections_total{upstream=\"u\"}") >= 1.0);
 
     dying.start_again(&program);
-    until("the target responds again", || {
-        (responding_target(proxy) == "dying").then_some(())
+    until_true("the target responds again", || {
+        responding_target(proxy) == "dying"
     });
-    until("gwctl reports that the target is healthy", || {
-        gwctl(&cluster, "targets")
-            .contains("0 of 2 targets are unavailable")
-            .then_some(())
+    until_true("gwctl reports that the target is healthy", || {
+        gwctl(&cluster, "targets").contains("0 of 2 targets are unavailable")
     });
     // Requests in flight at the killed target were retried, like all others.
     load.stop_without_failure();
@@ -181,17 +181,15 @@ fn health_checks_remove_a_dead_target() {
     );
     gwctl(&cluster, "route add all --upstream u --wait all");
     dying.kill();
-    until("the health checks fail", || {
-        gwctl(&cluster, "targets")
-            .contains("unhealthy")
-            .then_some(())
+    until_true("the health checks fail", || {
+        gwctl(&cluster, "targets").contains("unhealthy")
     });
     for _ in 0..10 {
         assert_eq!(responding_target(cluster.nodes[0].proxy), "staying");
     }
     dying.start_again(&program);
-    until("the health checks succeed", || {
-        (responding_target(cluster.nodes[0].proxy) == "dying").then_some(())
+    until_true("the health checks succeed", || {
+        responding_target(cluster.nodes[0].proxy) == "dying"
     });
 }
 
@@ -215,9 +213,7 @@ fn requests_above_the_limit_of_an_upstream_fail_immediately() {
     let held: Vec<_> = (0..2)
         .map(|_| thread::spawn(move || http::get(proxy, HELD, &[])))
         .collect();
-    until("two requests are in flight", || {
-        (origin.held() == 2).then_some(())
-    });
+    until_true("two requests are in flight", || origin.held() == 2);
 
     let refused = http::get(proxy, "/", &[]).expect("the node responds");
     assert_eq!(
@@ -240,12 +236,11 @@ fn requests_above_the_limit_of_an_upstream_fail_immediately() {
         );
     }
 
-    until("the upstream accepts requests again", || {
-        (http::get(proxy, "/", &[])
+    until_true("the upstream accepts requests again", || {
+        http::get(proxy, "/", &[])
             .expect("the node responds")
             .status
-            == 200)
-            .then_some(())
+            == 200
     });
 }
 
@@ -279,23 +274,22 @@ fn an_unreachable_mirror_does_not_affect_requests() {
         );
     }
 
-    until("sending copies has failed", || {
-        (metric(
+    until_true("sending copies has failed", || {
+        metric(
             &cluster,
             "phalanx_upstream_attempt_failures_total{upstream=\"shadow\"}",
-        ) >= 10.0)
-            .then_some(())
+        ) >= 10.0
     });
 
     let mirror = Origin::start_on(shadow);
-    until("the mirror receives copies", || {
+    until_true("the mirror receives copies", || {
         assert_eq!(
             http::get(proxy, "/", &[])
                 .expect("the node responds")
                 .status,
             200
         );
-        (mirror.served() > 0).then_some(())
+        mirror.served() > 0
     });
 }
 
@@ -332,11 +326,11 @@ fn slow_requests_are_hedged_only_if_they_can_be_repeated() {
     };
 
     let mut posts = Vec::new();
-    until("a POST waits at the slow target", || {
+    until_true("a POST waits at the slow target", || {
         posts.push(send_delayed(proxy, "POST"));
-        (slow.held() > 0).then_some(())
+        slow.held() > 0
     });
-    until(
+    until_true(
         "the fast target has won a GET, and the request to the slow one is cancelled",
         || {
             assert_eq!(
@@ -345,7 +339,7 @@ fn slow_requests_are_hedged_only_if_they_can_be_repeated() {
                     .expect("the thread does not panic"),
                 200
             );
-            (slow.left() > 0).then_some(())
+            slow.left() > 0
         },
     );
     assert_eq!(slow.served(), 0);
@@ -359,14 +353,14 @@ fn slow_requests_are_hedged_only_if_they_can_be_repeated() {
     let waiting = |all: &[thread::JoinHandle<u16>]| {
         all.iter().filter(|request| !request.is_finished()).count()
     };
-    until("only POST requests still wait at the slow target", || {
-        (slow.held() > 0 && slow.held() == waiting(&posts)).then_some(())
+    until_true("only POST requests still wait at the slow target", || {
+        slow.held() > 0 && slow.held() == waiting(&posts)
     });
 
     let finish = |all: Vec<thread::JoinHandle<u16>>| {
-        until("all requests have a response", || {
+        until_true("all requests have a response", || {
             slow.release();
-            (waiting(&all) == 0).then_some(())
+            waiting(&all) == 0
         });
         assert!(
             all.into_iter()
@@ -394,9 +388,9 @@ fn slow_requests_are_hedged_only_if_they_can_be_repeated() {
     );
 
     let mut gets = Vec::new();
-    until("a hedge is refused for lack of budget", || {
+    until_true("a hedge is refused for lack of budget", || {
         gets.push(send_delayed(proxy, "GET"));
-        (slow.held() > 0 && upstream_metric("hedges_refused_total") > 0.0).then_some(())
+        slow.held() > 0 && upstream_metric("hedges_refused_total") > 0.0
     });
     assert!(
         slow.held() > 0,

@@ -7,7 +7,7 @@ use std::{
     thread,
 };
 
-use phalanx_tests::{Cluster, http, node::free_port, until};
+use phalanx_tests::{Cluster, http, node::free_port, until_true};
 use rustls::{
     ClientConfig, ClientConnection, RootCertStore, ServerConfig, ServerConnection, StreamOwned,
     crypto::aws_lc_rs::default_provider,
@@ -134,10 +134,8 @@ impl TestCluster {
             node.start();
         }
 
-        until("all nodes are ready", || {
-            (0..count)
-                .all(|index| cluster.admin(index).is_ready())
-                .then_some(())
+        until_true("all nodes are ready", || {
+            (0..count).all(|index| cluster.admin(index).is_ready())
         });
         Self {
             cluster,

@@ -13,7 +13,7 @@ use phalanx_tests::{
     gwctl::Gwctl,
     http::{self, Answer},
     node::free_port,
-    until,
+    until, until_true,
 };
 use rustls::{
     ClientConfig, ClientConnection, HandshakeKind, RootCertStore, StreamOwned,
@@ -48,10 +48,8 @@ impl TestCluster {
             node.kill();
             node.start();
         }
-        until("all nodes are ready", || {
-            (0..count)
-                .all(|index| cluster.admin(index).is_ready())
-                .then_some(())
+        until_true("all nodes are ready", || {
+            (0..count).all(|index| cluster.admin(index).is_ready())
         });
         Self {
             cluster,
@@ -194,7 +192,7 @@ fn all_nodes_use_a_certificate_and_none_reveals_its_key() {
         );
     }
 
-    until(
+    until_true(
         "doctor reports that clients refuse the new certificate",
         || {
             assert!(get(&mut connect(served.tls[0], &trusting(&old, &TLS13))).is_err());
@@ -203,9 +201,7 @@ fn all_nodes_use_a_certificate_and_none_reveals_its_key() {
                 .admin(0)
                 .must("GET", "/v1/problems", &Value::Null)
                 .to_string();
-            problems
-                .contains("handshakes fail since certificate shop was changed")
-                .then_some(())
+            problems.contains("handshakes fail since certificate shop was changed")
         },
     );
 
@@ -338,9 +334,7 @@ fn session_tickets_end_with_the_removal_of_a_node_and_the_replacement_of_secrets
         served.gwctl(0, command);
         // The data plane installs the new secret a moment after the command has returned.
         for config in &configs {
-            until("the old ticket is refused", || {
-                (!is_resumed(config)).then_some(())
-            });
+            until_true("the old ticket is refused", || !is_resumed(config));
         }
     }
 }
@@ -425,15 +419,11 @@ fn a_revoked_client_certificate_fails_on_all_nodes() {
     )));
     served.cluster.nodes[1].kill();
     served.cluster.nodes[1].start();
-    until("the node serves again", || {
-        passes(&served, 1, "good").then_some(())
-    });
+    until_true("the node serves again", || passes(&served, 1, "good"));
     assert!(!passes(&served, 0, "lost") && !passes(&served, 1, "lost"));
 
-    until("both nodes are ready", || {
-        (0..2)
-            .all(|at| served.cluster.admin(at).is_ready())
-            .then_some(())
+    until_true("both nodes are ready", || {
+        (0..2).all(|at| served.cluster.admin(at).is_ready())
     });
 
     let older = gwctl.run(&set(&format!("--client-crl {dir}/old.crl")));
@@ -445,11 +435,9 @@ fn a_revoked_client_certificate_fails_on_all_nodes() {
     gwctl.must(&set("--no-client-crl"));
     gwctl.must(&set(&format!("--client-crl {dir}/old.crl")));
     assert!(!passes(&served, 0, "lost") && passes(&served, 0, "good"));
-    until("doctor reports the expired list", || {
+    until_true("doctor reports the expired list", || {
         let report = gwctl.run(&format!("--socket {socket} doctor")).out;
-        report
-            .contains("revocation list of CN=partners")
-            .then_some(())
+        report.contains("revocation list of CN=partners")
     });
     for (options, why) in [
         (format!("--client-crl {dir}/delta.crl"), "is a delta list"),

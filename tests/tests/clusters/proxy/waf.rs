@@ -2,7 +2,7 @@
 
 use std::io::Write;
 
-use phalanx_tests::{http, until};
+use phalanx_tests::{http, until_true};
 use serde_json::json;
 
 #[test]
@@ -15,15 +15,13 @@ fn any_node_explains_the_refusals_of_all_nodes() {
         "policies": {"shield": {"type": "waf", "shadow": false}},
         "routes": {"r": {"policies": ["shield"], "respond": {"status": 200}}},
     });
-    until("all nodes know the type of policy", || {
+    until_true("all nodes know the type of policy", || {
         let applied = cluster.admin(0).ask(
             "POST",
             "/v1/apply?wait=all",
             &json!({"document": document.to_string()}),
         );
-        applied
-            .is_ok_and(|answer| answer.status == 200)
-            .then_some(())
+        applied.is_ok_and(|answer| answer.status == 200)
     });
 
     let send = |node: usize, path: &str| http::get(cluster.nodes[node].proxy, path, &[]).unwrap();
@@ -100,12 +98,11 @@ fn one_command_gives_rules_to_all_nodes() {
         "SecRule ARGS \"@streq magic\" \\\n \"id:7,phase:2,deny,msg:'Magic word'\"\n\
          SecRule IP:a \"@eq 1\" \"id:8\"",
     );
-    until("all nodes know rule sets", || {
-        (gwctl
+    until_true("all nodes know rule sets", || {
+        gwctl
             .run(&format!("{set} --skip-unsupported --wait all"))
             .code
-            == 0)
-            .then_some(())
+            == 0
     });
     gwctl.fails(
         &set,
@@ -118,15 +115,13 @@ fn one_command_gives_rules_to_all_nodes() {
         "policies": {"shield": {"type": "waf", "rules": "crs", "shadow": false}},
         "routes": {"r": {"policies": ["shield"], "respond": {"status": 200}}},
     });
-    until("all nodes have the policy", || {
+    until_true("all nodes have the policy", || {
         let applied = cluster.admin(0).ask(
             "POST",
             "/v1/apply?wait=all",
             &json!({"document": document.to_string()}),
         );
-        applied
-            .is_ok_and(|answer| answer.status == 200)
-            .then_some(())
+        applied.is_ok_and(|answer| answer.status == 200)
     });
 
     let send = |node: usize, path: &str| http::get(cluster.nodes[node].proxy, path, &[]).unwrap();

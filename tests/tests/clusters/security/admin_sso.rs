@@ -11,7 +11,7 @@ use std::{
 use phalanx_tests::{
     Cluster, IdentityProvider,
     gwctl::{Gwctl, GwctlOutput, formed},
-    http, until,
+    http, until_true,
 };
 use serde_json::{Value, json};
 
@@ -340,8 +340,8 @@ fn pipelines_log_in_with_their_jwt_and_log_out() {
     runner.fails("consumer list", 7, "gwctl login");
     assert_eq!(log_in(&github.sign(&valid)).code, 0);
 
-    until("the token expires", || {
-        (runner.run("consumer list").code == 7).then_some(())
+    until_true("the token expires", || {
+        runner.run("consumer list").code == 7
     });
     runner.must("logout");
 

@@ -8,7 +8,7 @@ use std::{
     process::Command,
 };
 
-use phalanx_tests::{Cluster, Origin, http, until};
+use phalanx_tests::{Cluster, Origin, http, until, until_true};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::{Value, json};
 
@@ -240,9 +240,7 @@ fn clients_do_not_use_up_all_file_descriptors() {
     std::fs::set_permissions(&limited, PermissionsExt::from_mode(0o700)).unwrap();
     node.program = limited;
     node.start();
-    until("the node is the leader again", || {
-        node.admin.is_ready().then_some(())
-    });
+    until_true("the node is the leader again", || node.admin.is_ready());
     for line in ["raised the limit of open files", "lowered connections_max"] {
         assert!(
             node.log_text().contains(line),
@@ -266,10 +264,8 @@ fn clients_do_not_use_up_all_file_descriptors() {
     assert!(open < 256 - 50, "{open} descriptors are open");
 
     drop(idle);
-    until("clients are served again", || {
-        http::get(proxy, "/", &[])
-            .is_ok_and(|answer| answer.status == 200)
-            .then_some(())
+    until_true("clients are served again", || {
+        http::get(proxy, "/", &[]).is_ok_and(|answer| answer.status == 200)
     });
 }
 
@@ -446,20 +442,18 @@ fn the_calls_and_the_gossip_of_a_removed_node_are_logged() {
     assert!(!is_counted(&cluster));
 
     cluster.nodes[2].start();
-    until("a refused call is logged", || {
+    until_true("a refused call is logged", || {
         let log = cluster.nodes[0].log_text();
         let reason = format!("node {removed} is not a member");
         log.lines()
             .any(|line| line.contains("a login was refused") && line.contains(&reason))
-            .then_some(())
     });
     assert!(is_counted(&cluster));
 
-    until("the gossip is logged", || {
+    until_true("the gossip is logged", || {
         let log = cluster.nodes[0].log_text();
         let node = format!("node={removed} ");
         log.lines()
             .any(|line| line.contains("gossip of a removed node") && line.contains(&node))
-            .then_some(())
     });
 }

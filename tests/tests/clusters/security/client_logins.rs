@@ -17,7 +17,7 @@ use aws_lc_rs::{
     signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair},
 };
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
-use phalanx_tests::{Cluster, http, until};
+use phalanx_tests::{Cluster, http, until_true};
 use serde_json::{Value, json};
 
 /// An identity provider. Its codes contain the nonce of the login.
@@ -288,8 +288,8 @@ fn a_session_is_refreshed_once_for_all_nodes_and_ends_on_all_nodes() {
     );
     let mut copy = Browser { cookies };
     for node in nodes {
-        until("the node refuses a copy of the cookies", || {
-            (copy.send(node, "/", "cors").status == 401).then_some(())
+        until_true("the node refuses a copy of the cookies", || {
+            copy.send(node, "/", "cors").status == 401
         });
     }
 }

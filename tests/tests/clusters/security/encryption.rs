@@ -7,7 +7,7 @@ use std::{
 };
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use phalanx_tests::{Cluster, Node, cluster::back_up_and_restore, until};
+use phalanx_tests::{Cluster, Node, cluster::back_up_and_restore, until_true};
 use serde_json::{Value, json};
 
 const SECRET: &str = "a-credential-that-no-file-may-reveal";
@@ -119,8 +119,8 @@ fn join_encrypted(cluster: &mut Cluster, credentials: &Path) {
     );
     node.start();
     node.admin.must("POST", "/v1/cluster/join", &join);
-    until("the new node has the config", || {
-        node.admin.has_route("second").then_some(())
+    until_true("the new node has the config", || {
+        node.admin.has_route("second")
     });
 }
 
@@ -134,9 +134,7 @@ fn a_data_key_hides_all_secrets_and_a_wrong_one_changes_nothing() {
 
     // A restored node has a snapshot, and sends it to each node that joins.
     let mut cluster = Cluster::restored(&first.nodes[0].data);
-    until("the restored node leads", || {
-        cluster.admin(0).is_ready().then_some(())
-    });
+    until_true("the restored node leads", || cluster.admin(0).is_ready());
     put_secret(&cluster.nodes[0], "second");
 
     let plain = revealing(&cluster.nodes[0]);
@@ -153,21 +151,21 @@ fn a_data_key_hides_all_secrets_and_a_wrong_one_changes_nothing() {
     assert!(node.stop().success());
     set_key(node, &key, &["1"]);
     node.start();
-    until("the node is ready", || node.admin.is_ready().then_some(()));
+    until_true("the node is ready", || node.admin.is_ready());
     put_secret(node, "third");
 
     // The snapshot is sent between nodes with different keys, and to a node without one.
     join_encrypted(&mut cluster, keys.path());
     cluster.join();
-    until("the plain node has the config", || {
-        cluster.admin(2).has_route("third").then_some(())
+    until_true("the plain node has the config", || {
+        cluster.admin(2).has_route("third")
     });
-    until("the doctor reports the node without a key", || {
+    until_true("the doctor reports the node without a key", || {
         let report = cluster
             .admin(0)
             .must("GET", "/v1/problems", &Value::Null)
             .to_string();
-        (report.contains("SettingsDiffer") && report.contains("data_key_file")).then_some(())
+        report.contains("SettingsDiffer") && report.contains("data_key_file")
     });
     for node in &mut cluster.nodes[..2] {
         node.kill();
@@ -201,8 +199,8 @@ fn a_data_key_hides_all_secrets_and_a_wrong_one_changes_nothing() {
     assert!(output.status.success(), "{output:?}");
     set_key(&mut restored, &key, &["3"]);
     restored.start();
-    until("the restored node has the config", || {
-        restored.admin.has_route("third").then_some(())
+    until_true("the restored node has the config", || {
+        restored.admin.has_route("third")
     });
     assert_eq!(revealing(&restored), Vec::<PathBuf>::new());
 

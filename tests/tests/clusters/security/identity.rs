@@ -165,12 +165,10 @@ fn tokens_end_on_all_nodes_with_their_key_and_when_the_secrets_are_replaced() {
     cluster
         .admin(1)
         .must("POST", "/v1/cluster/rotate-secrets", &Value::Null);
-    phalanx_tests::until("all nodes refuse the token", || {
-        (statuses(&kept) == [401; 3]).then_some(())
-    });
+    phalanx_tests::until_true("all nodes refuse the token", || statuses(&kept) == [401; 3]);
     let (_, new) = issue();
-    phalanx_tests::until("all nodes accept a new token", || {
-        (statuses(&new) == [200; 3]).then_some(())
+    phalanx_tests::until_true("all nodes accept a new token", || {
+        statuses(&new) == [200; 3]
     });
 }
 

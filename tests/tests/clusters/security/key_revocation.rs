@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use phalanx_tests::{Cluster, Origin, http, until};
+use phalanx_tests::{Cluster, Origin, http, until, until_true};
 use serde_json::{Value, json};
 
 /// The lowest maximum age of a confirmation that can be configured.
@@ -80,8 +80,8 @@ fn an_isolated_node_rejects_requests_only_where_configured() {
             || (status(cluster.nodes[*other].proxy, "/closed", &key) == 401).then_some(());
         until("the connected nodes reject the key", refused);
     }
-    until("the confirmation of the isolated node has expired", || {
-        (status(proxy, "/closed", &key) == 503).then_some(())
+    until_true("the confirmation of the isolated node has expired", || {
+        status(proxy, "/closed", &key) == 503
     });
 
     // Other routes still work, as promise 5 demands.
@@ -108,9 +108,7 @@ fn an_isolated_node_rejects_requests_only_where_configured() {
     );
 
     // A load balancer may send requests for the other routes, even while the node is isolated.
-    until("the node is ready", || {
-        cluster.admin(isolated).is_ready().then_some(())
-    });
+    until_true("the node is ready", || cluster.admin(isolated).is_ready());
     cluster.heal();
 
     let first = until("the node has a confirmation again", || {
@@ -135,15 +133,15 @@ fn a_paused_node_checks_its_freshness_before_it_responds() {
     cluster.nodes[paused].pause();
     let since = Instant::now();
     revoke(&cluster, cluster.others(paused)[0], &id);
-    until("the confirmation has expired", || {
-        (since.elapsed() > CONFIRMATION_AGE_MAX).then_some(())
+    until_true("the confirmation has expired", || {
+        since.elapsed() > CONFIRMATION_AGE_MAX
     });
 
     // The request waits in the socket buffer when the process resumes, so the node reads it before
     // any message of the others.
     let request = thread::spawn(move || status(proxy, "/closed", &key));
-    until("the request is sent", || {
-        (since.elapsed() > CONFIRMATION_AGE_MAX + Duration::from_millis(300)).then_some(())
+    until_true("the request is sent", || {
+        since.elapsed() > CONFIRMATION_AGE_MAX + Duration::from_millis(300)
     });
     cluster.nodes[paused].resume();
     let status = request.join().expect("the thread does not panic");

@@ -9,7 +9,7 @@ use std::{
 use phalanx_tests::{
     Cluster,
     http::{self, Answer},
-    until,
+    until_true,
 };
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned, crypto::aws_lc_rs};
 use rustls_pki_types::{CertificateDer, ServerName, pem::PemObject};
@@ -192,9 +192,8 @@ fn each_role_has_exactly_its_permissions_on_every_node() {
         ),
     ];
     for node in &cluster.nodes {
-        until("the node knows the newest token", || {
-            (clients[3].status(node.admin_tls, "GET", "/v1/routes", &Value::Null) == 200)
-                .then_some(())
+        until_true("the node knows the newest token", || {
+            clients[3].status(node.admin_tls, "GET", "/v1/routes", &Value::Null) == 200
         });
         for (method, target, body, expected) in &table {
             let statuses = clients
@@ -231,9 +230,8 @@ fn each_role_has_exactly_its_permissions_on_every_node() {
     assert_eq!(deleted, 204);
 
     for node in &cluster.nodes {
-        until("the node rejects the token", || {
-            (clients[2].status(node.admin_tls, "GET", "/v1/routes", &Value::Null) == 401)
-                .then_some(())
+        until_true("the node rejects the token", || {
+            clients[2].status(node.admin_tls, "GET", "/v1/routes", &Value::Null) == 401
         });
     }
 }
@@ -310,8 +308,8 @@ fn only_admins_change_the_admin_certificate(
         )
     };
     assert_eq!(upload(admin), 200);
-    until("the leader knows the follower's setting", || {
-        (upload(operator) == 403).then_some(())
+    until_true("the leader knows the follower's setting", || {
+        upload(operator) == 403
     });
 }
 

@@ -1,6 +1,6 @@
 //! Replacing the secrets of a running cluster.
 
-use phalanx_tests::{Cluster, Load, Origin, http, member::is_whole, until};
+use phalanx_tests::{Cluster, Load, Origin, http, member::is_whole, until_true};
 use serde_json::{Value, json};
 
 /// Returns the certificate of the cluster's CA as reported by this node.
@@ -12,12 +12,11 @@ fn ca(cluster: &Cluster, index: usize) -> Value {
 }
 
 fn wait_until_healthy(cluster: &Cluster) {
-    until("all nodes see three healthy voters", || {
+    until_true("all nodes see three healthy voters", || {
         cluster
             .nodes
             .iter()
             .all(|node| is_whole(&node.admin.status(), 3))
-            .then_some(())
     });
 }
 

@@ -5,7 +5,7 @@ use std::{
     os::unix::net::UnixStream,
 };
 
-use phalanx_tests::{Cluster, Origin, http, until};
+use phalanx_tests::{Cluster, Origin, http, until_true};
 use serde_json::{Value, json};
 
 /// Stands in each value that viewers must not see. No name in this file shows that its value is
@@ -210,12 +210,11 @@ fn no_operation_shows_a_viewer_a_credential_or_the_content_of_a_client() {
         &finding,
         pages,
     ] {
-        until(target, || {
+        until_true(target, || {
             admin
                 .must("GET", target, &Value::Null)
                 .to_string()
                 .contains(MARKER)
-                .then_some(())
         });
     }
 

@@ -15,7 +15,7 @@ use std::{
 };
 
 use base::clock::unix_us;
-use phalanx_tests::{Cluster, rng::Rng, until};
+use phalanx_tests::{Cluster, rng::Rng, until_true};
 use serde_json::json;
 
 use crate::harness::Bench;
@@ -145,8 +145,8 @@ fn send_requests(proxies: &[SocketAddr], rate: f64, is_even: bool, windows: Wind
         .collect();
     let first = unix_us() / windows.length_us + windows.warm_up;
     let end = first + windows.measured;
-    until("enough windows have passed", || {
-        (unix_us() / windows.length_us >= end).then_some(())
+    until_true("enough windows have passed", || {
+        unix_us() / windows.length_us >= end
     });
     stop.store(true, Relaxed);
 

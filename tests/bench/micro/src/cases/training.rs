@@ -10,7 +10,7 @@ use std::{collections::BTreeMap, net::SocketAddr};
 
 use client::{ClientProtocol, Clients};
 use http::{HeaderMap, HeaderValue, Method};
-use phalanx_tests::{Cluster, gwnode, node::free_port, until};
+use phalanx_tests::{Cluster, gwnode, node::free_port, until_true};
 use serde_json::{Value, json};
 
 use crate::{fixtures::header_map, harness::Bench};
@@ -236,9 +236,7 @@ pub(super) fn run(bench: &Bench) {
     let tls = free_port();
     let environment = BTreeMap::from([("PHALANX_PROXY_TLS".to_owned(), tls.to_string())]);
     let mut cluster = Cluster::form_of(gwnode(), environment, 1);
-    until("the node is ready", || {
-        cluster.admin(0).is_ready().then_some(())
-    });
+    until_true("the node is ready", || cluster.admin(0).is_ready());
 
     let document = document(origins).to_string();
     cluster

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, net::SocketAddr, thread, time::Instant};
 
-use phalanx_tests::{Node, until};
+use phalanx_tests::{Node, until, until_true};
 use serde_json::{Value, json};
 
 use super::{
@@ -205,10 +205,8 @@ fn a_good_canary_passes_and_a_bad_one_fails_by_itself() {
     );
 
     for node in &shop.cluster.nodes {
-        until("no user gets the canary", || {
-            (0..5)
-                .all(|user| fetch(node.proxy, user) == OLD)
-                .then_some(())
+        until_true("no user gets the canary", || {
+            (0..5).all(|user| fetch(node.proxy, user) == OLD)
         });
     }
     until("the doctor reports the canary", || {
@@ -281,11 +279,10 @@ fn a_canary_fails_in_its_last_step_but_not_without_a_stable_side_or_requests() {
         (status["stable"]["errors"].as_u64()? >= 150).then_some(())
     });
 
-    until("the doctor reports the canary without requests", || {
+    until_true("the doctor reports the canary without requests", || {
         shop.problems_of("idle")
             .iter()
             .any(|found| found["problem"] == "CanaryWaits")
-            .then_some(())
     });
     let idle = status_of("idle");
     assert!(

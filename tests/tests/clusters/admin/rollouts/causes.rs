@@ -1,7 +1,7 @@
 //! Guards and `doctor` find out whose fault a failure is. The simulation of the judge tests the
 //! statistics. These tests show that the judge gets its facts from real requests.
 
-use phalanx_tests::{try_until, until};
+use phalanx_tests::{try_until, until, until_true};
 use serde_json::{Value, json};
 
 use super::{
@@ -110,8 +110,8 @@ fn no_revert_returns_to_targets_that_are_gone(shop: &Shop, old: &Backend) {
         message.contains("in the old config, the targets of upstream stock are down"),
         "{message}"
     );
-    until("the change is no longer open", || {
-        rollouts(admin)["change"].is_null().then_some(())
+    until_true("the change is no longer open", || {
+        rollouts(admin)["change"].is_null()
     });
     assert_eq!(shop.revision(), revision);
 }
@@ -128,9 +128,7 @@ fn a_wrong_address_is_reverted_although_the_old_target_refuses_the_check(
             .must("PUT", "/v1/upstreams/cart?confirm_within=1s", &targets);
 
     let revision = changed["revision"].as_u64().unwrap();
-    until("the change is reverted", || {
-        (shop.revision() > revision).then_some(())
-    });
+    until_true("the change is reverted", || shop.revision() > revision);
 }
 
 fn an_unconfirmed_route_stays_if_it_has_replaced_one_whose_targets_are_gone(
@@ -142,8 +140,8 @@ fn an_unconfirmed_route_stays_if_it_has_replaced_one_whose_targets_are_gone(
     let admin = shop.cluster.admin(0);
     let changed = admin.must("PUT", "/v1/routes/items?wait=all&confirm_within=1s", &route);
 
-    until("the change is no longer open", || {
-        rollouts(admin)["change"].is_null().then_some(())
+    until_true("the change is no longer open", || {
+        rollouts(admin)["change"].is_null()
     });
     assert_eq!(changed["revision"], shop.revision());
 }
@@ -195,8 +193,8 @@ fn the_first_phase_holds_while_the_other_nodes_fail_alike() {
         assert_eq!(find_report(admin, revision), None);
         rollouts(admin)["change"].clone()
     };
-    until("the status says why the change stays", || {
-        open_change()["note"].is_string().then_some(())
+    until_true("the status says why the change stays", || {
+        open_change()["note"].is_string()
     });
     // The leader judges at least once more.
     traffic.wait_for_responses(120);
@@ -243,8 +241,8 @@ fn the_doctor_names_policies_and_consumers_until_a_problem_is_accepted() {
     assert_ne!(quota["revision"], innocent, "{quota}");
 
     shop.must("doctor --accept reports");
-    until("the accepted problem has ended", || {
-        shop.problems_of("reports").is_empty().then_some(())
+    until_true("the accepted problem has ended", || {
+        shop.problems_of("reports").is_empty()
     });
     assert!(
         !shop.problems_of("wiki").is_empty(),

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use phalanx_tests::{Cluster, http, links::Links, until};
+use phalanx_tests::{Cluster, http, links::Links, until, until_true};
 use serde_json::json;
 
 use super::{NEW, OLD, Shop, expect_verdict, find_report, rollouts, traffic::fetch};
@@ -119,10 +119,10 @@ fn a_change_is_reverted_if_its_first_node_is_killed_restarted_or_frozen() {
     let revision = change_on(&shop, FIRST);
     shop.cluster.nodes[FIRST].kill();
     shop.cluster.nodes[FIRST].start();
-    until("the restarted node serves the old config", || {
+    until_true("the restarted node serves the old config", || {
         let response = fetch(shop.cluster.nodes[FIRST].proxy, 0);
         assert_ne!(response, NEW);
-        (response == OLD).then_some(())
+        response == OLD
     });
     expect_revert(&shop, revision, "restarted");
     shop.wait_until_whole();
@@ -164,9 +164,7 @@ fn a_first_node_without_a_quorum_and_a_restored_backup_serve_the_old_config() {
 
     let restored = Cluster::restored(&backup);
     let admin = restored.admin(0);
-    until("the restored node is ready", || {
-        admin.is_ready().then_some(())
-    });
+    until_true("the restored node is ready", || admin.is_ready());
     assert_eq!(fetch(restored.nodes[0].proxy, 0), OLD);
     expect_verdict(admin, revision, "reverted", Some("node"));
     assert_eq!(admin.routes().1["orders"]["upstream"], "v1");

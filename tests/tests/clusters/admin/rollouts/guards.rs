@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use phalanx_tests::{gwctl::formed, http, until};
+use phalanx_tests::{gwctl::formed, http, until_true};
 use serde_json::{Value, json};
 
 use super::{NEW, OLD, Shop, expect_verdict, rollouts};
@@ -257,8 +257,8 @@ fn the_default_guard_has_exceptions_and_wrong_guards_are_refused() {
         gwctl.json("audit")["items"][0]["request"],
         "DELETE /v1/cluster/guard"
     );
-    until("there is no default guard", || {
-        rollouts(admin)["default_guard"].is_null().then_some(())
+    until_true("there is no default guard", || {
+        rollouts(admin)["default_guard"].is_null()
     });
     unguarded("PUT", "/v1/routes/orders", json!({"upstream": "v2"}));
 }

@@ -12,7 +12,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use phalanx_tests::{http, until};
+use phalanx_tests::{http, until_true};
 
 /// The status of an origin that has stopped.
 const STOPPED: u16 = 0;
@@ -159,9 +159,7 @@ impl Traffic {
     pub(super) fn wait_for_responses(&self, more: usize) {
         let count = || self.responses.lock().unwrap().len();
         let wanted = count() + more;
-        until("more requests have ended", || {
-            (count() >= wanted).then_some(())
-        });
+        until_true("more requests have ended", || count() >= wanted);
     }
 
     /// Returns the different responses and errors of these nodes so far.

@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use phalanx_tests::{http, until};
+use phalanx_tests::{http, until, until_true};
 use serde_json::Value;
 
 use super::{RELEASES, Recorded, unpack};
@@ -29,9 +29,7 @@ fn check(mut recorded: Recorded) {
     };
     let fields = ["policies.intact.type", "upstreams.hedged.hedge.after"];
 
-    until("the routes are served", || {
-        (status("/plain") == 200).then_some(())
-    });
+    until_true("the routes are served", || status("/plain") == 200);
     assert_eq!(
         status("/checked"),
         503,
@@ -47,9 +45,7 @@ fn check(mut recorded: Recorded) {
         expected["config"]
     );
 
-    until("the doctor names the fields", || {
-        (subjects() == fields).then_some(())
-    });
+    until_true("the doctor names the fields", || subjects() == fields);
     let refused = gwctl.feed(
         &recorded.on_socket("apply -f -"),
         &expected["config"].to_string(),
@@ -78,9 +74,7 @@ fn check(mut recorded: Recorded) {
         gwctl.must(&recorded.on_socket(repair));
     }
     assert_eq!(status("/checked"), 200);
-    until("the problems have ended", || {
-        subjects().is_empty().then_some(())
-    });
+    until_true("the problems have ended", || subjects().is_empty());
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use phalanx_tests::{Origin, node::free_port, until};
+use phalanx_tests::{Origin, node::free_port, until_true};
 use serde_json::{Value, json};
 
 use crate::discovery::registries::{
@@ -41,12 +41,8 @@ impl World {
         api.install_crds();
         api.grant("phalanx", "discovery");
         api.grant("phalanx", "gateway-api");
-        until("all nodes are ready", || {
-            site.cluster
-                .nodes
-                .iter()
-                .all(|node| node.admin.is_ready())
-                .then_some(())
+        until_true("all nodes are ready", || {
+            site.cluster.nodes.iter().all(|node| node.admin.is_ready())
         });
         site.feed("secret set prod", &api.kubeconfig("phalanx", relay.address));
 

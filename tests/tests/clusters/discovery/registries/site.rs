@@ -13,7 +13,7 @@ use phalanx_tests::{
     Admin, Cluster, Origin,
     gwctl::Gwctl,
     http::{self, Answer},
-    try_until,
+    try_until_true,
 };
 use serde_json::Value;
 use tempfile::TempDir;
@@ -35,9 +35,9 @@ pub(crate) fn wait_for<T: Debug>(
     mut read: impl FnMut() -> T,
     is_expected: impl Fn(&T) -> bool,
 ) {
-    let found = try_until(|| is_expected(&read()).then_some(()));
+    let is_reached = try_until_true(|| is_expected(&read()));
     assert!(
-        found.is_some(),
+        is_reached,
         "timed out while waiting until {what}: {:#?}",
         read()
     );

@@ -11,7 +11,9 @@ use std::{
     time::Duration,
 };
 
-use phalanx_tests::{Cluster, gwnode, namespace::in_own_network, node::free_port, until};
+use phalanx_tests::{
+    Cluster, gwnode, namespace::in_own_network, node::free_port, until, until_true,
+};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -96,12 +98,12 @@ impl Drop for Knot {
 }
 
 fn wait_for_clean_zone() {
-    until("the foreign TXT record is the only one", || {
+    until_true("the foreign TXT record is the only one", || {
         let zone = Command::new("kdig")
             .args(["@127.0.0.1", "+noall", "+answer", "a.example", "AXFR"])
             .output();
         let zone = String::from_utf8(zone.expect("kdig is in PATH").stdout).unwrap();
-        (zone.matches("\tTXT\t").count() == 1 && zone.contains("foreign")).then_some(())
+        zone.matches("\tTXT\t").count() == 1 && zone.contains("foreign")
     });
 }
 

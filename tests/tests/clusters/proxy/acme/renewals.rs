@@ -1,6 +1,6 @@
 //! Nothing unrelated holds up an order, and orders follow the wishes of the authority.
 
-use phalanx_tests::{Cluster, node::free_port, until};
+use phalanx_tests::{Cluster, node::free_port, until, until_true};
 use serde_json::{Value, json};
 
 use super::{
@@ -82,10 +82,8 @@ fn orders_run_side_by_side_through_any_node_and_a_wait_outlasts_all_processes() 
         .insert("PHALANX_HTTP_PROXY".to_owned(), proxy);
     cluster.nodes[follower].stop();
     cluster.nodes[follower].start();
-    until("all nodes are ready", || {
-        (0..3)
-            .all(|index| cluster.admin(index).is_ready())
-            .then_some(())
+    until_true("all nodes are ready", || {
+        (0..3).all(|index| cluster.admin(index).is_ready())
     });
 
     add(&cluster, &authority, address, "hangs", "hangs.example");
@@ -95,13 +93,12 @@ fn orders_run_side_by_side_through_any_node_and_a_wait_outlasts_all_processes() 
     add(&cluster, &authority, address, "limited", "limited.example");
     add(&cluster, &authority, address, "shop", "a.example");
     next_certificate(&cluster, 0, &Value::Null);
-    until("the doctor names the wait", || {
+    until_true("the doctor names the wait", || {
         let problems = cluster
             .admin(0)
             .must("GET", "/v1/problems", &Value::Null)
             .to_string();
-        (problems.contains("too many certificates") && problems.contains("asked for a wait"))
-            .then_some(())
+        problems.contains("too many certificates") && problems.contains("asked for a wait")
     });
     let log = std::fs::read_to_string(authority.dir.path().join("log")).unwrap();
     assert!(!log.contains("now 2 accounts"), "{log}");
@@ -157,11 +154,10 @@ fn a_certificate_is_replaced_when_its_renewal_information_says_so() {
     });
 
     // Pebble does not confirm the field, so the order is repeated without it.
-    until("two certificates are stored", || {
+    until_true("two certificates are stored", || {
         let log = cluster.nodes[0].log_text();
-        (log.matches("the authority has issued a certificate")
+        log.matches("the authority has issued a certificate")
             .count()
-            == 2)
-            .then_some(())
+            == 2
     });
 }

@@ -5,7 +5,7 @@ use std::{
     net::{IpAddr, SocketAddr, TcpStream},
 };
 
-use phalanx_tests::{Load, http, load::Client, namespace::in_own_network, until};
+use phalanx_tests::{Load, http, load::Client, namespace::in_own_network, until, until_true};
 
 use super::{
     http2,
@@ -80,11 +80,9 @@ fn open_websocket(site: &Site, index: usize, ips: [IpAddr; 4]) -> BufReader<TcpS
 
 fn wait_until_spread(site: &Site, ips: [IpAddr; 4]) {
     // Then the numbers of four addresses on three nodes differ by 1.
-    until("each node holds an address", || {
+    until_true("each node holds an address", || {
         let holders = ips.map(|ip| site.wait_for_holder(ip));
-        ALL.iter()
-            .all(|index| holders.contains(index))
-            .then_some(())
+        ALL.iter().all(|index| holders.contains(index))
     });
 }
 

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use phalanx_tests::{Node, gwctl::Gwctl, http, member::is_whole, until};
+use phalanx_tests::{Node, gwctl::Gwctl, http, member::is_whole, until, until_true};
 use serde_json::{Value, json};
 
 use super::{
@@ -59,9 +59,7 @@ impl Site {
             let status = node.admin.status();
             is_whole(&status, ALL.len()) && status["tolerates"] == 1 && node.admin.is_ready()
         };
-        until("the cluster is whole", || {
-            self.nodes.iter().all(sees_all).then_some(())
-        });
+        until_true("the cluster is whole", || self.nodes.iter().all(sees_all));
     }
 
     fn command_line(&self, index: usize, arguments: &str) -> String {

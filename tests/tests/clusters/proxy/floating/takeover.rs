@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use phalanx_tests::{http, namespace::in_own_network, until};
+use phalanx_tests::{http, namespace::in_own_network, until, until_true};
 use rustix::process::Signal;
 
 use super::{
@@ -91,27 +91,25 @@ fn take_over(site: &mut Site, ip: IpAddr, fault: Fault) {
 
     // An unplugged node can't know that it is not the last one.
     if fault != Fault::Unplugged {
-        until(
+        until_true(
             &format!("the old holder loses {ip} after {fault:?}"),
-            || (!site.machines[old].has(ip)).then_some(()),
+            || !site.machines[old].has(ip),
         );
     }
     fault.end(site, old);
     site.wait_until_whole();
-    until(
+    until_true(
         &format!("`cluster status` agrees with `ip address` about {ip} after {fault:?}"),
         || {
             let holder = site.wait_for_holder(ip);
-            (site.reported_holders(old, ip) == [holder]).then_some(())
+            site.reported_holders(old, ip) == [holder]
         },
     );
 }
 
 fn wait_until_held_by(site: &Site, index: usize, ips: [IpAddr; 2]) {
-    until("the last node holds all addresses", || {
-        ips.into_iter()
-            .all(|ip| site.wait_for_holder(ip) == index)
-            .then_some(())
+    until_true("the last node holds all addresses", || {
+        ips.into_iter().all(|ip| site.wait_for_holder(ip) == index)
     });
 }
 
@@ -151,10 +149,8 @@ fn an_address_survives_each_failure_of_its_holder() {
             }
             wait_until_held_by(&site, last, ips);
             site.nodes[last].kill();
-            until("no machine has an address", || {
-                ips.into_iter()
-                    .all(|ip| site.holders(ip).is_empty())
-                    .then_some(())
+            until_true("no machine has an address", || {
+                ips.into_iter().all(|ip| site.holders(ip).is_empty())
             });
             site.nodes[last].start();
             wait_until_held_by(&site, last, ips);
