@@ -11,11 +11,9 @@ use std::{
     time::Duration,
 };
 
+use base::clock::Timestamp;
 use cache_engine::Unstorable;
-use policy::{
-    InstalledPolicies, Memory,
-    support::{Limits, millis},
-};
+use policy::{InstalledPolicies, Memory, support::Limits};
 use tokio::sync::{Semaphore, mpsc};
 
 use crate::{
@@ -33,8 +31,8 @@ const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
 const PURGES_UNCHECKED_MAX: u64 = 32_768;
 /// The maximum number of concurrent background refreshes.
 const REFRESHES_MAX: usize = 1024;
-/// How long to remember why a response could not be stored, in milliseconds.
-const UNSTORABLE_TTL_MS: u64 = 120_000;
+/// How long to remember why a response could not be stored.
+const UNSTORABLE_TTL: Duration = Duration::from_secs(120);
 
 /// The cache of a node.
 #[derive(Debug)]
@@ -53,7 +51,7 @@ pub struct NodeCache {
     /// The memory budget for all bodies: stored, arriving, and evicted but still being read.
     pub(crate) memory: Arc<Memory>,
     /// How long a request waits for the response to another request.
-    pub(crate) wait_ms: u64,
+    pub(crate) wait_timeout: Duration,
     /// Dropping this stops the thread that removes purged entries. It starts with the first insert.
     maintenance: OnceLock<Option<Sender<()>>>,
 }
@@ -84,7 +82,7 @@ impl NodeCache {
             refreshes: Arc::new(Semaphore::new(REFRESHES_MAX)),
             purges: Purges::default(),
             memory: Memory::new(bytes),
-            wait_ms: millis(limits.cache_wait),
+            wait_timeout: limits.cache_wait,
             maintenance: OnceLock::new(),
         }
     }
@@ -125,7 +123,7 @@ impl NodeCache {
         key: &[u8],
         reason: Unstorable,
         is_for_all: bool,
-        now_ms: u64,
+        now: Timestamp,
     ) {
         let is_kept = |page: &Page| match *page {
             Page::Variants(ref variants) => variants
@@ -133,12 +131,12 @@ impl NodeCache {
                 .any(|entry| entry.purged(&self.purges) != Purged::Hard),
             Page::Unstorable {
                 reason: known,
-                until_ms,
+                until,
                 is_for_all: was_for_all,
             } => {
                 let is_same = (known, was_for_all) == (reason, is_for_all);
-                (was_for_all && !is_for_all && now_ms < until_ms)
-                    || (is_same && now_ms + UNSTORABLE_TTL_MS / 2 < until_ms)
+                (was_for_all && !is_for_all && now < until)
+                    || (is_same && now + UNSTORABLE_TTL / 2 < until)
             }
         };
 
@@ -148,7 +146,7 @@ impl NodeCache {
         }
         let new = Page::Unstorable {
             reason,
-            until_ms: now_ms + UNSTORABLE_TTL_MS,
+            until: now + UNSTORABLE_TTL,
             is_for_all,
         };
         self.store.update(key, |page| {

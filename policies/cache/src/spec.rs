@@ -10,7 +10,7 @@ use policy::{Dependence, OneOrList, Review, Violations, message::changes};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use self::ttl::{Ttl, seconds};
+use self::ttl::{Ttl, whole_seconds};
 use crate::key::{
     Owner,
     query::{LIST_MAX, QueryRules},
@@ -274,12 +274,12 @@ impl Spec {
             overrides: self.overrides,
             is_public: self.public,
             heuristic: self.heuristic,
-            while_revalidate_s: seconds(
+            while_revalidate: whole_seconds(
                 self.stale.while_revalidate,
                 "stale.while_revalidate".to_owned(),
                 violations,
             ),
-            if_error_s: seconds(self.stale.if_error, "stale.if_error".to_owned(), violations),
+            if_error: whole_seconds(self.stale.if_error, "stale.if_error".to_owned(), violations),
             cookies: match self.set_cookie {
                 SetCookie::Pass => Cookies::Pass,
                 SetCookie::Strip => Cookies::Strip,

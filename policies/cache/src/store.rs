@@ -150,6 +150,9 @@ impl Store {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use base::clock::Timestamp;
     use cache_engine::Unstorable;
 
     use super::*;
@@ -157,7 +160,7 @@ mod tests {
     fn page() -> Option<Page> {
         Some(Page::Unstorable {
             reason: Unstorable::NoStore,
-            until_ms: 0,
+            until: Timestamp::EPOCH,
             is_for_all: true,
         })
     }
@@ -194,13 +197,15 @@ mod tests {
                 scope.spawn(|| {
                     for _ in 0..1000 {
                         store.update(b"a", |current| {
-                            let until_ms = match current {
-                                Some(Page::Unstorable { until_ms, .. }) => until_ms + 1,
-                                _ => 1,
+                            let until = match current {
+                                Some(Page::Unstorable { until, .. }) => {
+                                    *until + Duration::from_millis(1)
+                                }
+                                _ => Timestamp::from_millis(1),
                             };
                             Some(Page::Unstorable {
                                 reason: Unstorable::NoStore,
-                                until_ms,
+                                until,
                                 is_for_all: true,
                             })
                         });
@@ -210,7 +215,7 @@ mod tests {
         });
 
         let count = store.get(b"a").map(|page| match *page {
-            Page::Unstorable { until_ms, .. } => until_ms,
+            Page::Unstorable { until, .. } => until.as_millis(),
             Page::Variants(_) => 0,
         });
         assert_eq!(count, Some(4000));

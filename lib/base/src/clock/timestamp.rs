@@ -58,6 +58,12 @@ impl Timestamp {
         self.0 / 1_000_000
     }
 
+    /// Rounds down to whole milliseconds.
+    #[must_use]
+    pub const fn truncate_to_millis(self) -> Self {
+        Self::from_millis(self.as_millis())
+    }
+
     /// Returns the time since `earlier`, or zero if `earlier` is in fact later.
     pub fn since(self, earlier: Self) -> Duration {
         Duration::from_micros(self.0.saturating_sub(earlier.0))

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
+use base::clock::Timestamp;
 use http::{HeaderMap, HeaderName, HeaderValue};
 
 /// The longest valid date has 33 bytes.
@@ -48,9 +49,10 @@ fn parse_ignoring_weekday(text: &str) -> Option<u64> {
     }
 }
 
-/// Formats a time in seconds since the Unix epoch.
+/// Formats a time as an HTTP date.
 #[must_use]
-pub fn format(seconds: u64) -> Option<HeaderValue> {
+pub fn format(time: Timestamp) -> Option<HeaderValue> {
+    let seconds = time.as_secs();
     let time = UNIX_EPOCH.checked_add(Duration::from_secs(seconds))?;
     // The format only allows four-digit years.
     let has_four_digits = seconds < 253_402_300_800;
@@ -107,10 +109,10 @@ mod tests {
     #[test]
     fn a_formatted_date_can_be_read() {
         assert_eq!(
-            format(784_111_777).unwrap(),
+            format(Timestamp::from_secs(784_111_777)).unwrap(),
             "Sun, 06 Nov 1994 08:49:37 GMT"
         );
-        assert_eq!(format(u64::MAX), None);
+        assert_eq!(format(Timestamp::NEVER), None);
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! The directives in `Cache-Control` and `CDN-Cache-Control`.
 
+use std::time::Duration;
+
 use http::{HeaderMap, HeaderName, header};
 use sfv::{BareItem, Dictionary, ListEntry, Parser};
 
@@ -24,13 +26,20 @@ pub struct Directives {
     pub must_revalidate: bool,
     pub proxy_revalidate: bool,
     pub must_understand: bool,
-    pub max_age: Option<u32>,
-    pub s_maxage: Option<u32>,
-    pub stale_while_revalidate: Option<u32>,
-    pub stale_if_error: Option<u32>,
+    pub(crate) max_age: Option<u32>,
+    pub(crate) s_maxage: Option<u32>,
+    pub(crate) stale_while_revalidate: Option<u32>,
+    pub(crate) stale_if_error: Option<u32>,
 }
 
 impl Directives {
+    /// Returns the value of `max-age`.
+    #[must_use]
+    pub fn max_age(&self) -> Option<Duration> {
+        self.max_age
+            .map(|seconds| Duration::from_secs(seconds.into()))
+    }
+
     /// Reads `Cache-Control`.
     #[must_use]
     pub fn from_headers(headers: &HeaderMap) -> Self {

@@ -1,16 +1,19 @@
 //! The age and freshness lifetime of a response (RFC 9111, section 4.2).
 
+use std::time::Duration;
+
+use base::clock::Timestamp;
 use http::{HeaderMap, header};
 
 use crate::{date, directives};
 
-/// When a response was requested and received, in milliseconds since the Unix epoch.
+/// When a response was requested and received.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Times {
     /// When the request was sent.
-    pub requested_ms: u64,
+    pub requested_at: Timestamp,
     /// When the head of the response arrived.
-    pub received_ms: u64,
+    pub received_at: Timestamp,
 }
 
 /// The source of a response's freshness lifetime.
@@ -42,16 +45,16 @@ impl Source {
 /// How long a stored response can be used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Freshness {
-    /// When the response was received, in milliseconds since the Unix epoch.
-    pub received_ms: u64,
+    /// When the response was received.
+    pub received_at: Timestamp,
     /// The age of the response when it was received, in seconds.
-    pub initial_age_s: u32,
+    pub(crate) initial_age_s: u32,
     /// The freshness lifetime, in seconds.
-    pub lifetime_s: u32,
+    pub(crate) lifetime_s: u32,
     /// The `stale-while-revalidate` window after the lifetime, in seconds (RFC 5861, section 3).
-    pub while_revalidate_s: u32,
+    pub(crate) while_revalidate_s: u32,
     /// The `stale-if-error` window after the lifetime, in seconds (RFC 5861, section 4).
-    pub if_error_s: u32,
+    pub(crate) if_error_s: u32,
     /// Where the lifetime came from.
     pub source: Source,
 }
@@ -59,20 +62,35 @@ pub struct Freshness {
 /// Whether a stored response can be used now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Usable {
-    /// It is fresh for this many more seconds.
-    Fresh(u32),
-    /// It can be used, and must be validated in the background. It has been stale for this many
-    /// seconds.
-    WhileRevalidating(u32),
+    /// It is fresh for this much longer.
+    Fresh(Duration),
+    /// It can be used, and must be validated in the background. It has been stale for this long.
+    WhileRevalidating(Duration),
     /// It must be validated first.
     AfterValidation,
 }
 
 impl Freshness {
-    /// Returns the age in seconds (RFC 9111, section 4.2.3).
+    /// Returns the freshness lifetime.
     #[must_use]
-    pub fn age_s(&self, now_ms: u64) -> u32 {
-        let resident_s = now_ms.saturating_sub(self.received_ms) / 1000;
+    pub fn lifetime(&self) -> Duration {
+        Duration::from_secs(self.lifetime_s.into())
+    }
+
+    /// True if the response must be validated before each use.
+    #[must_use]
+    pub fn always_needs_validation(&self) -> bool {
+        self.lifetime_s == 0 && self.while_revalidate_s == 0
+    }
+
+    /// Returns the age in whole seconds (RFC 9111, section 4.2.3).
+    #[must_use]
+    pub fn age(&self, now: Timestamp) -> Duration {
+        Duration::from_secs(self.age_s(now).into())
+    }
+
+    fn age_s(&self, now: Timestamp) -> u32 {
+        let resident_s = now.since(self.received_at).as_secs();
         let age_s = u64::from(self.initial_age_s).saturating_add(resident_s);
         u32::try_from(age_s)
             .unwrap_or(u32::MAX)
@@ -81,18 +99,18 @@ impl Freshness {
 
     /// Decides whether the response can be used now.
     #[must_use]
-    pub fn at(&self, now_ms: u64) -> Usable {
-        let age_s = self.age_s(now_ms);
+    pub fn at(&self, now: Timestamp) -> Usable {
+        let age_s = self.age_s(now);
         if let Some(left_s) = self
             .lifetime_s
             .checked_sub(age_s)
             .filter(|left_s| *left_s > 0)
         {
-            return Usable::Fresh(left_s);
+            return Usable::Fresh(Duration::from_secs(left_s.into()));
         }
         let stale_s = age_s - self.lifetime_s;
         if stale_s < self.while_revalidate_s {
-            Usable::WhileRevalidating(stale_s)
+            Usable::WhileRevalidating(Duration::from_secs(stale_s.into()))
         } else {
             Usable::AfterValidation
         }
@@ -100,8 +118,8 @@ impl Freshness {
 
     /// True if the response may still be served when the target fails (`stale-if-error`).
     #[must_use]
-    pub fn covers_error(&self, now_ms: u64) -> bool {
-        self.age_s(now_ms).saturating_sub(self.lifetime_s) < self.if_error_s
+    pub fn covers_error(&self, now: Timestamp) -> bool {
+        self.age_s(now).saturating_sub(self.lifetime_s) < self.if_error_s
     }
 }
 
@@ -109,11 +127,11 @@ impl Freshness {
 /// caches report, the time since the target has created the response, and the time that the
 /// exchange took (RFC 9111, section 4.2.3).
 #[must_use]
-pub fn age_s(headers: &HeaderMap, times: Times) -> u32 {
+pub(crate) fn age_s(headers: &HeaderMap, times: Times) -> u32 {
     let apparent_s = date::from_header(headers, &header::DATE).map_or(0, |date_s| {
-        (times.received_ms / 1000).saturating_sub(date_s)
+        times.received_at.as_secs().saturating_sub(date_s)
     });
-    let delay_s = times.received_ms.saturating_sub(times.requested_ms) / 1000;
+    let delay_s = times.received_at.since(times.requested_at).as_secs();
 
     // Only the first value counts (RFC 9111, section 5.1).
     let reported_s = headers.get(header::AGE).and_then(|value| {
@@ -137,8 +155,8 @@ mod tests {
     use super::*;
 
     const TIMES: Times = Times {
-        requested_ms: 784_111_770_000,
-        received_ms: 784_111_777_500,
+        requested_at: Timestamp::from_millis(784_111_770_000),
+        received_at: Timestamp::from_millis(784_111_777_500),
     };
 
     fn age(lines: &[(&'static str, &'static str)]) -> u32 {
@@ -185,7 +203,7 @@ mod tests {
     #[test]
     fn a_response_becomes_stale_and_then_unusable() {
         let freshness = Freshness {
-            received_ms: 1_000_000,
+            received_at: Timestamp::from_millis(1_000_000),
             initial_age_s: 2,
             lifetime_s: 10,
             while_revalidate_s: 5,
@@ -193,16 +211,23 @@ mod tests {
             source: Source::Target,
         };
         for (after_s, want) in [
-            (0, Usable::Fresh(8)),
-            (7, Usable::Fresh(1)),
-            (8, Usable::WhileRevalidating(0)),
-            (12, Usable::WhileRevalidating(4)),
+            (0, Usable::Fresh(Duration::from_secs(8))),
+            (7, Usable::Fresh(Duration::from_secs(1))),
+            (8, Usable::WhileRevalidating(Duration::from_secs(0))),
+            (12, Usable::WhileRevalidating(Duration::from_secs(4))),
             (13, Usable::AfterValidation),
         ] {
-            assert_eq!(freshness.at(1_000_000 + after_s * 1000), want, "{after_s}");
+            assert_eq!(
+                freshness.at(Timestamp::from_secs(1_000 + after_s)),
+                want,
+                "{after_s}"
+            );
         }
-        assert!(freshness.covers_error(1_027_999) && !freshness.covers_error(1_028_000));
+        assert!(
+            freshness.covers_error(Timestamp::from_millis(1_027_999))
+                && !freshness.covers_error(Timestamp::from_millis(1_028_000))
+        );
         // A clock that is set back makes nothing older.
-        assert_eq!(freshness.age_s(0), 2);
+        assert_eq!(freshness.age_s(Timestamp::EPOCH), 2);
     }
 }

@@ -1,5 +1,7 @@
 //! Whether a response may be stored, and for how long (RFC 9111, section 3).
 
+use std::time::Duration;
+
 use base::media_type;
 use http::{HeaderMap, StatusCode, header};
 
@@ -28,19 +30,19 @@ pub enum Cookies {
 /// The settings of a cache.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Rules {
-    /// The lifetime by status, in seconds, for responses without explicit freshness. Must not
+    /// The lifetime by status, for responses without explicit freshness. Must not
     /// contain 206 or 304, which are never stored.
-    pub ttl: Vec<(StatusCode, u32)>,
+    pub ttl: Vec<(StatusCode, Duration)>,
     /// True if `ttl` and the two durations below override the target's headers.
     pub overrides: bool,
     /// True if responses are the same for all callers.
     pub is_public: bool,
     /// The heuristic freshness lifetime, as a fraction of the time since `Last-Modified`.
     pub heuristic: f64,
-    /// The `stale-while-revalidate` window, in seconds.
-    pub while_revalidate_s: u32,
-    /// The `stale-if-error` window, in seconds.
-    pub if_error_s: u32,
+    /// The `stale-while-revalidate` window.
+    pub while_revalidate: Duration,
+    /// The `stale-if-error` window.
+    pub if_error: Duration,
     /// How responses that set cookies are handled.
     pub cookies: Cookies,
 }
@@ -164,7 +166,7 @@ impl Rules {
             .ok_or(Unstorable::NoLifetime)?;
         let (while_revalidate_s, if_error_s) = self.stale_limits(&said);
         let freshness = Freshness {
-            received_ms: times.received_ms,
+            received_at: times.received_at,
             initial_age_s: age_s(headers, times),
             lifetime_s,
             while_revalidate_s,
@@ -192,7 +194,7 @@ impl Rules {
         (said, is_cdn): (&Directives, bool),
     ) -> Option<(u32, Source)> {
         let by_policy = self.ttl.iter().find(|(one, _)| *one == status);
-        let by_policy = by_policy.map(|(_, seconds)| (*seconds, Source::Policy));
+        let by_policy = by_policy.map(|(_, ttl)| (whole_seconds(*ttl), Source::Policy));
         if self.overrides {
             return by_policy;
         }
@@ -203,7 +205,8 @@ impl Rules {
             return Some((seconds, Source::Target));
         }
 
-        let date_s = date::from_header(headers, &header::DATE).unwrap_or(times.received_ms / 1000);
+        let date_s =
+            date::from_header(headers, &header::DATE).unwrap_or(times.received_at.as_secs());
         if !is_cdn && headers.contains_key(header::EXPIRES) {
             // A date that is not valid is in the past (RFC 9111, section 5.3).
             let expires_s = date::from_header(headers, &header::EXPIRES).unwrap_or(0);
@@ -226,7 +229,10 @@ impl Rules {
 
     /// Returns the `stale-while-revalidate` and `stale-if-error` windows, in seconds.
     fn stale_limits(&self, said: &Directives) -> (u32, u32) {
-        let by_policy = (self.while_revalidate_s, self.if_error_s);
+        let by_policy = (
+            whole_seconds(self.while_revalidate),
+            whole_seconds(self.if_error),
+        );
         if self.overrides {
             return by_policy;
         }
@@ -281,6 +287,11 @@ fn is_heuristically_cacheable(status: StatusCode) -> bool {
         status.as_u16(),
         200 | 203 | 204 | 300 | 301 | 308 | 404 | 405 | 410 | 414 | 501
     )
+}
+
+/// Converts a duration to the unit of HTTP caching. Saturates.
+fn whole_seconds(duration: Duration) -> u32 {
+    u32::try_from(duration.as_secs()).unwrap_or(u32::MAX)
 }
 
 #[cfg(test)]

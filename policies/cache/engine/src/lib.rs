@@ -23,5 +23,5 @@ pub mod variant;
 
 pub use date::format as format_date;
 pub use directives::Directives;
-pub use freshness::{Freshness, Source, Times, Usable, age_s};
+pub use freshness::{Freshness, Source, Times, Usable};
 pub use judge::{Cookies, Rules, Storable, Unstorable, may_have_status};

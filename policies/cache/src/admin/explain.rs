@@ -1,6 +1,6 @@
 //! Lists the stored responses for a URL, or explains why there are none.
 
-use base::clock;
+use base::clock::Timestamp;
 use cache_engine::Unstorable;
 use model::{
     Config,
@@ -20,7 +20,7 @@ impl NodeCache {
     /// Returns the stored pages of a URL, with any query. This searches the whole cache, so a
     /// worker must not call it.
     pub fn explain(&self, address: &PageAddress) -> Vec<StoredPage> {
-        let now_ms = clock::unix_ms();
+        let now = Timestamp::now().truncate_to_millis();
         let is_wanted = |url: KeyUrl<'_>| {
             address
                 .paths
@@ -30,8 +30,7 @@ impl NodeCache {
                     || host::canonical(url.host).is_some_and(|host| host == address.host))
         };
         let pages = self.store.pages().filter(|(key, page)| {
-            let has_expired =
-                matches!(**page, Page::Unstorable { until_ms, .. } if until_ms <= now_ms);
+            let has_expired = matches!(**page, Page::Unstorable { until, .. } if until <= now);
             !has_expired && KeyUrl::read(key).is_some_and(is_wanted)
         });
         let mut pages: Vec<_> = pages.collect();
@@ -54,7 +53,7 @@ impl NodeCache {
                 variants: page
                     .variants()
                     .iter()
-                    .map(|entry| self.describe(entry, now_ms))
+                    .map(|entry| self.describe(entry, now))
                     .collect(),
                 not_stored: match **page {
                     Page::Unstorable { reason, .. } => Some(not_stored(reason)),
@@ -107,12 +106,12 @@ impl NodeCache {
         Ok(pages)
     }
 
-    fn describe(&self, entry: &Entry, now_ms: u64) -> StoredVariant {
-        let age_s = entry.freshness.age_s(now_ms);
+    fn describe(&self, entry: &Entry, now: Timestamp) -> StoredVariant {
+        let age_s = u32::try_from(entry.freshness.age(now).as_secs()).unwrap_or(u32::MAX);
         StoredVariant {
             status: entry.status.as_u16(),
             age_s,
-            fresh_for_s: i64::from(entry.freshness.lifetime_s) - i64::from(age_s),
+            fresh_for_s: entry.ttl_s(now),
             decided_by: entry.freshness.source.as_str().to_owned(),
             bytes: entry.bytes() as u64,
             vary: entry.vary.iter().map(ToString::to_string).collect(),

@@ -51,7 +51,7 @@ impl Cache {
     ) -> Verdict {
         if let Some(key) = key::key(exchange, self.effect(exchange).version, &[]) {
             self.node
-                .record_unstorable(&key, reason, false, exchange.now.as_millis());
+                .record_unstorable(&key, reason, false, exchange.now.truncate_to_millis());
         }
         let stored = Some(Err(reason));
         self.bypass(

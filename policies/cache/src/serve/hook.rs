@@ -7,6 +7,7 @@ use std::{
     sync::{Arc, atomic::AtomicU64},
 };
 
+use base::clock::Timestamp;
 use cache_engine::{
     Cookies, Storable, Times, Unstorable, format_date, language,
     status::{CACHE_STATUS, CacheStatus, Forwarded},
@@ -54,8 +55,8 @@ pub(super) struct StoreResponse {
     pub(super) method: Method,
     /// The headers of the request, before the cache has added validators.
     pub(super) headers: HeaderMap,
-    /// When the request was sent, in milliseconds since the Unix epoch.
-    pub(super) requested_ms: u64,
+    /// When the request was sent.
+    pub(super) requested_at: Timestamp,
     /// The number of the newest purge when the request was sent.
     pub(super) known_purge: u64,
     /// The stored response that must be validated.
@@ -102,15 +103,15 @@ impl ResponseHook for StoreResponse {
         response: &mut Response<ResponseBody>,
         facts: &ResponseFacts<'_>,
     ) {
-        let now_ms = (facts.now)().as_millis();
+        let now = (facts.now)().truncate_to_millis();
         let mut is_from_target = facts.problem.is_none() && !facts.is_from_policy;
         if let Some(repeated) = self.repeated.take() {
             self.is_validation = false;
             *response = repeated.response;
             is_from_target = repeated.is_from_target;
         }
-        if let Some(stale) = self.stale_for_error(response.status(), now_ms)
-            && let Some(mut answer) = stale.respond(&self.method, &self.headers, now_ms)
+        if let Some(stale) = self.stale_for_error(response.status(), now)
+            && let Some(mut answer) = stale.respond(&self.method, &self.headers, now)
         {
             self.notify(Progress::Failed(stale.clone()));
             if self.is_in_background {
@@ -132,9 +133,9 @@ impl ResponseHook for StoreResponse {
             && self.is_validation
             && response.status() == StatusCode::NOT_MODIFIED
         {
-            self.confirm(response, facts, now_ms);
+            self.confirm(response, facts, now);
         } else if is_from_target && self.method == Method::GET {
-            self.receive(response, Some(facts), now_ms);
+            self.receive(response, Some(facts), now);
         } else {
             self.notify(Progress::NotShared);
             tags::remove(response.headers_mut(), &self.policy.settings.tags);
@@ -185,13 +186,13 @@ impl StoreResponse {
     }
 
     /// Returns the stale response if it may replace this error.
-    fn stale_for_error(&self, status: StatusCode, now_ms: u64) -> Option<&Arc<Entry>> {
+    fn stale_for_error(&self, status: StatusCode, now: Timestamp) -> Option<&Arc<Entry>> {
         let stale = self
             .stale
             .as_ref()
             .filter(|_| matches!(status.as_u16(), 500 | 502..=504))?;
         stale
-            .covers_error(&self.policy.node.purges, now_ms)
+            .covers_error(&self.policy.node.purges, now)
             .then_some(stale)
     }
 
@@ -200,7 +201,7 @@ impl StoreResponse {
         mut self: Box<Self>,
         response: &mut Response<ResponseBody>,
         facts: &ResponseFacts<'_>,
-        now_ms: u64,
+        now: Timestamp,
     ) {
         let Some(stale) = self.stale.take() else {
             return;
@@ -214,7 +215,7 @@ impl StoreResponse {
                 stale.status,
                 &self.without_added_private(response, &merged),
                 Some(&stale),
-                now_ms,
+                now,
             ),
         };
         let stored = accepted.as_ref().map(drop).map_err(|reason| *reason);
@@ -231,7 +232,7 @@ impl StoreResponse {
                 stale
             }
         };
-        let Some(mut answer) = entry.respond(&self.method, &self.headers, now_ms) else {
+        let Some(mut answer) = entry.respond(&self.method, &self.headers, now) else {
             return;
         };
         if is_confirmed && stored.is_err() {
@@ -256,11 +257,11 @@ impl StoreResponse {
         mut self: Box<Self>,
         response: &mut Response<ResponseBody>,
         facts: Option<&ResponseFacts<'_>>,
-        now_ms: u64,
+        now: Timestamp,
     ) {
         let accepted = self
-            .complete(response, now_ms)
-            .and_then(|()| self.judge(response.status(), response, now_ms));
+            .complete(response, now)
+            .and_then(|()| self.judge(response.status(), response, now));
         let settings = &self.policy.settings;
 
         // An uncached response keeps its cookies, or logins would break.
@@ -274,7 +275,7 @@ impl StoreResponse {
             self.finish(response, facts, CacheOutcome::Miss, None, Some(stored));
         }
         match accepted {
-            Ok(accepted) => self.store(response, accepted, now_ms),
+            Ok(accepted) => self.store(response, accepted, now),
             Err(reason) => {
                 if obsoletes_page(response.status(), reason)
                     && let Some(stale) = &self.stale
@@ -285,7 +286,7 @@ impl StoreResponse {
                 let is_for_all = self.fetch.is_some() && reason != Unstorable::Identified;
                 self.policy
                     .node
-                    .record_unstorable(&self.request.key, reason, is_for_all, now_ms);
+                    .record_unstorable(&self.request.key, reason, is_for_all, now);
                 self.notify(Progress::NotShared);
                 if self.is_in_background {
                     *response.body_mut() = ResponseBody::empty();
@@ -299,13 +300,13 @@ impl StoreResponse {
         &self,
         status: StatusCode,
         response: &mut Response<ResponseBody>,
-        now_ms: u64,
+        now: Timestamp,
     ) -> Result<Accepted, Unstorable> {
         if response.extensions().get::<NotShared>().is_some() {
             return Err(Unstorable::Personal);
         }
         let headers = self.without_added_private(response, response.headers());
-        let accepted = self.accept(status, &headers, None, now_ms)?;
+        let accepted = self.accept(status, &headers, None, now)?;
         let was_unframed = response.extensions().get::<Unframed>().is_some();
         let body = response.body_mut();
         if body.size_hint().lower() > self.policy.settings.bytes_max {
@@ -352,12 +353,12 @@ impl StoreResponse {
         status: StatusCode,
         headers: &HeaderMap,
         confirmed: Option<&Entry>,
-        now_ms: u64,
+        now: Timestamp,
     ) -> Result<Accepted, Unstorable> {
         let settings = &self.policy.settings;
         let times = Times {
-            requested_ms: self.requested_ms,
-            received_ms: now_ms,
+            requested_at: self.requested_at,
+            received_at: now,
         };
         let storable = settings
             .rules
@@ -415,8 +416,7 @@ impl StoreResponse {
         tags::remove(&mut headers, &settings.tags);
         if !headers.contains_key(header::DATE) {
             // A cache adds the date of the response (RFC 9110, section 6.6.1).
-            headers
-                .extend(format_date(freshness.received_ms / 1000).map(|date| (header::DATE, date)));
+            headers.extend(format_date(freshness.received_at).map(|date| (header::DATE, date)));
         }
         Arc::new(Entry {
             status,
@@ -438,7 +438,7 @@ impl StoreResponse {
         mut self: Box<Self>,
         response: &mut Response<ResponseBody>,
         accepted: Accepted,
-        now_ms: u64,
+        now: Timestamp,
     ) {
         let memory = self.policy.node.memory.reserve(None);
         let bytes_max = self.policy.settings.bytes_max;
@@ -452,7 +452,7 @@ impl StoreResponse {
         let is_in_background = self.is_in_background;
         let body = mem::replace(response.body_mut(), ResponseBody::empty());
         if self.has_withheld_conditions()
-            && let Some(mut answer) = entry.respond(&self.method, &self.headers, now_ms)
+            && let Some(mut answer) = entry.respond(&self.method, &self.headers, now)
         {
             for name in [header::AGE, CACHE_STATUS] {
                 answer.headers_mut().remove(&name);
@@ -476,7 +476,7 @@ impl StoreResponse {
         spawn(Operation::Background, async move {
             match content.fill(body, bytes_max, memory).await {
                 Ok(()) => cache.insert(&key, entry),
-                Err(reason) => cache.record_unstorable(&key, reason, fetch.is_some(), now_ms),
+                Err(reason) => cache.record_unstorable(&key, reason, fetch.is_some(), now),
             }
             // From here, other requests find the response in the store.
             drop(fetch);

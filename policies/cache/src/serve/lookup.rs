@@ -1,9 +1,9 @@
 //! Cache lookup: serves a stored response, waits for another request's fetch, or forwards the
 //! request to the target.
 
-use std::{pin::Pin, sync::Arc};
+use std::{pin::Pin, sync::Arc, time::Duration};
 
-use base::clock;
+use base::clock::Timestamp;
 use cache_engine::{
     Directives, Usable,
     status::{CACHE_STATUS, CacheStatus, Forwarded},
@@ -71,19 +71,18 @@ impl Cache {
         exchange: &mut Exchange<'_>,
         request: Request,
     ) -> Result<Verdict, Refusal> {
-        let now_ms = clock::unix_ms();
+        let now = Timestamp::now().truncate_to_millis();
         let mut fetch = None;
         let (page, stale, why) = loop {
             let page = self.node.store.get(&request.key);
-            let (stale, why) = match self.find(exchange, &request, page.as_deref(), now_ms) {
+            let (stale, why) = match self.find(exchange, &request, page.as_deref(), now) {
                 StoredResponse::Usable(entry, usable) => {
                     let is_answered = match usable {
                         Usable::WhileRevalidating(_) => self.refresh(exchange, &request, &entry),
                         _ => true,
                     };
                     if is_answered
-                        && let Some(verdict) =
-                            self.answer(exchange, &request, &entry, usable, now_ms)
+                        && let Some(verdict) = self.answer(exchange, &request, &entry, usable, now)
                     {
                         return Ok(verdict);
                     }
@@ -92,7 +91,7 @@ impl Cache {
                 StoredResponse::Stale(entry, why) => (Some(entry), why),
                 StoredResponse::Nothing(why) => (None, why),
             };
-            if fetch.is_some() || !self.may_share(&request, page.as_deref(), now_ms) {
+            if fetch.is_some() || !self.may_share(&request, page.as_deref(), now) {
                 break (page, stale, why);
             }
 
@@ -105,14 +104,14 @@ impl Cache {
             match role {
                 // The response may have been stored since the lookup.
                 Some(FetchRole::First(first)) => fetch = Some(first),
-                Some(FetchRole::Later(other)) if request.may_wait(now_ms) => {
-                    return Ok(self.wait(request, other, now_ms));
+                Some(FetchRole::Later(other)) if request.may_wait(now) => {
+                    return Ok(self.wait(request, other, now));
                 }
                 _ => break (page, stale, why),
             }
         };
         drop(page);
-        self.forward(exchange, request, (stale, why), fetch, now_ms);
+        self.forward(exchange, request, (stale, why), fetch, now);
         Ok(Verdict::Pass)
     }
 
@@ -122,7 +121,7 @@ impl Cache {
         exchange: &Exchange<'_>,
         request: &Request,
         page: Option<&Page>,
-        now_ms: u64,
+        now: Timestamp,
     ) -> StoredResponse {
         let Some(page) = page else {
             return StoredResponse::Nothing(Forwarded::UriMiss);
@@ -143,11 +142,11 @@ impl Cache {
             // requests with cookies are collapsed too.
             Purged::Hard => return StoredResponse::Nothing(Forwarded::UriMiss),
             // A soft purge makes the response stale, but never extends its use.
-            Purged::Soft => match entry.freshness.at(now_ms) {
-                Usable::Fresh(_) => Usable::WhileRevalidating(0),
+            Purged::Soft => match entry.freshness.at(now) {
+                Usable::Fresh(_) => Usable::WhileRevalidating(Duration::ZERO),
                 stale => stale,
             },
-            Purged::No => entry.freshness.at(now_ms),
+            Purged::No => entry.freshness.at(now),
         };
         if self
             .settings
@@ -159,8 +158,8 @@ impl Cache {
         if self.settings.honors_clients {
             let said = Directives::from_headers(exchange.headers);
             let is_too_old = said
-                .max_age
-                .is_some_and(|max_age| entry.freshness.age_s(now_ms) > max_age);
+                .max_age()
+                .is_some_and(|max_age| entry.freshness.age(now) > max_age);
             if said.no_cache || is_too_old {
                 return StoredResponse::Stale(entry.clone(), Forwarded::Request);
             }
@@ -173,13 +172,12 @@ impl Cache {
     }
 
     /// True if the response is likely to be shareable, judging by the request and the stored page.
-    fn may_share(&self, request: &Request, page: Option<&Page>, now_ms: u64) -> bool {
+    fn may_share(&self, request: &Request, page: Option<&Page>, now: Timestamp) -> bool {
         let newest = page.and_then(|page| page.variants().first());
-        let is_private = matches!(page, Some(Page::Unstorable { until_ms, is_for_all: true, .. }) if now_ms < *until_ms);
+        let is_private =
+            matches!(page, Some(Page::Unstorable { until, is_for_all: true, .. }) if now < *until);
         // A response that must be validated before each use answers only one request.
-        let is_used_once = newest.is_some_and(|newest| {
-            newest.freshness.lifetime_s == 0 && newest.freshness.while_revalidate_s == 0
-        });
+        let is_used_once = newest.is_some_and(|newest| newest.freshness.always_needs_validation());
         let has_consent = !request.needs_consent
             || self.settings.rules.is_public
             || newest.is_some_and(|newest| newest.is_public);
@@ -193,13 +191,15 @@ impl Cache {
         request: &Request,
         entry: &Entry,
         usable: Usable,
-        now_ms: u64,
+        now: Timestamp,
     ) -> Option<Verdict> {
-        let mut response = entry.respond(exchange.method, exchange.headers, now_ms)?;
+        let mut response = entry.respond(exchange.method, exchange.headers, now)?;
         self.offer_encoded(request, entry, &mut response);
         let (outcome, ttl_s) = match usable {
-            Usable::Fresh(left_s) => (CacheOutcome::Hit, i64::from(left_s)),
-            Usable::WhileRevalidating(stale_s) => (CacheOutcome::Stale, -i64::from(stale_s)),
+            Usable::Fresh(left) => (CacheOutcome::Hit, left.as_secs().cast_signed()),
+            Usable::WhileRevalidating(stale_for) => {
+                (CacheOutcome::Stale, -stale_for.as_secs().cast_signed())
+            }
             Usable::AfterValidation => return None,
         };
         Some(self.respond(exchange, response, outcome, CacheStatus::Hit { ttl_s }))
@@ -248,7 +248,7 @@ impl Cache {
             url: (exchange.host.into(), exchange.path.into()),
             method: Method::GET,
             headers: exchange.headers.clone(),
-            requested_ms: clock::unix_ms(),
+            requested_at: Timestamp::now().truncate_to_millis(),
             known_purge: self.node.purges.newest(),
             stale: Some(entry.clone()),
             is_validation: true,
@@ -273,7 +273,7 @@ impl Cache {
         request: Request,
         (stale, why): (Option<Arc<Entry>>, Forwarded),
         fetch: Option<Fetch>,
-        now_ms: u64,
+        now: Timestamp,
     ) {
         let headers = exchange.headers.clone();
         let is_strong = |stale: &Entry| {
@@ -308,7 +308,7 @@ impl Cache {
             url: (exchange.host.into(), exchange.path.into()),
             method: exchange.method.clone(),
             headers,
-            requested_ms: now_ms,
+            requested_at: now,
             known_purge: self.node.purges.newest(),
             stale,
             is_validation,

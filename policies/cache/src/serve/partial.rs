@@ -1,6 +1,7 @@
 //! Lets range requests fill the cache. The target gets the client's range, so that a client never
 //! waits for the start of a large body. Its 206 shows whether the whole body is worth storing.
 
+use base::clock::Timestamp;
 use cache_engine::{Unstorable, range, update};
 use http::{Response, StatusCode, header};
 use http_body::Body;
@@ -19,7 +20,7 @@ impl StoreResponse {
     pub(super) fn complete(
         &mut self,
         response: &mut Response<ResponseBody>,
-        now_ms: u64,
+        now: Timestamp,
     ) -> Result<(), Unstorable> {
         // Some targets answer a range with 200.
         let has_range =
@@ -35,7 +36,7 @@ impl StoreResponse {
             .take()
             .zip(range::received(response.headers()))
             .ok_or(Unstorable::Status)?;
-        self.judge(StatusCode::OK, response, now_ms)?;
+        self.judge(StatusCode::OK, response, now)?;
         if length > self.policy.settings.bytes_max {
             return Err(Unstorable::TooLarge);
         }
@@ -44,10 +45,10 @@ impl StoreResponse {
         let page = node.store.get(&self.request.key);
         if let Some(Page::Unstorable {
             reason,
-            until_ms,
+            until,
             is_for_all: true,
         }) = page.as_deref()
-            && now_ms < *until_ms
+            && now < *until
         {
             return Err(*reason);
         }
@@ -86,7 +87,7 @@ impl StoreResponse {
             url: self.url.clone(),
             method: self.method.clone(),
             headers,
-            requested_ms: now_ms,
+            requested_at: now,
             known_purge: node.purges.newest(),
             stale: None,
             is_validation: false,
@@ -103,7 +104,7 @@ impl StoreResponse {
                 is_from_target: true,
             }) = repeat.send().await
             {
-                whole.receive(&mut response, None, base::clock::unix_ms());
+                whole.receive(&mut response, None, Timestamp::now().truncate_to_millis());
             }
         });
         Err(Unstorable::Filling)

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use base::clock::Timestamp;
 use cache_engine::{Unstorable, condition, variant};
 use http::{HeaderValue, header};
 use policy::{
@@ -23,8 +24,8 @@ pub(super) struct Request {
     pub(super) key: KeyBytes,
     /// True if the request has credentials and the cache entry would be shared with other callers.
     pub(super) needs_consent: bool,
-    /// The deadline for waiting on other fetches, in milliseconds since the Unix epoch.
-    pub(super) waits_until_ms: u64,
+    /// The deadline for waiting on other fetches.
+    pub(super) waits_until: Timestamp,
     pub(super) waits: usize,
     /// The response for which the request has waited, if it is another variant or was purged.
     pub(super) other: Option<Arc<Entry>>,
@@ -114,7 +115,7 @@ impl Cache {
         Ok(Request {
             key,
             needs_consent: self.needs_consent(exchange),
-            waits_until_ms: exchange.now.as_millis() + self.node.wait_ms,
+            waits_until: exchange.now.truncate_to_millis() + self.node.wait_timeout,
             waits: 0,
             other: None,
             known_purge: self.node.purges.newest(),

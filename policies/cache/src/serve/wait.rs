@@ -1,11 +1,8 @@
 //! Request collapsing: requests that wait for another request's fetch.
 
-use std::{
-    sync::{Arc, atomic::Ordering::Relaxed},
-    time::Duration,
-};
+use std::sync::{Arc, atomic::Ordering::Relaxed};
 
-use base::clock;
+use base::clock::Timestamp;
 use cache_engine::{Usable, status::CacheStatus, variant};
 use http::HeaderMap;
 use policy::{Exchange, Verdict};
@@ -26,8 +23,8 @@ const WAITS_MAX: usize = 8;
 
 impl Request {
     /// True if the request may wait once more.
-    pub(super) fn may_wait(&self, now_ms: u64) -> bool {
-        self.waits < WAITS_MAX && now_ms < self.waits_until_ms
+    pub(super) fn may_wait(&self, now: Timestamp) -> bool {
+        self.waits < WAITS_MAX && now < self.waits_until
     }
 
     /// Returns the key of a fetch. Requests for another variant of the same page don't wait for it.
@@ -57,11 +54,11 @@ impl Cache {
         self: &Arc<Self>,
         mut request: Request,
         fetch: watch::Receiver<Progress>,
-        now_ms: u64,
+        now: Timestamp,
     ) -> Verdict {
         let policy = self.clone();
         let waiting = self.node.fetches.clone().wait(fetch);
-        let left = Duration::from_millis(request.waits_until_ms.saturating_sub(now_ms));
+        let left = request.waits_until.since(now);
         request.waits += 1;
         Verdict::wait(async move {
             let progress = tokio::time::timeout(left, waiting)
@@ -86,7 +83,7 @@ impl Cache {
         request: &mut Request,
         progress: Progress,
     ) -> Option<Verdict> {
-        let now_ms = clock::unix_ms();
+        let now = Timestamp::now().truncate_to_millis();
         let purges = &self.node.purges;
         let (entry, outcome, status) = match progress {
             Progress::Found(entry) | Progress::Failed(entry) if !entry.fits(exchange.headers) => {
@@ -98,12 +95,11 @@ impl Cache {
                 request.other = Some(entry);
                 return None;
             }
-            Progress::Found(entry) if entry.freshness.at(now_ms) != Usable::AfterValidation => {
+            Progress::Found(entry) if entry.freshness.at(now) != Usable::AfterValidation => {
                 (entry, CacheOutcome::Joined, CacheStatus::Collapsed)
             }
-            Progress::Failed(entry) if entry.covers_error(purges, now_ms) => {
-                let ttl_s = i64::from(entry.freshness.lifetime_s)
-                    - i64::from(entry.freshness.age_s(now_ms));
+            Progress::Failed(entry) if entry.covers_error(purges, now) => {
+                let ttl_s = entry.ttl_s(now);
                 (entry, CacheOutcome::Stale, CacheStatus::Hit { ttl_s })
             }
             _ => {
@@ -116,7 +112,7 @@ impl Cache {
             return None;
         }
 
-        let mut response = entry.respond(exchange.method, exchange.headers, now_ms)?;
+        let mut response = entry.respond(exchange.method, exchange.headers, now)?;
         self.offer_encoded(request, &entry, &mut response);
         Some(self.respond(exchange, response, outcome, status))
     }

@@ -48,17 +48,17 @@ impl Ttl {
         matches!(self, Self::ByStatus(durations) if durations.is_empty())
     }
 
-    /// Returns the TTL in seconds for each status. An exact status overrides its class. A class
+    /// Returns the TTL for each status. An exact status overrides its class. A class
     /// excludes errors that would let one client poison the cache, such as 400.
     pub(super) fn compile(
         &self,
         path: &str,
         violations: &mut Violations,
-    ) -> Vec<(StatusCode, u32)> {
+    ) -> Vec<(StatusCode, Duration)> {
         let durations = match self {
             Self::Plain(duration) => {
-                let seconds = seconds(*duration, path.to_owned(), violations);
-                return DEFAULT_STATUSES.map(|status| (status, seconds)).into();
+                let lifetime = whole_seconds(*duration, path.to_owned(), violations);
+                return DEFAULT_STATUSES.map(|status| (status, lifetime)).into();
             }
             Self::ByStatus(durations) => durations,
         };
@@ -76,15 +76,15 @@ impl Ttl {
                     );
                 }
                 (Some(pattern), Ok(duration)) => {
-                    let seconds = seconds(duration, path, violations);
+                    let lifetime = whole_seconds(duration, path, violations);
                     for status in pattern
                         .statuses()
                         .filter_map(|status| StatusCode::from_u16(status).ok())
                     {
                         if matches!(pattern, StatusPattern::Exact(_)) {
-                            ttl.insert(status, seconds);
+                            ttl.insert(status, lifetime);
                         } else if cache_engine::may_have_status(status) {
-                            ttl.entry(status).or_insert(seconds);
+                            ttl.entry(status).or_insert(lifetime);
                         }
                     }
                 }
@@ -101,24 +101,28 @@ impl Ttl {
     }
 }
 
-/// Converts a duration of the config to seconds. Reports fractions.
-pub(super) fn seconds(duration: Duration, path: String, violations: &mut Violations) -> u32 {
+/// Rounds a duration of the config down to whole seconds. Reports fractions.
+pub(super) fn whole_seconds(
+    duration: Duration,
+    path: String,
+    violations: &mut Violations,
+) -> Duration {
     if duration.subsec_nanos() != 0 {
         violations.add(path, "must be whole seconds".to_owned());
     }
-    u32::try_from(duration.as_secs()).unwrap_or(u32::MAX)
+    Duration::from_secs(duration.as_secs())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn compile(json: &str) -> BTreeMap<u16, u32> {
+    fn compile(json: &str) -> BTreeMap<u16, u64> {
         let ttl = serde_json::from_str::<Ttl>(json)
             .unwrap()
             .compile("ttl", &mut Violations::default());
         ttl.into_iter()
-            .map(|(status, seconds)| (status.as_u16(), seconds))
+            .map(|(status, lifetime)| (status.as_u16(), lifetime.as_secs()))
             .collect()
     }
 

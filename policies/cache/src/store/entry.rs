@@ -5,6 +5,7 @@ use std::sync::{
     atomic::{AtomicU64, Ordering::Relaxed},
 };
 
+use base::clock::Timestamp;
 use cache_engine::{
     Freshness, Unstorable, condition,
     range::{self, Part},
@@ -58,8 +59,8 @@ pub(crate) enum Page {
     /// The last response could not be stored.
     Unstorable {
         reason: Unstorable,
-        /// When the reason expires, in milliseconds since the Unix epoch.
-        until_ms: u64,
+        /// When the reason expires.
+        until: Timestamp,
         /// True if the reason applies to all requests, which disables request collapsing.
         is_for_all: bool,
     },
@@ -93,9 +94,16 @@ impl Entry {
         found
     }
 
+    /// Returns the seconds until the response is stale, which are negative after that.
+    pub(crate) fn ttl_s(&self, now: Timestamp) -> i64 {
+        let lifetime_s = self.freshness.lifetime().as_secs().cast_signed();
+        let age_s = self.freshness.age(now).as_secs().cast_signed();
+        lifetime_s - age_s
+    }
+
     /// True if the response may replace an error of the target now.
-    pub(crate) fn covers_error(&self, purges: &Purges, now_ms: u64) -> bool {
-        self.freshness.covers_error(now_ms) && self.purged(purges) != Purged::Hard
+    pub(crate) fn covers_error(&self, purges: &Purges, now: Timestamp) -> bool {
+        self.freshness.covers_error(now) && self.purged(purges) != Purged::Hard
     }
 
     /// Returns roughly the memory that the response needs, in bytes.
@@ -122,7 +130,7 @@ impl Entry {
         &self,
         method: &Method,
         request: &HeaderMap,
-        now_ms: u64,
+        now: Timestamp,
     ) -> Option<Response<ResponseBody>> {
         let mut headers = header_map::with_capacity(self.headers.len() + 3);
         headers.extend(
@@ -130,7 +138,8 @@ impl Entry {
                 .iter()
                 .map(|(name, value)| (name.clone(), value.clone())),
         );
-        headers.insert(header::AGE, HeaderValue::from(self.freshness.age_s(now_ms)));
+        let age = self.freshness.age(now);
+        headers.insert(header::AGE, HeaderValue::from(age.as_secs()));
 
         let mut status = self.status;
         let mut body = None;

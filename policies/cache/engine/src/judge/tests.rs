@@ -1,10 +1,13 @@
+use std::time::Duration;
+
+use base::clock::Timestamp;
 use http::HeaderValue;
 
 use super::*;
 
 const TIMES: Times = Times {
-    requested_ms: 784_111_777_000,
-    received_ms: 784_111_777_000,
+    requested_at: Timestamp::from_millis(784_111_777_000),
+    received_at: Timestamp::from_millis(784_111_777_000),
 };
 const NOW: (&str, &str) = ("date", "Sun, 06 Nov 1994 08:49:37 GMT");
 const NEXT_DAY: (&str, &str) = ("expires", "Mon, 07 Nov 1994 08:49:37 GMT");
@@ -44,7 +47,7 @@ fn cc(value: &'static str) -> (&'static str, &'static str) {
 #[test]
 fn the_first_statement_about_freshness_decides() {
     let rules = Rules {
-        ttl: vec![(StatusCode::OK, 7)],
+        ttl: vec![(StatusCode::OK, Duration::from_secs(7))],
         heuristic: 0.1,
         ..Rules::default()
     };
@@ -118,7 +121,7 @@ fn errors_that_a_client_can_cause_are_not_stored() {
 
     // The policy names this one.
     let rules = Rules {
-        ttl: vec![(StatusCode::BAD_REQUEST, 5)],
+        ttl: vec![(StatusCode::BAD_REQUEST, Duration::from_secs(5))],
         ..Rules::default()
     };
     assert_eq!(lifetime(&rules, 400, &[]), Ok((5, Source::Policy)));
@@ -165,7 +168,7 @@ fn identified_requests_need_the_consent_of_the_target() {
 #[test]
 fn a_policy_can_replace_what_targets_say() {
     let rules = Rules {
-        ttl: vec![(StatusCode::OK, 7)],
+        ttl: vec![(StatusCode::OK, Duration::from_secs(7))],
         overrides: true,
         ..Rules::default()
     };
@@ -213,8 +216,8 @@ fn cookies_are_stored_only_on_request() {
 #[test]
 fn the_target_decides_about_stale_responses() {
     let rules = Rules {
-        while_revalidate_s: 1,
-        if_error_s: 2,
+        while_revalidate: Duration::from_secs(1),
+        if_error: Duration::from_secs(2),
         ..Rules::default()
     };
     for (line, want) in [
@@ -244,7 +247,7 @@ fn the_target_decides_about_stale_responses() {
 #[test]
 fn server_sent_events_are_never_stored() {
     let rules = Rules {
-        ttl: vec![(StatusCode::OK, 7)],
+        ttl: vec![(StatusCode::OK, Duration::from_secs(7))],
         overrides: true,
         ..Rules::default()
     };
