@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use base::clock::Timestamp;
 use gateway_proxy::{CertificateInfo, CrlInfo, Gateway, Plan};
 use model::{
     Name,
@@ -52,7 +53,7 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
     let plan = visit.node.with_gateway(Gateway::plan).ok();
     let lost = plan
         .iter()
-        .flat_map(|plan| plan.lost_hosts(now_s.saturating_sub(LOST_HOST_S)));
+        .flat_map(|plan| plan.lost_hosts(Timestamp::from_secs(now_s.saturating_sub(LOST_HOST_S))));
     let lost = lost.map(|(name, what, routes)| {
         let next = format!("gwctl certificate set {name} --chain FILE --key FILE");
         let problem = FoundProblem::new(
@@ -124,9 +125,10 @@ fn find_refused<'p>(visit: &CheckContext<'_>, plan: &'p Plan) -> BTreeMap<&'p Na
     let mut found = BTreeMap::new();
     for served in plan.certificates() {
         let name = &served.name;
-        let is_failing = served.handshakes.is_failing(now_s);
+        let now = Timestamp::from_secs(now_s);
+        let is_failing = served.handshakes.is_failing(now);
         let is_regression = is_failing && served.handshakes.worked_before();
-        let what = match served.find_fault(now_s) {
+        let what = match served.find_fault(now) {
             Some(fault) => format!("clients refuse certificate {name}: {fault}"),
             None if is_regression => {
                 format!("most TLS handshakes fail since certificate {name} was changed")

@@ -3,7 +3,7 @@
 use std::sync::{Arc, LazyLock};
 
 use ::aws_lc_rs::digest;
-use base::hex;
+use base::{clock::Timestamp, hex};
 use model::{Name, Violation, certificate::ClientMode, upstream::TlsVersion};
 use rustls::{
     ServerConfig,
@@ -128,15 +128,15 @@ pub struct ServerCertificate {
 }
 
 impl ServerCertificate {
-    /// Says why clients refuse the chain at this Unix time, apart from its expiry.
-    pub fn find_fault(&self, now_s: u64) -> Option<String> {
+    /// Says why clients refuse the chain at this time, apart from its expiry.
+    pub fn find_fault(&self, now: Timestamp) -> Option<String> {
         // A listener of Kubernetes gives its certificate all its hosts, also unused hosts.
         let hosts: &[String] = if self.name.belongs_to_controller() {
             &[]
         } else {
             &self.hosts
         };
-        self.chain.as_ref()?.find_fault(hosts, now_s)
+        self.chain.as_ref()?.find_fault(hosts, now)
     }
 
     /// True if the server requests a client certificate.

@@ -6,6 +6,7 @@ use std::sync::{
 };
 
 use ahash::RandomState;
+use base::clock::Timestamp;
 use imbl::OrdMap;
 use model::Name;
 use rustls::{SignatureScheme, server::ClientHello, sign::CertifiedKey};
@@ -160,10 +161,10 @@ impl Certificates {
     }
 
     /// Returns the lost hosts that no certificate covers, and that a client has asked for since
-    /// this time. With 0, it also returns the hosts that nobody has asked for.
-    pub fn lost(&self, since_s: u64) -> impl Iterator<Item = (&String, &Arc<LostHost>)> {
+    /// this time. With the epoch, it also returns the hosts that nobody has asked for.
+    pub fn lost(&self, since: Timestamp) -> impl Iterator<Item = (&String, &Arc<LostHost>)> {
         self.lost.iter().filter(move |(host, lost)| {
-            lost.requested_s.load(Relaxed) >= since_s && self.for_host(host).is_none()
+            lost.requested_s.load(Relaxed) >= since.as_secs() && self.for_host(host).is_none()
         })
     }
 
@@ -293,11 +294,11 @@ impl Certificates {
         self.by_name.values()
     }
 
-    /// Returns when each certificate expires, in seconds since the Unix epoch.
-    pub fn ends(&self) -> impl Iterator<Item = (&Name, u64)> {
+    /// Returns when each certificate expires.
+    pub fn ends(&self) -> impl Iterator<Item = (&Name, Timestamp)> {
         self.by_name
             .iter()
-            .map(|(name, served)| (name, served.not_after_s))
+            .map(|(name, served)| (name, Timestamp::from_secs(served.not_after_s)))
     }
 
     /// True if there are no certificates.
@@ -430,7 +431,9 @@ mod tests {
             all.insert(Arc::new(served.unwrap()));
         };
         let lost = |all: &Certificates, since_s: u64| -> Vec<String> {
-            all.lost(since_s).map(|(host, _)| host.clone()).collect()
+            all.lost(Timestamp::from_secs(since_s))
+                .map(|(host, _)| host.clone())
+                .collect()
         };
         put(&mut all, &["a.example", "*.shop.example"]);
         put(&mut all, &["b.example"]);

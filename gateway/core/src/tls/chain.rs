@@ -1,6 +1,7 @@
 //! Finds reasons why clients would refuse the chain of a server. The gateway does not know which
 //! CAs they trust, so these are only warnings.
 
+use base::clock::Timestamp;
 use model::Certificate;
 use x509_parser::{
     oid_registry::OID_PKIX_AUTHORITY_INFO_ACCESS,
@@ -45,15 +46,15 @@ impl ChainInfo {
         })
     }
 
-    /// Says why clients of these hosts refuse the chain at this Unix time, apart from the leaf's
+    /// Says why clients of these hosts refuse the chain at this time, apart from the leaf's
     /// expiry.
-    pub fn find_fault(&self, hosts: &[String], now_s: u64) -> Option<String> {
-        if self.leaf.not_before_s > now_s {
+    pub fn find_fault(&self, hosts: &[String], now: Timestamp) -> Option<String> {
+        if self.leaf.not_before_s > now.as_secs() {
             return Some("it is not valid yet".to_owned());
         }
 
         let is_issuer = |other: &CertificateInfo| {
-            other.subject == self.leaf.issuer && other.not_after_s >= now_s
+            other.subject == self.leaf.issuer && other.not_after_s >= now.as_secs()
         };
         if !self.others.is_empty() && !self.is_self_signed() && !self.others.iter().any(is_issuer) {
             return Some(format!(
@@ -70,11 +71,11 @@ impl ChainInfo {
         Some(format!("it is not issued for its host {host}"))
     }
 
-    /// Says why clients may refuse a new chain at this Unix time. `old` is the chain that it
+    /// Says why clients may refuse a new chain at this time. `old` is the chain that it
     /// replaces.
-    pub fn find_risk(&self, old: Option<&Self>, now_s: u64) -> Option<&'static str> {
+    pub fn find_risk(&self, old: Option<&Self>, now: Timestamp) -> Option<&'static str> {
         let needs_issuer = old.map_or(self.links_to_issuer, |old| !old.others.is_empty());
-        if self.leaf.not_after_s < now_s {
+        if self.leaf.not_after_s < now.as_secs() {
             Some("it has expired")
         } else if !self.is_for_servers && old.is_some_and(|old| old.is_for_servers) {
             Some("its extended key usage lacks serverAuth")

@@ -5,6 +5,8 @@ use std::{
     time::Duration,
 };
 
+use base::clock::Timestamp;
+
 /// Fewer failed handshakes prove nothing.
 const FAILED_MIN: u64 = 10;
 /// Failures are reported for this long after the last one.
@@ -39,17 +41,17 @@ impl HandshakeCounts {
         self.succeeded.fetch_add(1, Relaxed);
     }
 
-    /// Counts a handshake that has failed at this Unix time.
-    pub fn count_failure(&self, now_s: u64) {
+    /// Counts a handshake that has failed at this time.
+    pub fn count_failure(&self, now: Timestamp) {
         self.failed.fetch_add(1, Relaxed);
-        self.failed_at_s.store(now_s, Relaxed);
+        self.failed_at_s.store(now.as_secs(), Relaxed);
     }
 
-    /// True if most handshakes have failed, and some still do at this Unix time.
-    pub fn is_failing(&self, now_s: u64) -> bool {
+    /// True if most handshakes have failed, and some still do at this time.
+    pub fn is_failing(&self, now: Timestamp) -> bool {
         let failed = self.failed.load(Relaxed);
         let is_recent =
-            now_s.saturating_sub(self.failed_at_s.load(Relaxed)) <= REPORT_TIME.as_secs();
+            now.as_secs().saturating_sub(self.failed_at_s.load(Relaxed)) <= REPORT_TIME.as_secs();
         is_recent && failed >= FAILED_MIN && failed > self.succeeded.load(Relaxed)
     }
 }
@@ -62,15 +64,15 @@ mod tests {
     fn only_many_recent_failures_that_outnumber_successes_count() {
         let counts = HandshakeCounts::default();
         for _ in 0..FAILED_MIN {
-            assert!(!counts.is_failing(7));
-            counts.count_failure(7);
+            assert!(!counts.is_failing(Timestamp::from_secs(7)));
+            counts.count_failure(Timestamp::from_secs(7));
         }
-        assert!(counts.is_failing(7));
-        assert!(!counts.is_failing(8 + REPORT_TIME.as_secs()));
+        assert!(counts.is_failing(Timestamp::from_secs(7)));
+        assert!(!counts.is_failing(Timestamp::from_secs(8) + REPORT_TIME));
 
         for _ in 0..FAILED_MIN {
             counts.count_success();
         }
-        assert!(!counts.is_failing(7));
+        assert!(!counts.is_failing(Timestamp::from_secs(7)));
     }
 }

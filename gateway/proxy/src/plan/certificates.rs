@@ -6,6 +6,7 @@ mod mtls;
 #[cfg(test)]
 mod tests;
 
+use base::clock::Timestamp;
 use gateway_core::{
     support::violations::Violations,
     tls::{certificate, chain::ChainInfo, client::find_lost_crl, tickets::Tickets},
@@ -106,7 +107,7 @@ pub fn certificate_warnings(catalog: &Catalog, before: &Config, ops: &[Op]) -> V
     );
     let mut warnings = mtls::review(before, &affected, ops).warnings;
 
-    let now_s = base::clock::unix_s();
+    let now = Timestamp::now();
     for diff in before.certificates.diff(&after.certificates) {
         let Diff::Put(name, old, new) = diff else {
             continue;
@@ -130,10 +131,8 @@ pub fn certificate_warnings(catalog: &Catalog, before: &Config, ops: &[Op]) -> V
             .map(|old| &*old.spec)
             .or_else(|| find_rival(before, &new.spec));
         let old_chain = replaced.and_then(ChainInfo::read);
-        let risk = chain
-            .find_risk(old_chain.as_ref(), now_s)
-            .map(str::to_owned);
-        if let Some(reason) = risk.or_else(|| chain.find_fault(&new.spec.hosts, now_s)) {
+        let risk = chain.find_risk(old_chain.as_ref(), now).map(str::to_owned);
+        if let Some(reason) = risk.or_else(|| chain.find_fault(&new.spec.hosts, now)) {
             warnings.push(format!("clients may refuse certificate {name}: {reason}"));
         }
     }

@@ -1,16 +1,17 @@
 //! Finds the hosts of routes that have lost their certificate.
 
+use base::clock::Timestamp;
 use model::{Name, Route};
 
 use crate::plan::Plan;
 
 impl Plan {
     /// Returns the hosts of routes that had a certificate in this process and have none now: the
-    /// former certificate, a sentence about the host, and the routes. With `since_s` above 0, a
-    /// client must have asked for the host since that time, in seconds since the Unix epoch.
-    pub fn lost_hosts(&self, since_s: u64) -> impl Iterator<Item = (&Name, String, Vec<Name>)> {
+    /// former certificate, a sentence about the host, and the routes. Unless `since` is the epoch,
+    /// a client must have asked for the host since that time.
+    pub fn lost_hosts(&self, since: Timestamp) -> impl Iterator<Item = (&Name, String, Vec<Name>)> {
         self.certificates
-            .lost(since_s)
+            .lost(since)
             .filter_map(move |(host, lost)| {
                 let is_affected = |own: &String| {
                     (includes(own, host) || includes(host, own))
@@ -105,7 +106,11 @@ mod tests {
             // The node may have installed the change before it looks for warnings.
             let installed = plan.install(&after).unwrap();
             assert_eq!(installed.warnings(&after, &change.ops), expected);
-            assert_eq!(installed.lost_hosts(1).count(), 0, "no client has asked");
+            assert_eq!(
+                installed.lost_hosts(Timestamp::from_secs(1)).count(),
+                0,
+                "no client has asked"
+            );
         }
     }
 }

@@ -83,11 +83,11 @@ fn certificates(plan: &Plan) -> Vec<Family> {
     let mut all: Vec<_> = plan
         .certificates
         .ends()
-        .map(|(name, at_s)| (at_s, name))
+        .map(|(name, expires_at)| (expires_at, name))
         .collect();
     all.sort_unstable();
-    for (at_s, name) in all.into_iter().take(CERTIFICATES_MAX) {
-        expiry.add(&[name.as_str()], at_s);
+    for (expires_at, name) in all.into_iter().take(CERTIFICATES_MAX) {
+        expiry.add(&[name.as_str()], expires_at.as_secs());
     }
     vec![expiry]
 }

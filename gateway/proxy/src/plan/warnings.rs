@@ -3,6 +3,7 @@
 
 use std::{cell::LazyCell, collections::BTreeSet, sync::Arc};
 
+use base::clock::Timestamp;
 use gateway_core::{
     message::{
         matcher::{Arrival, Head},
@@ -146,7 +147,7 @@ impl Plan {
             changed_plan.install_certificates(after, &mut Violations::default());
             warnings.extend(
                 changed_plan
-                    .lost_hosts(0)
+                    .lost_hosts(Timestamp::EPOCH)
                     .take(HOSTS_MAX)
                     .map(|(_, what, _)| what),
             );

@@ -2,7 +2,7 @@
 
 use std::{io, rc::Rc, sync::Arc, time::Duration};
 
-use base::log_limit::LogLimit;
+use base::{clock::Timestamp, log_limit::LogLimit};
 use gateway_core::{
     client::{connection::Connection, watched::Watched},
     support::limits::Limit,
@@ -144,7 +144,7 @@ async fn handshake(
                 start.client_hello().server_name().is_some() || served.handshakes.worked_before();
             let result = start.into_stream(served.config.clone()).await;
             if is_counted && result.as_ref().is_err_and(|error| !is_intended(error)) {
-                served.handshakes.count_failure(base::clock::unix_s());
+                served.handshakes.count_failure(Timestamp::now());
             }
             Ok((result.map_err(HandshakeError::Io)?, served))
         }
