@@ -301,7 +301,7 @@ pub(crate) fn have_targets_changed(
     };
     let changed_ms = plan
         .upstream(upstream)
-        .map_or(0, |upstream| upstream.targets_changed_ms);
+        .map_or(0, |upstream| upstream.targets_changed_at.as_millis());
     past.history
         .event_of(revision)
         .is_some_and(|event| event.at_ms < changed_ms)

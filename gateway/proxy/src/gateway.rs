@@ -8,7 +8,7 @@ mod watching;
 use std::{collections::BTreeMap, net::SocketAddr, ops::RangeInclusive, sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
-use base::{clock, log_writer::LogWriter};
+use base::{clock::Timestamp, log_writer::LogWriter};
 use gateway_core::{
     message::error::Error,
     observe::metrics::{Count, Metrics, Registry, counter, families, gauge},
@@ -94,7 +94,7 @@ pub struct Gateway {
     installed: watch::Receiver<Installed>,
     sources: Arc<Sources>,
     worker_metrics: Vec<Arc<Metrics>>,
-    started_s: u64,
+    started_at: Timestamp,
     /// Dropping this sender stops the threads that install configs and resolve DNS names.
     _running: watch::Sender<()>,
 }
@@ -165,7 +165,7 @@ impl Gateway {
         register_request_memory(registry, server.shared.client.request_budget.clone())?;
         installer.spawn(config, ended)?;
 
-        let started_s = clock::unix_s();
+        let started_at = Timestamp::now();
         let worker_metrics = counts
             .iter()
             .map(|counts| counts.exchanges.clone())
@@ -177,7 +177,7 @@ impl Gateway {
             installed,
             sources,
             worker_metrics,
-            started_s,
+            started_at,
             _running: running,
         })
     }
@@ -239,9 +239,9 @@ impl Gateway {
         })
     }
 
-    /// Returns when the API keys in this range of names were last accepted, in seconds since the
-    /// Unix epoch. Keys that this process has never accepted are left out.
-    pub fn key_uses(&self, names: RangeInclusive<Name>) -> BTreeMap<Name, u64> {
+    /// Returns when the API keys in this range of names were last accepted.
+    /// Keys that this process has never accepted are left out.
+    pub fn key_uses(&self, names: RangeInclusive<Name>) -> BTreeMap<Name, Timestamp> {
         self.plan.load().key_uses(names)
     }
 
@@ -280,9 +280,9 @@ impl Gateway {
         ConnectionCounts { accepted, refused }
     }
 
-    /// When the gateway was started, in seconds since the Unix epoch.
-    pub fn started_s(&self) -> u64 {
-        self.started_s
+    /// When the gateway was started.
+    pub fn started_at(&self) -> Timestamp {
+        self.started_at
     }
 
     /// Explains which TCP route matches a connection, and why the other routes do not.

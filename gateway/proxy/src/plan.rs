@@ -100,8 +100,8 @@ pub struct Plan {
     /// all nodes.
     pub(crate) rate_secret: (u64, u64),
     pub(crate) router: Router,
-    /// When this node began to install the revision, in milliseconds since the Unix epoch.
-    pub(crate) revision_ms: u64,
+    /// When this node began to install the revision, in whole milliseconds.
+    pub(crate) revision_at: Timestamp,
     /// Changes whenever a route is removed or replaced. The revision can't show this: while another
     /// node goes first, two configs have the same revision.
     routes_version: u64,
@@ -178,7 +178,7 @@ impl Plan {
             peppers: Vec::new(),
             rate_secret: (0, 0),
             router: Router::new(hasher.clone()),
-            revision_ms: 0,
+            revision_at: Timestamp::EPOCH,
             routes_version: 0,
             raw_routes: 0,
             own_routes: OwnRoutes::new(hasher.clone()),
@@ -280,15 +280,19 @@ impl Plan {
             .filter_map(|name| self.upstreams.get(name))
     }
 
-    /// Returns when the API keys in this range of names were last used, in seconds since the Unix
-    /// epoch. Keys that this node has not seen are left out.
-    pub(crate) fn key_uses(&self, names: RangeInclusive<Name>) -> BTreeMap<Name, u64> {
+    /// Returns when the API keys in this range of names were last used.
+    /// Keys that this node has not seen are left out.
+    pub(crate) fn key_uses(&self, names: RangeInclusive<Name>) -> BTreeMap<Name, Timestamp> {
         let keys = self.config.keys.range((
             Bound::Included(names.start().as_str()),
             Bound::Included(names.end().as_str()),
         ));
-        keys.filter_map(|key| self.keys.last_used_s(key).map(|at_s| (key.name(), at_s)))
-            .collect()
+        keys.filter_map(|key| {
+            self.keys
+                .last_used_s(key)
+                .map(|at_s| (key.name(), Timestamp::from_secs(at_s)))
+        })
+        .collect()
     }
 
     /// Returns the policies that run for any request of a route, in their order. A missing policy

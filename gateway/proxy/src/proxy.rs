@@ -319,7 +319,7 @@ impl<'a> Flow<'a> {
         let trail = &mut self.ending.record.trail;
         trail.side = self.side;
         trail.set_upstream(&upstream.name);
-        trail.has_new_targets = upstream.targets_changed_ms >= self.plan.revision_ms;
+        trail.has_new_targets = upstream.targets_changed_at >= self.plan.revision_at;
     }
 
     /// Runs the policies of the route, and then its action.

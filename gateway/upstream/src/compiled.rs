@@ -12,7 +12,7 @@ pub mod token;
 
 use std::{collections::BTreeSet, net::SocketAddr, sync::Arc};
 
-use base::clock;
+use base::clock::Timestamp;
 use gateway_core::{message::oauth::TokenSource, outside::Connector};
 use model::{Drains, Leases, Name, NamedSecret, Objects, Violation, upstream::Condition};
 use rustls::sign::CertifiedKey;
@@ -54,9 +54,9 @@ pub struct CompiledUpstream {
     pub is_resolving: bool,
     /// True if a source has neither answered nor failed yet.
     pub(crate) has_pending_source: bool,
-    /// When the endpoints last changed without a change of the config, in milliseconds since the
-    /// Unix epoch. 0 if they never did. The first answer of a source is no change.
-    pub targets_changed_ms: u64,
+    /// When the endpoints last changed without a change of the config, in whole milliseconds.
+    /// The epoch if they never did. The first answer of a source is no change.
+    pub targets_changed_at: Timestamp,
     /// Set while a source holds targets.
     hold: Option<Box<Hold>>,
     /// How to read the session affinity of requests, if it is configured.
@@ -163,7 +163,9 @@ impl CompiledUpstream {
             transport,
             is_resolving: has_pending_source && endpoints.all().is_empty(),
             has_pending_source,
-            targets_changed_ms: old.map_or(0, |old| old.next_targets_changed_ms(spec, &endpoints)),
+            targets_changed_at: old.map_or(Timestamp::EPOCH, |old| {
+                old.next_targets_changed_at(spec, &endpoints)
+            }),
             endpoints,
             drained,
             hold,
@@ -193,16 +195,20 @@ impl CompiledUpstream {
         certificate.is_some_and(|certificate| certificates.contains(certificate))
     }
 
-    /// Returns [`Self::targets_changed_ms`] for the next version, which has this config and these
+    /// Returns [`Self::targets_changed_at`] for the next version, which has this config and these
     /// endpoints.
-    fn next_targets_changed_ms(&self, spec: &Arc<model::Upstream>, endpoints: &Endpoints) -> u64 {
+    fn next_targets_changed_at(
+        &self,
+        spec: &Arc<model::Upstream>,
+        endpoints: &Endpoints,
+    ) -> Timestamp {
         let [old, new] =
             [&self.endpoints, endpoints].map(|one| one.all().iter().map(|one| one.state.id));
         let has_changed = Arc::ptr_eq(&self.spec, spec) && !self.has_pending_source && old.ne(new);
         if has_changed {
-            clock::unix_ms()
+            Timestamp::now().truncate_to_millis()
         } else {
-            self.targets_changed_ms
+            self.targets_changed_at
         }
     }
 }

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use base::clock::Timestamp;
 use gateway_proxy::{FailingTarget, Gateway, TargetFault};
 use model::{Kind, Name, Revision, Route, Upstream, api::FoundProblem};
 use raft::Past;
@@ -53,8 +54,8 @@ impl Revisions {
     pub(super) fn new(visit: &CheckContext<'_>) -> Self {
         let started_s = visit
             .node
-            .with_gateway(Gateway::started_s)
-            .unwrap_or(u64::MAX);
+            .with_gateway(Gateway::started_at)
+            .map_or(u64::MAX, Timestamp::as_secs);
         let past = visit.member.consensus.past();
         let now_ms = visit.now_ms;
         Self {

@@ -74,8 +74,12 @@ async fn get_key_uses(
     GetKeyUses { first, last }: GetKeyUses,
 ) -> Result<KeyUses, String> {
     node.with_gateway(|gateway| KeyUses {
-        since_s: gateway.started_s(),
-        last_used_s: gateway.key_uses(first..=last),
+        since_s: gateway.started_at().as_secs(),
+        last_used_s: gateway
+            .key_uses(first..=last)
+            .into_iter()
+            .map(|(name, used_at)| (name, used_at.as_secs()))
+            .collect(),
     })
 }
 

@@ -7,6 +7,7 @@ mod stale;
 use std::{collections::BTreeSet, sync::Arc};
 
 use aws_lc_rs::hmac;
+use base::clock::Timestamp;
 use gateway_core::{support::violations::Violations, tls};
 use model::{Config, Entry, Kind, Name, Violation, objects::Diff};
 use policy::{
@@ -53,7 +54,7 @@ impl Plan {
     pub fn install(&self, config: &Config) -> Result<Plan, CompileError> {
         let mut next = self.clone();
         if config.revision != self.config.revision {
-            next.revision_ms = base::clock::unix_ms();
+            next.revision_at = Timestamp::now().truncate_to_millis();
         }
 
         let mut violations = Violations::default();

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use base::clock::Timestamp;
 use model::{
     lease::Lease,
     registry::{
@@ -159,7 +160,8 @@ fn an_empty_answer_holds_the_ready_targets_until_a_connection_fails() {
     let mut fixture = Fixture::with_hold("2m");
     fixture.publish(&[(1, Ready), (2, Ready), (3, Terminating)]);
     assert_eq!(
-        fixture.upstream.targets_changed_ms, 0,
+        fixture.upstream.targets_changed_at,
+        Timestamp::EPOCH,
         "the first answer is no change"
     );
 
@@ -177,7 +179,7 @@ fn an_empty_answer_holds_the_ready_targets_until_a_connection_fails() {
         fixture.upstream.held_targets(),
         ["prod:shop/orders/10.0.0.2:80"]
     );
-    assert!(fixture.upstream.targets_changed_ms > 0);
+    assert!(fixture.upstream.targets_changed_at > Timestamp::EPOCH);
     assert_eq!(fixture.publish(&[(1, Ready)]), [1]);
     assert!(fixture.upstream.held_targets().is_empty());
 }

@@ -108,5 +108,5 @@ pub struct NodeResult {
     pub is_healthy: bool,
     /// When the result was found or received, in milliseconds of the health checker's monotonic
     /// clock.
-    pub at_ms: u64,
+    pub(crate) at_ms: u64,
 }
