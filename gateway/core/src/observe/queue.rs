@@ -8,7 +8,10 @@ use std::{
     time::Duration,
 };
 
-use base::{budget::Permit, clock};
+use base::{
+    budget::Permit,
+    clock::{self, Timestamp},
+};
 use crossbeam_queue::SegQueue;
 use model::{Name, sink::SinkType};
 use parking_lot::Mutex;
@@ -69,12 +72,12 @@ impl Chunk {
             })
     }
 
-    /// Creates a chunk that no budget limits. Its data is from `at_ms`, in milliseconds since 1970.
-    pub fn without_budget(content: Content, count: u64, at_ms: u64, bytes: Vec<u8>) -> Self {
+    /// Creates a chunk that no budget limits. Its data is from the time `at`.
+    pub fn without_budget(content: Content, count: u64, at: Timestamp, bytes: Vec<u8>) -> Self {
         Self {
             content,
             count,
-            at_ms,
+            at_ms: at.as_millis(),
             bytes: bytes.into(),
             _memory: None,
         }
@@ -99,8 +102,8 @@ impl Chunk {
         let (count, rest) = rest.split_first_chunk::<8>()?;
         let (at_ms, bytes) = rest.split_first_chunk::<8>()?;
         let count = u64::from_le_bytes(*count);
-        let at_ms = u64::from_le_bytes(*at_ms);
-        Some(Self::without_budget(content, count, at_ms, bytes.to_vec()))
+        let at = Timestamp::from_millis(u64::from_le_bytes(*at_ms));
+        Some(Self::without_budget(content, count, at, bytes.to_vec()))
     }
 }
 
@@ -173,10 +176,9 @@ impl Queue {
         );
     }
 
-    /// Records the time of the oldest audit record that could not be delivered, in milliseconds
-    /// since
-    /// 1970. 0 if there is none.
-    pub fn set_oldest_audit_record(&self, at_ms: u64) {
+    /// Records the time of the oldest audit record that could not be delivered, if there is one.
+    pub fn set_oldest_audit_record(&self, at: Option<Timestamp>) {
+        let at_ms = at.map_or(0, Timestamp::as_millis);
         self.oldest_audit_ms.store(at_ms, Relaxed);
     }
 

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use base::clock::Timestamp;
 use gateway_core::observe::queue::{Chunk, Content};
 use model::event::Event;
 
@@ -27,7 +28,7 @@ pub(super) async fn keep_sending(sender: &Sender) {
         let sink = sender.sink();
         let waiting = undelivered(sender, &sink, &log);
         let Some(oldest) = waiting.first() else {
-            sink.queue.set_oldest_audit_record(0);
+            sink.queue.set_oldest_audit_record(None);
             tokio::select! {
                 Ok(()) = logs.changed() => {}
                 () = sender.ending.cancelled() => return,
@@ -43,7 +44,8 @@ pub(super) async fn keep_sending(sender: &Sender) {
             set_delivered(sender, &sink, last);
             continue;
         };
-        sink.queue.set_oldest_audit_record(oldest.at_ms);
+        sink.queue
+            .set_oldest_audit_record(Some(Timestamp::from_millis(oldest.at_ms)));
         if sender.ending.is_cancelled() {
             return;
         }
@@ -105,7 +107,7 @@ fn encode(sink: &CompiledSink, node: &str, events: &[Arc<Event>]) -> (Chunk, u64
     let chunk = Chunk::without_budget(
         Content::for_lines(sink.rules.kind),
         count,
-        first.at_ms,
+        Timestamp::from_millis(first.at_ms),
         bytes,
     );
     (chunk, first.number + count - 1)
