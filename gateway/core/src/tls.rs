@@ -14,7 +14,7 @@ pub mod verify;
 
 use std::rc::Rc;
 
-pub use certificate::CertificateInfo;
+pub use certificate::{CertificateInfo, ReadCertificateError};
 pub use challenges::{ChallengeAnswer, Challenges};
 pub use client::ClientCertificate;
 pub use crl::{ClientChain, CrlInfo};

@@ -1,7 +1,11 @@
 //! What a host needs to compile and run policies. The proxy and `testkit` are hosts. A policy type
 //! needs nothing from this module.
 
-pub use gateway_core::support::{freshness::Moment, helper::THREADS_MAX, packed::pack};
+pub use gateway_core::support::{
+    freshness::Moment,
+    helper::THREADS_MAX,
+    packed::{PackError, pack},
+};
 use http::{HeaderMap, HeaderValue, header};
 
 use crate::credential_source::remove_cookies;

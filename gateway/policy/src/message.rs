@@ -78,8 +78,8 @@ pub mod matcher {
 /// Identity providers, which upstreams also use.
 pub mod oauth {
     pub use gateway_core::message::oauth::{
-        TokenRequest, TokenSource, check_internal_url, encode_parameters, is_loopback, parse_url,
-        replace_origin, resolve_url,
+        ProviderUrlError, TokenRequest, TokenSource, check_internal_url, encode_parameters,
+        is_loopback, parse_url, replace_origin, resolve_url,
     };
 }
 

@@ -4,12 +4,15 @@ pub use gateway_core::{
     support::{
         budget::{Budget, Shortage},
         limits::Limits,
-        packed::unpack,
+        packed::{UnpackError, unpack},
         rate_limits::RateLimits,
         task::spawn,
         timer::{cpu_time, millis},
     },
-    tls::{ClientCertificate, roots::read_trusted},
+    tls::{
+        ClientCertificate,
+        roots::{ReadTrustedError, read_trusted},
+    },
 };
 
 /// The subjects of certificates.

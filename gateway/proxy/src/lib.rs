@@ -37,12 +37,12 @@ pub use gateway_core::{
     support::{
         freshness::{ConfigFreshness, Moment},
         limits::{Http2Limits, Limits},
-        packed::{pack, unpack},
+        packed::{PackError, UnpackError, pack, unpack},
         rate_limits::RateLimits,
     },
     tls::{
         CertificateInfo, ChallengeAnswer, Challenges, ClientCertificate, CrlInfo,
-        client::describe_crls,
+        ReadCertificateError, client::describe_crls,
     },
 };
 pub use policy::Catalog;

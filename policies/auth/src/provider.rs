@@ -31,7 +31,10 @@ use base::budget::Budget;
 use bytes::Bytes;
 use http::{HeaderValue, Response, Uri};
 use parking_lot::Mutex;
-use policy::{BuildContext, message::oauth::resolve_url};
+use policy::{
+    BuildContext,
+    message::oauth::{ProviderUrlError, resolve_url},
+};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
@@ -84,7 +87,7 @@ impl KeySource {
     ///
     /// # Errors
     /// The error in the URL, as the end of a sentence.
-    pub(crate) fn resolve(&self, url: &str) -> Result<Uri, &'static str> {
+    pub(crate) fn resolve(&self, url: &str) -> Result<Uri, ProviderUrlError> {
         resolve_url(url, &self.issuer, self.internal_url.as_deref())
     }
 }

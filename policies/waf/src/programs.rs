@@ -70,7 +70,7 @@ pub(super) fn check(set: &FileSet) -> Result<(), Vec<String>> {
 }
 
 fn compile(set: &FileSet, usage: RuleSetOptions) -> Result<Program, Vec<String>> {
-    let unpacked = unpack(set).map_err(|problem| vec![problem])?;
+    let unpacked = unpack(set).map_err(|problem| vec![problem.to_string()])?;
     let mut files = Files::default();
     for (name, text) in unpacked {
         files.insert(name, text);

@@ -39,24 +39,50 @@ impl AppendLine for HeaderMap {
     }
 }
 
+/// Why header lines are invalid.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ParseHeadersError {
+    /// The number of lines exceeds the limit.
+    #[error("there are {lines} header lines, but at most {lines_max} are allowed")]
+    TooMany {
+        /// The number of lines.
+        lines: usize,
+        /// The limit.
+        lines_max: usize,
+    },
+    /// This name is not a token.
+    #[error("{0:?} is not a valid header name")]
+    InvalidName(String),
+    /// A value has a forbidden character.
+    #[error("header {name}: {value:?} is not a valid value")]
+    InvalidValue {
+        /// The name of the header.
+        name: String,
+        /// The refused value.
+        value: String,
+    },
+}
+
 /// Parses the header lines of a message that an admin has written.
 ///
 /// # Errors
-/// A sentence about an invalid line, or about more than `lines_max` lines.
-pub fn parse(lines: &[(String, String)], lines_max: usize) -> Result<HeaderMap, String> {
+/// Fails if a line is invalid, or if there are more than `lines_max` lines.
+pub fn parse(lines: &[(String, String)], lines_max: usize) -> Result<HeaderMap, ParseHeadersError> {
     if lines.len() > lines_max {
-        return Err(format!(
-            "there are {} header lines, but at most {lines_max} are allowed",
-            lines.len()
-        ));
+        return Err(ParseHeadersError::TooMany {
+            lines: lines.len(),
+            lines_max,
+        });
     }
 
     let mut headers = HeaderMap::new();
     for (name, value) in lines {
         let key = HeaderName::from_bytes(name.as_bytes())
-            .map_err(|_| format!("{name:?} is not a valid header name"))?;
-        let value = HeaderValue::from_str(value)
-            .map_err(|_| format!("header {name}: {value:?} is not a valid value"))?;
+            .map_err(|_| ParseHeadersError::InvalidName(name.clone()))?;
+        let value = HeaderValue::from_str(value).map_err(|_| ParseHeadersError::InvalidValue {
+            name: name.clone(),
+            value: value.clone(),
+        })?;
         headers.append_line(key, value);
     }
     Ok(headers)

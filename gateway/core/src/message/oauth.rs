@@ -58,20 +58,40 @@ pub struct TokenRequest {
     pub form: String,
 }
 
+/// Why the URL of a provider is refused. The message completes the sentence "The URL …".
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ProviderUrlError {
+    /// The text can't be parsed.
+    #[error("is not a URL")]
+    Malformed,
+    /// The host is missing.
+    #[error("is not a URL: write https://HOST/PATH")]
+    NoHost,
+    /// The scheme is neither HTTPS, nor HTTP on a loopback address.
+    #[error("must begin with https://")]
+    NotHttps,
+    /// The URL uses plain HTTP, which needs `internal_url`.
+    #[error(
+        "must begin with https://. To use plain HTTP in a network that you trust, name the \
+         provider's address in internal_url, as http://keycloak:8080"
+    )]
+    PlainHttp,
+}
+
 /// Parses the URL of a provider.
 ///
 /// # Errors
-/// The error in the URL, as the end of a sentence.
-pub fn parse_url(text: &str) -> Result<Uri, &'static str> {
-    let uri: Uri = text.parse().map_err(|_| "is not a URL")?;
+/// Fails if the URL is malformed, or if its scheme is not allowed.
+pub fn parse_url(text: &str) -> Result<Uri, ProviderUrlError> {
+    let uri: Uri = text.parse().map_err(|_| ProviderUrlError::Malformed)?;
     let host = uri
         .host()
         .filter(|host| !host.is_empty())
-        .ok_or("is not a URL: write https://HOST/PATH")?;
+        .ok_or(ProviderUrlError::NoHost)?;
     match uri.scheme_str() {
         Some("https") => Ok(uri),
         Some("http") if is_loopback(host) => Ok(uri),
-        _ => Err("must begin with https://"),
+        _ => Err(ProviderUrlError::NotHttps),
     }
 }
 
@@ -79,21 +99,20 @@ pub fn parse_url(text: &str) -> Result<Uri, &'static str> {
 /// replaces the origin of the issuer. Besides loopback, only that address may use plain HTTP.
 ///
 /// # Errors
-/// The error in the URL, as the end of a sentence.
+/// Fails if the URL is malformed, or if its scheme is not allowed.
 pub fn resolve_url(
     url: &str,
     issuer: &str,
     internal_url: Option<&str>,
-) -> Result<Uri, &'static str> {
+) -> Result<Uri, ProviderUrlError> {
     let moved = internal_url.and_then(|internal| {
         replace_origin(url, issuer, internal).or_else(|| replace_origin(url, internal, internal))
     });
     match moved {
-        Some(moved) => moved.parse().map_err(|_| "is not a URL"),
-        None if url.starts_with("http://") => parse_url(url).map_err(|_| {
-            "must begin with https://. To use plain HTTP in a network that you trust, name the \
-             provider's address in internal_url, as http://keycloak:8080"
-        }),
+        Some(moved) => moved.parse().map_err(|_| ProviderUrlError::Malformed),
+        None if url.starts_with("http://") => {
+            parse_url(url).map_err(|_| ProviderUrlError::PlainHttp)
+        }
         None => parse_url(url),
     }
 }

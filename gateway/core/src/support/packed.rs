@@ -8,20 +8,47 @@ use model::{FileSet, file_set::UNPACKED_BYTES_MAX};
 /// The compression level. It is high, because files are packed once and sent to every node.
 const LEVEL: i32 = 15;
 
+/// Why files can't be packed.
+#[derive(Debug, thiserror::Error)]
+pub enum PackError {
+    /// The files have this many bytes, which exceeds the limit.
+    #[error("the files have {} MiB, but may have at most {} MiB", .0 >> 20, UNPACKED_BYTES_MAX >> 20)]
+    TooLarge(usize),
+    /// Serialization has failed.
+    #[error(transparent)]
+    Json(#[from] serde_json::Error),
+    /// Compression has failed.
+    #[error(transparent)]
+    Compression(#[from] std::io::Error),
+}
+
+/// How a set of files is damaged.
+#[derive(Debug, thiserror::Error)]
+pub enum UnpackError {
+    /// The text is not Base64.
+    #[error("can't be unpacked: {0}")]
+    Base64(#[from] base64::DecodeError),
+    /// Decompression has failed.
+    #[error("can't be unpacked: {0}")]
+    Compression(#[from] std::io::Error),
+    /// The content is larger than [`UNPACKED_BYTES_MAX`].
+    #[error("can't be unpacked: the files are too large")]
+    TooLarge,
+    /// The content is not a JSON map of strings.
+    #[error("can't be unpacked: {0}")]
+    Json(#[from] serde_json::Error),
+}
+
 /// Packs files by their names.
 ///
 /// # Errors
-/// A message that describes the error.
-pub fn pack(files: &BTreeMap<String, String>) -> Result<FileSet, String> {
-    let json = serde_json::to_vec(files).map_err(|error| error.to_string())?;
+/// Fails if the files are larger than [`UNPACKED_BYTES_MAX`].
+pub fn pack(files: &BTreeMap<String, String>) -> Result<FileSet, PackError> {
+    let json = serde_json::to_vec(files)?;
     if json.len() > UNPACKED_BYTES_MAX {
-        let bytes = json.len() >> 20;
-        let bytes_max = UNPACKED_BYTES_MAX >> 20;
-        return Err(format!(
-            "the files have {bytes} MiB, but may have at most {bytes_max} MiB"
-        ));
+        return Err(PackError::TooLarge(json.len()));
     }
-    let packed = zstd::bulk::compress(&json, LEVEL).map_err(|error| error.to_string())?;
+    let packed = zstd::bulk::compress(&json, LEVEL)?;
     Ok(FileSet {
         packed: STANDARD.encode(packed),
         skip_unsupported: false,
@@ -32,22 +59,16 @@ pub fn pack(files: &BTreeMap<String, String>) -> Result<FileSet, String> {
 ///
 /// # Errors
 /// The set is damaged.
-pub fn unpack(set: &FileSet) -> Result<BTreeMap<String, String>, String> {
-    let damaged = |reason: &dyn std::fmt::Display| format!("can't be unpacked: {reason}");
-    let packed = STANDARD
-        .decode(&set.packed)
-        .map_err(|error| damaged(&error))?;
-    let unpacking = zstd::stream::read::Decoder::new(&*packed).map_err(|error| damaged(&error))?;
+pub fn unpack(set: &FileSet) -> Result<BTreeMap<String, String>, UnpackError> {
+    let packed = STANDARD.decode(&set.packed)?;
+    let unpacking = zstd::stream::read::Decoder::new(&*packed)?;
     let mut json = Vec::new();
     let bytes_max = UNPACKED_BYTES_MAX as u64;
-    unpacking
-        .take(bytes_max + 1)
-        .read_to_end(&mut json)
-        .map_err(|error| damaged(&error))?;
+    unpacking.take(bytes_max + 1).read_to_end(&mut json)?;
     if json.len() > UNPACKED_BYTES_MAX {
-        return Err(damaged(&"the files are too large"));
+        return Err(UnpackError::TooLarge);
     }
-    serde_json::from_slice(&json).map_err(|error| damaged(&error))
+    Ok(serde_json::from_slice(&json)?)
 }
 
 #[cfg(test)]
@@ -68,7 +89,12 @@ mod tests {
     #[test]
     fn damaged_and_huge_sets_are_refused() {
         let huge = BTreeMap::from([("a".to_owned(), "a".repeat(UNPACKED_BYTES_MAX))]);
-        assert!(pack(&huge).unwrap_err().contains("at most 16 MiB"));
+        assert!(
+            pack(&huge)
+                .unwrap_err()
+                .to_string()
+                .contains("at most 16 MiB")
+        );
         // A few bytes that unpack to a gigabyte.
         let bomb = zstd::bulk::compress(&vec![b' '; 64 << 20], LEVEL).unwrap();
         for packed in ["?".to_owned(), "AAAA".to_owned(), STANDARD.encode(bomb)] {
@@ -78,6 +104,7 @@ mod tests {
                     skip_unsupported: false
                 })
                 .unwrap_err()
+                .to_string()
                 .starts_with("can't be unpacked")
             );
         }

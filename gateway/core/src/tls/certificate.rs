@@ -52,6 +52,23 @@ pub static NO_CERTIFICATE: LazyLock<Option<Arc<ServerConfig>>> = LazyLock::new(|
     ))))
 });
 
+/// Why certificates can't be read. The message completes the sentence "This field …".
+#[derive(Debug, thiserror::Error)]
+pub enum ReadCertificateError {
+    /// The text can't be parsed.
+    #[error("is not valid PEM: {0}")]
+    Pem(rustls_pki_types::pem::Error),
+    /// The text has no certificate.
+    #[error("contains no certificate")]
+    Empty,
+    /// The number of certificates exceeds this limit.
+    #[error("has more than {0} certificates")]
+    TooMany(usize),
+    /// A PEM block is not an X.509 certificate.
+    #[error("is not a certificate: {0}")]
+    Der(x509_parser::nom::Err<x509_parser::error::X509Error>),
+}
+
 /// The properties of a certificate, in readable form.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CertificateInfo {
@@ -71,17 +88,17 @@ pub struct CertificateInfo {
 
 impl CertificateInfo {
     /// Reads the first certificate of a chain in PEM format.
-    /// Returns a message if the certificate can't be read.
-    pub fn from_chain(chain: &str) -> Result<Self, String> {
+    ///
+    /// # Errors
+    /// Fails if the chain is malformed, empty or too long.
+    pub fn from_chain(chain: &str) -> Result<Self, ReadCertificateError> {
         let chain = certificates(chain, CHAIN_MAX)?;
-        Self::from_der(chain.first().ok_or("contains no certificate")?)
+        Self::from_der(chain.first().ok_or(ReadCertificateError::Empty)?)
     }
 
     /// Reads a certificate in DER format.
-    /// Returns a message if the certificate can't be read.
-    pub(crate) fn from_der(der: &CertificateDer<'_>) -> Result<Self, String> {
-        let (_, leaf) = X509Certificate::from_der(der)
-            .map_err(|error| format!("is not a certificate: {error}"))?;
+    pub(crate) fn from_der(der: &CertificateDer<'_>) -> Result<Self, ReadCertificateError> {
+        let (_, leaf) = X509Certificate::from_der(der).map_err(ReadCertificateError::Der)?;
         let names = leaf.subject_alternative_name().ok().flatten();
         let names = names.iter().flat_map(|names| &names.value.general_names);
         let hosts = names.filter_map(|name| match name {
@@ -164,10 +181,11 @@ pub fn compile(
         path: format!("certificates.{name}.{field}"),
         message,
     };
-    let chain = certificates(&spec.chain, CHAIN_MAX).map_err(|error| at("chain", error));
+    let chain =
+        certificates(&spec.chain, CHAIN_MAX).map_err(|error| at("chain", error.to_string()));
     let chain = chain.and_then(|chain| match chain.first() {
         Some(leaf) => Ok((
-            CertificateInfo::from_der(leaf).map_err(|error| at("chain", error))?,
+            CertificateInfo::from_der(leaf).map_err(|error| at("chain", error.to_string()))?,
             chain,
         )),
         None => Err(at("chain", "contains no certificate".to_owned())),
@@ -249,13 +267,16 @@ pub fn compile(
 }
 
 /// Reads up to `max` certificates in PEM format.
-pub(super) fn certificates(pem: &str, max: usize) -> Result<Vec<CertificateDer<'static>>, String> {
+pub(super) fn certificates(
+    pem: &str,
+    max: usize,
+) -> Result<Vec<CertificateDer<'static>>, ReadCertificateError> {
     let chain: Vec<_> = CertificateDer::pem_slice_iter(pem.as_bytes())
         .take(max + 1)
         .collect::<Result<_, _>>()
-        .map_err(|error| format!("is not valid PEM: {error}"))?;
+        .map_err(ReadCertificateError::Pem)?;
     if chain.len() > max {
-        return Err(format!("has more than {max} certificates"));
+        return Err(ReadCertificateError::TooMany(max));
     }
     Ok(chain)
 }

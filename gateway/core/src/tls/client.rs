@@ -147,7 +147,8 @@ fn shared_verifier(
 }
 
 fn build_verifier(spec: &ClientAuth) -> Result<ClientVerifier, FieldError> {
-    let authorities = certificates(&spec.ca, ROOTS_MAX).map_err(|error| ("client.ca", error))?;
+    let authorities =
+        certificates(&spec.ca, ROOTS_MAX).map_err(|error| ("client.ca", error.to_string()))?;
     let mut roots = RootCertStore::empty();
     for authority in &authorities {
         let added = roots.add(authority.clone());

@@ -7,20 +7,44 @@ use rustls_pki_types::{CertificateDer, pem::PemObject};
 
 use super::{certificate::PROVIDER, verify::Trusted};
 
-/// Reads trusted certificates of authorities or of single servers from PEM. The error
-/// completes the sentence "This field …".
-pub fn read_trusted(pem: &str) -> Result<Trusted, String> {
+/// Why trusted certificates can't be read. The message completes the sentence "This field …".
+#[derive(Debug, thiserror::Error)]
+pub enum ReadTrustedError {
+    /// The text can't be parsed.
+    #[error("is not valid PEM: {0}")]
+    Pem(rustls_pki_types::pem::Error),
+    /// A certificate can't be a trust anchor.
+    #[error("certificate {number}: {error}")]
+    Certificate {
+        /// The position of the certificate, from 1.
+        number: usize,
+        /// Why rustls refuses the certificate.
+        error: rustls::Error,
+    },
+    /// The text has no certificate.
+    #[error("contains no certificate (no line -----BEGIN CERTIFICATE-----)")]
+    Empty,
+}
+
+/// Reads trusted certificates of authorities or of single servers from PEM.
+///
+/// # Errors
+/// Fails if the text has no certificate, or an invalid one.
+pub fn read_trusted(pem: &str) -> Result<Trusted, ReadTrustedError> {
     let mut roots = RootCertStore::empty();
     let mut single = Vec::new();
     for certificate in CertificateDer::pem_slice_iter(pem.as_bytes()) {
-        let certificate = certificate.map_err(|error| format!("is not valid PEM: {error}"))?;
+        let certificate = certificate.map_err(ReadTrustedError::Pem)?;
         single.push(certificate.clone());
         roots
             .add(certificate)
-            .map_err(|error| format!("certificate {}: {error}", single.len()))?;
+            .map_err(|error| ReadTrustedError::Certificate {
+                number: single.len(),
+                error,
+            })?;
     }
     if roots.is_empty() {
-        return Err("contains no certificate (no line -----BEGIN CERTIFICATE-----)".to_owned());
+        return Err(ReadTrustedError::Empty);
     }
     Ok(Trusted {
         roots: Arc::new(roots),

@@ -100,7 +100,7 @@ async fn run_untimed(
     let (message, is_tls) = read(&explained, &settings.limits).map_err(TrialError::Request)?;
     for response in request.responses.values() {
         header_map::parse(&response.headers, h1::response::HEADERS_MAX)
-            .map_err(TrialError::Request)?;
+            .map_err(|error| TrialError::Request(error.to_string()))?;
     }
 
     let route = {

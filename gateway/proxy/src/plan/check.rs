@@ -99,7 +99,7 @@ pub fn check_applied(
                     .get(name)
                     .map(|entry| packed::unpack(&entry.spec));
                 if let Some(Err(reason)) = set {
-                    violations.add(format!("schemas.{name}"), reason);
+                    violations.add(format!("schemas.{name}"), reason.to_string());
                 }
             }
             // Checked below, with the routes that they concern.
@@ -186,7 +186,7 @@ fn check_registry(after: &Config, name: &Name, violations: &mut Violations) {
         .get(name)
         .and_then(|entry| entry.spec.ca.as_deref());
     if let Some(Err(error)) = ca.map(tls::roots::read_trusted) {
-        violations.add(format!("registries.{name}.ca"), error);
+        violations.add(format!("registries.{name}.ca"), error.to_string());
     }
 }
 

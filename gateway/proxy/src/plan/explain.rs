@@ -287,7 +287,8 @@ impl ParsedRequest {
 
         let is_too_large = request.headers.len() > limits.headers_max;
         let mut headers =
-            header_map::parse(&request.headers, limits.headers_max).map_err(|text| {
+            header_map::parse(&request.headers, limits.headers_max).map_err(|error| {
+                let text = error.to_string();
                 if is_too_large {
                     (Reason::HeadersTooLarge, text)
                 } else {

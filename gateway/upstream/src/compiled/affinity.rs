@@ -40,6 +40,11 @@ impl fmt::Debug for AffinityRules {
     }
 }
 
+/// A hash key names an invalid header.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0:?} is not a valid header name")]
+pub struct InvalidKeyHeader(String);
+
 /// The part of a request by which `maglev` or a canary divides requests.
 #[derive(Debug)]
 pub enum Key {
@@ -58,12 +63,11 @@ impl Key {
     ///
     /// # Errors
     /// The name of the header is not valid.
-    pub fn compile(spec: &HashKey) -> Result<Self, String> {
+    pub fn compile(spec: &HashKey) -> Result<Self, InvalidKeyHeader> {
         Ok(match spec {
-            HashKey::Header(name) => Self::Header(
-                name.parse()
-                    .map_err(|_| format!("{name:?} is not a valid header name"))?,
-            ),
+            HashKey::Header(name) => {
+                Self::Header(name.parse().map_err(|_| InvalidKeyHeader(name.clone()))?)
+            }
             HashKey::Cookie(name) => Self::Cookie(name.as_str().into()),
             HashKey::Query(name) => Self::Query(name.as_str().into()),
             HashKey::Address => Self::Address,
@@ -136,7 +140,7 @@ impl AffinityRules {
         let hash_key = match &spec.balance {
             Balance::Maglev(hashing) => Some(
                 Key::compile(&hashing.by)
-                    .map_err(|text| invalid("balance.maglev.by.header", text))?,
+                    .map_err(|error| invalid("balance.maglev.by.header", error.to_string()))?,
             ),
             _ => None,
         };

@@ -115,7 +115,7 @@ pub fn check(
         );
     }
     if let Some(Err(error)) = token.tls.ca.as_deref().map(roots::read_trusted) {
-        violations.add(format!("upstreams.{name}.token.tls.ca"), error);
+        violations.add(format!("upstreams.{name}.token.tls.ca"), error.to_string());
     }
 
     let mut form = "grant_type=client_credentials".to_owned();

@@ -228,7 +228,7 @@ impl Tls {
             .dangerous();
         let config = if spec.verify {
             let trusted = match &spec.ca {
-                Some(pem) => read_trusted(pem).map_err(|error| ("ca", error))?,
+                Some(pem) => read_trusted(pem).map_err(|error| ("ca", error.to_string()))?,
                 None => trusted_by_system(),
             };
             let names = spec.name.iter().map(|name| ("name", name));

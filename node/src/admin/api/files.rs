@@ -105,9 +105,9 @@ fn list_left_out(catalog: &Catalog, kind: Kind, name: Name, set: &FileSet) -> Ve
 
 /// Replaces the packed content of a file set with the file sizes.
 pub(super) fn add_facts(spec: &mut Value) {
-    let set = serde_json::from_value(spec.clone()).map_err(|error| error.to_string());
+    let set = serde_json::from_value(spec.clone()).ok();
     let files = set
-        .and_then(|set| gateway_proxy::unpack(&set))
+        .and_then(|set| gateway_proxy::unpack(&set).ok())
         .unwrap_or_default();
     let sizes: BTreeMap<&String, usize> = files
         .iter()

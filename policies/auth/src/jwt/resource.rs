@@ -16,10 +16,10 @@ impl MetadataLocation {
     ///
     /// # Errors
     /// The error in the URL, as the end of a sentence.
-    pub(crate) fn from_resource(resource: &str) -> Result<Self, &'static str> {
-        let uri: Uri = parse_url(resource)?;
+    pub(crate) fn from_resource(resource: &str) -> Result<Self, String> {
+        let uri: Uri = parse_url(resource).map_err(|error| error.to_string())?;
         if uri.query().is_some() || resource.contains('#') {
-            return Err("must have no query and no fragment");
+            return Err("must have no query and no fragment".to_owned());
         }
         let path = uri.path().trim_end_matches('/');
         Ok(Self {

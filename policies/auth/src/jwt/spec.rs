@@ -212,7 +212,7 @@ impl Spec {
             .as_deref()
             .map(MetadataLocation::from_resource)
         {
-            violations.add("resource", problem.to_owned());
+            violations.add("resource", problem);
         }
 
         let scopes = &self.resource_scopes;

@@ -62,7 +62,7 @@ pub(super) fn check(name: &Name, sso: &Sso, violations: &mut Violations) {
         .and_then(|tls| tls.ca.as_deref())
         .map(read_trusted)
     {
-        violations.add(path("tls.ca"), error);
+        violations.add(path("tls.ca"), error.to_string());
     }
 
     if sso.tls.is_some() && sso.issuer.starts_with("http://") {

@@ -19,7 +19,7 @@ impl TlsSpec {
     pub(crate) fn compile(self, violations: &mut Violations) -> Option<Box<str>> {
         let ca = self.ca?;
         if let Err(error) = read_trusted(&ca) {
-            violations.add("tls.ca", error);
+            violations.add("tls.ca", error.to_string());
         }
         Some(ca.into())
     }

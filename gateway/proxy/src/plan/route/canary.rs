@@ -34,8 +34,11 @@ impl CompiledCanary {
     ) -> Option<Self> {
         let key = match spec.by.as_ref().map_or(Ok(Key::Address), Key::compile) {
             Ok(key) => key,
-            Err(message) => {
-                violations.add(format!("routes.{route}.canary.by.header"), message);
+            Err(error) => {
+                violations.add(
+                    format!("routes.{route}.canary.by.header"),
+                    error.to_string(),
+                );
                 return None;
             }
         };

@@ -118,8 +118,7 @@ fn read(source: &KeySource, document: &[u8]) -> Result<(Option<String>, Endpoint
         }
         // An HTTPS issuer must not direct the gateway to plain HTTP services on localhost (SSRF).
         if source.issuer.starts_with("https:") && !url.starts_with("https:") {
-            let problem = "must begin with https://, as that of the issuer";
-            return Err(FetchError::Url(url.to_string(), problem));
+            return Err(FetchError::Downgrade(url.to_string()));
         }
     }
     Ok((jwks_uri.map(String::from), endpoints))

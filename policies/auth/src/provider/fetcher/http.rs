@@ -9,7 +9,7 @@ use std::{
 
 use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, header};
-use policy::{HttpClient, RequestOptions, retry_after};
+use policy::{HttpClient, RequestOptions, message::oauth::ProviderUrlError, retry_after};
 
 use crate::{
     provider::{KeySource, ProviderRequest, WAIT_MAX},
@@ -27,7 +27,9 @@ const RETRY_AFTER_MAX: Duration = Duration::from_secs(3_600);
 #[derive(Debug, thiserror::Error)]
 pub(super) enum FetchError {
     #[error("the URL {0:?} {1}")]
-    Url(String, &'static str),
+    Url(String, ProviderUrlError),
+    #[error("the URL {0:?} must begin with https://, as that of the issuer")]
+    Downgrade(String),
     #[error(transparent)]
     Request(#[from] io::Error),
     #[error("{0} answers with the status {1}")]
