@@ -15,14 +15,37 @@ const P256_PREFIX: [u8; 27] = [
 ];
 const P256_BYTES: usize = 91;
 
+/// Why a signing request is refused.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum SigningRequestError {
+    /// The request exceeds [`BYTES_MAX`].
+    #[error("the signing request is larger than 1 KiB")]
+    TooLarge,
+    /// The request can't be parsed.
+    #[error("the signing request is not in the format of RFC 2986")]
+    Malformed,
+    /// The key has another type or encoding.
+    #[error("the key in the signing request is not an uncompressed P-256 key")]
+    UnsupportedKey,
+    /// The signature has another algorithm.
+    #[error("the signing request is not signed with ECDSA and SHA-256")]
+    UnsupportedAlgorithm,
+    /// The signature does not verify.
+    #[error("the signing request is not signed with the key that it contains")]
+    BadSignature,
+}
+
 /// Returns the P-256 key in a signing request (DER, SubjectPublicKeyInfo) after checking that the
 /// request is signed with that key.
-pub fn public_key(request: &[u8]) -> Result<&[u8], &'static str> {
+///
+/// # Errors
+/// Fails if the request is malformed, uses other algorithms, or has a wrong signature.
+pub fn public_key(request: &[u8]) -> Result<&[u8], SigningRequestError> {
     if request.len() > BYTES_MAX {
-        return Err("the signing request is larger than 1 KiB");
+        return Err(SigningRequestError::TooLarge);
     }
     let Ok(([], parsed)) = X509CertificationRequest::from_der(request) else {
-        return Err("the signing request is not in the format of RFC 2986");
+        return Err(SigningRequestError::Malformed);
     };
 
     let info = &parsed.certification_request_info;
@@ -30,18 +53,18 @@ pub fn public_key(request: &[u8]) -> Result<&[u8], &'static str> {
     // Nodes are identified by the digest of the encoded key, so each key must have only one
     // encoding.
     if key.len() != P256_BYTES || !key.starts_with(&P256_PREFIX) {
-        return Err("the key in the signing request is not an uncompressed P-256 key");
+        return Err(SigningRequestError::UnsupportedKey);
     }
 
     let algorithm = &parsed.signature_algorithm;
     if algorithm.algorithm != OID_SIG_ECDSA_WITH_SHA256 || algorithm.parameters.is_some() {
-        return Err("the signing request is not signed with ECDSA and SHA-256");
+        return Err(SigningRequestError::UnsupportedAlgorithm);
     }
     UnparsedPublicKey::new(
         &ECDSA_P256_SHA256_ASN1,
         &info.subject_pki.subject_public_key.data,
     )
     .verify(info.raw, &parsed.signature_value.data)
-    .map_err(|_| "the signing request is not signed with the key that it contains")?;
+    .map_err(|_| SigningRequestError::BadSignature)?;
     Ok(key)
 }
