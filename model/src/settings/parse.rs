@@ -1,6 +1,9 @@
 //! Parsers for the values of settings.
 
-use std::{fmt::Display, ops::RangeInclusive, path::PathBuf, str::FromStr, time::Duration};
+use std::{
+    convert::Infallible, fmt::Display, ops::RangeInclusive, path::PathBuf, str::FromStr,
+    time::Duration,
+};
 
 use crate::{duration, size};
 
@@ -14,22 +17,25 @@ pub struct Parser<T> {
 
 impl<T: 'static> Parser<T> {
     /// Creates a parser. `value_name` is the placeholder for the value in `--help`.
-    pub fn new(
+    pub fn new<E: Display>(
         value_name: &'static str,
-        parse: impl Fn(&str) -> Result<T, String> + 'static,
+        parse: impl Fn(&str) -> Result<T, E> + 'static,
     ) -> Self {
         Self {
             value_name,
-            parse: Box::new(parse),
+            parse: Box::new(move |text| parse(text).map_err(|error| error.to_string())),
         }
     }
 
     /// Checks or converts each parsed value.
-    pub fn and_then<U: 'static>(
+    pub fn and_then<U: 'static, E: Display>(
         self,
-        next: impl Fn(T) -> Result<U, String> + 'static,
+        next: impl Fn(T) -> Result<U, E> + 'static,
     ) -> Parser<U> {
-        Parser::new(self.value_name, move |text| next(self.parse(text)?))
+        Parser::new(self.value_name, move |text| {
+            let value = self.parse(text)?;
+            next(value).map_err(|error| error.to_string())
+        })
     }
 
     pub(super) fn parse(&self, text: &str) -> Result<T, String> {
@@ -51,7 +57,7 @@ pub fn from_str<T: FromStr + 'static>(
 
 /// Any string.
 pub fn text(value_name: &'static str) -> Parser<String> {
-    Parser::new(value_name, |text| Ok(text.to_owned()))
+    Parser::new(value_name, |text| Ok::<_, Infallible>(text.to_owned()))
 }
 
 /// The path of a file or directory.
@@ -109,10 +115,7 @@ pub fn size<T: TryFrom<u64> + 'static>() -> Parser<T> {
 
 /// A size in this range of bytes.
 pub fn size_in<T: TryFrom<u64> + 'static>(range: RangeInclusive<u64>) -> Parser<T> {
-    Parser::new("SIZE", |text| {
-        size::parse(text).map_err(|error| error.to_string())
-    })
-    .and_then(move |bytes| {
+    Parser::new("SIZE", size::parse).and_then(move |bytes| {
         T::try_from(bytes)
             .ok()
             .filter(|_| range.contains(&bytes))
@@ -125,7 +128,5 @@ pub fn size_in<T: TryFrom<u64> + 'static>(range: RangeInclusive<u64>) -> Parser<
 
 /// A duration, such as `30s`.
 pub fn duration() -> Parser<Duration> {
-    Parser::new("DURATION", |text| {
-        duration::parse(text).map_err(|error| error.to_string())
-    })
+    Parser::new("DURATION", duration::parse)
 }

@@ -1,6 +1,7 @@
 //! Parsers for the values of the node's settings.
 
 use std::{
+    convert::Infallible,
     net::SocketAddr,
     path::{Path, PathBuf},
     time::Duration,
@@ -104,19 +105,17 @@ pub(super) fn tcp_listener() -> Parser<(Name, SocketAddr)> {
 
 /// A `HOST:PORT` to which other machines can connect.
 pub(super) fn reachable_address() -> Parser<String> {
-    text("HOST:PORT").and_then(|address| {
-        check_address("the address", &address).map_err(|error| error.to_string())?;
-        Ok(address)
-    })
+    text("HOST:PORT").and_then(|address| check_address("the address", &address).map(|_| address))
 }
 
 /// A comma-separated list of addresses.
 pub(super) fn addresses() -> Parser<Vec<String>> {
     Parser::new("HOST:PORT", |text| {
-        Ok(text
-            .split(',')
-            .map(|address| address.trim().to_owned())
-            .collect())
+        Ok::<_, Infallible>(
+            text.split(',')
+                .map(|address| address.trim().to_owned())
+                .collect(),
+        )
     })
 }
 
@@ -144,11 +143,7 @@ pub(super) fn traffic_disk() -> Parser<u64> {
 
 /// A public key of age. The error does not repeat the text, which may be a private key.
 pub(super) fn public_key() -> Parser<PublicKey> {
-    Parser::new("PUBLIC-KEY", |text| {
-        text.trim()
-            .parse::<PublicKey>()
-            .map_err(|error| error.to_string())
-    })
+    Parser::new("PUBLIC-KEY", |text| text.trim().parse::<PublicKey>())
 }
 
 pub(super) fn log_filter() -> Parser<String> {
