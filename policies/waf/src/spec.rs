@@ -79,7 +79,9 @@ impl ExceptionSpec {
         };
         let exception = exception.map_err(|problem| problem.message)?;
         if !has_rule_set {
-            exception.check_built_in()?;
+            exception
+                .check_built_in()
+                .map_err(|error| error.to_string())?;
         }
         Ok(exception)
     }

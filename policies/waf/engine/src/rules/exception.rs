@@ -15,6 +15,20 @@ use crate::{
 /// The maximum memory of the regular expression in a target.
 const REGEX_BYTES_MAX: usize = 1 << 20;
 
+/// Why an exception has no effect on the built-in rules. The message lists the choices.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum BuiltInExceptionError {
+    /// No built-in rule has this id.
+    #[error("there is no rule {0}, only {ids}", ids = RULES.map(|rule| rule.id.to_string()).join(", "))]
+    UnknownRule(u32),
+    /// No built-in rule has this tag.
+    #[error("no rule has the tag {0:?}, only {tags}", tags = RULES.map(|rule| rule.tag).join(", "))]
+    UnknownTag(String),
+    /// No built-in rule inspects this variable.
+    #[error("the built-in rules don't inspect {0}: use one of {all}", all = VARIABLES.join(", "))]
+    IgnoredTarget(&'static str),
+}
+
 /// An exception: rules ignore a target, or the whole request.
 #[derive(Debug, Clone)]
 pub struct Exception {
@@ -83,28 +97,21 @@ impl Exception {
     ///
     /// # Errors
     ///
-    /// A message with the choices, if the built-in rules lack the id or tag, or ignore the target.
-    pub fn check_built_in(&self) -> Result<(), String> {
+    /// Fails if the built-in rules lack the id or tag, or ignore the target.
+    pub fn check_built_in(&self) -> Result<(), BuiltInExceptionError> {
         let is_unknown = |id: &u32| RULES.iter().all(|rule| rule.id != *id);
         match (&self.rules, &self.target) {
             (RuleFilter::Ids(ids), _)
                 if let Some(id) = ids.iter().cloned().flatten().find(is_unknown) =>
             {
-                Err(format!(
-                    "there is no rule {id}, only {}",
-                    RULES.map(|rule| rule.id.to_string()).join(", ")
-                ))
+                Err(BuiltInExceptionError::UnknownRule(id))
             }
             (RuleFilter::Tag(tag), _) if RULES.iter().all(|rule| rule.tag != tag.as_str()) => {
-                Err(format!(
-                    "no rule has the tag {tag:?}, only {}",
-                    RULES.map(|rule| rule.tag).join(", ")
-                ))
+                Err(BuiltInExceptionError::UnknownTag(tag.as_str().to_owned()))
             }
-            (_, Some(Target { variable, .. })) if !VARIABLES.contains(variable) => Err(format!(
-                "the built-in rules don't inspect {variable}: use one of {}",
-                VARIABLES.join(", ")
-            )),
+            (_, Some(Target { variable, .. })) if !VARIABLES.contains(variable) => {
+                Err(BuiltInExceptionError::IgnoredTarget(variable))
+            }
             _ => Ok(()),
         }
     }
@@ -160,20 +167,23 @@ mod tests {
         let error = Exception::for_rules(&[942_100, 1], Some("ARGS"))
             .unwrap()
             .check_built_in()
-            .unwrap_err();
+            .unwrap_err()
+            .to_string();
         assert_eq!(error, "there is no rule 1, only 942100, 941100, 200002");
 
         let for_tag = |tag: &str, target: &str| Exception::for_tag(tag, Some(target));
         let error = for_tag("attack-rce", "ARGS")
             .unwrap()
             .check_built_in()
-            .unwrap_err();
+            .unwrap_err()
+            .to_string();
         assert!(error.contains("attack-sqli, attack-xss"), "{error}");
 
         let error = for_tag("attack-sqli", "REQUEST_URI")
             .unwrap()
             .check_built_in()
-            .unwrap_err();
+            .unwrap_err()
+            .to_string();
         assert!(error.contains("ARGS, ARGS_NAMES"), "{error}");
         assert!(
             for_tag("attack-sqli", "ARG:x")
