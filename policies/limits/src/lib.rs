@@ -13,7 +13,7 @@ mod reservation;
 mod scope;
 mod usage;
 
-use limits::Timestamp;
+use base::clock::Timestamp;
 use policy::{Catalog, Exchange};
 
 /// Adds the policy types of this crate to a catalog.

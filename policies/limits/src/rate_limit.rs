@@ -17,8 +17,9 @@ mod tokens;
 
 use std::{borrow::Cow, sync::Arc, time::Duration};
 
+use base::clock::Timestamp;
 use http::HeaderValue;
-use limits::{Decision, Key, KeyName, LimitName, Request, Rule, Timestamp};
+use limits::{Decision, Key, KeyName, LimitName, Request, Rule};
 use model::{Code, Name, usage::period_key};
 use policy::{
     BodyUse, BuildContext, BuildResult, Declaration, Exchange, Policy, PolicyType, Refusal, Review,

@@ -3,7 +3,8 @@
 
 use std::{pin::Pin, sync::Arc, time::Duration};
 
-use limits::{Decision, EXCHANGE_TIMEOUT, Limiter, Receipt, Request, Timestamp, Waiter};
+use base::clock::Timestamp;
+use limits::{Decision, EXCHANGE_TIMEOUT, Limiter, Receipt, Request, Waiter};
 use policy::HeldResource;
 use tokio::sync::oneshot;
 

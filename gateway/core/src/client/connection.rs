@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use base::clock::Timestamp;
 use http::HeaderValue;
 use model::route::Listener;
 use tokio::time::Instant;
@@ -252,7 +253,7 @@ impl Connection {
         if handshake
             .client
             .as_ref()
-            .is_some_and(|client| client.info.not_after_s < base::clock::unix_s())
+            .is_some_and(|client| client.info.not_after_s < Timestamp::now().as_secs())
         {
             return false;
         }

@@ -18,7 +18,7 @@ use std::{
     path::PathBuf,
 };
 
-use base::{clock, log_writer::LogWriter};
+use base::{clock::Timestamp, log_writer::LogWriter};
 
 pub(crate) use line::millis;
 pub use line::{Field, Fields, Line};
@@ -97,12 +97,12 @@ impl Log {
 
     /// Writes the line of a finished connection of a TCP route.
     pub fn write_tcp(&self, line: &TcpLine<'_>) {
-        let now_us = clock::unix_us();
+        let now = Timestamp::now();
         self.put(|buffer| {
             if self.json {
-                line.json(now_us, buffer)
+                line.json(now, buffer)
             } else {
-                line.text(now_us, buffer)
+                line.text(now, buffer)
             }
         });
     }

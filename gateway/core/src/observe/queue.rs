@@ -8,10 +8,7 @@ use std::{
     time::Duration,
 };
 
-use base::{
-    budget::Permit,
-    clock::{self, Timestamp},
-};
+use base::{budget::Permit, clock::Timestamp};
 use crossbeam_queue::SegQueue;
 use model::{Name, sink::SinkType};
 use parking_lot::Mutex;
@@ -60,7 +57,7 @@ impl Chunk {
     /// Copies the bytes, charged to `memory`. Returns `None` if the budget is exhausted.
     pub fn new(content: Content, count: u64, bytes: &[u8], memory: &Arc<Memory>) -> Option<Self> {
         let mut memory = memory.reserve(None);
-        let at_ms = clock::unix_ms();
+        let at_ms = Timestamp::now().as_millis();
         memory
             .grow(bytes.len() + CHUNK_OVERHEAD_BYTES)
             .then(|| Self {
@@ -157,7 +154,8 @@ impl Queue {
     /// Counts dropped spans or lines.
     pub fn count_dropped(&self, count: u64) {
         self.dropped.fetch_add(count, Relaxed);
-        self.dropped_at_ms.store(clock::unix_ms(), Relaxed);
+        self.dropped_at_ms
+            .store(Timestamp::now().as_millis(), Relaxed);
     }
 
     /// Records why a request has failed, or `None` for a success. Returns true if the previous
@@ -189,7 +187,7 @@ impl Queue {
 
     /// Returns the state of the sink with this name, to which the queue belongs.
     pub fn state(&self, name: &Name) -> SinkState {
-        let now_ms = clock::unix_ms();
+        let now_ms = Timestamp::now().as_millis();
         let age = |at_ms: &AtomicU64| {
             let at_ms = Some(at_ms.load(Relaxed)).filter(|at_ms| *at_ms > 0)?;
             Some(Duration::from_millis(now_ms.saturating_sub(at_ms)))

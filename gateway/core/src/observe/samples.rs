@@ -15,7 +15,7 @@ use std::{
 };
 
 use ahash::RandomState;
-use base::{address::network, clock};
+use base::{address::network, clock::Timestamp};
 use model::Name;
 use parking_lot::Mutex;
 use traffic::{Sampled, path_shape};
@@ -53,7 +53,7 @@ impl Samples {
     /// Returns up to 1,000 requests of the last day, with only these headers and query parameters.
     /// Their weights add up to the requests of this hour and the last.
     pub fn recent_requests(&self, names: &MatchedNames) -> Vec<RecentRequest> {
-        let requests = self.store.lock().recent.list(clock::unix_s());
+        let requests = self.store.lock().recent.list(Timestamp::now().as_secs());
         requests
             .iter()
             .map(|(request, weight)| request.only(names, *weight))
@@ -148,7 +148,7 @@ impl Sampler {
                     counts.paths.add(&path, requests);
                 }
             }
-            groups.flush(recent, clock::unix_s());
+            groups.flush(recent, Timestamp::now().as_secs());
         }
 
         let elapsed_ms = timer::now_ms().saturating_sub(self.adjusted_at_ms.get());

@@ -9,7 +9,7 @@ use std::{
 };
 
 use ahash::HashMap;
-use base::{address, clock};
+use base::{address, clock::Timestamp};
 use http::StatusCode;
 use model::Name;
 use traffic::{Batch, Epoch, RESPOND, Record, Recorder};
@@ -104,7 +104,7 @@ impl Traffic {
             key_ids: RefCell::default(),
             to,
             given_at_ms: Cell::default(),
-            unix_ms: Cell::new(clock::unix_ms()),
+            unix_ms: Cell::new(Timestamp::now().as_millis()),
         }))
     }
 
@@ -212,7 +212,7 @@ impl Traffic {
     /// the next batch, so none is lost.
     pub fn flush(&self) {
         let Some(counting) = &self.0 else { return };
-        counting.unix_ms.set(clock::unix_ms());
+        counting.unix_ms.set(Timestamp::now().as_millis());
         if timer::now_ms().saturating_sub(counting.given_at_ms.get()) >= INTERVAL_MS {
             counting.try_send_batch(&mut counting.recorder.borrow_mut());
         }

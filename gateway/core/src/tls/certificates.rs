@@ -155,7 +155,7 @@ impl Certificates {
         if candidates.is_none()
             && let Some(lost) = self.lost.get(host).or_else(wildcard)
         {
-            lost.requested_s.store(base::clock::unix_s(), Relaxed);
+            lost.requested_s.store(Timestamp::now().as_secs(), Relaxed);
         }
         candidates
     }

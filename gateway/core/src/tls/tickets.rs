@@ -13,7 +13,7 @@ use aws_lc_rs::{
     hkdf::{HKDF_SHA256, Prk, Salt},
     rand,
 };
-use base::clock;
+use base::clock::Timestamp;
 use rustls::server::ProducesTickets;
 
 /// Tickets are created with the key of the current period. They are accepted until the end of the
@@ -97,7 +97,7 @@ impl Tickets {
 
 /// Returns the number of the current period.
 fn current_period() -> u32 {
-    u32::try_from(clock::unix_s() / PERIOD.as_secs()).unwrap_or(u32::MAX)
+    u32::try_from(Timestamp::now().as_secs() / PERIOD.as_secs()).unwrap_or(u32::MAX)
 }
 
 /// Encrypts and decrypts tickets for clients with the same requirements.

@@ -13,6 +13,7 @@ use std::{
     task::{Context, Poll, Waker},
 };
 
+use base::clock::Timestamp;
 use bytes::Bytes;
 use compact_str::CompactString;
 use gateway_core::{
@@ -48,7 +49,7 @@ impl From<Caller<'_>> for CallerId {
 
 impl CallerId {
     /// True if the caller would still be accepted with the same credential.
-    fn has_access(&self, directory: &dyn Directory, now_s: u64) -> bool {
+    fn has_access(&self, directory: &dyn Directory, now: Timestamp) -> bool {
         let is_enabled = |name: &Name| {
             directory
                 .consumer(name.as_str())
@@ -57,7 +58,7 @@ impl CallerId {
         let is_valid = |id: &str| {
             directory
                 .key_named(id)
-                .is_some_and(|key| !key.is_expired(now_s))
+                .is_some_and(|key| !key.is_expired(now.as_secs()))
         };
         let is_accepted = |token: &AccessToken| {
             !directory.is_revoked(token)
@@ -80,10 +81,10 @@ pub(super) struct Owner {
 }
 
 impl Owner {
-    fn has_access(&self, plan: &Plan, now_s: u64) -> bool {
+    fn has_access(&self, plan: &Plan, now: Timestamp) -> bool {
         self.caller
             .as_ref()
-            .is_none_or(|caller| caller.has_access(plan, now_s))
+            .is_none_or(|caller| caller.has_access(plan, now))
             && !self
                 .chain
                 .as_ref()
@@ -110,9 +111,9 @@ pub(crate) struct OwnedStream {
 
 impl OwnedStreams {
     /// Watches a stream until the returned value is dropped.
-    pub(super) fn open(&self, owner: Owner, plan: &Plan, now_s: u64) -> Rc<OwnedStream> {
+    pub(super) fn open(&self, owner: Owner, plan: &Plan, now: Timestamp) -> Rc<OwnedStream> {
         // The caller may have lost access before the target responded.
-        let is_revoked = Cell::new(!owner.has_access(plan, now_s));
+        let is_revoked = Cell::new(!owner.has_access(plan, now));
         let stream = Rc::new(OwnedStream {
             owner,
             is_revoked,
@@ -128,7 +129,7 @@ impl OwnedStreams {
     }
 
     /// Ends the streams of callers who have lost their access.
-    pub(crate) fn end_revoked(&self, plan: &Plan, now_s: u64) {
+    pub(crate) fn end_revoked(&self, plan: &Plan, now: Timestamp) {
         if self.checked.replace(plan.access_version) == plan.access_version {
             return;
         }
@@ -136,7 +137,7 @@ impl OwnedStreams {
             let Some(stream) = stream.upgrade() else {
                 return false;
             };
-            let has_access = stream.owner.has_access(plan, now_s);
+            let has_access = stream.owner.has_access(plan, now);
             if !has_access {
                 stream.is_revoked.set(true);
                 stream.waker.take().into_iter().for_each(Waker::wake);

@@ -9,10 +9,7 @@ use std::{
 };
 
 use arc_swap::{ArcSwap, Cache};
-use base::{
-    clock::{self, Timestamp},
-    log_writer::LogWriter,
-};
+use base::{clock::Timestamp, log_writer::LogWriter};
 use gateway_core::{
     client::connection::Connection,
     message::{
@@ -205,14 +202,14 @@ impl Services {
         let is_known = owner.caller.is_some() || owner.chain.is_some();
         is_known.then(|| {
             self.owned_streams
-                .open(owner, &self.plan(), clock::unix_s())
+                .open(owner, &self.plan(), Timestamp::now())
         })
     }
 
     /// Ends the streams of callers who have lost their access.
     pub(crate) fn end_revoked_streams(&self) {
         self.owned_streams
-            .end_revoked(&self.plan(), clock::unix_s());
+            .end_revoked(&self.plan(), Timestamp::now());
     }
 
     /// Returns the environment in which the policies of this Plan run.

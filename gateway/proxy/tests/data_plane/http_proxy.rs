@@ -5,6 +5,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
+use base::clock::Timestamp;
 use gateway_proxy::{Settings, outside::HttpProxy};
 use model::{Kind, Name};
 use serde_json::json;
@@ -94,7 +95,7 @@ async fn the_keys_of_an_identity_provider_come_through_the_proxy() {
         proxy.settings(),
         &[(Kind::Policy, "staff", policy), (Kind::Route, "r", route)],
     );
-    let now_s = base::clock::unix_s();
+    let now_s = Timestamp::now().as_secs();
     let claims =
         json!({"iss": issuer, "aud": "api", "sub": "ann", "iat": now_s, "exp": now_s + 600});
     assert_eq!(send(&gateway, &sign(&key, "k", &claims)).await, 200);

@@ -1,5 +1,7 @@
 //! Policies that wait for another service, or read the body of a request.
 
+use base::clock::Timestamp;
+
 use crate::support::{Origin, TestGateway, header, settings, start, unused_address, wait_until};
 use model::Kind;
 use serde_json::{Value, json};
@@ -358,8 +360,8 @@ async fn a_limit_decides_at_the_end_of_a_slow_body() {
         .await;
     assert_eq!(quick.response().await.status, 200);
 
-    let expired_at_ms = base::clock::unix_ms() + 100;
-    wait_until(|| base::clock::unix_ms() > expired_at_ms).await;
+    let expired_at_ms = Timestamp::now().as_millis() + 100;
+    wait_until(|| Timestamp::now().as_millis() > expired_at_ms).await;
     slow.write("body").await;
     assert_eq!(slow.response().await.status, 200);
 }

@@ -235,7 +235,7 @@ fn a_stored_hold_ends_at_its_original_time() {
     assert!(before.context.sources.take_unstored().is_empty());
 
     for (age_ms, expected) in [(0, vec![1]), (120_000, Vec::new())] {
-        stored[0][1]["vanished_ms"] = json!(clock::unix_ms() - age_ms);
+        stored[0][1]["vanished_ms"] = json!(Timestamp::now().as_millis() - age_ms);
         let mut after = Fixture::with_hold("2m");
         after
             .context

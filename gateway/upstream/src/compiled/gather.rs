@@ -7,7 +7,7 @@ use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
 };
 
-use base::clock;
+use base::clock::{self, Timestamp};
 use model::{
     Name, Upstream, Violation,
     registry::{Instance, Readiness, ServiceQuery},
@@ -180,7 +180,7 @@ impl Collector<'_> {
         if let Some(vanished_ms) = listing.vanished_ms {
             let hold_ms = clock::millis(target.hold_or_default());
             let end_ms = vanished_ms.saturating_add(hold_ms);
-            if hold_ms == 0 || end_ms <= clock::unix_ms() {
+            if hold_ms == 0 || end_ms <= Timestamp::now().as_millis() {
                 return;
             }
             self.context.sources.mark_outdated_at(end_ms, self.upstream);

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use base::clock;
+use base::clock::Timestamp;
 use model::Name;
 
 use super::{Source, Sources, WatchedSource};
@@ -52,14 +52,14 @@ impl Sources {
     pub fn next_outdated_in(&self) -> Option<Duration> {
         let at_ms = self.outdated.lock().first()?.0;
         Some(Duration::from_millis(
-            at_ms.saturating_sub(clock::unix_ms()),
+            at_ms.saturating_sub(Timestamp::now().as_millis()),
         ))
     }
 
     /// Returns the upstreams that have become outdated since the last call.
     pub fn take_outdated(&self) -> BTreeSet<Name> {
         let mut outdated = self.outdated.lock();
-        let now_ms = clock::unix_ms();
+        let now_ms = Timestamp::now().as_millis();
         let mut upstreams = BTreeSet::new();
         while outdated.first().is_some_and(|(at_ms, _)| *at_ms <= now_ms) {
             upstreams.extend(outdated.pop_first().map(|(_, upstream)| upstream));

@@ -8,7 +8,10 @@ use std::{
     time::Duration,
 };
 
-use base::{clock, text::shorten};
+use base::{
+    clock::{self, Timestamp},
+    text::shorten,
+};
 use model::registry::{Instance, Readiness, ServiceQuery};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -76,8 +79,11 @@ impl Listing {
             .iter()
             .filter(|instance| instance.readiness == Readiness::Ready);
         let instances: Arc<[Instance]> = ready.cloned().collect();
-        let start_ms =
-            (!instances.is_empty()).then(|| clock::unix_ms().saturating_sub(self.downtime_ms));
+        let start_ms = (!instances.is_empty()).then(|| {
+            Timestamp::now()
+                .as_millis()
+                .saturating_sub(self.downtime_ms)
+        });
         Self {
             instances,
             vanished_ms: self.vanished_ms.or(start_ms),

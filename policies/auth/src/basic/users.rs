@@ -12,7 +12,7 @@ use std::{
 };
 
 use aws_lc_rs::constant_time;
-use base::{address, budget::Budget, clock};
+use base::{address, budget::Budget, clock::Timestamp};
 use expression::Value;
 use model::{Config, Name};
 use policy::{Violations, helper};
@@ -190,7 +190,7 @@ impl Users {
         let slot =
             self.hasher.hash_one((name, client.map(address::network))) % penalties.len() as u64;
         let penalty = penalties.get(usize::try_from(slot).ok()?)?;
-        let now_ms = clock::unix_ms();
+        let now_ms = Timestamp::now().as_millis();
         if is_right == Some(false) {
             penalty.store(now_ms + PENALTY_MS, Relaxed);
         }

@@ -2,7 +2,7 @@
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
-use base::{clock, log_limit::LogLimit};
+use base::{clock::Timestamp, log_limit::LogLimit};
 use expression::{COST_ON_WORKER, Program, Value};
 use futures::{FutureExt, future::BoxFuture};
 use model::{Code, Config, Name, Sso, cluster::Role, sso::SsoGrant};
@@ -232,7 +232,9 @@ impl AdminLogins {
         let expected = expected(sso, &sso.audience);
         let check = |claims: &Claims| match is_refresh_or_event(&claims.0) {
             true => Err(crate::reasons::TOKEN_UNSUPPORTED),
-            false => claims.check(&expected, clock::unix_s()).map(drop),
+            false => claims
+                .check(&expected, Timestamp::now().as_secs())
+                .map(drop),
         };
         let party = self.party(name, &provider, &expected);
         let claims = party

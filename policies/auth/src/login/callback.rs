@@ -2,7 +2,7 @@
 
 use std::{net::IpAddr, sync::Arc};
 
-use base::clock;
+use base::clock::Timestamp;
 use http::Method;
 use policy::{Exchange, Refusal, Verdict, message::matcher::parameter};
 
@@ -121,7 +121,7 @@ impl Login {
             .party()
             .read_tokens(response.as_ref().ok(), Some(&proofs.nonce), client)
             .await?;
-        let session = Session::new(random_id(), grant, &self.rules, clock::unix_s());
+        let session = Session::new(random_id(), grant, &self.rules, Timestamp::now().as_secs());
         session.ok_or_else(|| self.party().invalid(reasons::TOKEN_MALFORMED))
     }
 

@@ -2,7 +2,7 @@
 
 use std::{net::IpAddr, sync::Arc};
 
-use base::{clock, log_limit::LogLimit, percent};
+use base::{clock::Timestamp, log_limit::LogLimit, percent};
 use bytes::Bytes;
 use expression::Value;
 use futures::{FutureExt, future::BoxFuture};
@@ -212,7 +212,7 @@ impl RelyingParty<'_> {
     ) -> Result<Value, GrantProblem> {
         let is_type = |of: &str| of.eq_ignore_ascii_case("jwt");
         let check = |claims: &Claims| {
-            claims.check(self.expected, clock::unix_s())?;
+            claims.check(self.expected, Timestamp::now().as_secs())?;
             let found = claims.0.member("nonce");
             let is_ours =
                 |nonce: &str| found.is_some_and(|found| found.as_text().as_deref() == Some(nonce));

@@ -16,7 +16,7 @@ use std::{
 use ::http::{Response, StatusCode};
 use base::{
     backoff::{Backoff, jitter},
-    clock,
+    clock::Timestamp,
 };
 use bytes::Bytes;
 use futures::{StreamExt, stream::FuturesUnordered};
@@ -256,7 +256,7 @@ impl Fetcher {
 
     /// Loads a provider's keys from disk, and returns their age.
     fn load(&self, provider: &Provider, known: &mut LastFetch) -> Option<Duration> {
-        let now_s = clock::unix_s();
+        let now_s = Timestamp::now().as_secs();
         let (documents, fetched_s) = self.store.load(&provider.source, now_s)?;
         let (keys, _) = documents.read_keys().ok()?;
         provider.store(keys);
@@ -283,7 +283,7 @@ impl Fetcher {
         provider
             .failures
             .record_fetch(read.as_ref().err().map(ToString::to_string));
-        provider.end_fetch(read.is_ok().then(clock::unix_s));
+        provider.end_fetch(read.is_ok().then(|| Timestamp::now().as_secs()));
         match read {
             Ok(()) => {
                 if known.failures > 0 {
@@ -330,7 +330,7 @@ impl Fetcher {
             provider.store(keys);
         }
         known.documents = documents;
-        self.metrics.set_fetched(issuer, clock::unix_s());
+        self.metrics.set_fetched(issuer, Timestamp::now().as_secs());
         Ok(())
     }
 
@@ -347,7 +347,7 @@ impl Fetcher {
         let store = self.store.clone();
         let source = provider.source.clone();
         let documents = known.documents.clone();
-        let save = move || store.save(&source, &documents, clock::unix_s());
+        let save = move || store.save(&source, &documents, Timestamp::now().as_secs());
         let saving = tokio::task::spawn_blocking(move || drop(panics::catch(save)));
         let _ = tokio::time::timeout(SAVE_TIMEOUT, known.saving.insert(saving)).await;
     }

@@ -6,7 +6,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use base::{clock, percent};
+use base::{clock::Timestamp, percent};
 use bytes::Bytes;
 use futures::{
     FutureExt,
@@ -148,7 +148,9 @@ impl Providers {
             match refreshed {
                 Ok(Ok(Refreshed::Elsewhere(answer))) => answer.into_response().map(Arc::new),
                 Ok(Ok(Refreshed::Here)) => providers.refresh_here(refresh).await,
-                _ if refresh.expires_s <= clock::unix_s() => providers.refresh_here(refresh).await,
+                _ if refresh.expires_s <= Timestamp::now().as_secs() => {
+                    providers.refresh_here(refresh).await
+                }
                 _ => None,
             }
         };

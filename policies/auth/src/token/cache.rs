@@ -8,7 +8,7 @@ use std::{
 
 use ahash::AHashMap;
 use aws_lc_rs::digest::{Context, SHA256};
-use base::clock;
+use base::clock::Timestamp;
 use compact_str::CompactString;
 use moka::{Expiry, sync::Cache};
 
@@ -102,7 +102,7 @@ impl Expiry<TokenDigest, Arc<CheckedToken>> for UntilExpiry {
         checked: &Arc<CheckedToken>,
         _: Instant,
     ) -> Option<Duration> {
-        let now_s = clock::unix_s();
+        let now_s = Timestamp::now().as_secs();
         let left_s = checked
             .expires_s
             .saturating_add(LEEWAY_S)

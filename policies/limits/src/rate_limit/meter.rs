@@ -2,10 +2,9 @@
 
 use std::{net::IpAddr, sync::Arc};
 
-use base::media_type;
+use base::{clock::Timestamp, media_type};
 use bytes::Bytes;
 use http::{Response, StatusCode, header};
-use limits::Timestamp;
 use policy::{
     BodyEnd, BodyError, BodyFilter, CostReport, Delivery, Exchange, ResponseBody, ResponseFacts,
     ResponseHook,

@@ -6,6 +6,7 @@ mod tests;
 
 use std::{io::Write, net::IpAddr, time::Duration};
 
+use base::clock::Timestamp;
 use http::HeaderName;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
@@ -54,7 +55,7 @@ impl Line<'_> {
             Path, Policy, Reason, RequestId, Retries, Route, Status, Target, TargetMs, TraceId,
             Upstream,
         };
-        plain(Item::Time(self.unix_us()), to);
+        plain(Item::Time(self.time()), to);
         for field in [Client, Method, Host, Path, Status] {
             to.push(b' ');
             plain(self.get(field).unwrap_or(Item::Text("")), to);
@@ -143,7 +144,7 @@ pub(super) fn plain(item: Item<'_>, to: &mut Vec<u8>) {
         Item::Millis(duration) => millis(duration, to),
         Item::True => to.extend_from_slice(b"true"),
         Item::Address(ip) => address(ip, to),
-        Item::Time(unix_us) => timestamp(unix_us, to),
+        Item::Time(time) => timestamp(time, to),
         Item::Trace(id) => to.extend_from_slice(&trace::hex::<32>(id)),
         Item::Steps(steps) => json(&steps, to),
     }
@@ -235,8 +236,8 @@ fn address(ip: IpAddr, to: &mut Vec<u8>) {
 }
 
 /// Writes a time as in RFC 3339, in UTC, with milliseconds.
-fn timestamp(unix_us: u64, to: &mut Vec<u8>) {
-    let seconds = unix_us / 1_000_000;
+fn timestamp(time: Timestamp, to: &mut Vec<u8>) {
+    let seconds = time.as_secs();
     let (year, month, day) = date(seconds / 86_400);
     let mut text = *b"0000-00-00T00:00:00.000Z";
     text[..4].copy_from_slice(&digits::<4>(year));
@@ -249,7 +250,7 @@ fn timestamp(unix_us: u64, to: &mut Vec<u8>) {
     ] {
         text[at..at + 2].copy_from_slice(&digits::<2>(part));
     }
-    text[20..23].copy_from_slice(&digits::<3>(unix_us / 1_000));
+    text[20..23].copy_from_slice(&digits::<3>(time.as_millis()));
     to.extend_from_slice(&text);
 }
 

@@ -3,7 +3,7 @@
 
 use std::{cell::OnceCell, net::IpAddr, time::Duration};
 
-use base::clock;
+use base::clock::Timestamp;
 use http::HeaderName;
 use traffic::otlp::TraceId;
 
@@ -142,8 +142,8 @@ pub(super) enum Item<'e> {
     Millis(Duration),
     True,
     Address(IpAddr),
-    /// A time in microseconds since 1970.
-    Time(u64),
+    /// A point in time.
+    Time(Timestamp),
     Trace(&'e TraceId),
     Steps(&'e [StepLine]),
 }
@@ -155,7 +155,7 @@ pub struct Line<'e> {
     pub(crate) details: &'e Details,
     pub(super) outcome: &'e Outcome,
     /// The end of the request. The clock is read only if the request is recorded.
-    unix_us: OnceCell<u64>,
+    time: OnceCell<Timestamp>,
 }
 
 impl<'e> Line<'e> {
@@ -166,7 +166,7 @@ impl<'e> Line<'e> {
             trail: &record.trail,
             details,
             outcome,
-            unix_us: OnceCell::new(),
+            time: OnceCell::new(),
         })
     }
 
@@ -174,14 +174,14 @@ impl<'e> Line<'e> {
     #[cfg(test)]
     pub(super) fn at_epoch(record: &'e ExchangeRecord, outcome: &'e Outcome) -> Self {
         Self {
-            unix_us: OnceCell::from(0),
+            time: OnceCell::from(Timestamp::EPOCH),
             ..Self::new(record, outcome).unwrap()
         }
     }
 
-    /// Returns the end of the request, in microseconds since 1970.
-    pub(super) fn unix_us(&self) -> u64 {
-        *self.unix_us.get_or_init(clock::unix_us)
+    /// Returns the end of the request.
+    pub(super) fn time(&self) -> Timestamp {
+        *self.time.get_or_init(Timestamp::now)
     }
 
     /// True for a response with a server error.
@@ -196,7 +196,7 @@ impl<'e> Line<'e> {
         let details = self.details;
         let outcome = self.outcome;
         match field {
-            Field::Timestamp => Some(Item::Time(self.unix_us())),
+            Field::Timestamp => Some(Item::Time(self.time())),
             Field::Client => trail.client.map(Item::Address),
             Field::Method => trail.get(&trail.method).map(Item::Text),
             Field::Host => trail.get(&trail.host).map(Item::Text),

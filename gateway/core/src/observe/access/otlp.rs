@@ -36,7 +36,7 @@ pub fn export(node: &str, buffers: &[&[u8]]) -> Vec<u8> {
 pub(super) fn write_spans(line: &Line<'_>, trace: &Trace, to: &mut Vec<u8>) -> usize {
     let now = Now {
         instant: timer::last(),
-        unix_ns: line.unix_us().saturating_mul(1_000),
+        unix_ns: line.time().as_micros().saturating_mul(1_000),
     };
     write_request(line, trace, &now, to);
     let mut count = 1;
@@ -222,7 +222,7 @@ pub(super) fn write_line(
         .as_ref()
         .filter(|_| fields.has(Field::TraceId));
     let record = LogRecord {
-        time_ns: line.unix_us().saturating_mul(1_000),
+        time_ns: line.time().as_micros().saturating_mul(1_000),
         is_error: line.is_error(),
         body: &[word(Field::Method), word(Field::Path), status],
         span: trace.map(|trace| (trace.id, trace.request)),

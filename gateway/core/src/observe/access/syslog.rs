@@ -1,5 +1,6 @@
 //! Log lines as syslog messages (RFC 5424) with octet-counting framing (RFC 6587, RFC 5425).
 
+use base::clock::Timestamp;
 use http::HeaderName;
 use model::event::Event;
 
@@ -31,7 +32,7 @@ pub(super) fn write_line(
 ) {
     let mut message = Message::begin(
         if line.is_error() { ERROR } else { INFO },
-        line.unix_us(),
+        line.time(),
         node,
         "access",
         to,
@@ -52,7 +53,13 @@ pub(super) fn write_line(
 
 /// Appends the message for an audit record. If it is too long, fewer objects are listed.
 pub(super) fn write_event(node: &str, event: &Event, to: &mut Vec<u8>) {
-    let mut message = Message::begin(NOTICE, event.at_ms.saturating_mul(1_000), node, "audit", to);
+    let mut message = Message::begin(
+        NOTICE,
+        Timestamp::from_millis(event.at_ms),
+        node,
+        "audit",
+        to,
+    );
     let mut event = event.clone();
     format::json(&event, message.to);
     while !event.objects.is_empty() && message.clear_if_too_long() {
@@ -72,11 +79,11 @@ struct Message<'b> {
 }
 
 impl<'b> Message<'b> {
-    fn begin(priority: &str, unix_us: u64, node: &str, kind: &str, to: &'b mut Vec<u8>) -> Self {
+    fn begin(priority: &str, time: Timestamp, node: &str, kind: &str, to: &'b mut Vec<u8>) -> Self {
         to.extend_from_slice(&[b' '; LENGTH_BYTES]);
         let start = to.len();
         to.extend_from_slice(priority.as_bytes());
-        format::plain(Item::Time(unix_us), to);
+        format::plain(Item::Time(time), to);
         to.push(b' ');
 
         let host = to.len();

@@ -2,6 +2,8 @@
 
 use std::{net::IpAddr, time::Duration};
 
+use base::clock::Timestamp;
+
 use super::{format, line::Item};
 
 /// The fields of a line for a TCP connection. Fields without a value are omitted.
@@ -34,11 +36,11 @@ pub struct TcpLine<'p> {
 }
 
 impl TcpLine<'_> {
-    /// Writes the line as a JSON object. `now_us` is the time in microseconds since 1970.
-    pub(super) fn json(&self, now_us: u64, to: &mut Vec<u8>) {
+    /// Writes the line as a JSON object.
+    pub(super) fn json(&self, now: Timestamp, to: &mut Vec<u8>) {
         let start = to.len();
         let first = [
-            ("timestamp", Some(Item::Time(now_us))),
+            ("timestamp", Some(Item::Time(now))),
             ("client", Some(Item::Address(self.client))),
             ("listener", Some(Item::Text(self.listener))),
             ("sni", self.sni.map(Item::Text)),
@@ -57,8 +59,8 @@ impl TcpLine<'_> {
     }
 
     /// Writes the line as text.
-    pub(super) fn text(&self, now_us: u64, to: &mut Vec<u8>) {
-        format::plain(Item::Time(now_us), to);
+    pub(super) fn text(&self, now: Timestamp, to: &mut Vec<u8>) {
+        format::plain(Item::Time(now), to);
         let words = ["TCP", self.listener, self.sni.unwrap_or_default(), self.end].map(Item::Text);
         for word in std::iter::once(Item::Address(self.client)).chain(words) {
             to.push(b' ');
@@ -114,7 +116,7 @@ mod tests {
         };
         let mut text = Vec::new();
         let mut json = Vec::new();
-        line.text(0, &mut text);
+        line.text(Timestamp::EPOCH, &mut text);
         assert_eq!(
             String::from_utf8(text).unwrap(),
             "1970-01-01T00:00:00.000Z 192.0.2.1 TCP postgres - closed in=7 out=8 ms=1.5 \
@@ -126,7 +128,7 @@ mod tests {
             route: None,
             ..line
         }
-        .json(0, &mut json);
+        .json(Timestamp::EPOCH, &mut json);
 
         let read: serde_json::Value = serde_json::from_slice(&json).unwrap();
         assert_eq!(

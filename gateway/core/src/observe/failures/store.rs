@@ -10,7 +10,7 @@ use std::{
 };
 
 use ahash::{HashMap, RandomState};
-use base::clock;
+use base::clock::Timestamp;
 use model::{
     NodeId, StatusPattern,
     api::{FailedRequest, ListFailedRequests, RequestAttempt},
@@ -52,7 +52,7 @@ impl Failure {
             trail,
             outcome,
             ended: timer::last(),
-            at_ms: clock::unix_ms(),
+            at_ms: Timestamp::now().as_millis(),
         }
     }
 

@@ -14,7 +14,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use base::clock::unix_us;
+use base::clock::Timestamp;
 use phalanx_tests::{Cluster, rng::Rng, until_true};
 use serde_json::json;
 
@@ -132,10 +132,13 @@ fn send_requests(proxies: &[SocketAddr], rate: f64, is_even: bool, windows: Wind
                 due += Duration::from_secs_f64(number as f64 / rate);
                 while !stop.load(Relaxed) {
                     thread::park_timeout(due.saturating_duration_since(Instant::now()));
-                    let sent_us = unix_us();
+                    let sent_us = Timestamp::now().as_micros();
                     client.send(1);
                     let status = client.read_status();
-                    counted.count(sent_us.midpoint(unix_us()) / windows.length_us, status);
+                    counted.count(
+                        sent_us.midpoint(Timestamp::now().as_micros()) / windows.length_us,
+                        status,
+                    );
                     let chance = 1.0 - rng.below(1 << 53) as f64 / (1_u64 << 53) as f64;
                     due += Duration::from_secs_f64(if is_even { 1.0 } else { -chance.ln() } / each);
                 }
@@ -143,10 +146,10 @@ fn send_requests(proxies: &[SocketAddr], rate: f64, is_even: bool, windows: Wind
             })
         })
         .collect();
-    let first = unix_us() / windows.length_us + windows.warm_up;
+    let first = Timestamp::now().as_micros() / windows.length_us + windows.warm_up;
     let end = first + windows.measured;
     until_true("enough windows have passed", || {
-        unix_us() / windows.length_us >= end
+        Timestamp::now().as_micros() / windows.length_us >= end
     });
     stop.store(true, Relaxed);
 
@@ -165,7 +168,8 @@ fn burst(proxies: &[SocketAddr], requests: usize, windows: Windows) -> u64 {
     let each = requests.div_ceil(clients * PARTS);
     let window_us = windows.length_us;
     let ready = Arc::new(Barrier::new(clients));
-    let begin_us = (unix_us() / window_us + windows.warm_up) * window_us + window_us / 10;
+    let begin_us =
+        (Timestamp::now().as_micros() / window_us + windows.warm_up) * window_us + window_us / 10;
     let threads = proxies
         .iter()
         .flat_map(|proxy| std::iter::repeat_n(*proxy, CLIENTS));
@@ -177,7 +181,9 @@ fn burst(proxies: &[SocketAddr], requests: usize, windows: Windows) -> u64 {
                 ready.wait();
                 for part in 0..PARTS as u64 {
                     let at_us = begin_us + part * 5_000;
-                    thread::park_timeout(Duration::from_micros(at_us.saturating_sub(unix_us())));
+                    thread::park_timeout(Duration::from_micros(
+                        at_us.saturating_sub(Timestamp::now().as_micros()),
+                    ));
                     client.send(each);
                 }
                 (0..each * PARTS)
@@ -190,7 +196,7 @@ fn burst(proxies: &[SocketAddr], requests: usize, windows: Windows) -> u64 {
         .into_iter()
         .map(|thread| thread.join().expect("the thread does not panic"))
         .sum();
-    let took_ms = unix_us().saturating_sub(begin_us) / 1_000;
+    let took_ms = Timestamp::now().as_micros().saturating_sub(begin_us) / 1_000;
     if took_ms > window_us * 85 / 100_000 {
         println!("(the burst took {took_ms} ms, longer than its window)");
     }

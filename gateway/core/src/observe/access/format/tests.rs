@@ -1,5 +1,6 @@
 use std::time::SystemTime;
 
+use base::clock::Timestamp;
 use http::{HeaderMap, StatusCode, header};
 use proptest::prelude::*;
 use serde_json::{Value, json};
@@ -207,7 +208,7 @@ proptest! {
         let month = months.iter().position(|month| *month == &want[8..11]).unwrap() + 1;
         let want = format!("{}-{month:02}-{}T{}.012Z", &want[12..16], &want[5..7], &want[17..25]);
         let mut text = Vec::new();
-        timestamp(seconds * 1_000_000 + 12_999, &mut text);
+        timestamp(Timestamp::from_micros(seconds * 1_000_000 + 12_999), &mut text);
         prop_assert_eq!(String::from_utf8(text).unwrap(), want);
     }
 
