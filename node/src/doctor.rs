@@ -36,7 +36,7 @@ use std::{
     time::Duration,
 };
 
-use base::clock;
+use base::clock::Timestamp;
 use gateway_proxy::Registry;
 use model::{
     NodeId,
@@ -220,7 +220,7 @@ impl Doctor {
 
     /// Judges the traffic of the routes. Returns `true` if an incident is open, or has just ended.
     async fn judge(&self, node: &Node, member: &Member) -> bool {
-        let now_s = clock::unix_s();
+        let now_s = Timestamp::now().as_secs();
         let watched = self.incidents.lock().watched();
         let was_open = !watched.is_empty();
         let evidence = routes::collect(node, member, watched, now_s).await;
@@ -241,7 +241,7 @@ impl Doctor {
             self.stored.refresh(node)
         );
         let space = space.flatten();
-        let now_ms = clock::unix_ms();
+        let now_ms = Timestamp::now().as_millis();
         let visit = CheckContext {
             doctor: self,
             node,
@@ -322,7 +322,7 @@ async fn read_disk<T>(member: &Member, reading: impl Future<Output = T>) -> Opti
 /// Returns the time until all nodes have counted the current slice.
 fn until_next_slice() -> Duration {
     const SLICE_MS: u64 = SLICE_S * 1_000;
-    let wait_ms = SLICE_MS - (clock::unix_ms() + SLICE_MS - JUDGE_DELAY_MS) % SLICE_MS;
+    let wait_ms = SLICE_MS - (Timestamp::now().as_millis() + SLICE_MS - JUDGE_DELAY_MS) % SLICE_MS;
     // A timer can fire just before that time.
     Duration::from_millis(wait_ms + 50)
 }

@@ -11,7 +11,7 @@ mod tls;
 use std::{path::PathBuf, sync::Arc};
 
 use arc_swap::ArcSwap;
-use base::{clock, hex};
+use base::{clock::Timestamp, hex};
 use journal::DataDir;
 use model::{
     Code, NodeId,
@@ -224,7 +224,7 @@ fn first_member(
 ) -> Result<(NodeIdentity, Node), Error> {
     check_address("the advertised address", &info.advertise)?;
     let key = Key::generate()?;
-    let node = info.entry(key.public_key_sha256(), clock::unix_ms());
+    let node = info.entry(key.public_key_sha256(), Timestamp::now().as_millis());
     let stored = store::Stored {
         node_id,
         cluster_id: cluster_id.to_owned(),

@@ -10,7 +10,7 @@ mod tracker;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use base::clock;
+use base::clock::Timestamp;
 use futures::future::join_all;
 use gateway_proxy::{Gateway, WEBHOOK_TIMEOUT, Webhook, WebhookFailure};
 use journal::DataDir;
@@ -147,7 +147,7 @@ async fn merge_ledger(
     ledger.merge(question.0);
     ledger.prune(
         |sink| subscribers.iter().any(|subscriber| subscriber.id == sink),
-        clock::unix_ms(),
+        Timestamp::now().as_millis(),
     );
     Ok(ledger.clone())
 }
@@ -323,7 +323,7 @@ async fn observe(node: &Node, member: &Member) -> Observation {
         message::name_finders(problem, report.nodes.len(), |id| member.name_of(id));
     }
 
-    let now_ms = clock::unix_ms();
+    let now_ms = Timestamp::now().as_millis();
     let history = member.consensus.past().history;
     let recent = history
         .events()

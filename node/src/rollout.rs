@@ -13,7 +13,7 @@ mod serving;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use base::clock;
+use base::clock::Timestamp;
 use model::{
     Config, Name, Revision,
     api::{CanaryStatus, OpenChange},
@@ -123,7 +123,7 @@ pub(crate) async fn lead(
         steps.follow(&config);
         if phase.is_some() || !steps.is_empty() {
             // All nodes have counted their requests up to this time.
-            let now_s = clock::unix_ms().saturating_sub(JUDGE_DELAY_MS) / 1_000;
+            let now_s = Timestamp::now().as_millis().saturating_sub(JUDGE_DELAY_MS) / 1_000;
             let reports = Reports::collect(member).await;
             if let Some(phase) = &mut phase {
                 findings.phase = Some((

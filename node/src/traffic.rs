@@ -22,7 +22,7 @@ use std::{
     time::Duration,
 };
 
-use base::clock;
+use base::clock::Timestamp;
 use gateway_proxy::{Installed, Samples};
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use prometheus::IntGauge;
@@ -114,7 +114,7 @@ impl Traffic {
 
         let traffic = Self {
             samples: Arc::default(),
-            current: Mutex::new(CurrentStep::new(clock::unix_s())),
+            current: Mutex::new(CurrentStep::new(Timestamp::now().as_secs())),
             steps: RwLock::default(),
             history: Mutex::default(),
             store: Store::open(folder, bytes_max),
@@ -180,7 +180,7 @@ impl Traffic {
             let now_s = self.current.lock().from_s;
             if closed_hour != Some(now_s / HOUR_S) && self.clocks.borrow().is_reliable() {
                 // The step may have begun before the time was corrected.
-                let now_s = now_s.min(clock::unix_s());
+                let now_s = now_s.min(Timestamp::now().as_secs());
                 closed_hour = Some(now_s / HOUR_S);
                 drop(panics::catch(|| self.close_hours(now_s)));
             }
@@ -203,7 +203,7 @@ impl Traffic {
 
     /// Counts a batch and the revisions that were installed, and ends the step if it is due.
     fn count(&self, batch: Option<&Batch>, revisions: RangeInclusive<u64>, is_last: bool) {
-        let now_s = clock::unix_s();
+        let now_s = Timestamp::now().as_secs();
         let mut current = self.current.lock();
         for revision in revisions {
             current.counts.install(revision, now_s);
@@ -223,7 +223,7 @@ impl Traffic {
 
     /// Gives each route the baseline that it had before this process started.
     fn restore_history(&self) {
-        let now_s = clock::unix_s();
+        let now_s = Timestamp::now().as_secs();
         for length_s in [10 * MINUTE_S, DAY_S] {
             let parts = Parts {
                 consumers: true,
@@ -240,7 +240,7 @@ impl Traffic {
 
     /// Returns the number of requests in about the last minute.
     pub(crate) fn recent_requests(&self) -> u64 {
-        let now_s = clock::unix_s();
+        let now_s = Timestamp::now().as_secs();
         let (counts, _) = self.sum(
             &(now_s.saturating_sub(MINUTE_S)..now_s + 1),
             Parts::default(),
@@ -311,7 +311,7 @@ impl Traffic {
         steps.read(times_s, !needs_disk, parts, each);
 
         let current = self.current.lock();
-        let to_s = clock::unix_s().max(current.from_s);
+        let to_s = Timestamp::now().as_secs().max(current.from_s);
         if current.from_s < times_s.end && times_s.start <= to_s {
             let present = current.counts.summary(current.from_s, to_s, parts);
             drop(current);

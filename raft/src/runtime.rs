@@ -5,7 +5,9 @@ pub(crate) mod blocking;
 pub(crate) mod simulated;
 
 #[cfg(not(test))]
-pub(crate) use base::clock::unix_ms as now_ms;
+pub(crate) fn now() -> base::clock::Timestamp {
+    base::clock::Timestamp::now()
+}
 
 #[cfg(test)]
-pub(crate) use self::simulated::now_ms;
+pub(crate) use self::simulated::now;

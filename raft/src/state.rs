@@ -398,6 +398,7 @@ fn applied<'a>(request: &'a Request, cluster: &Cluster) -> Applied<'a> {
 
 #[cfg(test)]
 mod tests {
+    use base::clock::Timestamp;
     use model::{
         Change, Revision,
         cluster::{AdminToken, Login, Role},
@@ -536,7 +537,7 @@ mod tests {
         for (index, bytes) in [(1, 64), (2, 70_000)] {
             let change = OrderChange::Wait {
                 key: "a".repeat(bytes),
-                until_s: base::clock::unix_s() + 600,
+                until_s: Timestamp::now().as_secs() + 600,
             };
             let request = Request::new("test", Command::Cluster(ClusterChange::Order { change }));
             state.request(&request, index, &mut Vec::new());

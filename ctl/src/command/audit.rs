@@ -1,6 +1,6 @@
 //! `gwctl audit`: lists the actions of admins, and refused requests.
 
-use base::clock;
+use base::clock::Timestamp;
 use clap::Args;
 use model::{
     api::{AuditReport, ListAuditEvents, ListRefusals, RefusalReport},
@@ -37,13 +37,14 @@ impl Audit {
             let report = client.call(&ListRefusals { filter }).await?;
             let names = client.node_names().await;
             return output::print(global.output, &report, |report| {
-                describe_refused(report, &names, clock::unix_ms())
+                describe_refused(report, &names, Timestamp::now().as_millis())
                     + &self.range.limit_note(report.items.len())
             });
         }
         let report = client.call(&ListAuditEvents { filter }).await?;
         output::print(global.output, &report, |report| {
-            describe(report, clock::unix_ms()) + &self.range.limit_note(report.items.len())
+            describe(report, Timestamp::now().as_millis())
+                + &self.range.limit_note(report.items.len())
         })
     }
 }

@@ -72,7 +72,7 @@ impl Command {
                 let mut items = list(&global.client()?, Kind::Certificate).await?;
                 items.sort_by_key(|item| expiry_s(&item.spec));
                 output::print_list(global.output, &items, |items| {
-                    format_expiries(items, clock::unix_s())
+                    format_expiries(items, clock::Timestamp::now().as_secs())
                 })
             }
         }

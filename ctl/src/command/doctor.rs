@@ -1,6 +1,6 @@
 //! `gwctl doctor`: checks the cluster for problems, and suggests fixes.
 
-use base::clock;
+use base::clock::Timestamp;
 use clap::Args;
 use model::{
     Name, NodeId,
@@ -45,7 +45,12 @@ impl Doctor {
         let report = client.call(&ListProblems {}).await?;
         let names = client.node_names().await;
         output::print(global.output, &report, |report| {
-            describe(report, |id| names.name(id), clock::unix_ms(), line_width())
+            describe(
+                report,
+                |id| names.name(id),
+                Timestamp::now().as_millis(),
+                line_width(),
+            )
         })?;
 
         let is_well = report.problems.iter().all(|found| found.ended_ms.is_some())

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use base::clock;
+use base::clock::Timestamp;
 use clap::Args;
 use model::{
     Kind, Name, Revision,
@@ -134,7 +134,8 @@ impl History {
         };
         let report = client.call(&list).await?;
         output::print(global.output, &report, |report| {
-            describe(report, clock::unix_ms()) + &self.range.limit_note(report.items.len())
+            describe(report, Timestamp::now().as_millis())
+                + &self.range.limit_note(report.items.len())
         })
     }
 }
@@ -262,7 +263,7 @@ pub(crate) fn describe_change(change: &ChangeReport) -> String {
     let mut text = format!(
         "revision {revision} by {}, {}\n",
         sanitize(&event.author),
-        format_time(event.at_ms, clock::unix_ms())
+        format_time(event.at_ms, Timestamp::now().as_millis())
     );
     if !event.action.message.is_empty() {
         text.push_str(&format!("  {}\n", sanitize(&event.action.message)));

@@ -1,6 +1,6 @@
 //! `gwctl key`: creates, imports, rotates, deletes and lists API keys of consumers.
 
-use base::{clock, secret::Form};
+use base::{clock::Timestamp, secret::Form};
 use clap::{Args, Subcommand};
 use model::{
     Kind, Name,
@@ -208,7 +208,7 @@ impl Command {
                 };
                 let (items, silent) = list_with(&client, keys).await?;
                 output::print_list(global.output, &items, |items| {
-                    format_table(items, clock::unix_s())
+                    format_table(items, Timestamp::now().as_secs())
                 })?;
                 for id in silent {
                     let node = client.node_names().await.name(id);

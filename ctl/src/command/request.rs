@@ -167,7 +167,12 @@ fn list(found: &FailedRequests) -> String {
 }
 
 fn age(request: &FailedRequest) -> String {
-    format_span(clock::unix_ms().saturating_sub(request.at_ms) / 1_000)
+    format_span(
+        clock::Timestamp::now()
+            .as_millis()
+            .saturating_sub(request.at_ms)
+            / 1_000,
+    )
 }
 
 /// Formats the gRPC status and the reason. The text is empty if the request has neither.

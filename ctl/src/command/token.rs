@@ -1,6 +1,6 @@
 //! `gwctl token`: manages tokens for the admin API.
 
-use base::clock;
+use base::clock::Timestamp;
 use clap::{Subcommand, ValueEnum};
 use model::{
     Name,
@@ -190,7 +190,7 @@ fn format_role(token: &TokenInfo) -> Option<String> {
 
 /// Formats the time until `at_ms` (milliseconds since the Unix epoch), for example `in 5m`.
 pub(crate) fn format_expiry(at_ms: u64) -> String {
-    let left_ms = at_ms.saturating_sub(clock::unix_ms());
+    let left_ms = at_ms.saturating_sub(Timestamp::now().as_millis());
     match left_ms.div_ceil(1_000) {
         0 => "expired".into(),
         left_s => format!("in {}", format_span(left_s)),

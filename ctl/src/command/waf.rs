@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use base::clock;
+use base::clock::Timestamp;
 use clap::Subcommand;
 use model::{
     Name,
@@ -96,7 +96,7 @@ fn describe_one(node: &str, report: &AttackReport) -> String {
         WafOutcome::WouldRefuse => "shadow mode: would be refused by",
         WafOutcome::Passed => "allowed by",
     };
-    let age = format_span(clock::unix_ms().saturating_sub(report.at_ms) / 1_000);
+    let age = format_span(Timestamp::now().as_millis().saturating_sub(report.at_ms) / 1_000);
     let mut table = Table::new(&["RULE", "TARGET", "VALUE", "MATCHED", "SCORE", "FINDS"])
         .with_optional(&["VALUE", "SCORE"]);
     let mut exceptions: Vec<SuggestedException> = Vec::new();

@@ -139,7 +139,7 @@ impl Scheduler<'_> {
     ) -> anyhow::Result<Duration> {
         let every = self.settings.backup_every;
         let keep = self.settings.backup_keep;
-        let now = Timestamp::from_second(i64::try_from(clock::unix_s())?)?;
+        let now = Timestamp::from_second(i64::try_from(clock::Timestamp::now().as_secs())?)?;
         let Some(folder) = self.folder(path) else {
             return Ok(MEMBER_INTERVAL);
         };

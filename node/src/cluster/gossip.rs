@@ -27,7 +27,7 @@ pub mod window;
 use std::{net::SocketAddr, sync::Arc, time::Instant};
 
 use anyhow::Context as _;
-use base::clock;
+use base::clock::Timestamp;
 use gateway_proxy::Registry;
 use journal::DataDir;
 use model::{NodeId, cluster::Cluster, usage::NodeProcess};
@@ -217,7 +217,7 @@ fn started_ms(data: &DataDir) -> anyhow::Result<u64> {
         .ok()
         .flatten()
         .unwrap_or(0);
-    let started = clock::unix_ms().max(last.saturating_add(1));
+    let started = Timestamp::now().as_millis().max(last.saturating_add(1));
     identity::write_file(data, FILE, &started)?;
     Ok(started)
 }

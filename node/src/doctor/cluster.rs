@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use base::clock;
+use base::clock::Timestamp;
 use model::{
     NodeId,
     api::{FoundProblem, ProblemKind, ProblemReport},
@@ -33,7 +33,9 @@ pub(crate) async fn report(node: &Node, member: &Member) -> ProblemReport {
     silent.retain(|id| !scaled_in.contains(id));
 
     let mut problems = merge(&answers);
-    problems.extend(compare(&answers, clock::unix_ms(), |id| member.name_of(id)));
+    problems.extend(compare(&answers, Timestamp::now().as_millis(), |id| {
+        member.name_of(id)
+    }));
     problems.sort_by(rank);
     let checks = ProblemKind::ALL.len();
     let nodes = answers.into_keys().collect();

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use base::clock;
+use base::clock::Timestamp;
 use gateway_proxy::Gateway;
 use model::{
     Name,
@@ -22,7 +22,7 @@ pub(super) fn track(doctor: &Doctor, node: &Node, member: &Member) {
     let Ok(plan) = node.with_gateway(Gateway::plan) else {
         return;
     };
-    let now_ms = clock::unix_ms();
+    let now_ms = Timestamp::now().as_millis();
     let found = targets::find_lasting(&CheckContext {
         doctor,
         node,

@@ -12,7 +12,7 @@ use std::{
     ops::Range,
 };
 
-use base::clock;
+use base::clock::Timestamp;
 use gateway_proxy::{ConnectionCounts, Gateway};
 use model::{
     Name,
@@ -71,7 +71,7 @@ pub(super) fn track(doctor: &Doctor, node: &Node) {
     let busiest_address = node.traffic.busiest_address();
 
     let mut clients = doctor.recent_clients.lock();
-    clients.add_slice(totals, clock::unix_s());
+    clients.add_slice(totals, Timestamp::now().as_secs());
     clients.busiest_address = busiest_address.or(clients.busiest_address);
 }
 

@@ -15,7 +15,7 @@ use std::{
     time::Duration,
 };
 
-use base::clock;
+use base::clock::Timestamp;
 use model::{Config, Dependencies, NodeId, api::FoundProblem};
 use raft::Past;
 use serde::{Deserialize, Serialize};
@@ -91,7 +91,10 @@ pub(super) async fn accept(
     {
         incident.is_accepted |= incident.regression.ended_s.is_none();
         had_incident |= incident.regression.ended_s.is_none();
-        incident.regression.ended_s.get_or_insert(clock::unix_s());
+        incident
+            .regression
+            .ended_s
+            .get_or_insert(Timestamp::now().as_secs());
     }
 
     if had_incident {

@@ -6,7 +6,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use base::clock;
+use base::clock::Timestamp;
 use model::{Code, cluster::Cluster};
 use tokio::{sync::watch, time::sleep};
 
@@ -64,7 +64,7 @@ fn is_due(identity: &NodeIdentity, cluster: &Cluster, jitter_ms: u64) -> bool {
     let Some(node) = cluster.nodes.get(&identity.node_id) else {
         return false;
     };
-    let now_ms = clock::unix_ms();
+    let now_ms = Timestamp::now().as_millis();
     let left_ms = identity.certificate_expires_at_ms().saturating_sub(now_ms);
     left_ms < LIFETIME_S * 1000 / 3 + jitter_ms
         // The clock was ahead when it was signed.

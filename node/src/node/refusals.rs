@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use base::clock;
+use base::clock::Timestamp;
 use gateway_proxy::Registry;
 use model::{api::RefusedAttempt, event::Action};
 use parking_lot::Mutex;
@@ -102,7 +102,7 @@ impl Refusals {
     pub(crate) fn add(&self, reason: RefusalReason, owner: Option<&str>, action: Action) {
         self.total.with_label_values(&[reason]).inc();
         let attempt = RefusedAttempt {
-            at_ms: clock::unix_ms(),
+            at_ms: Timestamp::now().as_millis(),
             reason: reason.as_ref().to_owned(),
             author: owner.unwrap_or_default().to_owned(),
             node_id: None,

@@ -2,7 +2,7 @@
 
 use std::{cell::LazyCell, cmp::Reverse, time::Duration};
 
-use base::clock;
+use base::clock::{self, Timestamp};
 use model::{
     Code, Revision,
     api::{OpenChange, RolloutPhase},
@@ -442,7 +442,7 @@ fn sentence(member: &Member, revision: Revision, verdict: Verdict, detail: &str)
         .event_of(revision)
         .map_or(u64::MAX, |event| event.at_ms);
     let age = duration::format(Duration::from_secs(
-        (clock::unix_ms().saturating_sub(made_ms) / 1_000).max(1),
+        (Timestamp::now().as_millis().saturating_sub(made_ms) / 1_000).max(1),
     ));
     match verdict {
         Verdict::Reverted => format!("revision {revision} was reverted after {age}: {detail}"),

@@ -8,7 +8,7 @@ use std::{
 };
 
 use anyhow::Context;
-use base::{clock, file::write_atomically};
+use base::{clock::Timestamp, file::write_atomically};
 use model::{
     Code,
     api::{JoinResult, NewCluster},
@@ -209,7 +209,7 @@ impl Runner {
 
     pub(super) async fn first_join_token(&self, identity: &NodeIdentity) -> Result<String, Error> {
         let token = tokens::Join::generate(identity.ca_sha256()?);
-        let expires_at_ms = clock::unix_ms() + FIRST_TOKEN_TTL_MS;
+        let expires_at_ms = Timestamp::now().as_millis() + FIRST_TOKEN_TTL_MS;
         let change = ClusterChange::PutJoinToken {
             id: token.id.clone(),
             token: token.stored(expires_at_ms, FIRST_TOKEN_USES),

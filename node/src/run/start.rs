@@ -8,6 +8,7 @@ use std::{
 };
 
 use anyhow::Context;
+use base::clock::Timestamp;
 use gateway_proxy::{Catalog, Gateway, Registry};
 use journal::DataDir;
 use parking_lot::Mutex;
@@ -245,7 +246,10 @@ pub(super) async fn start(
     // A clean shutdown removes the socket.
     let has_crashed = node.socket_path().exists();
     if has_crashed {
-        runner.doctor.recovered_ms.get_or_init(base::clock::unix_ms);
+        runner
+            .doctor
+            .recovered_ms
+            .get_or_init(|| Timestamp::now().as_millis());
     }
 
     let socket = data_dir::listen(&node.socket_path())?;

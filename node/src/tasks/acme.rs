@@ -22,7 +22,7 @@ mod target;
 
 use std::{sync::Arc, time::Duration};
 
-use base::clock;
+use base::clock::Timestamp;
 use gateway_proxy::{Challenges, outside::Connector};
 use model::orders::OrderChange;
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair};
@@ -81,7 +81,9 @@ pub(crate) async fn order_and_renew(handles: Handles) {
         let config = configs.borrow_and_update().clone();
         if term.is_some() && term == caught_up_in {
             schedule.update(&config);
-            if let Some((job, cancel)) = schedule.start_next(&state.orders, clock::unix_s()) {
+            if let Some((job, cancel)) =
+                schedule.start_next(&state.orders, Timestamp::now().as_secs())
+            {
                 jobs.spawn(run(handles.clone(), accounts.clone(), job, cancel));
                 tokio::time::sleep(START_INTERVAL).await;
                 while let Some(Ok((id, advice))) = jobs.try_join_next() {

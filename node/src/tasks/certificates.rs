@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use base::clock;
+use base::clock::Timestamp;
 use gateway_proxy::CertificateInfo;
 use model::{Certificate, Config, Name, Objects};
 
@@ -25,7 +25,7 @@ pub(crate) async fn watch(member: Arc<Member>) {
 
 async fn warn(member: &Member) {
     let config = member.consensus.config().borrow().clone();
-    let expiring = Expiries::default().expiring(&config, clock::unix_s());
+    let expiring = Expiries::default().expiring(&config, Timestamp::now().as_secs());
     for (name, days_left) in expiring.into_iter().take(WARNINGS_MAX) {
         if days_left < 0 {
             tracing::warn!(certificate = %name, "a certificate has expired: clients reject it");

@@ -107,9 +107,9 @@ async fn read_clocks(member: &Member) -> Readings {
     }
 
     let read = |node: NodeId| async move {
-        let asked_ms = clock::unix_ms();
+        let asked_ms = Timestamp::now().as_millis();
         let answer = member.ask_one(node, &GetClock, ANSWER_TIMEOUT).await.ok()?;
-        let answered_ms = clock::unix_ms();
+        let answered_ms = Timestamp::now().as_millis();
         // If this process was paused, the answer is older than the timeout allows.
         let is_fresh = answered_ms.saturating_sub(asked_ms) <= clock::millis(ANSWER_TIMEOUT);
         is_fresh.then(|| (node, difference_ms(answer, asked_ms.midpoint(answered_ms))))

@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use base::clock;
+use base::clock::Timestamp;
 use model::{
     Config, Kind, Op,
     cluster::{Cluster, ClusterChange},
@@ -44,7 +44,7 @@ async fn remove(consensus: &Consensus, clocks: &watch::Receiver<Clocks>) {
         ..
     } = *clocks.borrow();
     if is_confirmed && is_settled {
-        let now_s = clock::unix_s();
+        let now_s = Timestamp::now().as_secs();
         remove_keys(consensus, now_s).await;
         remove_tokens(consensus, now_s).await;
         tokio::time::sleep(INTERVAL - FIRST_DELAY).await;

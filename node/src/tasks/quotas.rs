@@ -7,7 +7,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use base::clock;
+use base::clock::Timestamp;
 use limits::Period;
 use model::{Usage, cluster::ClusterChange};
 use raft::Consensus;
@@ -50,7 +50,7 @@ async fn round(member: &Member, clocks: &watch::Receiver<Clocks>) {
     if member.leading_term().is_some() {
         delete(
             &member.consensus,
-            deletions(&committed, &clocks, clock::unix_s()),
+            deletions(&committed, &clocks, Timestamp::now().as_secs()),
         )
         .await;
     }

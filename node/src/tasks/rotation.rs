@@ -7,7 +7,7 @@ use aws_lc_rs::{
     rsa::{self, KeySize},
     signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair},
 };
-use base::{clock, hex};
+use base::{clock::Timestamp, hex};
 use gateway_proxy::Catalog;
 use model::{
     Config, Kind, Name, Op, Policy, PolicyCatalog, Revision, RotatingKey,
@@ -57,7 +57,7 @@ async fn rotate_due(
     config: &Config,
     is_time_confirmed: bool,
 ) {
-    let now_s = clock::unix_s();
+    let now_s = Timestamp::now().as_secs();
     let mut due = rotation::due(config, now_s, catalog);
     let is_alone = consensus.cluster().borrow().serving().count() == 1;
     if !is_alone && !is_time_confirmed {
@@ -178,7 +178,7 @@ pub(crate) fn rotate(
     is_selected: impl Fn(&Name) -> bool,
     now: bool,
 ) -> Vec<Op> {
-    let now_s = clock::unix_s();
+    let now_s = Timestamp::now().as_secs();
     let mut due = Due::default();
     for (name, entry) in config.policies.iter().filter(|(name, _)| is_selected(name)) {
         let declared = catalog.credentials(name, &entry.spec);

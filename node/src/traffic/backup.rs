@@ -16,7 +16,7 @@ use std::{
 };
 
 use anyhow::{Context, ensure};
-use base::clock;
+use base::clock::Timestamp;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use futures::future::join_all;
 use journal::DataDir;
@@ -163,7 +163,7 @@ pub(crate) async fn export(
     }
 
     Ok(traffic
-        .run_blocking(move |_| export.finish(clock::unix_s()))
+        .run_blocking(move |_| export.finish(Timestamp::now().as_secs()))
         .await??)
 }
 
@@ -323,7 +323,7 @@ pub(crate) fn restore_from_member(
     let copies = open_copies(data);
     for (id, node) in members {
         if Some(*id) != own_id && node.presence != Presence::Stopped {
-            record_gap(&copies, *id, node, clock::unix_s())?;
+            record_gap(&copies, *id, node, Timestamp::now().as_secs())?;
         }
     }
     Ok(())

@@ -2,7 +2,7 @@
 
 use std::{io, path::Path};
 
-use base::clock;
+use base::clock::Timestamp;
 use model::{NodeId, cluster::Node};
 use tokio::sync::watch;
 use traffic::{Counts, Parts, Summary};
@@ -23,7 +23,7 @@ pub(crate) fn copy_own_days(folder: &Path, id: NodeId, name: &str) -> anyhow::Re
     let (_, clocks) = watch::channel(Clocks::default());
     // The node applies its `traffic_disk` when it starts.
     let traffic = Traffic::open(folder, u64::MAX, clocks, &gateway_proxy::Registry::new())?;
-    traffic.store.close_hours(clock::unix_s());
+    traffic.store.close_hours(Timestamp::now().as_secs());
     for day in traffic.own_days(id) {
         if let Some(summary) = traffic.load_day(id, name, day) {
             traffic.copies.store(day, &summary)?;
@@ -106,7 +106,7 @@ mod tests {
     #[test]
     fn the_last_minutes_of_a_removed_member_become_a_copy() {
         let folder = tempfile::tempdir().unwrap();
-        let number = clock::unix_s() / DAY_S - 3;
+        let number = Timestamp::now().as_secs() / DAY_S - 3;
         Traffic::for_tests(folder.path())
             .store
             .add_minute(&first_minute(number));

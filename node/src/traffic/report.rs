@@ -447,7 +447,7 @@ pub(crate) async fn installed_at(
 
 #[cfg(test)]
 mod tests {
-    use base::clock;
+    use base::clock::Timestamp;
     use traffic::Record;
 
     use super::*;
@@ -458,7 +458,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let traffic = Traffic::for_tests(folder.path());
         let node = NodeId(7);
-        let first = clock::unix_s() / DAY_S - 10;
+        let first = Timestamp::now().as_secs() / DAY_S - 10;
         let mut counts = Counts::default();
         counts.count(&Record::default());
         for number in first..first + 3 {
@@ -476,8 +476,12 @@ mod tests {
                 .unwrap();
         }
 
-        let since =
-            |start_s: u64| Span::new(first * DAY_S + start_s..clock::unix_s(), Parts::ROUTES);
+        let since = |start_s: u64| {
+            Span::new(
+                first * DAY_S + start_s..Timestamp::now().as_secs(),
+                Parts::ROUTES,
+            )
+        };
         let answer = |span: Span| {
             let received = traffic.answer_for(
                 node,

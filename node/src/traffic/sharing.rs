@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
 use anyhow::{Context, anyhow};
-use base::clock;
+use base::clock::Timestamp;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use futures::future::join_all;
 use model::NodeId;
@@ -64,7 +64,7 @@ impl Question for CopyDays {
 impl Traffic {
     /// Returns the days on which this node, `me`, had requests, including today.
     pub(super) fn own_days(&self, me: NodeId) -> Vec<Day> {
-        let today = clock::unix_s() / DAY_S;
+        let today = Timestamp::now().as_secs() / DAY_S;
         let mut days: BTreeMap<u64, u64> = self.store.days().into_iter().collect();
         // Yesterday has no summary until its last hour is closed.
         let yesterday = today.saturating_sub(1);
@@ -97,13 +97,17 @@ impl Traffic {
     }
 
     fn requests_today(&self) -> u64 {
-        self.requests_on(clock::unix_s() / DAY_S)
+        self.requests_on(Timestamp::now().as_secs() / DAY_S)
     }
 
     fn own_day(&self, number: u64, parts: Parts) -> Option<Summary> {
         let times_s = number.checked_mul(DAY_S)?..number.checked_add(1)?.checked_mul(DAY_S)?;
         let (counts, from_s) = self.sum(&times_s, parts);
-        Some(counts.summary(from_s?, times_s.end.min(clock::unix_s() + 1), parts))
+        Some(counts.summary(
+            from_s?,
+            times_s.end.min(Timestamp::now().as_secs() + 1),
+            parts,
+        ))
     }
 
     /// Stores a day that another node has sent.
@@ -171,7 +175,7 @@ impl Sharing<'_> {
         days.retain(|day| day.node != self.member.identity.node_id && !members.contains(&day.node));
         days.sort_unstable();
         while let Some(day) = days.pop() {
-            if self.traffic.copies.lacks(day, clock::unix_s())
+            if self.traffic.copies.lacks(day, Timestamp::now().as_secs())
                 && let Some(text) = self.ask(id, FetchDay(day)).await?
             {
                 let encoded = STANDARD.decode(text)?;

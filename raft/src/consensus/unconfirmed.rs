@@ -13,7 +13,7 @@ use model::{
 use crate::{
     Error,
     consensus::{Consensus, Edit, Role, forward::ForwardError, proposer::Conditions},
-    runtime::now_ms,
+    runtime::now,
     state::{
         history::Unconfirmed,
         types::{Command, Request, Response},
@@ -47,7 +47,7 @@ pub(crate) fn check_edit(
         ..
     } = &waiting.change;
     let before = LazyCell::new(before);
-    let now_s = now_ms() / 1_000;
+    let now_s = now().as_secs();
     let is_allowed = |op: &Op| {
         let is_urgent = config.only_revokes_access(op, catalog, now_s)
             || config.is_sign_up(op)

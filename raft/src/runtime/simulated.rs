@@ -2,6 +2,7 @@
 
 use std::{cell::Cell, future::Future, time::Duration};
 
+use base::clock::Timestamp;
 use openraft::{OptionalSend, async_runtime::AsyncRuntime};
 use openraft_rt_tokio::TokioRuntime;
 use rand::{SeedableRng, rngs::SmallRng};
@@ -18,11 +19,11 @@ pub(crate) fn seed(seed: u64) {
     BEGAN.set(None);
 }
 
-/// The time of the simulation, in milliseconds since the Unix epoch. It begins in 2001.
-pub(crate) fn now_ms() -> u64 {
+/// The time of the simulation. It begins in 2001.
+pub(crate) fn now() -> Timestamp {
     let began = BEGAN.get().unwrap_or_else(Instant::now);
     BEGAN.set(Some(began));
-    1_000_000_000_000 + u64::try_from(began.elapsed().as_millis()).unwrap_or_default()
+    Timestamp::from_secs(1_000_000_000) + began.elapsed()
 }
 
 /// The next 64 bits (SplitMix64: Steele, Lea, Flood, "Fast splittable pseudorandom number

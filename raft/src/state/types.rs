@@ -9,7 +9,7 @@ use model::{
     rollout::Guard, usage::QuotaUsage,
 };
 
-use crate::runtime::now_ms;
+use crate::runtime::now;
 
 /// The types that this crate uses with openraft: standard Raft, with one leader per term.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -102,7 +102,7 @@ impl Request {
         Self {
             idempotency_key: None,
             author: author.to_owned(),
-            at_ms: now_ms(),
+            at_ms: now().as_millis(),
             link: Link::default(),
             action: None,
             confirm_within_ms: None,

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::{runtime::now_ms, state::history::Unconfirmed};
+use crate::{runtime::now, state::history::Unconfirmed};
 
 /// The open change, with its deadline on this node's clock. The deadline counts only once the
 /// change has no guard.
@@ -26,7 +26,7 @@ impl PendingConfirmation {
 
     /// Restores the deadline of a change that was applied before a restart.
     pub(crate) fn after_restart(change: &Unconfirmed) -> Self {
-        let passed_ms = now_ms().saturating_sub(change.at_ms);
+        let passed_ms = now().as_millis().saturating_sub(change.at_ms);
         let left = Duration::from_millis(
             change
                 .within_ms
@@ -81,14 +81,17 @@ mod tests {
                 .as_secs_f64()
                 .round()
         };
-        assert_eq!(left_s(now_ms() - 20_000), 40.0);
+        assert_eq!(left_s(now().as_millis() - 20_000), 40.0);
         assert_eq!(
-            (left_s(now_ms() + hour_ms), left_s(now_ms() - hour_ms)),
+            (
+                left_s(now().as_millis() + hour_ms),
+                left_s(now().as_millis() - hour_ms)
+            ),
             (60.0, 0.0)
         );
 
         // A running process does not use that clock.
-        let waiting = PendingConfirmation::from_now(change(now_ms() - hour_ms));
+        let waiting = PendingConfirmation::from_now(change(now().as_millis() - hour_ms));
         tokio::time::advance(Duration::from_secs(20)).await;
         assert_eq!(waiting.left(), Duration::from_secs(40));
     }

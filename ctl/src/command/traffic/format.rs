@@ -135,7 +135,7 @@ pub(super) fn report(report: &TrafficReport, names: &NodeNames, problems: &str) 
         text.push_str(&format!(", cost {}", count(total.cost)));
     }
 
-    let time = match clock::unix_s().saturating_sub(*to_s) {
+    let time = match clock::Timestamp::now().as_secs().saturating_sub(*to_s) {
         0..=60 => format!("last {}", format_span(seconds)),
         _ => format!("{} to {}", time(*from_s), time(*to_s)),
     };
@@ -247,7 +247,7 @@ pub(crate) fn cell(row: &TrafficRow, column: &str) -> String {
         "LAST" => row.last_s.map(|last_s| {
             format!(
                 "{} ago",
-                format_span(clock::unix_s().saturating_sub(last_s))
+                format_span(clock::Timestamp::now().as_secs().saturating_sub(last_s))
             )
         }),
         _ => row.busiest.as_ref().map(|busiest| {
@@ -337,7 +337,9 @@ pub(super) fn unused(unused: &UnusedRoutes, period_s: u64, names: &NodeNames) ->
     };
     text.push_str(&format!(" since {}\n", time(unused.from_s)));
 
-    let known_s = clock::unix_s().saturating_sub(unused.from_s);
+    let known_s = clock::Timestamp::now()
+        .as_secs()
+        .saturating_sub(unused.from_s);
     if known_s < period_s - period_s / 10 {
         text.push_str(&format!(
             "Warning: the nodes have statistics for only {}\n",
@@ -371,8 +373,8 @@ mod tests {
             p99: 18.3,
         });
         TrafficReport {
-            from_s: clock::unix_s() - 300,
-            to_s: clock::unix_s(),
+            from_s: clock::Timestamp::now().as_secs() - 300,
+            to_s: clock::Timestamp::now().as_secs(),
             total: TrafficTotal {
                 requests: 372_000,
                 client_errors: 3,
@@ -453,7 +455,7 @@ mod tests {
         }];
         let compared = TrafficComparison {
             revision: Revision(42),
-            installed_s: clock::unix_s(),
+            installed_s: clock::Timestamp::now().as_secs(),
             routes,
             silent: Vec::new(),
         };
@@ -491,7 +493,7 @@ mod tests {
         assert!(compared(0, 9).contains("no requests before it"));
 
         let routes = UnusedRoutes {
-            from_s: clock::unix_s() - 3_600,
+            from_s: clock::Timestamp::now().as_secs() - 3_600,
             routes: Vec::new(),
             silent: Vec::new(),
         };

@@ -83,7 +83,7 @@ impl Month {
             ));
         }
 
-        if clock::unix_s() < self.to_s {
+        if clock::Timestamp::now().as_secs() < self.to_s {
             output::note(&format!("Note: {} has not ended yet.", self.name));
         }
         let gaps = gaps(
@@ -201,7 +201,7 @@ mod tests {
     fn a_month_has_whole_days_in_utc() {
         let month = Month::parse("2026-12").unwrap();
         assert_eq!((month.from_s, month.to_s), (1_796_083_200, 1_798_761_600));
-        assert!(Month::parse("last").unwrap().to_s <= clock::unix_s());
+        assert!(Month::parse("last").unwrap().to_s <= clock::Timestamp::now().as_secs());
         for wrong in ["2026-13", "2026-12-01", "1969-12", "9999-12", "november"] {
             assert!(Month::parse(wrong).is_err(), "{wrong}");
         }

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use base::{backoff::Backoff, clock};
+use base::{backoff::Backoff, clock::Timestamp};
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use kubernetes::{ObjectKey, Status, Translation};
 use model::Revision;
@@ -241,7 +241,7 @@ impl Writer {
         let is_served = wanted.is_served && !wanted.refused.contains(&key.to_string());
         observed.compared = Some((status.clone(), is_served));
 
-        let now = jiff::Timestamp::from_second(clock::unix_s().try_into().ok()?).ok()?;
+        let now = jiff::Timestamp::from_second(Timestamp::now().as_secs().try_into().ok()?).ok()?;
         let merged = status.merge(&observed.status, is_served, &now.to_string())?;
         let write = (self.send)(key, &observed.resource_version, merged);
         let key = key.clone();

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use base::clock;
+use base::clock::Timestamp;
 use gateway_proxy::CertificateInfo;
 use model::{
     Certificate, Config, Kind, Name,
@@ -74,7 +74,7 @@ fn describe(member: &Member, target: &Target) -> RenewalStatus {
         fingerprint: target.leaf.clone(),
         pending: order.is_some(),
         error: order.and_then(|order| order.error),
-        wait_s: target.wait_s(&cluster.orders, clock::unix_s()),
+        wait_s: target.wait_s(&cluster.orders, Timestamp::now().as_secs()),
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use base::clock;
+use base::clock::{self, Timestamp};
 use model::{
     Code, Config, Dependencies, Kind, Name, Op, Revision,
     api::{
@@ -55,7 +55,9 @@ impl<'a> Filter<'a> {
     /// Fails if the parameters ask for more than `limit_max` events.
     pub(super) fn new(parameters: &'a EventFilter, limit_max: usize) -> Result<Self, Refusal> {
         let since_ms = parameters.since.map_or(0, |since| {
-            clock::unix_ms().saturating_sub(clock::millis(since))
+            Timestamp::now()
+                .as_millis()
+                .saturating_sub(clock::millis(since))
         });
         let limit = parameters.limit.unwrap_or(DEFAULT_PAGE_SIZE);
         if limit > limit_max {

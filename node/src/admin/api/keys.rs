@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use base::clock;
+use base::clock::Timestamp;
 use gateway_proxy::Catalog;
 use http::StatusCode;
 use model::{
@@ -196,7 +196,7 @@ fn new_key(
         HINTED_BYTES_MIN.. => &credential[credential.len() - 4..],
         _ => "",
     };
-    let issued_at_s = clock::unix_s();
+    let issued_at_s = Timestamp::now().as_secs();
     model::Key {
         consumer,
         digest: tokens::key_digest(&secrets.pepper, credential),
@@ -344,7 +344,7 @@ pub(super) fn delete_expired(config: &Config, ops: &mut Vec<Op>) {
         return;
     }
 
-    let now_s = clock::unix_s();
+    let now_s = Timestamp::now().as_secs();
     let expired = config
         .keys
         .iter()

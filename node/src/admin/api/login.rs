@@ -2,7 +2,10 @@
 
 use std::{net::IpAddr, sync::Arc, time::Instant};
 
-use base::{address::network, clock};
+use base::{
+    address::network,
+    clock::{self, Timestamp},
+};
 use futures::future::join_all;
 use http::{HeaderValue, header};
 use model::{
@@ -105,7 +108,7 @@ async fn log_in(node: Arc<Node>, call: Call<LogIn>) -> Answer<NewLogin> {
         PIPELINE_LIFETIME
     });
     let token = tokens::Admin::generate();
-    let expires_at_ms = clock::unix_ms() + clock::millis(lifetime);
+    let expires_at_ms = Timestamp::now().as_millis() + clock::millis(lifetime);
     let stored = token.stored(role, label.clone(), Some(expires_at_ms));
     let login = Login {
         token: stored,

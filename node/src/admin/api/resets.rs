@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use base::clock;
+use base::clock::Timestamp;
 use model::{
     Code,
     api::{KeySelection, ResetKey, ResetLimits, ResetQuotas, ResetResult},
@@ -133,7 +133,10 @@ async fn find_keys(member: &Member, selection: &KeySelection, of_quotas: bool) -
         })
         .await
         .answers;
-    let (committed, now_s) = (member.consensus.usage().borrow().clone(), clock::unix_s());
+    let (committed, now_s) = (
+        member.consensus.usage().borrow().clone(),
+        Timestamp::now().as_secs(),
+    );
     let stored = committed.iter().filter(|used| {
         of_quotas
             && used.is_quota()

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use base::clock;
+use base::clock::Timestamp;
 use gateway_proxy::Catalog;
 use model::{
     Code, Config, Kind, Name, Op, PolicyCatalog, Revocation, RotatingKey,
@@ -48,7 +48,7 @@ async fn add(node: Arc<Node>, call: Call<RevokeTokens>) -> Answer<Created> {
 
     let config = objects::config(&node, &call).await?;
     let (issuer, is_own) = find_issuer(&node.catalog, &config, &request.issuer)?;
-    let now_s = clock::unix_s();
+    let now_s = Timestamp::now().as_secs();
     // Also reject tokens that were issued in the current second.
     let difference_s = if is_own {
         1
@@ -133,7 +133,7 @@ async fn rotate_issuer(node: Arc<Node>, call: Call<RotateIssuer>) -> Answer<Writ
         )));
     }
 
-    let now_s = clock::unix_s();
+    let now_s = Timestamp::now().as_secs();
     let is_waiting = |key: &RotatingKey| key.policy == name && key.used_from_s > now_s;
     if !request.now
         && config

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use base::clock;
+use base::clock::Timestamp;
 use http::{HeaderValue, StatusCode, header};
 use model::api::{BeginSession, EndSession, GetSession, ROLE_HEADER, Session};
 
@@ -47,7 +47,8 @@ async fn begin(node: Arc<Node>, call: Call<BeginSession>) -> Answer<Session> {
     };
     let token = bearer(&call.headers).ok_or_else(missing)?;
     let cluster = node.member()?.consensus.cluster().borrow().clone();
-    let issued = issue(&cluster, token, clock::unix_s() + LIFETIME_S).ok_or_else(missing)?;
+    let issued =
+        issue(&cluster, token, Timestamp::now().as_secs() + LIFETIME_S).ok_or_else(missing)?;
     let reply = set_cookie(describe(call.context, true)?, &issued.cookie, LIFETIME_S)?;
     Ok(reply.with_header(KEY_HEADER, header_value(&issued.key)?))
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use base::clock;
+use base::clock::Timestamp;
 use model::{
     api::{
         CreateAdminToken, CreateJoinToken, DeleteAdminToken, DeleteJoinToken, Items,
@@ -66,7 +66,8 @@ async fn make_join(node: Arc<Node>, call: Call<CreateJoinToken>) -> Answer<NewJo
         return Err(Refusal::invalid("uses must be from 1 to 1,000"));
     }
 
-    let expires_at_ms = clock::unix_ms() + ttl_ms(request.ttl.as_deref())?.unwrap_or(JOIN_TTL_MS);
+    let expires_at_ms =
+        Timestamp::now().as_millis() + ttl_ms(request.ttl.as_deref())?.unwrap_or(JOIN_TTL_MS);
     let member = &*node.member()?;
     let cluster = member.consensus.cluster().borrow().clone();
     // This node's own certificate may still be signed by a replaced CA.
@@ -140,7 +141,8 @@ async fn make_admin(node: Arc<Node>, call: Call<CreateAdminToken>) -> Answer<New
         ));
     }
 
-    let expires_at_ms = ttl_ms(request.ttl.as_deref())?.map(|ttl| clock::unix_ms() + ttl);
+    let expires_at_ms =
+        ttl_ms(request.ttl.as_deref())?.map(|ttl| Timestamp::now().as_millis() + ttl);
     let token = tokens::Admin::generate();
     let change = ClusterChange::PutAdminToken {
         id: token.id.clone(),

@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use base::clock;
+use base::clock::Timestamp;
 use model::{
     Config, Kind, Name, NodeId, Revision,
     api::{
@@ -83,7 +83,7 @@ fn query(parameters: &GetTraffic) -> Result<Query, Refusal> {
 }
 
 async fn report(node: Arc<Node>, call: Call<GetTraffic>) -> Answer<TrafficReport> {
-    let now_s = clock::unix_s();
+    let now_s = Timestamp::now().as_secs();
     let times_s = times(&call.parameters.period, now_s)?;
     let query = query(&call.parameters)?;
     let member = &*node.member()?;
@@ -317,7 +317,7 @@ pub(super) async fn traffic_by_object(
         top: usize::MAX,
         ..Query::new(by)
     };
-    let now_s = clock::unix_s();
+    let now_s = Timestamp::now().as_secs();
     let member = &*node.member()?;
     let span = Span::new(times(period, now_s)?, query.parts());
     let Answers { answers, silent } = ask_for(&node.traffic, member, span).await;
@@ -360,7 +360,7 @@ async fn compare(node: Arc<Node>, call: Call<CompareTraffic>) -> Answer<TrafficC
     let made_s = committed_at_s(&past, revision);
     let (installs, silent) = match made_s {
         Some(made_s) => (BTreeMap::from([(revision, made_s)]), Vec::new()),
-        None => installed_at(&node.traffic, member, clock::unix_s()).await,
+        None => installed_at(&node.traffic, member, Timestamp::now().as_secs()).await,
     };
     let Some(installed_s) = installs.get(&revision).copied() else {
         let known = installs
@@ -400,7 +400,7 @@ async fn compare(node: Arc<Node>, call: Call<CompareTraffic>) -> Answer<TrafficC
         &add_up(&answers, 1),
         sides[1]
             .end
-            .min(clock::unix_s())
+            .min(Timestamp::now().as_secs())
             .saturating_sub(sides[1].start),
     );
     let mut harms = traffic::compare_stored(before, after);
@@ -495,7 +495,7 @@ fn step_length_s(times_s: &Range<u64>, now_s: u64) -> u64 {
 }
 
 async fn series(node: Arc<Node>, call: Call<GetTrafficSeries>) -> Answer<TrafficSeries> {
-    let now_s = clock::unix_s();
+    let now_s = Timestamp::now().as_secs();
     let times_s = times(&call.parameters.period, now_s)?;
     let length_s = step_length_s(&times_s, now_s);
     let GetTrafficSeries {
@@ -586,7 +586,7 @@ async fn series(node: Arc<Node>, call: Call<GetTrafficSeries>) -> Answer<Traffic
 
 async fn unused(node: Arc<Node>, call: Call<ListUnusedRoutes>) -> Answer<UnusedRoutes> {
     const DEFAULT_PERIOD_S: u64 = 90 * 86_400;
-    let now_s = clock::unix_s();
+    let now_s = Timestamp::now().as_secs();
     let from_s = now_s.saturating_sub(seconds(call.parameters.since, DEFAULT_PERIOD_S));
     let member = &*node.member()?;
     let span = Span::new(from_s..now_s + 1, Parts::ROUTES).with_overlapping_days();

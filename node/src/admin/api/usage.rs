@@ -6,7 +6,6 @@ use std::{
 };
 
 use ::limits::{Key, Timestamp};
-use base::clock;
 use model::{
     Config, NodeId, Usage,
     api::{GetQuotas, KeySelection, NodeCount, QuotaReport, QuotaReportItem},
@@ -35,7 +34,7 @@ async fn used(node: Arc<Node>, call: Call<GetQuotas>) -> Answer<QuotaReport> {
     };
     let member = &*node.member()?;
     let agreed = member.consensus.usage().borrow().clone();
-    let now_s = clock::unix_s();
+    let now_s = Timestamp::now().as_secs();
     let config = member.consensus.config().borrow().clone();
     let items = latest_periods(&agreed, &selection, now_s)
         .into_iter()

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use base::clock;
+use base::clock::Timestamp;
 use http::Request;
 use model::{
     Name,
@@ -33,9 +33,9 @@ impl Credential {
     /// Returns the caller if the credential is valid now.
     fn verify(&self, cluster: &Cluster) -> Option<Caller> {
         let (id, token) = match self {
-            Self::Token(token) => verify_admin(cluster, &token.0, clock::unix_ms()),
+            Self::Token(token) => verify_admin(cluster, &token.0, Timestamp::now().as_millis()),
             Self::Session { cookie, key } => {
-                credentials::verify(cluster, &cookie.0, &key.0, clock::unix_ms())
+                credentials::verify(cluster, &cookie.0, &key.0, Timestamp::now().as_millis())
             }
         }?;
         let label = token.label.clone();

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
+use base::clock::Timestamp;
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use http::Method;
 use serde_json::{Value, json};
@@ -142,7 +143,7 @@ pub(super) async fn only_valid_proofs_get_tokens(data: &Path) {
         200
     );
 
-    let exp = base::clock::unix_s() + 3_600;
+    let exp = Timestamp::now().as_secs() + 3_600;
     let claims = json!({"iss": issuer, "aud": "prod", "sub": "job\n1", "ref": "main", "exp": exp});
     let with = |name: &str, value: Value| {
         let mut claims = claims.clone();

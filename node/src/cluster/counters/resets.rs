@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use base::clock;
 use limits::{Rule, Timestamp};
 use model::{api::KeySelection, usage::QuotaUsage};
 use serde::{Deserialize, Serialize};
@@ -58,7 +57,7 @@ impl View {
         });
 
         if !question.of_quotas {
-            let ends_at_s = clock::unix_s() + COUNTED_S_MAX;
+            let ends_at_s = Timestamp::now().as_secs() + COUNTED_S_MAX;
             for key in &mut found {
                 key.ends_at_s = ends_at_s;
             }

@@ -1,6 +1,6 @@
 use std::{collections::BTreeMap, time::Duration};
 
-use base::clock;
+use base::clock::Timestamp;
 use journal::DataDir;
 use model::{
     Revision,
@@ -55,7 +55,7 @@ impl Ring {
     async fn attacked() -> (Self, Attacker) {
         let (ring, socket) = Self::with_attacker(true).await;
         let socket = socket.unwrap();
-        let boot = LocalBoot::new(clock::unix_ms());
+        let boot = LocalBoot::new(Timestamp::now().as_millis());
         ring.boots.lock().insert(NodeId(3), boot.clone());
 
         let keyring = Keyring::new("c", &ring.cluster.borrow().gossip_keys);
@@ -358,7 +358,7 @@ async fn a_forged_start_does_not_silence_the_real_node() {
     let (ring, attacker) = Ring::attacked().await;
     let one = &ring.gossips[0];
     until("node 2", || hears(one, 2, "starting")).await;
-    let later = LocalBoot::new(clock::unix_ms() + 3_600_000);
+    let later = LocalBoot::new(Timestamp::now().as_millis() + 3_600_000);
     let mut forger = Sealer::new(Kind::Gossip, NodeId(2), later);
     let before = dropped(one, "boot");
     let datagram = forger
@@ -438,7 +438,7 @@ async fn a_member_may_need_many_slow_round_trips_to_confirm_its_boot() {
 #[test]
 fn start_times_increase_even_if_the_clock_goes_back() {
     let data = tempfile::tempdir().unwrap();
-    let ahead = clock::unix_ms() + 3_600_000;
+    let ahead = Timestamp::now().as_millis() + 3_600_000;
     identity::write_file(&DataDir::plain(data.path()), "boot.json", &ahead).unwrap();
     assert_eq!(started_ms(&DataDir::plain(data.path())).unwrap(), ahead + 1);
     std::fs::write(data.path().join("boot.json"), "?").unwrap();

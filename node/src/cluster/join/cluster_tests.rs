@@ -1,6 +1,6 @@
 //! Tests joining with real Raft and gossip.
 
-use base::clock;
+use base::clock::Timestamp;
 use gateway_proxy::Registry;
 use model::{
     Change, Config, NodeId, Violation,
@@ -160,7 +160,7 @@ async fn nodes_join_by_any_member_and_become_voters_that_gossip() {
         .unwrap();
 
     let token = tokens::Join::generate(one.identity.ca_sha256().unwrap());
-    let stored = token.stored(clock::unix_ms() + 3_600_000, 2);
+    let stored = token.stored(Timestamp::now().as_millis() + 3_600_000, 2);
     let change = ClusterChange::PutJoinToken {
         id: token.id.clone(),
         token: stored,

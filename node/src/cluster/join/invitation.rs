@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use base::clock;
+use base::clock::Timestamp;
 use model::cluster::ClusterChange;
 use raft::Consensus;
 
@@ -37,7 +37,7 @@ async fn invite(consensus: &Consensus, secret: &JoinSecret) {
     };
 
     let token = secret.token(ca_sha256);
-    let now_ms = clock::unix_ms();
+    let now_ms = Timestamp::now().as_millis();
     let known = cluster.join_tokens.get(&token.id);
     if known.is_some_and(|known| {
         known.expires_at_ms > now_ms + TTL_MS / 2 && known.uses_left > USES / 2

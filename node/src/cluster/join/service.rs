@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use base::clock;
+use base::clock::Timestamp;
 use cluster_proto::{
     PROTOCOL, PROTOCOL_MIN,
     peer::{
@@ -346,8 +346,9 @@ impl<G: Group> JoinService<G> {
         validate_request(&request)?;
         let leads = self.group.leader() == Some(self.identity.node_id);
         let digest = tokens::sha256_hex(request.token_secret.as_bytes());
-        let is_usable =
-            |token: &JoinToken| token.uses_left > 0 && token.expires_at_ms > clock::unix_ms();
+        let is_usable = |token: &JoinToken| {
+            token.uses_left > 0 && token.expires_at_ms > Timestamp::now().as_millis()
+        };
         let invited = find_token(&self.cluster.borrow(), &request.token_id, &digest).map(is_usable);
         let slot = match invited {
             Err(unknown) if leads => return Err(unknown),
@@ -501,7 +502,7 @@ fn check_token(cluster: &Cluster, id: &str, digest: &str, public_key: &str) -> R
     {
         return Ok(());
     }
-    if token.expires_at_ms <= clock::unix_ms() {
+    if token.expires_at_ms <= Timestamp::now().as_millis() {
         return refused("the join token has expired: create another one");
     }
     if token.uses_left == 0 {

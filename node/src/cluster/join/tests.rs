@@ -5,7 +5,7 @@ mod unauthenticated;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use async_trait::async_trait;
-use base::clock;
+use base::clock::Timestamp;
 use cluster_proto::{common::KnownMember, peer::join_server::Join};
 use model::{
     NodeId,
@@ -78,7 +78,7 @@ impl Group for Shared {
         let mut outcome = ClusterOutcome::Done;
         self.cluster.send_modify(|cluster| {
             let index = 100 + cluster.nodes.len() as u64;
-            outcome = Arc::make_mut(cluster).apply(&change, index, clock::unix_ms());
+            outcome = Arc::make_mut(cluster).apply(&change, index, Timestamp::now().as_millis());
         });
         Ok(outcome)
     }
@@ -141,7 +141,7 @@ impl Fixture {
         cluster.apply(&founded.change, 1, 0);
 
         let token = tokens::Join::generate(founded.identity.ca_sha256().unwrap());
-        let stored = token.stored(clock::unix_ms() + 3_600_000, 2);
+        let stored = token.stored(Timestamp::now().as_millis() + 3_600_000, 2);
         cluster.join_tokens.insert(token.id.clone(), stored);
         let (_, first) = tokens::verify_admin(&cluster, &founded.admin_token, 0).unwrap();
         assert_eq!((&*first.label, first.role), ("admin", Role::Admin));
@@ -359,7 +359,7 @@ async fn invalid_joins_are_rejected_with_a_reason() {
     let listener = listen().await;
     let good = node_info("two", &listener);
     let elsewhere = listen().await;
-    let now = clock::unix_ms();
+    let now = Timestamp::now().as_millis();
     let used = tokens::Join {
         id: "used".to_owned(),
         ..fixture.token.clone()

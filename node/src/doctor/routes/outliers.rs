@@ -3,7 +3,7 @@
 //! Passive health checks miss a target that is slow, that hangs until clients leave, or that
 //! answers 500.
 
-use base::clock;
+use base::clock::Timestamp;
 use traffic::{By, Columns, Quantiles, Query, Row, Sum, Symptom};
 
 use super::{Incident, describe::is_abandoned};
@@ -46,7 +46,7 @@ pub(in crate::doctor) async fn find_outliers(doctor: &Doctor, node: &Node, membe
         .min();
     let Some(since_s) = since_s else { return };
 
-    let now_s = clock::unix_s();
+    let now_s = Timestamp::now().as_secs();
     let times_s = since_s.max(now_s.saturating_sub(COMPARED_S))..now_s + 1;
     let answers = ask_for(
         &node.traffic,

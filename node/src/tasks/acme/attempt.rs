@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use base::clock;
+use base::clock::Timestamp;
 use instant_acme::ChallengeType;
 use model::{
     Certificate, Kind, Op, Outcome, document,
@@ -42,7 +42,7 @@ pub(super) async fn run(
     // The attempt counts before it begins, so that leaders that crash don't flood the authority.
     order.attempts = order.attempts.saturating_add(1);
     let backoff_s = backoff_s(order.attempts, target.lifetime_s);
-    order.retry_at_s = clock::unix_s() + backoff_s;
+    order.retry_at_s = Timestamp::now().as_secs() + backoff_s;
     handles
         .record(OrderChange::Put {
             name: name.clone(),
@@ -59,7 +59,7 @@ pub(super) async fn run(
         .is_some_and(session::is_unavailable);
 
     let mut error = format!("{error:#}");
-    let now_s = clock::unix_s();
+    let now_s = Timestamp::now().as_secs();
     let wait_s = target.wait_s(&handles.consensus.cluster().borrow().orders, now_s);
     tracing::warn!(
         certificate = %name, authority = target.acme.directory, error,
@@ -90,7 +90,7 @@ async fn replace(
     order: &mut Order,
 ) -> anyhow::Result<()> {
     let handles = &session.handles;
-    let is_early = !order.is_requested && clock::unix_s() < target.due_at_s;
+    let is_early = !order.is_requested && Timestamp::now().as_secs() < target.due_at_s;
     let kind = if order.uses_tls {
         ChallengeType::TlsAlpn01
     } else {
@@ -123,7 +123,7 @@ async fn replace(
     if let Some(new) = Target::find(&handles.cluster.config(), &target.name)
         && new.spec.chain == issued.chain
     {
-        if new.due_at_s <= clock::unix_s() {
+        if new.due_at_s <= Timestamp::now().as_secs() {
             order.leaf = new.leaf;
             bail!(
                 "the new certificate lacks a host, or must be renewed already: check the clock of \

@@ -2,7 +2,7 @@
 //! authority uses it to replace certificates that it has revoked, or is about to revoke.
 
 use anyhow::Context;
-use base::clock;
+use base::clock::Timestamp;
 use instant_acme::CertificateIdentifier;
 use rustls_pki_types::{CertificateDer, pem::PemObject};
 
@@ -32,7 +32,7 @@ impl Advice {
     pub(super) fn none() -> Self {
         Self {
             renew_at_s: None,
-            look_up_at_s: clock::unix_s() + LOOKUP_INTERVAL_S,
+            look_up_at_s: Timestamp::now().as_secs() + LOOKUP_INTERVAL_S,
         }
     }
 }
@@ -64,7 +64,7 @@ pub(super) async fn look_up(handles: &Handles, target: &Target) -> Advice {
         {
             true => Advice {
                 renew_at_s: None,
-                look_up_at_s: clock::unix_s() + RETRY_S,
+                look_up_at_s: Timestamp::now().as_secs() + RETRY_S,
             },
             false => Advice::none(),
         }
@@ -82,7 +82,7 @@ async fn request(handles: &Handles, target: &Target) -> anyhow::Result<Advice> {
     let account = account::open(&session, Scope::RenewalInfo, credentials).await?;
     let (info, interval) = account.renewal_info(&id).await?;
     let window = info.suggested_window;
-    let now_s = clock::unix_s();
+    let now_s = Timestamp::now().as_secs();
     let seconds = |timestamp: i64| u64::try_from(timestamp).unwrap_or_default();
     let start_s = seconds(window.start.unix_timestamp());
     let end_s = seconds(window.end.unix_timestamp());

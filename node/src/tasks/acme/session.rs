@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use base::clock;
+use base::clock::Timestamp;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use gateway_proxy::outside::Connector;
@@ -64,7 +64,7 @@ impl Handles {
     /// Starts a wait for the whole cluster.
     pub(super) async fn record_wait(&self, key: String, wait_s: u64) {
         // The extra second makes up for the fraction that the clock drops.
-        let until_s = clock::unix_s() + wait_s.min(WAIT_MAX_S) + 1;
+        let until_s = Timestamp::now().as_secs() + wait_s.min(WAIT_MAX_S) + 1;
         while let Err(error) = self
             .record(OrderChange::Wait {
                 key: key.clone(),
@@ -254,7 +254,7 @@ impl ScopedClient {
         let authority = Scope::Authority.key(acme);
         let (state, now_s) = (
             handles.consensus.cluster().borrow().clone(),
-            clock::unix_s(),
+            Timestamp::now().as_secs(),
         );
         let wait_s = state
             .orders

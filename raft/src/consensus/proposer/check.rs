@@ -10,7 +10,7 @@ use super::{Job, Proposal};
 use crate::{
     Error,
     consensus::{Admission, Edit, forward::ForwardError, levels::Levels, random, unconfirmed},
-    runtime::now_ms,
+    runtime::now,
     state::{
         State,
         history::{PER_ROLE_LEVEL, Past, Unconfirmed},
@@ -462,7 +462,7 @@ impl ProjectedState<'_> {
 
     /// True if the edit only revokes access. An automatic revert would restore that access.
     fn only_revokes_access(&self, edit: &Edit) -> bool {
-        let now_s = now_ms() / 1_000;
+        let now_s = now().as_secs();
         !edit.is_tentative()
             && !edit.ops.is_empty()
             && edit.ops.iter().all(|op| {

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use base::clock;
+use base::clock::Timestamp;
 use model::{
     Consumer, Kind,
     api::{AdmittedReport, ConsumerRequests, GetAdmittedRequests},
@@ -22,7 +22,7 @@ pub(super) async fn admitted_requests(
     node: Arc<Node>,
     call: Call<GetAdmittedRequests>,
 ) -> Answer<AdmittedReport> {
-    let now_s = clock::unix_s();
+    let now_s = Timestamp::now().as_secs();
     let times_s = times(&call.parameters.period, now_s)?;
     let query = Query {
         consumer: call.parameters.consumer.clone(),

@@ -1,6 +1,6 @@
 //! Unauthenticated clients can't block joins, hide their attempts or cause much work.
 
-use base::clock;
+use base::clock::Timestamp;
 use futures::FutureExt;
 
 use super::*;
@@ -74,7 +74,7 @@ async fn the_token_is_checked_before_the_signing_request_and_unknown_tokens_do_n
         let data = tempfile::tempdir().unwrap();
         let listener = listen().await;
         let token = tokens::Join::generate(fixture.token.ca_sha256);
-        let stored = token.stored(clock::unix_ms() + 3_600_000, 1);
+        let stored = token.stored(Timestamp::now().as_millis() + 3_600_000, 1);
         let change = ClusterChange::PutJoinToken {
             id: token.id.clone(),
             token: stored,

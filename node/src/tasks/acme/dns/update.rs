@@ -3,7 +3,7 @@
 
 use anyhow::{Context, anyhow, bail, ensure};
 use aws_lc_rs::hmac;
-use base::clock;
+use base::clock::Timestamp;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use model::TsigAlgorithm;
 use resolver::{
@@ -53,9 +53,10 @@ impl Updater {
         let found = find_zone(&self.sources(), &txt.name).await;
         // Most zones have two labels. If this guess is wrong, the server's error names the zone.
         let zone = found.map_or_else(|| txt.name.trim_to(2), |(zone, _)| zone);
-        let (request, mac) = self
-            .key
-            .sign(&encode_update(action, &zone, txt)?, clock::unix_s())?;
+        let (request, mac) = self.key.sign(
+            &encode_update(action, &zone, txt)?,
+            Timestamp::now().as_secs(),
+        )?;
         let response = exchange(&self.resolver, &self.server, &request).await?;
         let checked = self.key.check_response(&response, &mac);
         checked.with_context(|| format!("update the zone {zone} at {}", self.server))
@@ -66,7 +67,7 @@ impl Updater {
     /// query follows.
     pub(super) async fn query(&self, name: &Name, kind: RecordType) -> anyhow::Result<Vec<Record>> {
         let request = encode_query(name, kind)?;
-        let (signed, _) = self.key.sign(&request, clock::unix_s())?;
+        let (signed, _) = self.key.sign(&request, Timestamp::now().as_secs())?;
         if let Ok(answers) = read_answers(&exchange(&self.resolver, &self.server, &signed).await?) {
             return Ok(answers);
         }
