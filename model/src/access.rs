@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use base::clock::Timestamp;
 use serde_json::Value;
 
 use crate::{
@@ -31,9 +32,13 @@ impl Config {
             .is_none_or(|old| old.doc == *doc)
     }
 
-    /// True if this operation is part of revoking access, and can't grant any. `now_s` is the
-    /// current time, in seconds since the Unix epoch.
-    pub fn only_revokes_access(&self, op: &Op, catalog: &dyn PolicyCatalog, now_s: u64) -> bool {
+    /// True if this operation is part of revoking access, and can't grant any.
+    pub fn only_revokes_access(
+        &self,
+        op: &Op,
+        catalog: &dyn PolicyCatalog,
+        now: Timestamp,
+    ) -> bool {
         match op {
             // Only the cluster creates rotating keys. It rotates them to invalidate tokens and
             // sessions.
@@ -52,7 +57,7 @@ impl Config {
             } => self
                 .revocations
                 .get(name)
-                .is_some_and(|old| old.spec.has_expired(now_s)),
+                .is_some_and(|old| old.spec.has_expired(now)),
             Op::Put {
                 kind: Kind::Revocation,
                 name,
@@ -257,7 +262,10 @@ mod tests {
                 r#"{"type":"ip","allow":["10.0.0.0/8"],"deny":["10.0.0.2","10.0.0.1"]}"#,
             ),
         ] {
-            assert!(config.only_revokes_access(&op, &Types, 99), "{op:?}");
+            assert!(
+                config.only_revokes_access(&op, &Types, Timestamp::from_secs(99)),
+                "{op:?}"
+            );
         }
 
         for op in [
@@ -287,9 +295,16 @@ mod tests {
                 r#"{"type":"ip","deny":["10.0.0.1","10.0.0.2"]}"#,
             ),
         ] {
-            assert!(!config.only_revokes_access(&op, &Types, 99), "{op:?}");
+            assert!(
+                !config.only_revokes_access(&op, &Types, Timestamp::from_secs(99)),
+                "{op:?}"
+            );
         }
-        assert!(config.only_revokes_access(&delete(Kind::Revocation, "a"), &Types, 100));
+        assert!(config.only_revokes_access(
+            &delete(Kind::Revocation, "a"),
+            &Types,
+            Timestamp::from_secs(100)
+        ));
     }
 
     #[test]
@@ -302,8 +317,16 @@ mod tests {
         });
 
         let new = old.replace("old", "new");
-        assert!(config.only_revokes_access(&put(Kind::Certificate, "a", &new), &Types, 0));
-        assert!(!config.only_revokes_access(&put(Kind::Certificate, "b", &new), &Types, 0));
+        assert!(config.only_revokes_access(
+            &put(Kind::Certificate, "a", &new),
+            &Types,
+            Timestamp::EPOCH
+        ));
+        assert!(!config.only_revokes_access(
+            &put(Kind::Certificate, "b", &new),
+            &Types,
+            Timestamp::EPOCH
+        ));
         for (from, to) in [
             ("new", ""),
             (r#""a""#, r#""b""#),
@@ -312,7 +335,11 @@ mod tests {
         ] {
             let doc = new.replace(from, to);
             assert!(
-                !config.only_revokes_access(&put(Kind::Certificate, "a", &doc), &Types, 0),
+                !config.only_revokes_access(
+                    &put(Kind::Certificate, "a", &doc),
+                    &Types,
+                    Timestamp::EPOCH
+                ),
                 "{doc}"
             );
         }

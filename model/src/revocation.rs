@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use base::clock::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -13,11 +14,11 @@ pub const REVOCATIONS_MAX: usize = 100_000;
 pub const CLAIM_BYTES_MAX: usize = 1_024;
 /// The maximum number of revocations that logouts cause. The rest is reserved for operators.
 pub const LOGOUTS_MAX: usize = 80_000;
-/// The allowed clock skew of issuers, in seconds. A revocation also covers tokens whose issue time
+/// The allowed clock skew of issuers. A revocation also covers tokens whose issue time
 /// is up to this long after it was created.
-pub const CLOCK_DIFFERENCE_S: u64 = 30;
-/// How long a revocation lasts by default, in seconds: 30 days. By then, most tokens have expired.
-pub const DEFAULT_DURATION_S: u64 = 30 * 86_400;
+pub const CLOCK_DIFFERENCE: Duration = Duration::from_secs(30);
+/// How long a revocation lasts by default: 30 days. By then, most tokens have expired.
+pub const DEFAULT_DURATION: Duration = Duration::from_hours(30 * 24);
 
 /// Refuses tokens and sessions that were issued before a time. A later login is accepted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -50,8 +51,8 @@ pub enum RevokedTokens {
 }
 
 impl Revocation {
-    /// True if the revocation has no effect any more at `now_s` (seconds since the Unix epoch).
-    pub fn has_expired(&self, now_s: u64) -> bool {
-        self.ends_at_s <= now_s
+    /// True if the revocation has no effect any more at `now`.
+    pub fn has_expired(&self, now: Timestamp) -> bool {
+        self.ends_at_s <= now.as_secs()
     }
 }

@@ -13,7 +13,7 @@ pub struct Due {
     pub delete: Vec<Name>,
 }
 
-/// Returns the key changes that are due at `now_s` (seconds since the Unix epoch).
+/// Returns the key changes that are due at `now`.
 pub fn due(config: &Config, now_s: u64, catalog: &dyn PolicyCatalog) -> Due {
     let mut due = Due::default();
     let mut by_policy: BTreeMap<&Name, Vec<(&Name, &RotatingKey)>> = BTreeMap::new();

@@ -3,6 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use base::clock::Timestamp;
+
 use super::references_of;
 use crate::{
     Config, Kind, Name, Op, PolicyCatalog,
@@ -43,7 +45,8 @@ pub fn operator_edit(
     for op in ops {
         let (kind, name) = op.target();
         // Revocation lists only concern the clients of the proxy.
-        let is_crl_upload = kind == Kind::Certificate && before.only_revokes_access(op, catalog, 0);
+        let is_crl_upload =
+            kind == Kind::Certificate && before.only_revokes_access(op, catalog, Timestamp::EPOCH);
         if is_crl_upload || before.get(kind, name) == after.get(kind, name) {
             continue;
         }

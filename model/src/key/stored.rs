@@ -3,6 +3,7 @@
 
 use std::{borrow::Borrow, cmp::Ordering, fmt, num::NonZeroU32, ops::Bound, sync::Arc};
 
+use base::clock::Timestamp;
 use compact_str::CompactString;
 use imbl::{OrdMap, ordmap::DiffItem};
 use serde::Serialize;
@@ -106,15 +107,16 @@ impl StoredKey {
             .trim_end_matches('\0')
     }
 
-    /// Returns when the key expires, in seconds since the Unix epoch.
-    pub fn expires_at_s(&self) -> Option<u64> {
-        self.expires_at_s.map(|at_s| at_s.get().into())
+    /// Returns when the key expires.
+    pub fn expires_at(&self) -> Option<Timestamp> {
+        self.expires_at_s
+            .map(|at_s| Timestamp::from_secs(at_s.get().into()))
     }
 
-    /// Returns true if the key has expired at `now_s` (seconds since the Unix epoch).
-    pub fn is_expired(&self, now_s: u64) -> bool {
-        self.expires_at_s()
-            .is_some_and(|expires_at_s| expires_at_s <= now_s)
+    /// Returns true if the key has expired at `now`.
+    pub fn is_expired(&self, now: Timestamp) -> bool {
+        self.expires_at()
+            .is_some_and(|expires_at| expires_at <= now)
     }
 
     /// Returns the object, with exactly the document that was stored.
@@ -344,7 +346,7 @@ mod tests {
             let stored = put(&mut config, "k1", document_with(fields));
             let key = config.keys.get("k1").unwrap();
             assert_eq!(
-                (key.object(), key.is_expired(1_000)),
+                (key.object(), key.is_expired(Timestamp::from_secs(1_000))),
                 (stored, is_expired),
                 "{fields}"
             );

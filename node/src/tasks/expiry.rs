@@ -103,7 +103,7 @@ fn removals(config: &Config, now_s: u64) -> Vec<Op> {
     let old = config
         .keys
         .iter()
-        .filter(|key| key.is_expired(now_s.saturating_sub(RETENTION_S)));
+        .filter(|key| key.is_expired(Timestamp::from_secs(now_s.saturating_sub(RETENTION_S))));
     let old = old.map(|key| Op::Delete {
         kind: Kind::Key,
         name: key.name(),
@@ -111,7 +111,7 @@ fn removals(config: &Config, now_s: u64) -> Vec<Op> {
     let expired = config
         .revocations
         .iter()
-        .filter(|(_, revocation)| revocation.spec.has_expired(now_s));
+        .filter(|(_, revocation)| revocation.spec.has_expired(Timestamp::from_secs(now_s)));
     let expired = expired.map(|(name, _)| Op::Delete {
         kind: Kind::Revocation,
         name: name.clone(),

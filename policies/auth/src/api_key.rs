@@ -219,7 +219,7 @@ pub(super) fn owner<'a>(
         .consumer(key.consumer.as_str())
         .ok_or(reasons::KEY_UNKNOWN)?;
     exchange.verified_consumer = Some(name);
-    if key.is_expired(exchange.now.as_secs()) {
+    if key.is_expired(exchange.now) {
         return Err(reasons::KEY_EXPIRED);
     }
     let mut caller = exchange.caller.clone().unwrap_or_default();
@@ -241,11 +241,11 @@ pub(super) fn explain(exchange: &Exchange<'_>, credential: &str, reason: Reason)
 
     let name = key.id();
     let consumer = key.consumer.as_str();
-    Some(match (reason, key.expires_at_s()) {
-        (reasons::KEY_EXPIRED, Some(at_s)) => {
+    Some(match (reason, key.expires_at()) {
+        (reasons::KEY_EXPIRED, Some(expired_at)) => {
             format!(
                 "the API key `{name}` has expired {} ago",
-                span(exchange.now.as_secs().saturating_sub(at_s))
+                span(exchange.now.as_secs().saturating_sub(expired_at.as_secs()))
             )
         }
         (reasons::CONSUMER_NOT_ALLOWED, _) => {

@@ -311,5 +311,5 @@ fn has_valid_key(exchange: &Exchange<'_>, id: &str) -> bool {
     exchange
         .directory
         .key_named(id)
-        .is_some_and(|key| !key.is_expired(exchange.now.as_secs()))
+        .is_some_and(|key| !key.is_expired(exchange.now))
 }

@@ -47,9 +47,9 @@ pub(crate) fn check_edit(
         ..
     } = &waiting.change;
     let before = LazyCell::new(before);
-    let now_s = now().as_secs();
+    let now = now();
     let is_allowed = |op: &Op| {
-        let is_urgent = config.only_revokes_access(op, catalog, now_s)
+        let is_urgent = config.only_revokes_access(op, catalog, now)
             || config.is_sign_up(op)
             || matches!(
                 op,

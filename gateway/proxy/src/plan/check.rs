@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use base::clock::Timestamp;
 use gateway_core::{
     support::{packed, violations::Violations},
     tls,
@@ -155,7 +156,7 @@ fn review_policies(
     if !refusals.is_empty()
         && ops
             .iter()
-            .all(|op| before.only_revokes_access(op, catalog, 0))
+            .all(|op| before.only_revokes_access(op, catalog, Timestamp::EPOCH))
     {
         let stored = catalog.review(before, ops).refusals;
         refusals.retain(|refusal| !stored.contains(refusal));

@@ -58,7 +58,7 @@ impl CallerId {
         let is_valid = |id: &str| {
             directory
                 .key_named(id)
-                .is_some_and(|key| !key.is_expired(now.as_secs()))
+                .is_some_and(|key| !key.is_expired(now))
         };
         let is_accepted = |token: &AccessToken| {
             !directory.is_revoked(token)

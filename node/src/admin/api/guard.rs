@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
+use base::clock::Timestamp;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use cluster_proto::{codec, command};
 use model::{
@@ -182,7 +183,9 @@ fn choose(
 
 /// True if the operations can be reverted, and do more than revoke access or add consumers.
 fn takes_default(catalog: &dyn PolicyCatalog, config: &Config, ops: &[Op]) -> bool {
-    let is_exempt = |op: &Op| config.is_sign_up(op) || config.only_revokes_access(op, catalog, 0);
+    let is_exempt = |op: &Op| {
+        config.is_sign_up(op) || config.only_revokes_access(op, catalog, Timestamp::EPOCH)
+    };
     history::check_reversible("", ops).is_ok() && !ops.iter().all(is_exempt)
 }
 

@@ -345,10 +345,9 @@ pub(super) fn delete_expired(config: &Config, ops: &mut Vec<Op>) {
     }
 
     let now_s = Timestamp::now().as_secs();
-    let expired = config
-        .keys
-        .iter()
-        .filter(|key| key.is_expired(now_s) && consumers.contains(&key.consumer));
+    let expired = config.keys.iter().filter(|key| {
+        key.is_expired(Timestamp::from_secs(now_s)) && consumers.contains(&key.consumer)
+    });
     let expired: Vec<Op> = expired
         .map(|key| Op::Delete {
             kind: Kind::Key,

@@ -39,9 +39,8 @@ async fn add(node: Arc<Node>, call: Call<RevokeTokens>) -> Answer<Created> {
         .transpose();
     let duration_s = duration
         .map_err(Refusal::invalid)?
-        .map_or(revocation::DEFAULT_DURATION_S, |duration| {
-            duration.as_secs()
-        });
+        .unwrap_or(revocation::DEFAULT_DURATION)
+        .as_secs();
     if !(1..=DURATION_S_MAX).contains(&duration_s) {
         return Err(Refusal::invalid("ttl must be from 1s to 3650d"));
     }
@@ -53,7 +52,7 @@ async fn add(node: Arc<Node>, call: Call<RevokeTokens>) -> Answer<Created> {
     let difference_s = if is_own {
         1
     } else {
-        revocation::CLOCK_DIFFERENCE_S
+        revocation::CLOCK_DIFFERENCE.as_secs()
     };
     let revocation = Revocation {
         issuer,

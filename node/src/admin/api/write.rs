@@ -3,6 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use base::clock::Timestamp;
 use gateway_proxy::Gateway;
 use http::{HeaderMap, StatusCode, header};
 use model::{
@@ -303,7 +304,7 @@ async fn propose(
     let revokes_access = |op: &Op| {
         node.config
             .borrow()
-            .only_revokes_access(op, &node.catalog, 0)
+            .only_revokes_access(op, &node.catalog, Timestamp::EPOCH)
     };
     let waits_briefly = call.common.wait.is_none() && edit.ops.iter().any(revokes_access);
     let edit = Edit {

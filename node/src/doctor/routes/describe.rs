@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use base::clock::Timestamp;
 use gateway_proxy::{Catalog, Reason};
 use model::{
     Config, Dependencies, Kind, Name,
@@ -291,10 +292,9 @@ pub(super) fn details(config: &Config, catalog: &Catalog, harm: &Harm, now_s: u6
         .as_deref()
         .filter(|_| harm.failure.status == Some(401))
     {
-        let expired = config
-            .keys
-            .iter()
-            .filter(|key| key.consumer.as_str() == consumer && key.is_expired(now_s));
+        let expired = config.keys.iter().filter(|key| {
+            key.consumer.as_str() == consumer && key.is_expired(Timestamp::from_secs(now_s))
+        });
         names.extend(expired.map(|key| format!("expired key {}", key.id())));
     }
 

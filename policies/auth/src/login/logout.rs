@@ -7,7 +7,7 @@ use base::percent;
 use http::{Method, header};
 use model::{
     Code, Revocation,
-    revocation::{CLAIM_BYTES_MAX, CLOCK_DIFFERENCE_S, RevokedTokens},
+    revocation::{CLAIM_BYTES_MAX, CLOCK_DIFFERENCE, RevokedTokens},
 };
 use policy::{
     Content, Exchange, Reason, Refusal, ResponseBody, Verdict, message::matcher::parameter,
@@ -208,11 +208,11 @@ impl Login {
     fn revocation(&self, tokens: RevokedTokens, issued_until_s: u64) -> Revocation {
         // The expiry does not depend on the current time, so a repeated logout token produces the
         // same revocation.
-        let duration_s = LOGOUT_TOKEN_S_MAX + self.rules.idle_s + 2 * CLOCK_DIFFERENCE_S;
+        let duration_s = LOGOUT_TOKEN_S_MAX + self.rules.idle_s + 2 * CLOCK_DIFFERENCE.as_secs();
         Revocation {
             issuer: self.expected.issuer.to_string(),
             tokens,
-            issued_before_s: issued_until_s.saturating_add(CLOCK_DIFFERENCE_S),
+            issued_before_s: issued_until_s.saturating_add(CLOCK_DIFFERENCE.as_secs()),
             ends_at_s: issued_until_s.saturating_add(duration_s),
         }
     }

@@ -6,7 +6,7 @@ use base::clock::Timestamp;
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use bytes::Bytes;
 use expression::Value;
-use model::revocation::{CLOCK_DIFFERENCE_S, RevokedTokens};
+use model::revocation::{CLOCK_DIFFERENCE, RevokedTokens};
 use policy::caller::{AccessToken, token_group};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
@@ -192,7 +192,9 @@ impl Session {
 
         // Revocations allow for clock skew, but this time is from our own clock. Cancel that
         // allowance, so that a new login is accepted at once.
-        let issued_s = self.started_s.saturating_add(CLOCK_DIFFERENCE_S - 1);
+        let issued_s = self
+            .started_s
+            .saturating_add(CLOCK_DIFFERENCE.as_secs() - 1);
         token.issued_at = Timestamp::from_secs(issued_s);
         Some(token)
     }

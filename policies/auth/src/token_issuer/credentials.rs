@@ -35,7 +35,7 @@ pub(super) fn check(
     let is_allowed = consumer.is_some_and(|(name, consumer)| {
         !consumer.disabled && allow.is_none_or(|allow| allow.contains(name, &consumer.groups))
     });
-    if key.consumer.as_str() != client || key.is_expired(exchange.now.as_secs()) || !is_allowed {
+    if key.consumer.as_str() != client || key.is_expired(exchange.now) || !is_allowed {
         return Err(TokenError::Client);
     }
     exchange.directory.record_use(key, exchange.now);

@@ -462,12 +462,12 @@ impl ProjectedState<'_> {
 
     /// True if the edit only revokes access. An automatic revert would restore that access.
     fn only_revokes_access(&self, edit: &Edit) -> bool {
-        let now_s = now().as_secs();
+        let now = now();
         !edit.is_tentative()
             && !edit.ops.is_empty()
             && edit.ops.iter().all(|op| {
                 self.config
-                    .only_revokes_access(op, self.admission.catalog(), now_s)
+                    .only_revokes_access(op, self.admission.catalog(), now)
             })
     }
 
