@@ -53,12 +53,12 @@ impl KeyAlgorithm {
         }
     }
 
-    /// How long a key is published before it becomes active, in seconds. Clients cache the public
+    /// How long a key is published before it becomes active. Clients cache the public
     /// keys of an issuer.
-    pub fn notice_s(self) -> u64 {
+    pub fn notice(self) -> Duration {
         match self {
-            Self::ES256 | Self::RS256 => DAY_S,
-            Self::Session => 60,
+            Self::ES256 | Self::RS256 => Duration::from_secs(DAY_S),
+            Self::Session => Duration::from_secs(60),
         }
     }
 

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use base::clock::Timestamp;
+
 use crate::{Config, Kind, Name, PolicyCatalog, RotatingKey, rotating_key::KeyAlgorithm};
 
 /// The keys that the leader must create and delete.
@@ -14,7 +16,8 @@ pub struct Due {
 }
 
 /// Returns the key changes that are due at `now`.
-pub fn due(config: &Config, now_s: u64, catalog: &dyn PolicyCatalog) -> Due {
+pub fn due(config: &Config, now: Timestamp, catalog: &dyn PolicyCatalog) -> Due {
+    let now_s = now.as_secs();
     let mut due = Due::default();
     let mut by_policy: BTreeMap<&Name, Vec<(&Name, &RotatingKey)>> = BTreeMap::new();
     for (name, entry) in &config.rotating_keys {
@@ -51,11 +54,11 @@ pub fn due(config: &Config, now_s: u64, catalog: &dyn PolicyCatalog) -> Due {
             None => {}
             Some((_, newest)) => {
                 let next_s = newest.used_from_s.saturating_add(algorithm.period_s());
-                if next_s.saturating_sub(algorithm.notice_s()) <= now_s {
+                if next_s.saturating_sub(algorithm.notice().as_secs()) <= now_s {
                     due.create.push((
                         name.clone(),
                         algorithm,
-                        next_s.max(now_s + algorithm.notice_s()),
+                        next_s.max(now_s + algorithm.notice().as_secs()),
                     ));
                 }
             }
@@ -97,7 +100,7 @@ mod tests {
     const DAY_S: u64 = 86_400;
 
     fn due(config: &Config, now_s: u64) -> Due {
-        super::due(config, now_s, &TestCatalog)
+        super::due(config, Timestamp::from_secs(now_s), &TestCatalog)
     }
 
     fn put(config: &mut Config, kind: Kind, name: &str, doc: &str) {

@@ -9,6 +9,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use base::clock::Timestamp;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
@@ -106,9 +107,9 @@ impl QuotaUsage {
         self.period != 0
     }
 
-    /// Returns the start of the period in seconds since the Unix epoch, rounded down to an hour.
-    pub fn begins_at_s(&self) -> u64 {
-        u64::from(self.period) * PERIOD_UNIT_S
+    /// Returns the start of the period, rounded down to an hour.
+    pub fn begins_at(&self) -> Timestamp {
+        Timestamp::from_secs(u64::from(self.period) * PERIOD_UNIT_S)
     }
 
     /// True if this period ends when `next` begins.
@@ -116,16 +117,15 @@ impl QuotaUsage {
         self.ends_at_s / PERIOD_UNIT_S == u64::from(next.period)
     }
 
-    /// Returns when the usage can be deleted, in seconds since the Unix epoch: after the next
-    /// period, which may be an eighth longer.
-    pub fn expires_at_s(&self) -> u64 {
+    /// Returns when the usage can be deleted: after the next period, which may be an eighth longer.
+    pub fn expires_at(&self) -> Timestamp {
         let length_s = if self.is_quota() {
-            self.ends_at_s.saturating_sub(self.begins_at_s())
+            self.ends_at_s.saturating_sub(self.begins_at().as_secs())
         } else {
             0
         };
-        self.ends_at_s
-            .saturating_add(length_s.saturating_add(length_s / 8).max(RETENTION_S_MIN))
+        let retention_s = length_s.saturating_add(length_s / 8).max(RETENTION_S_MIN);
+        Timestamp::from_secs(self.ends_at_s.saturating_add(retention_s))
     }
 
     /// Merges a report about the same key. Returns true if anything changed.
@@ -359,7 +359,9 @@ mod tests {
             ..used(1, 24, &[])
         };
         let march = used(2, 29 * 24, &[]);
-        assert!(february.is_followed_by(&march) && february.expires_at_s() > march.ends_at_s);
+        assert!(
+            february.is_followed_by(&march) && february.expires_at().as_secs() > march.ends_at_s
+        );
         assert_eq!(period_key(period_key(7, 24), 24), 7);
     }
 

@@ -71,10 +71,10 @@ pub(crate) async fn follow(mut usage: watch::Receiver<Usage>, view: Arc<View>) {
 fn deletions(usage: &Usage, clocks: &Clocks, now_s: u64) -> Vec<u64> {
     let needs_room = usage.is_full() && clocks.is_reliable();
     let old = usage.iter().filter(|used| {
-        clocks.is_settled && used.expires_at_s() < now_s
+        clocks.is_settled && used.expires_at().as_secs() < now_s
             || needs_room && used.ends_at_s.saturating_add(Period::END_GRACE.as_secs()) < now_s
     });
-    let mut old: Vec<(u64, u64)> = old.map(|used| (used.expires_at_s(), used.key)).collect();
+    let mut old: Vec<(Timestamp, u64)> = old.map(|used| (used.expires_at(), used.key)).collect();
     old.sort_unstable();
     old.into_iter()
         .take(DELETIONS_MAX)

@@ -58,7 +58,7 @@ async fn rotate_due(
     is_time_confirmed: bool,
 ) {
     let now_s = Timestamp::now().as_secs();
-    let mut due = rotation::due(config, now_s, catalog);
+    let mut due = rotation::due(config, Timestamp::from_secs(now_s), catalog);
     let is_alone = consensus.cluster().borrow().serving().count() == 1;
     if !is_alone && !is_time_confirmed {
         // Defer rotation while the clock is unconfirmed, but always give a policy its first key.
@@ -188,7 +188,7 @@ pub(crate) fn rotate(
         let first_use_s = if now {
             now_s
         } else {
-            now_s + algorithm.notice_s()
+            now_s + algorithm.notice().as_secs()
         };
         due.create.push((name.clone(), algorithm, first_use_s));
     }

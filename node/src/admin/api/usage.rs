@@ -85,7 +85,7 @@ fn latest_periods<'u>(
     let mut by_counter = HashMap::<u64, Vec<&QuotaUsage>>::new();
     for used in usage.iter() {
         if used.is_quota()
-            && used.begins_at_s() <= now_s
+            && used.begins_at().as_secs() <= now_s
             && selection.matches(&used.policy, &used.by)
         {
             by_counter
