@@ -1,15 +1,16 @@
 //! The replicated progress of ACME orders. With it, a new leader continues each backoff, and each
 //! wait that an authority has asked for.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
+use base::clock::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::Name;
 
-/// The longest wait that an authority can ask for, in seconds. The rate limits of Let's Encrypt
+/// The longest wait that an authority can ask for. The rate limits of Let's Encrypt
 /// count a week.
-pub const WAIT_MAX_S: u64 = 7 * 86_400;
+pub const WAIT_MAX: Duration = Duration::from_hours(7 * 24);
 
 /// The unfinished orders of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -75,8 +76,8 @@ pub enum OrderChange {
 }
 
 impl Orders {
-    /// Applies a change that was proposed at `at_s`, in seconds since the Unix epoch.
-    pub fn apply(&mut self, change: &OrderChange, at_s: u64) {
+    /// Applies a change that was proposed at this time.
+    pub fn apply(&mut self, change: &OrderChange, proposed_at: Timestamp) {
         match change {
             OrderChange::Request { name, leaf } => {
                 let order = Order {
@@ -104,28 +105,29 @@ impl Orders {
                 }
             }
             OrderChange::Wait { key, until_s } => {
-                self.waits.retain(|_, until_s| left_s(*until_s, at_s) > 0);
+                self.waits
+                    .retain(|_, until_s| !time_left(*until_s, proposed_at).is_zero());
                 let end_s = self.waits.entry(key.clone()).or_default();
                 *end_s = (*end_s).max(*until_s);
             }
         }
     }
 
-    /// Returns the seconds that are left of a wait, or 0.
-    pub fn wait_s(&self, key: &str, now_s: u64) -> u64 {
+    /// Returns the rest of a wait in whole seconds, or zero.
+    pub fn remaining_wait(&self, key: &str, now: Timestamp) -> Duration {
         self.waits
             .get(key)
-            .map_or(0, |until_s| left_s(*until_s, now_s))
+            .map_or(Duration::ZERO, |until_s| time_left(*until_s, now))
     }
 }
 
 /// A wait that ends much too late was recorded under a wrong clock, and must not stop renewals.
-fn left_s(until_s: u64, now_s: u64) -> u64 {
-    let left_s = until_s.saturating_sub(now_s);
-    if left_s > WAIT_MAX_S + 86_400 {
-        0
+fn time_left(until_s: u64, now: Timestamp) -> Duration {
+    let left = Duration::from_secs(until_s.saturating_sub(now.as_secs()));
+    if left > WAIT_MAX + Duration::from_hours(24) {
+        Duration::ZERO
     } else {
-        left_s
+        left
     }
 }
 
@@ -140,14 +142,19 @@ mod tests {
             key: key.to_owned(),
             until_s,
         };
-        orders.apply(&wait("a", 100), 0);
-        orders.apply(&wait("a", 50), 0);
-        orders.apply(&wait("wrong clock", 2 * WAIT_MAX_S), 0);
+        orders.apply(&wait("a", 100), Timestamp::EPOCH);
+        orders.apply(&wait("a", 50), Timestamp::EPOCH);
+        orders.apply(
+            &wait("wrong clock", 2 * WAIT_MAX.as_secs()),
+            Timestamp::EPOCH,
+        );
         assert_eq!(
-            ["a", "b", "wrong clock"].map(|key| orders.wait_s(key, 10)),
+            ["a", "b", "wrong clock"].map(|key| orders
+                .remaining_wait(key, Timestamp::from_secs(10))
+                .as_secs()),
             [90, 0, 0]
         );
-        orders.apply(&wait("b", 200), 100);
+        orders.apply(&wait("b", 200), Timestamp::from_secs(100));
         assert_eq!(orders.waits, BTreeMap::from([("b".to_owned(), 200)]));
     }
 
@@ -165,21 +172,21 @@ mod tests {
                 name: name.clone(),
                 leaf: "old".to_owned(),
             },
-            0,
+            Timestamp::EPOCH,
         );
         orders.apply(
             &OrderChange::Put {
                 name: name.clone(),
                 order: attempt("old"),
             },
-            0,
+            Timestamp::EPOCH,
         );
         orders.apply(
             &OrderChange::Delete {
                 name: name.clone(),
                 order: attempt("old"),
             },
-            0,
+            Timestamp::EPOCH,
         );
         assert!(orders.pending[&name].is_requested);
 
@@ -188,14 +195,14 @@ mod tests {
                 name: name.clone(),
                 order: attempt("new"),
             },
-            0,
+            Timestamp::EPOCH,
         );
         orders.apply(
             &OrderChange::Delete {
                 name,
                 order: attempt("new"),
             },
-            0,
+            Timestamp::EPOCH,
         );
         assert_eq!(orders, Orders::default());
     }

@@ -16,6 +16,7 @@ use std::{
     sync::Arc,
 };
 
+use base::clock::Timestamp;
 use cluster_proto::command;
 use model::{
     Code, Config, Kind, Name, Op, Outcome, Purges, Usage,
@@ -246,7 +247,8 @@ impl State {
             Command::Cluster(change) => {
                 let keys = self.config.keys.clone();
                 let outcome = self.change_cluster(steps, |cluster| {
-                    let outcome = cluster.apply(change, index, request.at_ms);
+                    let outcome =
+                        cluster.apply(change, index, Timestamp::from_millis(request.at_ms));
                     if matches!(change, ClusterChange::ReplaceSecrets { .. }) {
                         cluster.forget_old_peppers(&keys.iter().map(|key| key.pepper).collect());
                     }

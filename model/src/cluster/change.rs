@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
+use base::clock::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -254,10 +255,15 @@ pub enum ClusterOutcome {
 }
 
 impl Cluster {
-    /// Applies a committed change. `index` is the log index of the change, and `at_ms` is the time
-    /// at which it was proposed, in milliseconds since the Unix epoch. The result depends only on
-    /// the arguments, so that all nodes agree.
-    pub fn apply(&mut self, change: &ClusterChange, index: u64, at_ms: u64) -> ClusterOutcome {
+    /// Applies a committed change. `index` is the log index of the change. The result depends only
+    /// on the arguments, so that all nodes agree.
+    pub fn apply(
+        &mut self,
+        change: &ClusterChange,
+        index: u64,
+        proposed_at: Timestamp,
+    ) -> ClusterOutcome {
+        let at_ms = proposed_at.as_millis();
         let refused = |code, reason: &str| ClusterOutcome::Refused {
             code,
             reason: reason.to_owned(),
@@ -380,7 +386,7 @@ impl Cluster {
                 None => refused(Code::NotFound, "no such admin token"),
             },
             ClusterChange::Order { change } => {
-                self.orders.apply(change, at_ms / 1_000);
+                self.orders.apply(change, proposed_at);
                 ClusterOutcome::Done
             }
             ClusterChange::Freeze { reason, by } => {

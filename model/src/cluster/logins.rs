@@ -73,7 +73,7 @@ impl Logins {
     /// Adds a new login, and deletes those that have expired at `at_ms`. At a limit, the oldest
     /// token with the same label is deleted, or else the oldest of all. So a user who logs in again
     /// and again loses only their own tokens.
-    pub fn add(&mut self, id: &str, login: &Login, at_ms: u64) {
+    pub(crate) fn add(&mut self, id: &str, login: &Login, at_ms: u64) {
         self.retain(|old| old.token.expires_at_ms.is_none_or(|end| at_ms < end));
         let own = || {
             self.iter()

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use base::clock::Timestamp;
 use model::{
     Code, NodeId,
     cluster::{
@@ -63,7 +64,10 @@ fn secrets() -> MemberSecrets {
 
 fn formed() -> Cluster {
     let mut cluster = Cluster::default();
-    assert_eq!(cluster.apply(&form(), FORMED_AT, 0), ClusterOutcome::Done);
+    assert_eq!(
+        cluster.apply(&form(), FORMED_AT, Timestamp::EPOCH),
+        ClusterOutcome::Done
+    );
     cluster
 }
 
@@ -135,14 +139,14 @@ fn changes() -> impl Strategy<Value = Vec<(ClusterChange, u64)>> {
 #[test]
 fn a_node_that_is_too_old_for_a_used_feature_can_t_join() {
     let mut cluster = formed();
-    cluster.apply(&put_token("t", 2, 100), 2, 0);
+    cluster.apply(&put_token("t", 2, 100), 2, Timestamp::EPOCH);
     let join = |cluster: &mut Cluster, number: u8, level: u32| {
         let mut admit = admit("t", node(number, number));
         let ClusterChange::Admit { feature_level, .. } = &mut admit else {
             unreachable!()
         };
         *feature_level = level;
-        cluster.apply(&admit, 10 + u64::from(number), 0)
+        cluster.apply(&admit, 10 + u64::from(number), Timestamp::EPOCH)
     };
     assert_eq!(
         join(&mut cluster, 1, 0),
@@ -168,7 +172,7 @@ proptest! {
         let mut ids = BTreeSet::from([NodeId(FORMED_AT)]);
         for ((change, at_ms), index) in changes.iter().zip(FORMED_AT + 1..) {
             let before = cluster.clone();
-            let outcome = cluster.apply(change, index, *at_ms);
+            let outcome = cluster.apply(change, index, Timestamp::from_millis(*at_ms));
             if code(&outcome).is_some() {
                 // A refused `PutJoinToken` may still have deleted expired tokens.
                 prop_assert_eq!(&cluster.nodes, &before.nodes);
@@ -214,7 +218,7 @@ proptest! {
             let outcomes: Vec<_> = changes
                 .iter()
                 .zip(FORMED_AT + 1..)
-                .map(|((change, at_ms), index)| cluster.apply(change, index, *at_ms))
+                .map(|((change, at_ms), index)| cluster.apply(change, index, Timestamp::from_millis(*at_ms)))
                 .collect();
             (cluster, outcomes)
         };
@@ -229,43 +233,50 @@ proptest! {
 #[test]
 fn a_cluster_can_only_be_formed_once() {
     let mut cluster = formed();
-    assert_eq!(code(&cluster.apply(&form(), 2, 0)), Some(Code::Conflict));
+    assert_eq!(
+        code(&cluster.apply(&form(), 2, Timestamp::EPOCH)),
+        Some(Code::Conflict)
+    );
     assert_eq!(cluster, formed());
 }
 
 #[test]
 fn a_join_token_has_a_limited_number_of_uses_and_a_lifetime() {
     let mut cluster = formed();
-    cluster.apply(&put_token("s", 2, 100), 2, 0);
+    cluster.apply(&put_token("s", 2, 100), 2, Timestamp::EPOCH);
     assert_eq!(
-        cluster.apply(&admit("s", node(1, 1)), 3, 99),
+        cluster.apply(&admit("s", node(1, 1)), 3, Timestamp::from_millis(99)),
         ClusterOutcome::Admitted(NodeId(3))
     );
     assert_eq!(
-        code(&cluster.apply(&admit("s", node(2, 2)), 4, 100)),
+        code(&cluster.apply(&admit("s", node(2, 2)), 4, Timestamp::from_millis(100))),
         Some(Code::Unauthenticated)
     );
     assert_eq!(
-        cluster.apply(&admit("s", node(2, 2)), 5, 99),
+        cluster.apply(&admit("s", node(2, 2)), 5, Timestamp::from_millis(99)),
         ClusterOutcome::Admitted(NodeId(5))
     );
     assert_eq!(
-        code(&cluster.apply(&admit("s", node(3, 3)), 6, 0)),
+        code(&cluster.apply(&admit("s", node(3, 3)), 6, Timestamp::EPOCH)),
         Some(Code::Unauthenticated)
     );
 
     // A node that did not receive the response sends the request again, although the token is used
     // up and expired.
     assert_eq!(
-        cluster.apply(&admit("s", node(2, 2)), 7, 1_000),
+        cluster.apply(&admit("s", node(2, 2)), 7, Timestamp::from_millis(1_000)),
         ClusterOutcome::Admitted(NodeId(5))
     );
 
     // A removed node gets a new id, even if it has the same key.
-    cluster.apply(&ClusterChange::Remove { node_id: NodeId(5) }, 8, 0);
-    cluster.apply(&put_token("t", 1, 100), 9, 0);
+    cluster.apply(
+        &ClusterChange::Remove { node_id: NodeId(5) },
+        8,
+        Timestamp::EPOCH,
+    );
+    cluster.apply(&put_token("t", 1, 100), 9, Timestamp::EPOCH);
     assert_eq!(
-        cluster.apply(&admit("t", node(2, 2)), 10, 0),
+        cluster.apply(&admit("t", node(2, 2)), 10, Timestamp::EPOCH),
         ClusterOutcome::Admitted(NodeId(10))
     );
 }
@@ -274,15 +285,19 @@ fn a_join_token_has_a_limited_number_of_uses_and_a_lifetime() {
 fn a_removed_node_cannot_join_again_with_a_token_that_it_used() {
     let mut cluster = formed();
     for token in ["first", "second", "other"] {
-        cluster.apply(&put_token(token, 3, 100), 2, 0);
+        cluster.apply(&put_token(token, 3, 100), 2, Timestamp::EPOCH);
     }
-    cluster.apply(&admit("first", node(1, 1)), 3, 0);
-    cluster.apply(&admit("second", node(1, 1)), 4, 0);
-    cluster.apply(&admit("other", node(2, 2)), 5, 0);
-    cluster.apply(&ClusterChange::Remove { node_id: NodeId(3) }, 6, 0);
+    cluster.apply(&admit("first", node(1, 1)), 3, Timestamp::EPOCH);
+    cluster.apply(&admit("second", node(1, 1)), 4, Timestamp::EPOCH);
+    cluster.apply(&admit("other", node(2, 2)), 5, Timestamp::EPOCH);
+    cluster.apply(
+        &ClusterChange::Remove { node_id: NodeId(3) },
+        6,
+        Timestamp::EPOCH,
+    );
     for token in ["first", "second"] {
         assert_eq!(
-            code(&cluster.apply(&admit(token, node(1, 1)), 7, 0)),
+            code(&cluster.apply(&admit(token, node(1, 1)), 7, Timestamp::EPOCH)),
             Some(Code::Unauthenticated)
         );
     }
@@ -292,14 +307,14 @@ fn a_removed_node_cannot_join_again_with_a_token_that_it_used() {
 #[test]
 fn two_members_cannot_have_the_same_address() {
     let mut cluster = formed();
-    cluster.apply(&put_token("s", 9, 100), 2, 0);
-    cluster.apply(&admit("s", node(1, 1)), 3, 0);
+    cluster.apply(&put_token("s", 9, 100), 2, Timestamp::EPOCH);
+    cluster.apply(&admit("s", node(1, 1)), 3, Timestamp::EPOCH);
     assert_eq!(
-        code(&cluster.apply(&admit("s", node(2, 1)), 4, 0)),
+        code(&cluster.apply(&admit("s", node(2, 1)), 4, Timestamp::EPOCH)),
         Some(Code::Conflict)
     );
     assert_eq!(
-        code(&cluster.apply(&admit("s", node(1, 0)), 5, 0)),
+        code(&cluster.apply(&admit("s", node(1, 0)), 5, Timestamp::EPOCH)),
         Some(Code::Conflict),
         "asking again"
     );
@@ -308,10 +323,13 @@ fn two_members_cannot_have_the_same_address() {
         node_id: NodeId(3),
         node: node(1, 0),
     };
-    assert_eq!(code(&cluster.apply(&update, 6, 0)), Some(Code::Conflict));
+    assert_eq!(
+        code(&cluster.apply(&update, 6, Timestamp::EPOCH)),
+        Some(Code::Conflict)
+    );
     assert_eq!(cluster.join_tokens["s"].uses_left, 8);
     assert_eq!(
-        cluster.apply(&admit("s", node(1, 7)), 7, 0),
+        cluster.apply(&admit("s", node(1, 7)), 7, Timestamp::EPOCH),
         ClusterOutcome::Admitted(NodeId(3))
     );
     assert_eq!(cluster.nodes[&NodeId(3)].address, node(1, 7).address);
@@ -320,23 +338,39 @@ fn two_members_cannot_have_the_same_address() {
 #[test]
 fn only_an_evicted_member_may_join_again() {
     let mut cluster = formed();
-    cluster.apply(&put_token("s", 9, 100), 2, 0);
-    cluster.apply(&admit("s", node(1, 1)), 3, 0);
-    cluster.apply(&admit("s", node(2, 2)), 4, 0);
-    cluster.apply(&ClusterChange::Evict { node_id: NodeId(3) }, 5, 0);
+    cluster.apply(&put_token("s", 9, 100), 2, Timestamp::EPOCH);
+    cluster.apply(&admit("s", node(1, 1)), 3, Timestamp::EPOCH);
+    cluster.apply(&admit("s", node(2, 2)), 4, Timestamp::EPOCH);
+    cluster.apply(
+        &ClusterChange::Evict { node_id: NodeId(3) },
+        5,
+        Timestamp::EPOCH,
+    );
     assert!(cluster.leaving.contains_key(&NodeId(3)) && cluster.join_tokens.len() == 1);
     // An eviction that comes after the removal by an admin changes nothing.
-    cluster.apply(&ClusterChange::Remove { node_id: NodeId(4) }, 6, 0);
-    cluster.apply(&ClusterChange::Evict { node_id: NodeId(4) }, 7, 0);
+    cluster.apply(
+        &ClusterChange::Remove { node_id: NodeId(4) },
+        6,
+        Timestamp::EPOCH,
+    );
+    cluster.apply(
+        &ClusterChange::Evict { node_id: NodeId(4) },
+        7,
+        Timestamp::EPOCH,
+    );
     assert_eq!(cluster.evicted, [NodeId(3)]);
 }
 
 #[test]
 fn nodes_and_tokens_are_limited() {
     let mut cluster = formed();
-    cluster.apply(&put_token("s", u32::MAX, 100), 2, 0);
+    cluster.apply(&put_token("s", u32::MAX, 100), 2, Timestamp::EPOCH);
     for number in 1..=u8::try_from(NODES_MAX - 1).unwrap() {
-        let outcome = cluster.apply(&admit("s", node(number, number)), u64::from(number) + 10, 0);
+        let outcome = cluster.apply(
+            &admit("s", node(number, number)),
+            u64::from(number) + 10,
+            Timestamp::EPOCH,
+        );
         assert_eq!(code(&outcome), None);
     }
 
@@ -347,24 +381,28 @@ fn nodes_and_tokens_are_limited() {
         ..node(0, 0)
     };
     assert_eq!(
-        code(&cluster.apply(&admit("s", extra), 400, 0)),
+        code(&cluster.apply(&admit("s", extra), 400, Timestamp::EPOCH)),
         Some(Code::Exhausted)
     );
 
     for number in 1..TOKENS_MAX {
         assert_eq!(
-            cluster.apply(&put_token(&number.to_string(), 1, 100), 500, 0),
+            cluster.apply(
+                &put_token(&number.to_string(), 1, 100),
+                500,
+                Timestamp::EPOCH
+            ),
             ClusterOutcome::Done
         );
     }
     assert_eq!(
-        code(&cluster.apply(&put_token("x", 1, 100), 501, 0)),
+        code(&cluster.apply(&put_token("x", 1, 100), 501, Timestamp::EPOCH)),
         Some(Code::Exhausted)
     );
 
     // Expired tokens make room for new ones.
     assert_eq!(
-        cluster.apply(&put_token("x", 1, 200), 502, 100),
+        cluster.apply(&put_token("x", 1, 200), 502, Timestamp::from_millis(100)),
         ClusterOutcome::Done
     );
     assert_eq!(cluster.join_tokens.len(), 1);
@@ -388,8 +426,8 @@ fn replace_secrets(text: &str) -> ClusterChange {
 #[test]
 fn a_replacement_changes_every_secret() {
     let mut cluster = formed();
-    cluster.apply(&put_token("s", 1, 100), 2, 0);
-    cluster.apply(&replace_secrets("new"), 3, 0);
+    cluster.apply(&put_token("s", 1, 100), 2, Timestamp::EPOCH);
+    cluster.apply(&replace_secrets("new"), 3, Timestamp::EPOCH);
     let founding = cluster.founding.as_ref().unwrap();
     let mut secrets = vec![
         &founding.ca_key,
@@ -411,7 +449,7 @@ fn a_replacement_changes_every_secret() {
 fn an_old_pepper_stays_if_a_key_uses_it_or_if_it_is_the_last_one() {
     let mut cluster = formed();
     for (index, pepper) in (2..).zip(["one", "two", "three", "four"]) {
-        cluster.apply(&replace_secrets(pepper), index, 0);
+        cluster.apply(&replace_secrets(pepper), index, Timestamp::EPOCH);
     }
     cluster.forget_old_peppers(&BTreeSet::from([1]));
     let kept: Vec<&str> = cluster

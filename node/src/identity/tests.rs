@@ -1,5 +1,6 @@
 use std::sync::Arc;
 
+use base::clock::Timestamp;
 use raft::server_name;
 use rustls::{ClientConfig, ServerConfig, sign::SingleCertAndKey};
 use rustls_pki_types::ServerName;
@@ -22,7 +23,7 @@ fn node_info() -> NodeInfo {
 
 fn signer(founded: &Founded) -> Cluster {
     let mut cluster = Cluster::default();
-    cluster.apply(&founded.change, 1, 0);
+    cluster.apply(&founded.change, 1, Timestamp::EPOCH);
     cluster
 }
 

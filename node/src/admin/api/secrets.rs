@@ -186,6 +186,8 @@ fn waiting(member: &Member, ca_certificate: &str) -> Vec<(NodeId, bool)> {
 
 #[cfg(test)]
 mod tests {
+    use base::clock::Timestamp;
+
     use super::*;
 
     #[test]
@@ -212,7 +214,7 @@ mod tests {
                 secrets,
             },
             8,
-            0,
+            Timestamp::EPOCH,
         );
         assert!(was_node_removed(&before, &after));
     }

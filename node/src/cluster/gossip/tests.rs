@@ -268,7 +268,11 @@ async fn members_use_a_new_key_and_ignore_a_removed_node() {
     until("each other", || hears(&ring.gossips[0], 3, "starting")).await;
     ring.cluster.send_modify(|cluster| {
         let cluster = Arc::make_mut(cluster);
-        cluster.apply(&ClusterChange::Remove { node_id: NodeId(3) }, 10, 0);
+        cluster.apply(
+            &ClusterChange::Remove { node_id: NodeId(3) },
+            10,
+            Timestamp::EPOCH,
+        );
         let gossip = tokens::gossip_key(2).secret;
         let tickets = tokens::gossip_key(2).secret;
         let secrets = MemberSecrets { gossip, tickets };
@@ -278,7 +282,7 @@ async fn members_use_a_new_key_and_ignore_a_removed_node() {
                 secrets,
             },
             11,
-            0,
+            Timestamp::EPOCH,
         );
     });
 

@@ -78,7 +78,7 @@ impl Group for Shared {
         let mut outcome = ClusterOutcome::Done;
         self.cluster.send_modify(|cluster| {
             let index = 100 + cluster.nodes.len() as u64;
-            outcome = Arc::make_mut(cluster).apply(&change, index, Timestamp::now().as_millis());
+            outcome = Arc::make_mut(cluster).apply(&change, index, Timestamp::now());
         });
         Ok(outcome)
     }
@@ -138,7 +138,7 @@ impl Fixture {
         let info = node_info("one", &listener);
         let founded = found(&DataDir::plain(data.path()), &info).unwrap();
         let mut cluster = Cluster::default();
-        cluster.apply(&founded.change, 1, 0);
+        cluster.apply(&founded.change, 1, Timestamp::EPOCH);
 
         let token = tokens::Join::generate(founded.identity.ca_sha256().unwrap());
         let stored = token.stored(Timestamp::now().as_millis() + 3_600_000, 2);

@@ -10,7 +10,7 @@ use anyhow::{Context, ensure};
 use bytes::Bytes;
 use gateway_proxy::outside::{Connector, HttpClient, RequestOptions};
 use http::{HeaderMap, Request, Response};
-use model::orders::WAIT_MAX_S;
+use model::orders::WAIT_MAX;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
@@ -127,7 +127,7 @@ fn read(response: &Response<Bytes>) -> AcmeResponse {
     AcmeResponse {
         status: response.status().as_u16(),
         headers: select_headers(response.headers()),
-        retry_after_s: retry_after.map(|wait| wait.as_secs().min(WAIT_MAX_S)),
+        retry_after_s: retry_after.map(|wait| wait.as_secs().min(WAIT_MAX.as_secs())),
         body: String::from_utf8_lossy(response.body()).into_owned(),
     }
 }
@@ -142,7 +142,7 @@ mod tests {
             .header("retry-after", u64::MAX)
             .body(Bytes::new())
             .unwrap();
-        assert_eq!(read(&response).retry_after_s, Some(WAIT_MAX_S));
+        assert_eq!(read(&response).retry_after_s, Some(WAIT_MAX.as_secs()));
     }
 
     #[tokio::test]

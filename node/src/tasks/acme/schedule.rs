@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use base::clock::Timestamp;
 use model::{
     Config, Name, Revision,
     orders::{Order, Orders},
@@ -187,7 +188,9 @@ impl Schedule {
             .filter_map(|tracked| {
                 let Tracked { target, advice, .. } = tracked;
                 let is_advised = advice.renew_at_s.is_some_and(|at_s| at_s <= now_s)
-                    && orders.wait_s(&target.early_key, now_s) == 0;
+                    && orders
+                        .remaining_wait(&target.early_key, Timestamp::from_secs(now_s))
+                        .is_zero();
                 let is_due = target.due_at_s <= now_s || is_advised;
                 let order = target
                     .order(orders)

@@ -18,7 +18,7 @@ use instant_acme::{
 use model::{
     Acme, NodeId,
     cluster::ClusterChange,
-    orders::{OrderChange, WAIT_MAX_S},
+    orders::{OrderChange, WAIT_MAX},
 };
 use policy::cluster::Cluster;
 use raft::Consensus;
@@ -64,7 +64,7 @@ impl Handles {
     /// Starts a wait for the whole cluster.
     pub(super) async fn record_wait(&self, key: String, wait_s: u64) {
         // The extra second makes up for the fraction that the clock drops.
-        let until_s = Timestamp::now().as_secs() + wait_s.min(WAIT_MAX_S) + 1;
+        let until_s = Timestamp::now().as_secs() + wait_s.min(WAIT_MAX.as_secs()) + 1;
         while let Err(error) = self
             .record(OrderChange::Wait {
                 key: key.clone(),
@@ -239,7 +239,7 @@ impl HttpClient for ScopedClient {
                 .retry_after_s
                 .or(client.is_lookup.then_some(LOOKUP_INTERVAL_S))
             {
-                head = head.header(header::RETRY_AFTER, wait_s.min(WAIT_MAX_S));
+                head = head.header(header::RETRY_AFTER, wait_s.min(WAIT_MAX.as_secs()));
             }
             Ok(BytesResponse::from(
                 head.body(Full::new(Bytes::from(response.body)))?,
@@ -258,8 +258,14 @@ impl ScopedClient {
         );
         let wait_s = state
             .orders
-            .wait_s(&authority, now_s)
-            .max(state.orders.wait_s(&self.key, now_s));
+            .remaining_wait(&authority, Timestamp::from_secs(now_s))
+            .as_secs()
+            .max(
+                state
+                    .orders
+                    .remaining_wait(&self.key, Timestamp::from_secs(now_s))
+                    .as_secs(),
+            );
         if wait_s > 0 {
             return Err(format!(
                 "the authority has asked to wait for another {wait_s}s"

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use base::clock::Timestamp;
 use gateway_proxy::CertificateInfo;
 use model::{
     Acme, Certificate, Config, Name,
@@ -119,7 +120,11 @@ impl Target {
     pub(crate) fn wait_s(&self, orders: &Orders, now_s: u64) -> u64 {
         self.wait_keys
             .iter()
-            .map(|key| orders.wait_s(key, now_s))
+            .map(|key| {
+                orders
+                    .remaining_wait(key, Timestamp::from_secs(now_s))
+                    .as_secs()
+            })
             .max()
             .unwrap_or_default()
     }

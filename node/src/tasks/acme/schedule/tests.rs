@@ -1,3 +1,4 @@
+use base::clock::Timestamp;
 use model::{Change, Kind, Op, document, orders::OrderChange};
 use serde_json::json;
 
@@ -52,7 +53,7 @@ impl World {
     }
 
     fn change(&mut self, change: OrderChange) {
-        self.orders.apply(&change, NOW_S);
+        self.orders.apply(&change, Timestamp::from_secs(NOW_S));
     }
 
     fn fail(&mut self, target: &Target, retry_at_s: u64) {
