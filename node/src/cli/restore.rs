@@ -193,8 +193,8 @@ fn describe(
         cluster.all_admin_tokens().count(),
     );
     let changed_ms = remains
-        .last_change_ms()
-        .and_then(|ms| i64::try_from(ms).ok());
+        .last_changed_at()
+        .and_then(|time| i64::try_from(time.as_millis()).ok());
     if let Some(time) = changed_ms.and_then(|ms| Timestamp::from_millisecond(ms).ok()) {
         let _ = writeln!(io::stdout(), "Time of its last change: {time:.0}");
     }

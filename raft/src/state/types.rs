@@ -77,14 +77,14 @@ pub struct Request {
     pub author: String,
     /// When the request was proposed, in milliseconds since the Unix epoch, by the clock of the
     /// proposer.
-    pub at_ms: u64,
+    pub(crate) at_ms: u64,
     /// The position of the request in the order of config changes.
     pub link: Link,
     /// The admin action behind the request. `None` for internal requests.
     pub action: Option<Action>,
     /// The time in which a change must be confirmed, in milliseconds. Otherwise the leader reverts
     /// it.
-    pub confirm_within_ms: Option<u64>,
+    pub(crate) confirm_within_ms: Option<u64>,
     /// The guard of a change.
     pub guard: Option<Guard>,
     /// The unconfirmed revision that a change reverts.

@@ -12,6 +12,7 @@ use std::{
     sync::Arc,
 };
 
+use base::clock::Timestamp;
 use journal::DataDir;
 use model::{
     NodeId, PolicyCatalog, Revision,
@@ -92,9 +93,10 @@ impl RestoreSource {
         self.state.config.revision
     }
 
-    /// The time of the newest record of the audit log, in milliseconds since the Unix epoch.
-    pub fn last_change_ms(&self) -> Option<u64> {
-        self.state.history.events().next().map(|event| event.at_ms)
+    /// The time of the newest record of the audit log.
+    pub fn last_changed_at(&self) -> Option<Timestamp> {
+        let newest = self.state.history.events().next()?;
+        Some(Timestamp::from_millis(newest.at_ms))
     }
 
     /// The number of objects in the config.
