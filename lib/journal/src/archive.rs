@@ -8,10 +8,13 @@ mod select;
 mod tests;
 
 use std::{
+    ops::Range,
     path::{Path, PathBuf},
     sync::Arc,
+    time::Duration,
 };
 
+use base::clock::Timestamp;
 use prost::Message;
 
 pub use self::select::Selection;
@@ -27,10 +30,10 @@ use crate::{
 pub struct Series {
     /// The name of the directory.
     pub name: &'static str,
-    /// How long records are kept, in seconds.
-    pub keep_s: u64,
-    /// How far out of order a record's timestamp may be, in seconds.
-    pub late_s: u64,
+    /// How long records are kept.
+    pub retention: Duration,
+    /// How far out of order a record's timestamp may be.
+    pub lateness_max: Duration,
 }
 
 /// The state in the header of a segment.
@@ -58,7 +61,7 @@ struct SeriesStore {
     newest: Option<Segment>,
 }
 
-/// Several [`Series`] of records, which share one size limit.
+/// Several [`Series`] of records, which share one size limit. Times are stored as whole seconds.
 pub struct Archive {
     files: Arc<dyn Files>,
     shelves: Vec<SeriesStore>,
@@ -113,7 +116,7 @@ impl Archive {
     /// # Errors
     /// If the disk fails, or the record is larger than a sixteenth of the archive. Later records
     /// can still be stored.
-    pub fn append(&mut self, series: usize, time_s: u64, record: &[u8]) -> Result<(), Error> {
+    pub fn append(&mut self, series: usize, time: Timestamp, record: &[u8]) -> Result<(), Error> {
         let bytes = record.len() as u64 + OVERHEAD_BYTES;
         let segment_bytes = segment::bytes_max(self.bytes_max);
         let Some(shelf) = self.shelves.get(series) else {
@@ -129,18 +132,18 @@ impl Archive {
             });
         }
         while self.bytes() + bytes > self.bytes_max && self.remove_oldest()? {}
-        self.shelves[series].append(&*self.files, time_s, record, segment_bytes)
+        self.shelves[series].append(&*self.files, time.as_secs(), record, segment_bytes)
     }
 
-    /// Deletes the records that are older than [`Series::keep_s`] at this time, as far as they fill
-    /// whole segments.
+    /// Deletes the records that are older than [`Series::retention`] at this time, as far as they
+    /// fill whole segments.
     ///
     /// # Errors
     /// If the disk fails.
-    pub fn remove_expired(&mut self, now_s: u64) -> Result<(), Error> {
+    pub fn remove_expired(&mut self, now: Timestamp) -> Result<(), Error> {
         self.shelves
             .iter_mut()
-            .try_for_each(|shelf| shelf.remove_expired(&*self.files, now_s))
+            .try_for_each(|shelf| shelf.remove_expired(&*self.files, now.as_secs()))
     }
 
     /// Removes the oldest segment of the first series that has several. Returns `false` if there is
@@ -165,9 +168,9 @@ impl Archive {
     ///
     /// # Errors
     /// If a file can't be opened.
-    pub fn select(&self, series: usize, times_s: std::ops::Range<u64>) -> Result<Selection, Error> {
+    pub fn select(&self, series: usize, times: Range<Timestamp>) -> Result<Selection, Error> {
         match self.shelves.get(series) {
-            Some(shelf) => shelf.select(&*self.files, times_s),
+            Some(shelf) => shelf.select(&*self.files, times.start.as_secs()..times.end.as_secs()),
             None => Ok(Selection::default()),
         }
     }
@@ -220,14 +223,17 @@ impl SeriesStore {
     fn end_s(&self, at: usize) -> Option<u64> {
         let (segment, later) = self.segments.get(at..)?.split_first()?;
         let next = later.iter().find(|next| next.first_s >= segment.first_s)?;
-        Some(next.first_s.saturating_add(self.series.late_s))
+        Some(
+            next.first_s
+                .saturating_add(self.series.lateness_max.as_secs()),
+        )
     }
 
     /// Removes the segments that contain only records that are too old at this time.
     fn remove_expired(&mut self, files: &dyn Files, now_s: u64) -> Result<(), Error> {
         while self
             .end_s(0)
-            .is_some_and(|end_s| end_s.saturating_add(self.series.keep_s) < now_s)
+            .is_some_and(|end_s| end_s.saturating_add(self.series.retention.as_secs()) < now_s)
         {
             self.remove_oldest(files)?;
         }
@@ -249,10 +255,9 @@ impl SeriesStore {
 
         // A much older record gets a new segment, because reading skips segments by the time of
         // their first record. This happens when a wrong clock was corrected.
-        let is_too_old = self
-            .segments
-            .last()
-            .is_some_and(|last| time_s.saturating_add(self.series.late_s) < last.first_s);
+        let is_too_old = self.segments.last().is_some_and(|last| {
+            time_s.saturating_add(self.series.lateness_max.as_secs()) < last.first_s
+        });
         let has_room =
             |newest: &Segment| newest.end + record.len() as u64 + OVERHEAD_BYTES <= segment_bytes;
         let mut newest = match newest.filter(|newest| !is_too_old && has_room(newest)) {

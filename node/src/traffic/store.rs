@@ -1,7 +1,8 @@
 //! The summaries on the disk: one for each minute, hour and day.
 
-use std::{ops::Range, path::Path, sync::Arc};
+use std::{ops::Range, path::Path, sync::Arc, time::Duration};
 
+use base::clock::Timestamp;
 use journal::{Archive, Series, SystemFiles};
 use parking_lot::{Mutex, MutexGuard};
 use traffic::{Counts, Parts, Summary};
@@ -26,18 +27,18 @@ const LENGTHS_S: [u64; 3] = [MINUTE_S, HOUR_S, DAY_S];
 const SERIES: [Series; 3] = [
     Series {
         name: "minutes",
-        keep_s: 7 * DAY_S,
-        late_s: OUT_OF_ORDER_MAX_S,
+        retention: Duration::from_secs(7 * DAY_S),
+        lateness_max: Duration::from_secs(OUT_OF_ORDER_MAX_S),
     },
     Series {
         name: "hours",
-        keep_s: 60 * DAY_S,
-        late_s: OUT_OF_ORDER_MAX_S,
+        retention: Duration::from_secs(60 * DAY_S),
+        lateness_max: Duration::from_secs(OUT_OF_ORDER_MAX_S),
     },
     Series {
         name: "days",
-        keep_s: DAYS_MAX * DAY_S,
-        late_s: OUT_OF_ORDER_MAX_S,
+        retention: Duration::from_secs(DAYS_MAX * DAY_S),
+        lateness_max: Duration::from_secs(OUT_OF_ORDER_MAX_S),
     },
 ];
 const MINUTES: usize = 0;
@@ -118,7 +119,7 @@ impl Store {
     pub(super) fn remove_expired(&self, now_s: u64) {
         if let Some(Err(error)) = self
             .archive()
-            .map(|mut archive| archive.remove_expired(now_s))
+            .map(|mut archive| archive.remove_expired(Timestamp::from_secs(now_s)))
         {
             tracing::warn!(%error, "can't delete old traffic statistics");
         }
@@ -127,7 +128,8 @@ impl Store {
 
     fn append(&self, series: usize, time_s: u64, summary: &Summary) {
         if let Some(mut archive) = self.archive()
-            && let Err(error) = archive.append(series, time_s, &summary.encode())
+            && let Err(error) =
+                archive.append(series, Timestamp::from_secs(time_s), &summary.encode())
         {
             tracing::warn!(
                 %error,
@@ -192,12 +194,12 @@ impl Store {
         // The archive is not locked while its files are read.
         let Some(selected) = self
             .archive()
-            .map(|archive| archive.select(series, times_s))
+            .map(|archive| archive.select(series, Timestamp::range_from_secs(times_s)))
         else {
             return;
         };
         let errors = match selected {
-            Ok(selected) => selected.read(each),
+            Ok(selected) => selected.read(|time, record| each(time.as_secs(), record)),
             Err(error) => vec![error],
         };
         for error in errors {

@@ -1,7 +1,7 @@
 //! Points in time.
 
 use std::{
-    ops::{Add, Sub},
+    ops::{Add, Range, Sub},
     time::Duration,
 };
 
@@ -36,6 +36,11 @@ impl Timestamp {
     /// Converts seconds since the Unix epoch.
     pub const fn from_secs(secs: u64) -> Self {
         Self(secs.saturating_mul(1_000_000))
+    }
+
+    /// Converts a range of seconds since the Unix epoch.
+    pub const fn range_from_secs(secs: Range<u64>) -> Range<Self> {
+        Self::from_secs(secs.start)..Self::from_secs(secs.end)
     }
 
     /// Returns the time by the clock of this process.

@@ -2,6 +2,8 @@
 
 use std::{io::Read, ops::Range, path::PathBuf, sync::Arc};
 
+use base::clock::Timestamp;
+
 use super::SeriesStore;
 use crate::{
     Error,
@@ -31,7 +33,7 @@ impl SeriesStore {
         files: &dyn Files,
         times_s: Range<u64>,
     ) -> Result<Selection, Error> {
-        let late_s = self.series.late_s;
+        let late_s = self.series.lateness_max.as_secs();
         let mut segments = Vec::new();
         for (at, segment) in self.segments.iter().enumerate() {
             let next = self.segments.get(at + 1);
@@ -57,7 +59,7 @@ impl SeriesStore {
 impl Selection {
     /// Calls `each` with the time and content of each record, in storage order. Returns an error
     /// for each file that can't be read to its end; the rest of such a file is skipped.
-    pub fn read(&self, mut each: impl FnMut(u64, &[u8])) -> Vec<Error> {
+    pub fn read(&self, mut each: impl FnMut(Timestamp, &[u8])) -> Vec<Error> {
         self.segments
             .iter()
             .filter_map(|segment| self.read_segment(segment, &mut each))
@@ -67,7 +69,7 @@ impl Selection {
     fn read_segment(
         &self,
         segment: &OpenSegment,
-        each: &mut impl FnMut(u64, &[u8]),
+        each: &mut impl FnMut(Timestamp, &[u8]),
     ) -> Option<Error> {
         let OpenSegment {
             number,
@@ -97,7 +99,7 @@ impl Selection {
                 && let Some((time_s, record)) = payload.split_first_chunk::<8>()
                 && self.times_s.contains(&u64::from_le_bytes(*time_s))
             {
-                each(u64::from_le_bytes(*time_s), record);
+                each(Timestamp::from_secs(u64::from_le_bytes(*time_s)), record);
             }
         }
     }

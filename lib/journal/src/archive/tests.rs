@@ -1,5 +1,6 @@
-use std::{fs, ops::Range};
+use std::{fs, ops::Range, time::Duration};
 
+use base::clock::Timestamp;
 use proptest::prelude::*;
 
 use super::*;
@@ -7,13 +8,13 @@ use crate::files::SystemFiles;
 
 const MINUTES: Series = Series {
     name: "minutes",
-    keep_s: 10_000,
-    late_s: 0,
+    retention: Duration::from_secs(10_000),
+    lateness_max: Duration::ZERO,
 };
 const DAYS: Series = Series {
     name: "days",
-    keep_s: u64::MAX,
-    late_s: 100,
+    retention: Duration::MAX,
+    lateness_max: Duration::from_secs(100),
 };
 const BYTES_MAX: u64 = 32 << 10;
 
@@ -30,9 +31,10 @@ fn record(time_s: u64) -> Vec<u8> {
 fn times(archive: &Archive, series: usize, range: Range<u64>) -> Vec<u64> {
     let mut times = Vec::new();
     let errors = archive
-        .select(series, range)
+        .select(series, Timestamp::range_from_secs(range))
         .unwrap()
-        .read(|time_s, content| {
+        .read(|time, content| {
+            let time_s = time.as_secs();
             assert_eq!(content, record(time_s));
             times.push(time_s);
         });
@@ -54,19 +56,25 @@ fn records_are_found_by_their_time_after_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let mut archive = open(dir.path());
     for time_s in 0..60 {
-        archive.append(0, time_s, &record(time_s)).unwrap();
+        archive
+            .append(0, Timestamp::from_secs(time_s), &record(time_s))
+            .unwrap();
     }
 
     // The last day arrives late.
-    [1_000, 1_300, 1_200]
-        .iter()
-        .for_each(|time_s| archive.append(1, *time_s, &record(*time_s)).unwrap());
+    [1_000, 1_300, 1_200].iter().for_each(|time_s| {
+        archive
+            .append(1, Timestamp::from_secs(*time_s), &record(*time_s))
+            .unwrap()
+    });
     assert!(segments(&dir.path().join("minutes")).len() > 4);
 
     for mut archive in [archive, open(dir.path())] {
         assert_eq!(times(&archive, 0, 7..33), (7..33).collect::<Vec<_>>());
         assert_eq!(times(&archive, 1, 1_200..1_300), [1_200]);
-        archive.append(0, 60, &record(60)).unwrap();
+        archive
+            .append(0, Timestamp::from_secs(60), &record(60))
+            .unwrap();
         assert!(times(&archive, 0, 60..100).contains(&60));
     }
 }
@@ -76,11 +84,17 @@ fn a_late_record_is_found_behind_a_newer_segment() {
     let dir = tempfile::tempdir().unwrap();
     let mut archive = open(dir.path());
     for day in 0..40 {
-        archive.append(1, 100 * day, &record(100 * day)).unwrap();
+        archive
+            .append(1, Timestamp::from_secs(100 * day), &record(100 * day))
+            .unwrap();
     }
-    archive.append(1, 3_850, &record(3_850)).unwrap();
+    archive
+        .append(1, Timestamp::from_secs(3_850), &record(3_850))
+        .unwrap();
     for day in 40..50 {
-        archive.append(1, 100 * day, &record(100 * day)).unwrap();
+        archive
+            .append(1, Timestamp::from_secs(100 * day), &record(100 * day))
+            .unwrap();
     }
     assert_eq!(times(&archive, 1, 3_801..3_900), [3_850]);
 }
@@ -89,9 +103,11 @@ fn a_late_record_is_found_behind_a_newer_segment() {
 fn records_are_found_after_a_wrong_clock_was_corrected() {
     let dir = tempfile::tempdir().unwrap();
     let mut archive = open(dir.path());
-    [10, 1_000_000, 11, 12]
-        .iter()
-        .for_each(|time_s| archive.append(0, *time_s, &record(*time_s)).unwrap());
+    [10, 1_000_000, 11, 12].iter().for_each(|time_s| {
+        archive
+            .append(0, Timestamp::from_secs(*time_s), &record(*time_s))
+            .unwrap()
+    });
     assert_eq!(times(&archive, 0, 0..100), [10, 11, 12]);
 }
 
@@ -99,10 +115,14 @@ fn records_are_found_after_a_wrong_clock_was_corrected() {
 fn a_clock_that_was_behind_neither_hides_nor_deletes_earlier_records() {
     let dir = tempfile::tempdir().unwrap();
     let mut archive = open(dir.path());
-    [1_000_000, 5, 1_000_001]
-        .iter()
-        .for_each(|time_s| archive.append(0, *time_s, &record(*time_s)).unwrap());
-    archive.remove_expired(1_000_002).unwrap();
+    [1_000_000, 5, 1_000_001].iter().for_each(|time_s| {
+        archive
+            .append(0, Timestamp::from_secs(*time_s), &record(*time_s))
+            .unwrap()
+    });
+    archive
+        .remove_expired(Timestamp::from_secs(1_000_002))
+        .unwrap();
     assert_eq!(
         times(&archive, 0, 1_000_000..1_000_002),
         [1_000_000, 1_000_001]
@@ -114,9 +134,13 @@ fn if_the_archive_is_full_the_oldest_records_of_the_first_series_are_deleted() {
     let dir = tempfile::tempdir().unwrap();
     let mut archive = open(dir.path());
     for time_s in 0..1_000 {
-        archive.append(0, time_s, &record(time_s)).unwrap();
+        archive
+            .append(0, Timestamp::from_secs(time_s), &record(time_s))
+            .unwrap();
         if time_s % 20 == 0 {
-            archive.append(1, time_s, &record(time_s)).unwrap();
+            archive
+                .append(1, Timestamp::from_secs(time_s), &record(time_s))
+                .unwrap();
         }
         let files = segments(&dir.path().join("minutes"))
             .into_iter()
@@ -139,12 +163,18 @@ fn if_the_archive_is_full_the_oldest_records_of_the_first_series_are_deleted() {
 
     // Then the days fill the archive, but each series keeps its newest segment.
     for time_s in 1_000..2_000 {
-        archive.append(1, time_s, &record(time_s)).unwrap();
+        archive
+            .append(1, Timestamp::from_secs(time_s), &record(time_s))
+            .unwrap();
     }
     assert!(times(&archive, 0, 0..1_000).contains(&999) && archive.bytes() <= BYTES_MAX);
 
     let refused = archive
-        .append(0, 1_000, &vec![0; usize::try_from(BYTES_MAX / 16).unwrap()])
+        .append(
+            0,
+            Timestamp::from_secs(1_000),
+            &vec![0; usize::try_from(BYTES_MAX / 16).unwrap()],
+        )
         .unwrap_err();
     assert!(matches!(refused, Error::TooLarge { .. }), "{refused}");
 }
@@ -154,16 +184,22 @@ fn expired_records_are_deleted() {
     let dir = tempfile::tempdir().unwrap();
     let mut archive = open(dir.path());
     for time_s in 0..60 {
-        archive.append(0, time_s, &record(time_s)).unwrap();
+        archive
+            .append(0, Timestamp::from_secs(time_s), &record(time_s))
+            .unwrap();
     }
-    archive.append(0, 20_000, &record(20_000)).unwrap();
+    archive
+        .append(0, Timestamp::from_secs(20_000), &record(20_000))
+        .unwrap();
     assert_eq!(
         times(&archive, 0, 0..60).len(),
         60,
         "the time of a record may be wrong"
     );
 
-    archive.remove_expired(20_000).unwrap();
+    archive
+        .remove_expired(Timestamp::from_secs(20_000))
+        .unwrap();
     // The newest segment also has some of the old records.
     assert_eq!(segments(&dir.path().join("minutes")).len(), 1);
     assert!(times(&archive, 0, 0..30_000).contains(&20_000));
@@ -174,7 +210,9 @@ fn damage_costs_only_the_records_behind_it_in_the_same_segment() {
     let dir = tempfile::tempdir().unwrap();
     let mut archive = open(dir.path());
     for time_s in 0..30 {
-        archive.append(0, time_s, &record(time_s)).unwrap();
+        archive
+            .append(0, Timestamp::from_secs(time_s), &record(time_s))
+            .unwrap();
     }
 
     let damaged = segments(&dir.path().join("minutes")).remove(1);
@@ -185,9 +223,9 @@ fn damage_costs_only_the_records_behind_it_in_the_same_segment() {
 
     let mut found = Vec::new();
     let errors = open(dir.path())
-        .select(0, 0..30)
+        .select(0, Timestamp::range_from_secs(0..30))
         .unwrap()
-        .read(|time_s, _| found.push(time_s));
+        .read(|time, _| found.push(time.as_secs()));
     assert!(
         matches!(&errors[..], [Error::Damaged { file, .. }] if *file == damaged),
         "{errors:?}"
@@ -210,7 +248,7 @@ proptest! {
             let mut archive = open(dir.path());
             for _ in 0..records {
                 let time_s = stored.len() as u64;
-                archive.append(0, time_s, &record(time_s)).unwrap();
+                archive.append(0, Timestamp::from_secs(time_s), &record(time_s)).unwrap();
                 stored.push(time_s);
             }
             prop_assert_eq!(times(&archive, 0, 0..u64::MAX), stored.clone());

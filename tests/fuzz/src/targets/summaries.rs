@@ -1,8 +1,9 @@
 //! Summaries of traffic, and the archive in which they are stored. The first byte selects how the
 //! rest is used: as a summary, or as the segments of an archive.
 
-use std::{path::Path, sync::Arc};
+use std::{path::Path, sync::Arc, time::Duration};
 
+use base::clock::Timestamp;
 use journal::{
     Archive, Files, Series,
     fuzzing::{self, MemoryFiles},
@@ -14,8 +15,8 @@ use crate::Input;
 const FOLDER: &str = "/traffic";
 const SERIES: Series = Series {
     name: "minutes",
-    keep_s: u64::MAX,
-    late_s: 0,
+    retention: Duration::MAX,
+    lateness_max: Duration::ZERO,
 };
 const BYTES_MAX: u64 = 1 << 20;
 
@@ -87,14 +88,19 @@ fn check_archive(input: &mut Input<'_>, is_sealed: bool) {
     };
     let records = |archive: &Archive| {
         let mut records = Vec::new();
-        let selection = archive.select(0, 0..u64::MAX).expect("files in memory");
-        selection.read(|time_s, record| records.push((time_s, record.to_vec())));
+        let selection = archive
+            .select(0, Timestamp::EPOCH..Timestamp::NEVER)
+            .expect("files in memory");
+        selection.read(|time, record| records.push((time.as_secs(), record.to_vec())));
         records
     };
     let mut archive = open();
     let mut expected = records(&archive);
-    for time_s in [u64::MAX - 2, u64::MAX - 1] {
-        archive.append(0, time_s, b"new").expect("there is room");
+    let never_s = Timestamp::NEVER.as_secs();
+    for time_s in [never_s - 2, never_s - 1] {
+        archive
+            .append(0, Timestamp::from_secs(time_s), b"new")
+            .expect("there is room");
         expected.push((time_s, b"new".to_vec()));
         assert_eq!(
             records(&archive),

@@ -144,7 +144,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ),
     ("cluster-proto", &["model"]),
     ("traffic", &[]),
-    ("journal", &[]),
+    ("journal", &["base"]),
     ("send-batch", &[]),
     ("panics", &["base"]),
     ("resolver", &[]),
