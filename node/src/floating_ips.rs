@@ -13,7 +13,8 @@ use std::{
 };
 
 use announcer::protocol::Update;
-use floating::{HandoverStep, Inputs, Machine, Obstacle, Packet, Report, Role, TICK_MS};
+use base::clock;
+use floating::{HandoverStep, Inputs, Machine, Obstacle, Packet, Report, Role, TICK};
 use gateway_proxy::{Handovers, Registry};
 use model::NodeId;
 use prometheus::{IntGaugeVec, Opts};
@@ -26,7 +27,6 @@ use crate::{
     node::{Node, Phase},
 };
 
-const TICK: Duration = Duration::from_millis(TICK_MS);
 /// The time between two searches for long requests.
 const LONG_SEARCH_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -105,7 +105,7 @@ struct Driver<'a> {
     ports: Vec<u16>,
     /// The running search for open connections. It returns its start, and the addresses without
     /// any.
-    search: JoinSet<(u64, BTreeSet<IpAddr>)>,
+    search: JoinSet<(Duration, BTreeSet<IpAddr>)>,
     /// The running search for long requests. It returns the addresses that have any.
     long_search: JoinSet<(Ages, BTreeSet<IpAddr>)>,
 }
@@ -162,7 +162,7 @@ impl<'a> Driver<'a> {
             () = floating.tick_due.notified() => {}
             conflicts = self.announcer.next_conflicts() => {
                 if let Some(machine) = &mut *floating.machine.lock() {
-                    conflicts.into_iter().for_each(|(ip, mac)| machine.record_conflict(ip, mac, floating.now_ms()));
+                    conflicts.into_iter().for_each(|(ip, mac)| machine.record_conflict(ip, mac, floating.now()));
                 }
             }
         }
@@ -235,19 +235,19 @@ impl<'a> Driver<'a> {
         inputs: &Inputs,
     ) -> (Vec<(IpAddr, Packet)>, Report, Report, Handovers) {
         let mut machine = self.node.floating.machine.lock();
-        let now_ms = self.node.floating.now_ms();
-        let timeout_ms = base::clock::millis(self.node.settings.takeover_after);
-        let machine =
-            machine.get_or_insert_with(|| Machine::new(me.0, now_ms).with_timeout(timeout_ms));
-        if let Some(Ok((at_ms, drained))) = self.search.try_join_next() {
+        let now = self.node.floating.now();
+        let machine = machine.get_or_insert_with(|| {
+            Machine::new(me.0, now).with_timeout(self.node.settings.takeover_after)
+        });
+        if let Some(Ok((searched_at, drained))) = self.search.try_join_next() {
             for ip in drained {
-                machine.record_drained(ip, at_ms);
+                machine.record_drained(ip, searched_at);
             }
         }
 
         let before = machine.report().clone();
         (
-            machine.tick(inputs, now_ms),
+            machine.tick(inputs, now),
             before,
             machine.report().clone(),
             machine.steps(),
@@ -257,7 +257,7 @@ impl<'a> Driver<'a> {
     /// Reports long requests to the state machine while a handover is in its first step. Each
     /// response closes its connection then, so an old connection is idle or has a long request.
     fn wait_for_long_requests(&mut self, is_notifying: bool) {
-        let now_ms = self.node.floating.now_ms();
+        let now = self.node.floating.now();
         let finished = self.long_search.try_join_next();
         if !is_notifying || !self.long_search.is_empty() {
             return;
@@ -266,7 +266,7 @@ impl<'a> Driver<'a> {
         let (mut ages, long) = finished.and_then(Result::ok).unwrap_or_default();
         if let Some(machine) = &mut *self.node.floating.machine.lock() {
             for ip in long {
-                machine.record_long_request(ip, now_ms);
+                machine.record_long_request(ip, now);
             }
         }
 
@@ -274,7 +274,7 @@ impl<'a> Driver<'a> {
         self.long_search.spawn(async move {
             tokio::time::sleep(LONG_SEARCH_INTERVAL).await;
             let search = move || {
-                let long = ages.find_long(&ports, now_ms);
+                let long = ages.find_long(&ports, clock::millis(now));
                 (ages, long)
             };
             tokio::task::spawn_blocking(search)
@@ -300,11 +300,10 @@ impl<'a> Driver<'a> {
             .collect();
         self.drop_syns(filtered);
         if !draining.is_empty() && self.search.is_empty() {
-            let now_ms = self.node.floating.now_ms();
+            let now = self.node.floating.now();
             let ports = self.ports.clone();
-            self.search.spawn_blocking(move || {
-                (now_ms, connections::without_connections(draining, &ports))
-            });
+            self.search
+                .spawn_blocking(move || (now, connections::without_connections(draining, &ports)));
         }
         self.outputs
             .handovers

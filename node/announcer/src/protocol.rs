@@ -28,7 +28,7 @@ use tokio::{io::Interest, net::UnixStream};
 pub const UPDATE_INTERVAL: Duration = Duration::from_millis(250);
 /// Each side closes the connection if the other is silent for this long, unless an [`Update`] sets
 /// a longer timeout.
-pub const TIMEOUT: Duration = Duration::from_millis(floating::PAUSE_MS);
+pub const TIMEOUT: Duration = floating::PAUSE;
 /// The longest timeout.
 pub const TIMEOUT_MAX: Duration = Duration::from_secs(30);
 /// The maximum number of descriptors with one message. Linux allows 253.

@@ -24,5 +24,5 @@ mod tests;
 
 pub use address::{Packet, Trouble};
 pub use base::handover::HandoverStep;
-pub use machine::{Inputs, Machine, PAUSE_MS, TICK_MS};
+pub use machine::{Inputs, Machine, PAUSE, TICK};
 pub use report::{Entry, Malformed, NodeId, Obstacle, Report, Role};

@@ -1,8 +1,8 @@
 //! The state of one node: its inputs and its outputs.
 
-use std::{collections::BTreeMap, net::IpAddr};
+use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
-use base::handover::HandoverStep;
+use base::{clock, handover::HandoverStep};
 
 use crate::{
     address::{Address, Context, Packet, Trouble},
@@ -12,10 +12,10 @@ use crate::{
 };
 
 /// The time between two calls of [`Machine::tick`].
-pub const TICK_MS: u64 = 50;
+pub const TICK: Duration = Duration::from_millis(50);
 /// The default and shortest timeout. After the timeout without a tick, the announcer has removed
 /// the node's addresses, and the other nodes have taken them.
-pub const PAUSE_MS: u64 = 1_000;
+pub const PAUSE: Duration = Duration::from_secs(1);
 
 /// What the node knows about itself and the config.
 #[derive(Debug, Clone, Default)]
@@ -27,6 +27,8 @@ pub struct Inputs {
 }
 
 /// Decides which addresses one node holds.
+///
+/// Each `now` is the time since a fixed start, by a monotonic clock. Only whole milliseconds count.
 #[derive(Debug)]
 pub struct Machine {
     me: NodeId,
@@ -38,49 +40,49 @@ pub struct Machine {
 
 impl Machine {
     /// Starts without addresses.
-    pub fn new(me: NodeId, now: u64) -> Self {
+    pub fn new(me: NodeId, now: Duration) -> Self {
         Self {
             me,
-            peers: Peers::new(PAUSE_MS),
+            peers: Peers::new(clock::millis(PAUSE)),
             addresses: BTreeMap::new(),
             report: Report::default(),
-            ticked_at: now,
+            ticked_at: clock::millis(now),
         }
     }
 
-    /// Replaces the default timeout, [`PAUSE_MS`]. All nodes should have the same.
+    /// Replaces the default timeout, [`PAUSE`]. All nodes should have the same.
     #[must_use]
-    pub fn with_timeout(self, timeout_ms: u64) -> Self {
+    pub fn with_timeout(self, timeout: Duration) -> Self {
         Self {
-            peers: Peers::new(timeout_ms),
+            peers: Peers::new(clock::millis(timeout)),
             ..self
         }
     }
 
     /// Stores the report of another member. Returns `true` if it has changed, so that a tick is
     /// due.
-    pub fn receive(&mut self, from: NodeId, report: Report, now: u64) -> bool {
-        self.peers.receive(from, report, now)
+    pub fn receive(&mut self, from: NodeId, report: Report, now: Duration) -> bool {
+        self.peers.receive(from, report, clock::millis(now))
     }
 
     /// Records that the machine with this MAC address has announced `ip`, or has answered a probe.
-    pub fn record_conflict(&mut self, ip: IpAddr, mac: [u8; 6], now: u64) {
+    pub fn record_conflict(&mut self, ip: IpAddr, mac: [u8; 6], now: Duration) {
         if let Some(address) = self.addresses.get_mut(&ip) {
-            address.record_conflict(mac, &self.peers, now);
+            address.record_conflict(mac, &self.peers, clock::millis(now));
         }
     }
 
     /// Records that `ip` had no open connection at the time `now`. That ends a handover early.
-    pub fn record_drained(&mut self, ip: IpAddr, now: u64) {
+    pub fn record_drained(&mut self, ip: IpAddr, now: Duration) {
         if let Some(address) = self.addresses.get_mut(&ip) {
-            address.record_drained(now);
+            address.record_drained(clock::millis(now));
         }
     }
 
     /// Records that a handover of `ip` would cut a request. Spreading waits for up to a minute.
-    pub fn record_long_request(&mut self, ip: IpAddr, now: u64) {
+    pub fn record_long_request(&mut self, ip: IpAddr, now: Duration) {
         if let Some(address) = self.addresses.get_mut(&ip) {
-            address.record_long_request(now);
+            address.record_long_request(clock::millis(now));
         }
     }
 
@@ -101,8 +103,10 @@ impl Machine {
 
     /// Takes and gives up addresses. Returns the packets to send, after the interfaces have the
     /// addresses that [`Self::report`] lists as held.
-    pub fn tick(&mut self, inputs: &Inputs, now: u64) -> Vec<(IpAddr, Packet)> {
-        if self.is_paused(now) {
+    pub fn tick(&mut self, inputs: &Inputs, now: Duration) -> Vec<(IpAddr, Packet)> {
+        let is_paused = self.is_paused(now);
+        let now = clock::millis(now);
+        if is_paused {
             self.peers = Peers::new(self.peers.timeout_ms);
             self.addresses
                 .values_mut()
@@ -196,8 +200,8 @@ impl Machine {
     }
 
     /// True if the last tick is too long ago. [`Self::report`] is wrong then, and must not be sent.
-    pub fn is_paused(&self, now: u64) -> bool {
-        now >= self.ticked_at + self.peers.timeout_ms
+    pub fn is_paused(&self, now: Duration) -> bool {
+        clock::millis(now) >= self.ticked_at + self.peers.timeout_ms
     }
 
     /// The report of the last tick.

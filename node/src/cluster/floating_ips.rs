@@ -1,9 +1,11 @@
 //! The state machine of the floating IPs, as gossip, the task that drives it, and the admin API
 //! share it. Its reports travel in the heartbeats.
 
-use std::{net::IpAddr, time::Instant};
+use std::{
+    net::IpAddr,
+    time::{Duration, Instant},
+};
 
-use base::clock::millis;
 use floating::{Machine, Malformed, Obstacle, Report, Trouble};
 use model::NodeId;
 use parking_lot::Mutex;
@@ -33,14 +35,14 @@ impl Default for FloatingIps {
 
 impl FloatingIps {
     /// The time of the state machine.
-    pub(crate) fn now_ms(&self) -> u64 {
-        millis(self.started_at.elapsed())
+    pub(crate) fn now(&self) -> Duration {
+        self.started_at.elapsed()
     }
 
     /// Stores the report in a heartbeat of the member `from`.
     pub(crate) fn receive(&self, from: NodeId, report: &[u8]) -> Result<(), Malformed> {
         if let Some(machine) = &mut *self.machine.lock()
-            && machine.receive(from.0, Report::decode(report)?, self.now_ms())
+            && machine.receive(from.0, Report::decode(report)?, self.now())
         {
             self.tick_due.notify_one();
         }
@@ -53,7 +55,7 @@ impl FloatingIps {
             .machine
             .lock()
             .as_ref()
-            .filter(|machine| !machine.is_paused(self.now_ms()))
+            .filter(|machine| !machine.is_paused(self.now()))
         {
             machine.report().encode(heartbeat);
         }

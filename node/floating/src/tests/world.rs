@@ -1,10 +1,10 @@
 //! A simulated subnet with nodes, their kernels, and the ARP cache of a client.
 
-use std::{collections::BTreeMap, net::IpAddr};
+use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
-use crate::{
-    HandoverStep, Inputs, Machine, NodeId, Obstacle, PAUSE_MS, Packet, Report, Role, TICK_MS,
-};
+use base::clock;
+
+use crate::{HandoverStep, Inputs, Machine, NodeId, Obstacle, PAUSE, Packet, Report, Role, TICK};
 
 pub(super) const STEP_MS: u64 = 10;
 const HEARTBEAT_MS: u64 = 250;
@@ -67,7 +67,7 @@ impl World {
                 .map(|at| IpAddr::from([192, 0, 2, 100 + at]))
                 .collect(),
             voters: (1..=voters).collect(),
-            timeout_ms: PAUSE_MS,
+            timeout_ms: clock::millis(PAUSE),
             cuts: Vec::new(),
             loss_percent: 0,
             foreign: Vec::new(),
@@ -98,7 +98,8 @@ impl World {
     pub(super) fn start(&mut self, id: NodeId) {
         let now = self.now;
         let phase = self.below(HEARTBEAT_MS);
-        let machine = Machine::new(id, now).with_timeout(self.timeout_ms);
+        let machine = Machine::new(id, Duration::from_millis(now))
+            .with_timeout(Duration::from_millis(self.timeout_ms));
         let node = self.node(id);
         node.machine = Some(machine);
         node.obstacle = None;
@@ -195,10 +196,16 @@ impl World {
             (Message::Arp(ip, Packet::Announcement), Some(machine))
                 if node.obstacle != Some(Obstacle::AnnouncerSilent) =>
             {
-                machine.record_conflict(ip, [u8::try_from(from).unwrap(); 6], now);
+                machine.record_conflict(
+                    ip,
+                    [u8::try_from(from).unwrap(); 6],
+                    Duration::from_millis(now),
+                );
                 true
             }
-            (Message::Report(report), Some(machine)) => machine.receive(from, report, now),
+            (Message::Report(report), Some(machine)) => {
+                machine.receive(from, report, Duration::from_millis(now))
+            }
             _ => false,
         };
         if is_news {
@@ -231,7 +238,7 @@ impl World {
         };
         let mut packets = Vec::new();
         if now >= node.tick_at {
-            node.tick_at = now + TICK_MS;
+            node.tick_at = now + clock::millis(TICK);
             // A new announcer leaves the addresses of the killed one alone.
             let is_stale = |ip: &IpAddr| {
                 node.kernel
@@ -245,10 +252,10 @@ impl World {
             let addresses = self.ips.iter().map(|ip| (*ip, obstacle(ip))).collect();
             for (ip, step) in machine.steps() {
                 if node.has_long_request {
-                    machine.record_long_request(ip, now);
+                    machine.record_long_request(ip, Duration::from_millis(now));
                 }
                 if step == HandoverStep::Drain && !node.is_busy {
-                    machine.record_drained(ip, now);
+                    machine.record_drained(ip, Duration::from_millis(now));
                 }
             }
 
@@ -259,7 +266,7 @@ impl World {
                     voters: self.voters.clone(),
                     addresses,
                 },
-                now,
+                Duration::from_millis(now),
             );
             if before != *machine.report() {
                 node.heartbeat_at = now;

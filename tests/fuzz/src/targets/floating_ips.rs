@@ -1,9 +1,9 @@
 //! ARP and ICMPv6 from any machine of the subnet, and the report of a member about floating IPs.
 
-use std::net::IpAddr;
+use std::{net::IpAddr, time::Duration};
 
 use announcer::packet::{advertisement, arp_request, read_advertisement, read_arp};
-use floating::{Inputs, Machine, Report, TICK_MS};
+use floating::{Inputs, Machine, Report, TICK};
 
 pub(super) fn fuzz(data: &[u8]) {
     if let Some((IpAddr::V4(ip), mac)) = read_arp(data) {
@@ -39,9 +39,9 @@ pub(super) fn fuzz(data: &[u8]) {
         voters: vec![1, 2],
         addresses,
     };
-    let mut machine = Machine::new(1, 0);
-    for now in (0..120).map(|tick| tick * TICK_MS) {
-        if now < 3_000 {
+    let mut machine = Machine::new(1, Duration::ZERO);
+    for now in (0..120).map(|tick| TICK * tick) {
+        if now < Duration::from_secs(3) {
             machine.receive(2, report.clone(), now);
         }
         machine.tick(&inputs, now);
