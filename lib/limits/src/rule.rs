@@ -98,8 +98,8 @@ impl PolicyId {
 impl Rule {
     /// The maximum limit.
     pub const LIMIT_MAX: u32 = 1 << 30;
-    /// The maximum window, in milliseconds: one day.
-    pub const WINDOW_MS_MAX: u32 = 86_400_000;
+    /// The maximum window.
+    pub const WINDOW_MAX: Duration = Duration::from_hours(24);
     /// The shortest window whose counts are kept through a restart. A shorter window is over by the
     /// time a node is back.
     const LONG_WINDOW_MIN: Duration = Duration::from_secs(10);
@@ -117,7 +117,9 @@ impl Rule {
     /// True if [`Self::new`] accepts the numbers. Peers may send any.
     pub(crate) fn is_valid(self) -> bool {
         let has_valid_span = match self.span {
-            Span::Window { length_ms, .. } => (1..=Self::WINDOW_MS_MAX).contains(&length_ms),
+            Span::Window { length_ms, .. } => {
+                length_ms > 0 && Duration::from_millis(length_ms.into()) <= Self::WINDOW_MAX
+            }
             Span::Period(_) | Span::InFlight(_) => true,
         };
         has_valid_span && (1..=Self::LIMIT_MAX).contains(&self.limit)
@@ -192,7 +194,7 @@ mod tests {
             (0, 1),
             (1, 0),
             (Rule::LIMIT_MAX + 1, 1),
-            (1, Rule::WINDOW_MS_MAX + 1),
+            (1, u32::try_from(Rule::WINDOW_MAX.as_millis()).unwrap() + 1),
         ] {
             let span = Span::Window {
                 length_ms,

@@ -13,7 +13,7 @@ use crate::cluster::questions::Question;
 const KEYS_MAX: usize = 10_000;
 /// How long the reset of a rate limit matters at most, in seconds. Version 0.2.0 counts a request
 /// for up to two windows.
-const COUNTED_S_MAX: u64 = 2 * Rule::WINDOW_MS_MAX as u64 / 1_000;
+const COUNTED_S_MAX: u64 = 2 * Rule::WINDOW_MAX.as_secs();
 
 /// Asks for the selected keys whose names a node knows. The Raft log has no names of rate limits,
 /// and gets the names of quotas some seconds late.

@@ -28,7 +28,7 @@ use crate::{
 };
 
 /// The shortest window. Nodes can't synchronize their counts faster.
-const WINDOW_MS_MIN: u64 = 100;
+const WINDOW_MIN: Duration = Duration::from_millis(100);
 
 /// The fields of a rate limit or quota.
 #[derive(Deserialize, JsonSchema)]
@@ -505,7 +505,7 @@ impl Rate {
         let per_ms = self.per.as_millis();
         let window_ms = (per_ms * u128::from(burst)).div_ceil(u128::from(amount));
         let window_ms = u64::try_from(window_ms).unwrap_or(u64::MAX);
-        if !(WINDOW_MS_MIN..=u64::from(Rule::WINDOW_MS_MAX)).contains(&window_ms) {
+        if !(WINDOW_MIN..=Rule::WINDOW_MAX).contains(&Duration::from_millis(window_ms)) {
             let (field, message) = match self.burst {
                 None => ("per", "must be 100ms to 1d".to_owned()),
                 Some(_) => {
