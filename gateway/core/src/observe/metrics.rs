@@ -22,10 +22,22 @@ pub use registry::Registry;
 pub use responses::{CountedResponse, ResponseCounts};
 pub use tcp::End;
 
-/// The upper bounds of the duration histogram, in microseconds.
-const BOUNDS_US: [u64; 14] = [
-    250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000,
-    5_000_000, 30_000_000,
+/// The upper bounds of the duration histogram.
+const BOUNDS: [Duration; 14] = [
+    Duration::from_micros(250),
+    Duration::from_micros(500),
+    Duration::from_millis(1),
+    Duration::from_micros(2_500),
+    Duration::from_millis(5),
+    Duration::from_millis(10),
+    Duration::from_millis(25),
+    Duration::from_millis(50),
+    Duration::from_millis(100),
+    Duration::from_millis(250),
+    Duration::from_millis(500),
+    Duration::from_secs(1),
+    Duration::from_secs(5),
+    Duration::from_secs(30),
 ];
 /// The label value for all routes or upstreams without their own metrics. No object can have this
 /// name.
@@ -76,7 +88,7 @@ impl Default for Refusals {
 #[repr(align(64))]
 pub struct Metrics {
     requests: [Count; 5],
-    buckets: [Count; BOUNDS_US.len() + 1],
+    buckets: [Count; BOUNDS.len() + 1],
     duration_us: Count,
     refusals: Refusals,
     limits: [Count; Limit::ALL.len()],
@@ -113,10 +125,7 @@ impl Metrics {
     pub fn count_response(&self, status: http::StatusCode, duration: Duration) {
         self.requests[class(status)].add(1);
         let us = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
-        let bucket = BOUNDS_US
-            .iter()
-            .position(|bound| us <= *bound)
-            .unwrap_or(BOUNDS_US.len());
+        let bucket = BOUNDS.partition_point(|bound| *bound < Duration::from_micros(us));
         self.buckets[bucket].add(1);
         self.duration_us.add(us);
     }
@@ -211,20 +220,20 @@ const COUNTERS: [(&str, &str, Read); 11] = [
 ];
 
 /// Creates a histogram. `counts` returns the count of each bucket; the last bucket holds the values
-/// above all bounds. `sum_us` is the sum of all values in microseconds.
-pub fn histogram(bounds_us: &[u64], counts: impl Fn(usize) -> u64, sum_us: u64) -> Metric {
+/// above all bounds. `sum` is the sum of all values.
+pub fn histogram(bounds: &[Duration], counts: impl Fn(usize) -> u64, sum: Duration) -> Metric {
     let mut histogram = Histogram::default();
     let mut count = 0;
-    let buckets = bounds_us.iter().enumerate().map(|(at, bound)| {
+    let buckets = bounds.iter().enumerate().map(|(at, bound)| {
         count += counts(at);
         let mut bucket = Bucket::default();
         bucket.set_cumulative_count(count);
-        bucket.set_upper_bound(*bound as f64 / 1e6);
+        bucket.set_upper_bound(bound.as_micros() as f64 / 1e6);
         bucket
     });
     histogram.set_bucket(buckets.collect());
-    histogram.set_sample_count(count + counts(bounds_us.len()));
-    histogram.set_sample_sum(sum_us as f64 / 1e6);
+    histogram.set_sample_count(count + counts(bounds.len()));
+    histogram.set_sample_sum(sum.as_micros() as f64 / 1e6);
 
     let mut metric = Metric::default();
     metric.set_histogram(histogram);
@@ -286,9 +295,9 @@ pub fn families(all: &[Arc<Metrics>]) -> Vec<Family> {
     duration.push(
         &[],
         histogram(
-            &BOUNDS_US,
+            &BOUNDS,
             counts,
-            Count::sum(all, |worker| &worker.duration_us),
+            Duration::from_micros(Count::sum(all, |worker| &worker.duration_us)),
         ),
     );
 

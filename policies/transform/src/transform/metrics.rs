@@ -25,8 +25,15 @@ const SECONDS: (&str, &str) = (
 
 /// The reasons for which failed expressions are counted.
 const REASONS: [Reason; 3] = [Reason::Missing, Reason::Invalid, Reason::Cost];
-/// The bucket bounds of the transform duration histogram, in microseconds.
-const BOUNDS_US: [u64; 6] = [10, 100, 1_000, 10_000, 100_000, 1_000_000];
+/// The bucket bounds of the transform duration histogram.
+const BOUNDS: [Duration; 6] = [
+    Duration::from_micros(10),
+    Duration::from_micros(100),
+    Duration::from_millis(1),
+    Duration::from_millis(10),
+    Duration::from_millis(100),
+    Duration::from_secs(1),
+];
 
 /// Counts of the messages that one policy has transformed.
 #[derive(Debug, Default)]
@@ -35,8 +42,8 @@ pub(super) struct MappingCounts([Stripe; STRIPES]);
 #[derive(Debug, Default)]
 #[repr(align(64))]
 struct Stripe {
-    /// Messages by [`BOUNDS_US`].
-    durations: [AtomicU64; BOUNDS_US.len() + 1],
+    /// Messages by [`BOUNDS`].
+    durations: [AtomicU64; BOUNDS.len() + 1],
     duration_ns: AtomicU64,
     /// Failed expressions by [`REASONS`].
     failures: [AtomicU64; REASONS.len()],
@@ -47,8 +54,7 @@ impl MappingCounts {
     pub(super) fn count(&self, duration: Duration, failures: &[Reason]) {
         let stripe = &self.0[stripes::thread_number() % STRIPES];
         let ns = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
-        stripe.durations[BOUNDS_US.partition_point(|bound| bound * 1_000 < ns)]
-            .fetch_add(1, Relaxed);
+        stripe.durations[BOUNDS.partition_point(|bound| *bound < duration)].fetch_add(1, Relaxed);
         stripe.duration_ns.fetch_add(ns, Relaxed);
         for at in failures
             .iter()
@@ -105,11 +111,11 @@ pub(super) fn register(node: &StartContext<'_>) -> Result<(), prometheus::Error>
     node.registry
         .add(MetricType::HISTOGRAM, SECONDS, &["policy"], move || {
             let histograms = used_again().map(|(name, counts)| {
-                let sum_us = counts.sum(|stripe| &stripe.duration_ns) / 1_000;
+                let sum = Duration::from_micros(counts.sum(|stripe| &stripe.duration_ns) / 1_000);
                 let mut seconds = histogram(
-                    &BOUNDS_US,
+                    &BOUNDS,
                     |at| counts.sum(|stripe| &stripe.durations[at]),
-                    sum_us,
+                    sum,
                 );
                 seconds.set_label(labels(&[("policy", name.as_str())]));
                 seconds

@@ -8,16 +8,22 @@ use prometheus::proto::Metric;
 use super::{CLASSES, Count, class, histogram};
 use crate::support::timer;
 
-/// The upper bounds of the duration histogram, in microseconds. There are few, because each route
+/// The upper bounds of the duration histogram. There are few, because each route
 /// has its own histogram.
-pub const BOUNDS_US: [u64; 7] = [
-    1_000, 5_000, 25_000, 100_000, 500_000, 2_500_000, 10_000_000,
+pub const BOUNDS: [Duration; 7] = [
+    Duration::from_millis(1),
+    Duration::from_millis(5),
+    Duration::from_millis(25),
+    Duration::from_millis(100),
+    Duration::from_millis(500),
+    Duration::from_millis(2_500),
+    Duration::from_secs(10),
 ];
 
 /// The indexes in [`ResponseCounts`]: responses by class, responses by duration, and the sum of the
 /// durations.
 const BUCKETS: usize = CLASSES.len();
-const DURATION_US: usize = BUCKETS + BOUNDS_US.len() + 1;
+const DURATION_US: usize = BUCKETS + BOUNDS.len() + 1;
 const COUNTS: usize = DURATION_US + 1;
 
 /// The responses of a route or upstream, counted by one worker.
@@ -30,7 +36,8 @@ impl ResponseCounts {
     pub fn add(&self, status: StatusCode, duration: Duration) {
         let us = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
         self.0[class(status)].add(1);
-        self.0[BUCKETS + BOUNDS_US.partition_point(|bound| *bound < us)].add(1);
+        let bucket = BOUNDS.partition_point(|bound| *bound < Duration::from_micros(us));
+        self.0[BUCKETS + bucket].add(1);
         self.0[DURATION_US].add(us);
     }
 }
@@ -96,7 +103,11 @@ impl Responses {
 
     /// Returns the histogram of the durations.
     pub fn durations(&self) -> Metric {
-        histogram(&BOUNDS_US, |at| self.0[BUCKETS + at], self.0[DURATION_US])
+        histogram(
+            &BOUNDS,
+            |at| self.0[BUCKETS + at],
+            Duration::from_micros(self.0[DURATION_US]),
+        )
     }
 }
 

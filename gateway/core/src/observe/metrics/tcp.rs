@@ -6,19 +6,19 @@ use strum::VariantArray;
 
 use super::{Count, Family, Metrics, histogram};
 
-/// The upper bounds of the duration histogram, in microseconds. Connections last longer than
+/// The upper bounds of the duration histogram. Connections last longer than
 /// requests.
-const BOUNDS_US: [u64; 10] = [
-    10_000,
-    100_000,
-    1_000_000,
-    5_000_000,
-    15_000_000,
-    60_000_000,
-    300_000_000,
-    900_000_000,
-    3_600_000_000,
-    14_400_000_000,
+const BOUNDS: [Duration; 10] = [
+    Duration::from_millis(10),
+    Duration::from_millis(100),
+    Duration::from_secs(1),
+    Duration::from_secs(5),
+    Duration::from_secs(15),
+    Duration::from_secs(60),
+    Duration::from_secs(300),
+    Duration::from_secs(900),
+    Duration::from_secs(3_600),
+    Duration::from_secs(14_400),
 ];
 
 /// How a connection to a TCP route ended.
@@ -66,7 +66,7 @@ pub struct Counts {
     ends: [Count; End::VARIANTS.len()],
     bytes_in: Count,
     bytes_out: Count,
-    buckets: [Count; BOUNDS_US.len() + 1],
+    buckets: [Count; BOUNDS.len() + 1],
     duration_us: Count,
 }
 
@@ -81,10 +81,7 @@ impl Counts {
     pub fn count_end(&self, end: End, took: Duration) {
         self.ends[end as usize].add(1);
         let us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
-        let bucket = BOUNDS_US
-            .iter()
-            .position(|bound| us <= *bound)
-            .unwrap_or(BOUNDS_US.len());
+        let bucket = BOUNDS.partition_point(|bound| *bound < Duration::from_micros(us));
         self.buckets[bucket].add(1);
         self.duration_us.add(us);
     }
@@ -119,9 +116,9 @@ pub(super) fn families(all: &[Arc<Metrics>]) -> [Family; 4] {
     duration.push(
         &[],
         histogram(
-            &BOUNDS_US,
+            &BOUNDS,
             counts,
-            Count::sum(all, |worker| &worker.tcp.duration_us),
+            Duration::from_micros(Count::sum(all, |worker| &worker.tcp.duration_us)),
         ),
     );
     [open, ends, bytes, duration]

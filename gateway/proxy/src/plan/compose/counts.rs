@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use gateway_core::observe::metrics::{Count, responses::BOUNDS_US};
+use gateway_core::observe::metrics::{Count, responses::BOUNDS};
 use upstream::compiled::stats::ByWorker;
 
 /// The counts of a composition.
@@ -81,7 +81,7 @@ impl RequestCounts {
 pub(crate) struct StepCounts {
     outcomes: [Count; StepOutcome::ALL.len()],
     /// The histogram of step durations, excluding skipped steps.
-    pub(crate) durations: [Count; BOUNDS_US.len() + 1],
+    pub(crate) durations: [Count; BOUNDS.len() + 1],
     pub(crate) duration_us: Count,
 }
 
@@ -90,7 +90,8 @@ impl StepCounts {
         self.outcomes[outcome as usize].add(1);
         if outcome != StepOutcome::Skipped {
             let us = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
-            self.durations[BOUNDS_US.partition_point(|bound| *bound < us)].add(1);
+            let bucket = BOUNDS.partition_point(|bound| *bound < Duration::from_micros(us));
+            self.durations[bucket].add(1);
             self.duration_us.add(us);
         }
     }

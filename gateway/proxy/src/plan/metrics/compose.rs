@@ -1,6 +1,8 @@
 //! Metrics of the routes with `compose`.
 
-use gateway_core::observe::metrics::{histogram, responses::BOUNDS_US};
+use std::time::Duration;
+
+use gateway_core::observe::metrics::{histogram, responses::BOUNDS};
 
 use super::Family;
 use crate::plan::{
@@ -52,8 +54,8 @@ pub(super) fn collect(plan: &Plan) -> Vec<Family> {
                 );
             }
             let bucket = |at: usize| counts.sum(|worker| worker.durations[at].get());
-            let sum_us = counts.sum(|worker| worker.duration_us.get());
-            seconds.push(&[name, &*step.name], histogram(&BOUNDS_US, bucket, sum_us));
+            let sum = Duration::from_micros(counts.sum(|worker| worker.duration_us.get()));
+            seconds.push(&[name, &*step.name], histogram(&BOUNDS, bucket, sum));
         }
     }
     vec![requests, steps, seconds]
