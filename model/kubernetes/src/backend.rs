@@ -34,7 +34,7 @@ pub(crate) struct Resolver<'r, 'c> {
 }
 
 impl References for Resolver<'_, '_> {
-    fn upstream(&mut self, backend: &Reference, settings: &Value) -> Option<String> {
+    fn upstream(&mut self, backend: &Reference, settings: &Value) -> Option<Name> {
         let result = if backend.is_to("", "Service") {
             self.service(backend, settings)
         } else {
@@ -43,38 +43,43 @@ impl References for Resolver<'_, '_> {
         self.record(result)
     }
 
-    fn policy(&mut self, reference: &Reference) -> Option<String> {
+    fn policy(&mut self, reference: &Reference) -> Option<Name> {
         let result = self.gwctl_object(reference, Kind::Policy);
         self.record(result)
     }
 
-    fn cors(&mut self, policy: Value) -> String {
-        self.add((Kind::Policy, self.name.clone(), policy))
-            .to_string()
+    fn cors(&mut self, policy: Value) -> Name {
+        self.add(Kind::Policy, self.name.clone(), policy)
     }
 
-    fn closed_upstream(&mut self) -> Option<String> {
+    fn closed_upstream(&mut self) -> Option<Name> {
         // No host has this address (RFC 5737), so the upstream never gets a target.
         let upstream = json!({"targets": [{"registered": ["192.0.2.0/32"]}]});
         let name = self.context.name(&self.route.namespace, "unresolved");
-        Some(self.add((Kind::Upstream, name, upstream)).to_string())
+        Some(self.add(Kind::Upstream, name, upstream))
     }
 }
 
 impl Resolver<'_, '_> {
-    fn record(&mut self, result: Result<Name, Fault>) -> Option<String> {
-        self.unresolved = self.unresolved.take().or(result.as_ref().err().cloned());
-        result.ok().map(|name| name.to_string())
+    /// Returns the name of a resolved reference. Remembers the first fault for the status.
+    fn record(&mut self, result: Result<Name, Fault>) -> Option<Name> {
+        match result {
+            Ok(name) => Some(name),
+            Err(fault) => {
+                self.unresolved.get_or_insert(fault);
+                None
+            }
+        }
     }
 
-    fn add(&mut self, draft: Draft) -> Name {
-        let name = draft.1.clone();
-        if !self
+    /// Adds a draft unless its name is taken, and returns the name.
+    fn add(&mut self, kind: Kind, name: Name, document: Value) -> Name {
+        let exists = self
             .drafts
             .iter()
-            .any(|(kind, known, _)| *kind == draft.0 && *known == name)
-        {
-            self.drafts.push(draft);
+            .any(|(draft_kind, draft_name, _)| *draft_kind == kind && *draft_name == name);
+        if !exists {
+            self.drafts.push((kind, name.clone(), document));
         }
         name
     }
@@ -116,6 +121,7 @@ impl Resolver<'_, '_> {
         let key = backend.key(ResourceKind::Service, self.route);
         self.context.check_grant(self.route, &key)?;
         let port = find_port(self.context, &key, backend.port)?;
+
         let mut target = json!({
             "registry": self.context.registry,
             "service": format!("{}/{}", key.namespace, key.name),
@@ -126,17 +132,20 @@ impl Resolver<'_, '_> {
 
         let mut upstream = settings.clone();
         upstream["targets"] = json!([target]);
-        let mut rest = format!("{}.{}", key.name, port.port);
+        let mut local_name = format!("{}.{}", key.name, port.port);
         if self.route.kind == ResourceKind::TlsRoute {
-            rest += "-tls";
+            local_name += "-tls";
         } else {
             self.add_transport(&mut upstream, &key, port)?;
         }
         if *settings != json!({}) {
-            rest = format!("{rest}-{:.16}", names::hash(&document::canonical(settings)));
+            local_name = format!(
+                "{local_name}-{:.16}",
+                names::hash(&document::canonical(settings))
+            );
         }
-        let name = self.context.name(&key.namespace, &rest);
-        Ok(self.add((Kind::Upstream, name, upstream)))
+        let name = self.context.name(&key.namespace, &local_name);
+        Ok(self.add(Kind::Upstream, name, upstream))
     }
 
     /// Sets `tls` and `protocol` of the upstream for a Service's port.
@@ -149,6 +158,7 @@ impl Resolver<'_, '_> {
         let policies = tls_policy::for_service(self.context, service);
         self.tls_policies
             .extend(policies.iter().map(|&(key, _)| key.clone()));
+
         let find = |wanted: Option<&str>| {
             policies
                 .iter()
@@ -195,11 +205,10 @@ fn find_port<'c>(
 
     let number = number
         .ok_or_else(|| Fault::new(NOT_FOUND, format!("the reference to {key} needs a port")))?;
-    let mut ports = service
+    service
         .ports
         .iter()
-        .filter(|port| port.protocol.as_deref().unwrap_or("TCP") == "TCP");
-    ports
+        .filter(|port| port.protocol.as_deref().unwrap_or("TCP") == "TCP")
         .find(|port| port.port == number)
         .ok_or_else(|| Fault::new(NOT_FOUND, format!("{key} has no TCP port {number}")))
 }

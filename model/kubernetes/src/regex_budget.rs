@@ -3,8 +3,10 @@
 //!
 //! Costs are estimates of the time and memory to compile. One unit is about 50 bytes.
 
+use model::route::{Match, PathMatch, ValueMatch};
 use regex_syntax::ast::{Ast, RepetitionKind, RepetitionRange, parse::Parser};
-use serde_json::Value;
+
+use crate::rule::Fragment;
 
 const COST_MAX: u64 = 128_000;
 /// The cost of an empty regular expression.
@@ -30,18 +32,8 @@ pub(crate) struct RegexBudget(u64);
 
 impl RegexBudget {
     /// Returns the entry of `match` if its regular expressions fit into the rest of the budget.
-    pub(crate) fn admit(&mut self, entry: Value) -> Result<Value, String> {
-        let values = |field: &str| {
-            entry[field]
-                .as_object()
-                .into_iter()
-                .flat_map(|named| named.values())
-        };
-        let conditions = values("headers")
-            .chain(values("query"))
-            .chain([&entry["path"]]);
-        let regexes = conditions.filter_map(|condition| condition["regex"].as_str());
-        let spent = regexes.map(cost).fold(self.0, u64::saturating_add);
+    pub(crate) fn admit(&mut self, entry: Fragment<Match>) -> Result<Fragment<Match>, String> {
+        let spent = self.0.saturating_add(match_cost(&entry.typed));
         if spent > COST_MAX {
             let advice = r"write [a-z0-9] instead of \w, repeat less, or split the route";
             return Err(format!(
@@ -51,6 +43,19 @@ impl RegexBudget {
         self.0 = spent;
         Ok(entry)
     }
+}
+
+fn match_cost(entry: &Match) -> u64 {
+    let mut total = match &entry.path {
+        Some(PathMatch::Regex(regex)) => cost(regex),
+        _ => 0,
+    };
+    for condition in entry.headers.values().chain(entry.query.values()) {
+        if let ValueMatch::Regex(regex) = condition {
+            total = total.saturating_add(cost(regex));
+        }
+    }
+    total
 }
 
 /// Uses only the syntax tree, because the next stage of the parser can already take seconds. The
@@ -108,14 +113,15 @@ fn tree_cost(ast: &Ast, regex: &str, ignores_case: bool) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     /// Returns how many matches with this regular expression a route may have.
     fn count_max(regex: &str) -> usize {
         let mut budget = RegexBudget::default();
-        let entry = json!({"query": {"a": {"regex": regex}}});
+        let entry = Fragment::new(Match {
+            query: [("a".to_owned(), ValueMatch::Regex(regex.to_owned()))].into(),
+            ..Match::ANY
+        });
         std::iter::from_fn(|| budget.admit(entry.clone()).ok()).count()
     }
 

@@ -2,7 +2,12 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use model::{Kind, Name, check::foreign_syntax, controller::KubernetesOrigin, route::PROXY_TLS};
+use model::{
+    Kind, Name, Route, TcpRoute,
+    check::foreign_syntax,
+    controller::KubernetesOrigin,
+    route::{Match, PROXY_TLS, PathMatch},
+};
 use serde_json::{Value, json};
 
 use crate::{
@@ -12,9 +17,9 @@ use crate::{
     gateway::Gateways,
     key::{ObjectKey, ResourceKind},
     listener::Listener,
-    objects::{Body, Object},
+    objects::Body,
     regex_budget::RegexBudget,
-    rule,
+    rule::{self, Action, Fragment},
     status::{Fault, PARENTS, Status, condition},
 };
 
@@ -41,19 +46,24 @@ struct Faults {
     unresolved: Option<Fault>,
 }
 
+/// The requests that a rule gets, and the rule's origin.
+struct RuleScope {
+    hosts: Vec<String>,
+    /// Empty for a TLSRoute.
+    matches: Vec<Fragment<Match>>,
+    origin: KubernetesOrigin,
+}
+
 pub(crate) fn translate(
     context: &mut Context<'_>,
     gateways: &Gateways,
     key: &ObjectKey,
 ) -> TranslatedRoute {
     let mut route = TranslatedRoute::default();
-    let Some(
-        object @ Object {
-            body: Body::Route(spec),
-            ..
-        },
-    ) = context.get(key)
-    else {
+    let Some(object) = context.get(key) else {
+        return route;
+    };
+    let Body::Route(spec) = &object.body else {
         return route;
     };
 
@@ -72,7 +82,10 @@ pub(crate) fn translate(
         Faults::default()
     } else {
         // The default of the CRD: one rule for all requests, without a backend.
-        let default = Vec::from_iter((key.kind == ResourceKind::HttpRoute).then(|| json!({})));
+        let default = match key.kind {
+            ResourceKind::HttpRoute => vec![json!({})],
+            _ => Vec::new(),
+        };
         let placement = Placement::new(&gateways.listeners, &route.listeners, &spec.hostnames);
         let rules = spec.rules.as_ref().unwrap_or(&default);
         route.add_rules(context, key, object.created_s, rules, placement.as_ref())
@@ -106,40 +119,44 @@ impl TranslatedRoute {
         rules: &[Value],
         placement: Option<&Placement>,
     ) -> Faults {
-        let name = Name::min();
-        let tls_policies = BTreeSet::new();
         let mut resolver = Resolver {
             context,
             route: key,
-            name,
+            name: Name::min(),
             drafts: Vec::new(),
             unresolved: None,
-            tls_policies,
+            tls_policies: BTreeSet::new(),
         };
         let kind = key.kind.kind();
-        let name = format!("{}/{}", key.namespace, key.name);
         let protocol = kind.trim_end_matches("Route").to_ascii_lowercase();
-        let mut errors = Vec::new();
+
         let mut budget = RegexBudget::default();
+        let mut errors = Vec::new();
         let mut warnings = Vec::new();
         for (number, rule) in (0..u16::MAX).zip(rules) {
-            resolver.name = resolver
-                .context
-                .name(&key.namespace, &format!("{}.{protocol}-{number}", key.name));
+            let local_name = format!("{}.{protocol}-{number}", key.name);
+            resolver.name = resolver.context.name(&key.namespace, &local_name);
             resolver.drafts.clear();
-
-            let action = rule::action(key.kind, rule, &mut resolver);
+            let mut action = rule::action(key.kind, rule, &mut resolver);
             let Some(placement) = placement else { continue };
-            let listeners = placement.listeners.clone();
-            let origin = KubernetesOrigin {
-                kind: kind.to_owned(),
-                name: name.clone(),
-                created_s,
-                rule: number,
-                listeners,
+
+            let mut scope = RuleScope {
+                hosts: placement.hosts.clone(),
+                matches: Vec::new(),
+                origin: KubernetesOrigin {
+                    kind: kind.to_owned(),
+                    name: format!("{}/{}", key.namespace, key.name),
+                    created_s,
+                    rule: number,
+                    listeners: placement.listeners.clone(),
+                },
             };
-            let base = json!({"hosts": placement.hosts, "kubernetes": origin});
-            if let Err(error) = self.add_rule(&mut resolver, &mut budget, rule, base, action) {
+            if key.kind != ResourceKind::TlsRoute {
+                let matching = scope.add_matches(key.kind, rule, &mut budget);
+                action = matching.and(action);
+            }
+
+            if let Err(error) = self.add_rule(&mut resolver, &scope, action) {
                 errors.push(format!("Rule {number}: {error}"));
             } else if let Some(warning) = find_ineffective_part(key.kind, rule) {
                 warnings.push(format!("Rule {number}: {warning}"));
@@ -147,91 +164,112 @@ impl TranslatedRoute {
         }
 
         self.tls_policies = resolver.tls_policies;
-        let mut faults = Faults {
+        Faults {
             unresolved: resolver.unresolved,
-            ..Faults::default()
-        };
-        if errors.len() == rules.len() {
-            let message = if rules.is_empty() {
-                "the route has no rules".to_owned()
-            } else {
-                errors.join(". ")
-            };
-            faults.refusal = Some(Fault::new(UNSUPPORTED, message));
-        } else if !errors.is_empty() {
-            // The Gateway API requires the message to begin with "Dropped Rule".
-            warnings.insert(0, format!("Dropped {}", errors.join(". ")));
+            ..Faults::from_rules(rules.len(), &errors, warnings)
         }
-
-        if !warnings.is_empty() {
-            faults.partial = Some(Fault::new(UNSUPPORTED, warnings.join(". ")));
-        }
-        faults
     }
 
-    /// Adds the objects of a rule. An invalid rule refuses the requests of its valid matches, so
-    /// that no other route gets them.
+    /// Adds the objects of a rule, or of its refusal if the rule is invalid.
     fn add_rule(
         &mut self,
         resolver: &mut Resolver<'_, '_>,
-        budget: &mut RegexBudget,
-        rule: &Value,
-        mut base: Value,
-        mut action: Result<Value, String>,
+        scope: &RuleScope,
+        action: Result<Action, String>,
     ) -> Result<(), String> {
-        let kind = resolver.route.kind;
-        if kind == ResourceKind::TlsRoute {
-            base["listeners"] = json!([PROXY_TLS]);
-        } else {
-            let matches: Vec<_> = rule::matches(kind, rule)
-                .into_iter()
-                .map(|entry| budget.admit(entry?))
-                .collect();
-            action = matches
-                .iter()
-                .find_map(|entry| entry.clone().err())
-                .map_or(action, Err);
-
-            // Beside a working match, such as `/a` for `/a/*`, a wildcard only gets a warning.
-            let wildcards: Vec<String> =
-                matches.iter().flatten().filter_map(find_wildcard).collect();
-            if wildcards.len() == matches.len() {
-                action = Err(wildcards.join("; "));
+        let checked = action.and_then(|action| check_route(resolver, scope, &action));
+        match checked {
+            Ok(objects) => {
+                self.objects.extend(objects);
+                Ok(())
             }
-            base["match"] = matches.into_iter().flatten().collect();
-        }
-
-        let result = action.and_then(|action| check_route(resolver, base.clone(), &action));
-        let result = result.map(|objects| self.objects.extend(objects));
-        if result.is_err() {
-            resolver.drafts.clear();
-            let refusal = rule::refusal(kind, resolver);
-            if let Some(Value::Array(mut matches)) = base.get_mut("match").map(Value::take) {
-                matches.retain(|entry| {
-                    base["match"] = json!([entry]);
-                    check_route(resolver, base.clone(), &refusal).is_ok()
-                });
-                // A route without matches would take all requests.
-                if matches.is_empty() {
-                    return result;
-                }
-                base["match"] = matches.into();
+            Err(error) => {
+                self.objects.extend(check_refusal(resolver, scope)?);
+                Err(error)
             }
-            self.objects.extend(check_route(resolver, base, &refusal)?);
         }
-        result
     }
 }
 
-/// Describes a part of a valid rule that does not do what it seems to.
+impl RuleScope {
+    /// Adds the matches that are readable and fit the budget. Fails if the rule has other matches,
+    /// or only wildcard paths.
+    fn add_matches(
+        &mut self,
+        kind: ResourceKind,
+        rule: &Value,
+        budget: &mut RegexBudget,
+    ) -> Result<(), String> {
+        let mut first_error = None;
+        for entry in rule::matches(kind, rule) {
+            match entry.and_then(|entry| budget.admit(entry)) {
+                Ok(entry) => self.matches.push(entry),
+                Err(error) => first_error = first_error.or(Some(error)),
+            }
+        }
+        if let Some(error) = first_error {
+            return Err(error);
+        }
+
+        // Next to a working match, such as `/a` for `/a/*`, a wildcard only gets a warning.
+        let wildcards: Vec<String> = self
+            .matches
+            .iter()
+            .filter_map(|entry| find_wildcard(&entry.typed))
+            .collect();
+        if wildcards.len() == self.matches.len() {
+            return Err(wildcards.join("; "));
+        }
+        Ok(())
+    }
+
+    fn with_matches(&self, matches: Vec<Fragment<Match>>) -> Self {
+        Self {
+            hosts: self.hosts.clone(),
+            matches,
+            origin: self.origin.clone(),
+        }
+    }
+
+    fn route_document(&self, action: &Action) -> Value {
+        let (matches, verbatim_matches) = Fragment::unzip(self.matches.clone());
+        let mut route = action.clone();
+        route.typed.hosts.clone_from(&self.hosts);
+        route.typed.kubernetes = Some(Box::new(self.origin.clone()));
+        route.typed.matches = matches;
+        route.verbatim["match"] = verbatim_matches.into();
+        route.to_json()
+    }
+
+    fn tcp_route_document(&self, action: &Action) -> Value {
+        let route = Fragment {
+            typed: TcpRoute {
+                listeners: vec![Name::new(PROXY_TLS).expect("is a valid name")],
+                hosts: self.hosts.clone(),
+                kubernetes: Some(Box::new(self.origin.clone())),
+                ..TcpRoute::default()
+            },
+            // The checks refuse the parts of an action that need HTTP.
+            verbatim: action.to_json(),
+        };
+
+        // The document must not pin the default.
+        let mut document = route.to_json();
+        if let Some(fields) = document.as_object_mut() {
+            fields.remove("idle_timeout");
+        }
+        document
+    }
+}
+
+/// Describes a part of a valid rule that lacks its apparent effect.
 fn find_ineffective_part(kind: ResourceKind, rule: &Value) -> Option<String> {
     for entry in rule::matches(kind, rule).iter().flatten() {
-        if let Some(wildcard) = find_wildcard(entry) {
+        if let Some(wildcard) = find_wildcard(&entry.typed) {
             return Some(wildcard);
         }
-        if let Some(regex) = entry["path"]["regex"]
-            .as_str()
-            .filter(|regex| regex.contains("/*"))
+        if let Some(PathMatch::Regex(regex)) = &entry.typed.path
+            && regex.contains("/*")
             && let Err(glob) = foreign_syntax::check_regex(regex)
         {
             return Some(glob.to_string());
@@ -243,11 +281,11 @@ fn find_ineffective_part(kind: ResourceKind, rule: &Value) -> Option<String> {
         .then(|| "sessionPersistence is not supported, and has no effect".to_owned())
 }
 
-/// Describes an entry of `match` whose exact path or prefix seems to be a pattern.
-fn find_wildcard(entry: &Value) -> Option<String> {
-    let path = entry["path"]["prefix"]
-        .as_str()
-        .or(entry["path"]["exact"].as_str())?;
+/// Describes a match whose exact path or prefix seems to be a pattern.
+fn find_wildcard(entry: &Match) -> Option<String> {
+    let Some(PathMatch::Prefix(path) | PathMatch::Exact(path)) = &entry.path else {
+        return None;
+    };
     foreign_syntax::check_literal(path).is_err().then(|| {
         format!(
             "{path:?} is compared literally: a PathPrefix without wildcards takes all paths below \
@@ -256,60 +294,110 @@ fn find_wildcard(entry: &Value) -> Option<String> {
     })
 }
 
+/// Returns the objects for an invalid rule. They refuse the requests of the rule's valid matches,
+/// so that no other route gets these requests.
+fn check_refusal(
+    resolver: &mut Resolver<'_, '_>,
+    scope: &RuleScope,
+) -> Result<Vec<Checked>, String> {
+    let kind = resolver.route.kind;
+    resolver.drafts.clear();
+    let refusal = rule::refusal(kind, resolver);
+    if kind == ResourceKind::TlsRoute {
+        return check_route(resolver, scope, &refusal);
+    }
+
+    let mut valid_matches = Vec::new();
+    for entry in &scope.matches {
+        let alone = scope.with_matches(vec![entry.clone()]);
+        if check_route(resolver, &alone, &refusal).is_ok() {
+            valid_matches.push(entry.clone());
+        }
+    }
+
+    // A route without matches would take all requests.
+    if valid_matches.is_empty() {
+        return Ok(Vec::new());
+    }
+    check_route(resolver, &scope.with_matches(valid_matches), &refusal)
+}
+
 /// Returns the route with this action, and the upstreams and policies that it needs.
 fn check_route(
     resolver: &mut Resolver<'_, '_>,
-    mut route: Value,
-    action: &Value,
+    scope: &RuleScope,
+    action: &Action,
 ) -> Result<Vec<Checked>, String> {
-    for (field, value) in action.as_object().into_iter().flatten() {
-        route[field] = value.clone();
-    }
-    let mut drafts = std::mem::take(&mut resolver.drafts);
-    // A rule that answers by itself has resolved its references only for the status.
-    drafts.retain(|(kind, name, _)| mentions(action, *kind, name));
-    let kind = if resolver.route.kind == ResourceKind::TlsRoute {
-        Kind::TcpRoute
-    } else {
-        Kind::Route
+    let (kind, mut document) = match resolver.route.kind {
+        ResourceKind::TlsRoute => (Kind::TcpRoute, scope.tcp_route_document(action)),
+        _ => (Kind::Route, scope.route_document(action)),
     };
-    drafts.push((kind, resolver.name.clone(), route));
+    // Stored documents have the empty list, and they are compared as bytes.
+    if scope.hosts.is_empty() {
+        document["hosts"] = json!([]);
+    }
+
+    // A rule that answers by itself has resolved its references only for the status.
+    let mut drafts = std::mem::take(&mut resolver.drafts);
+    drafts.retain(|(kind, name, _)| refers_to(&action.typed, *kind, name));
+    drafts.push((kind, resolver.name.clone(), document));
     resolver.context.check(resolver.route, &drafts)
 }
 
-/// True if the fields of a route name an upstream or policy.
-fn mentions(action: &Value, kind: Kind, name: &Name) -> bool {
-    let list = |field: &str| action[field].as_array().into_iter().flatten();
+/// True if a route names this upstream or policy.
+fn refers_to(route: &Route, kind: Kind, name: &Name) -> bool {
     if kind == Kind::Policy {
-        return list("policies").any(|policy| policy == name.as_str());
+        return route.policies.contains(name);
     }
-    list("upstreams")
-        .chain(list("mirror"))
-        .chain([action])
-        .any(|entry| entry["upstream"] == name.as_str())
+    route.forwards_to().any(|upstream| upstream == name)
+        || route.mirror.iter().any(|mirror| mirror.upstream == *name)
+}
+
+/// Returns the outage of the last listener of a parent, or `None` if any listener serves routes.
+fn total_outage(parent: &Parent, listeners: &[Listener]) -> Option<Fault> {
+    let mut outage = None;
+    for &index in parent.listeners.iter().flatten() {
+        outage = Some(listeners[index].outage()?);
+    }
+    outage
 }
 
 impl Faults {
+    /// Summarizes the rules of a route. `errors` has one message for each invalid rule.
+    fn from_rules(rule_count: usize, errors: &[String], mut warnings: Vec<String>) -> Self {
+        let mut faults = Self::default();
+        if rule_count == 0 {
+            faults.refusal = Some(Fault::new(UNSUPPORTED, "the route has no rules"));
+        } else if errors.len() == rule_count {
+            faults.refusal = Some(Fault::new(UNSUPPORTED, errors.join(". ")));
+        } else if !errors.is_empty() {
+            // The Gateway API requires the message to begin with "Dropped Rule".
+            warnings.insert(0, format!("Dropped {}", errors.join(". ")));
+        }
+
+        if !warnings.is_empty() {
+            faults.partial = Some(Fault::new(UNSUPPORTED, warnings.join(". ")));
+        }
+        faults
+    }
+
     fn conditions(&self, parent: &Parent, listeners: &[Listener]) -> Vec<Value> {
         let refusal = parent.listeners.as_ref().err().or(self.refusal.as_ref());
         let outage = match refusal {
             Some(refusal) => Some(Fault::new("Invalid", &refusal.message)),
-            None => {
-                let outages = parent
-                    .listeners
-                    .iter()
-                    .flatten()
-                    .map(|at| listeners[*at].outage());
-                outages.reduce(Option::and).flatten()
-            }
+            None => total_outage(parent, listeners),
         };
+
         let mut conditions = vec![
             condition("Accepted", refusal),
             condition("ResolvedRefs", self.unresolved.as_ref()),
             condition("Programmed", outage.as_ref()),
         ];
-        let partial = self.partial.as_ref().filter(|_| refusal.is_none());
-        conditions.extend(partial.map(|fault| fault.condition("PartiallyInvalid", true)));
+        if refusal.is_none()
+            && let Some(partial) = &self.partial
+        {
+            conditions.push(partial.condition("PartiallyInvalid", true));
+        }
         conditions
     }
 }

@@ -2,31 +2,42 @@
 //! the defaults of the CRDs may be missing.
 
 mod filter;
+mod fragment;
 mod matching;
 
+use model::{
+    Name, Route,
+    route::{Respond, SplitUpstream},
+};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-pub use self::matching::matches;
-use crate::{key::ResourceKind, spec::Reference};
+pub use self::{fragment::Fragment, matching::matches};
+use crate::{
+    key::ResourceKind,
+    spec::{Reference, has_entries},
+};
 
 const RETRIES_MAX: u32 = 10;
+
+/// The fields of a route, or of a TCP route, that handle the requests of a rule.
+pub type Action = Fragment<Route>;
 
 /// Finds or creates the objects to which a rule refers, and returns their names.
 pub trait References {
     /// Returns the upstream for a backend, or `None` if the backend is invalid. `settings` is an
     /// object with the fields that the rule needs in the upstream: `protocol`, `retry` and
     /// `timeout`.
-    fn upstream(&mut self, backend: &Reference, settings: &Value) -> Option<String>;
+    fn upstream(&mut self, backend: &Reference, settings: &Value) -> Option<Name>;
 
     /// Returns the policy for an `ExtensionRef`, or `None` if the reference is invalid.
-    fn policy(&mut self, reference: &Reference) -> Option<String>;
+    fn policy(&mut self, reference: &Reference) -> Option<Name>;
 
     /// Stores a policy of the type `cors`.
-    fn cors(&mut self, policy: Value) -> String;
+    fn cors(&mut self, policy: Value) -> Name;
 
     /// Returns an upstream without targets, for the connections that a TCP route must reject.
-    fn closed_upstream(&mut self) -> Option<String> {
+    fn closed_upstream(&mut self) -> Option<Name> {
         None
     }
 }
@@ -64,8 +75,7 @@ struct Retry {
     backoff: Option<String>,
 }
 
-/// Returns the fields of a route, or of a TCP route, that say what happens to the requests of a
-/// rule.
+/// Translates the filters, backends and timeouts of a rule.
 ///
 /// # Errors
 ///
@@ -74,57 +84,85 @@ pub fn action(
     kind: ResourceKind,
     rule: &Value,
     references: &mut dyn References,
-) -> Result<Value, String> {
+) -> Result<Action, String> {
     let rule =
         Rule::deserialize(rule).map_err(|error| format!("the rule is unreadable: {error}"))?;
     let settings = upstream_settings(kind, &rule);
     let shares = shares(kind, &rule.backend_refs, &settings, references)?;
-    let mut route = json!({});
+
+    let mut action = Action::new(Route::default());
     if kind != ResourceKind::TlsRoute {
         let Some(filtered) = filter::for_rule(&rule.filters, &settings, references)? else {
             return Ok(refusal(kind, references));
         };
-        route = filtered;
+        action = filtered;
     }
 
+    if action.typed.redirect.is_some() {
+        return Ok(answer_directly(Action::new(Route::default()), action));
+    }
     let forwards = shares
         .iter()
-        .any(|share| share["upstream"].is_string() && share["weight"] != 0);
-    if !forwards || route["redirect"].is_object() {
-        let mut answer = if route["redirect"].is_object() {
-            json!({})
-        } else {
-            refusal(kind, references)
-        };
-        for field in ["redirect", "policies", "response"] {
-            set(&mut answer, field, route[field].clone());
-        }
-        return Ok(answer);
+        .any(|share| share.typed.upstream.is_some() && share.typed.weight != 0);
+    if !forwards {
+        return Ok(answer_directly(refusal(kind, references), action));
     }
 
-    match &shares[..] {
-        [only] if only["request"].is_null() && only["response"].is_null() => {
-            route["upstream"] = only["upstream"].clone()
-        }
-        _ => route["upstreams"] = json!(shares),
+    // Only an entry of `upstreams` can hold the filters of a backend.
+    if let [only] = &shares[..]
+        && !has_changes(only)
+    {
+        action.typed.upstream.clone_from(&only.typed.upstream);
+    } else {
+        let (typed, verbatim) = Fragment::unzip(shares);
+        action.typed.upstreams = typed;
+        action.verbatim["upstreams"] = verbatim.into();
     }
-    for (field, time) in [
-        ("request", &rule.timeouts.request),
-        ("attempt", &rule.timeouts.backend_request),
-    ] {
-        if let Some(time) = time {
-            route["timeout"][field] = json!(time);
-        }
+
+    // Timeouts keep their spelling: a `Duration` would turn `60s` into `1m`.
+    if let Some(timeout) = &rule.timeouts.request {
+        action.verbatim["timeout"]["request"] = json!(timeout);
     }
-    Ok(route)
+    if let Some(timeout) = &rule.timeouts.backend_request {
+        action.verbatim["timeout"]["attempt"] = json!(timeout);
+    }
+    Ok(action)
 }
 
-/// Returns the fields of a route that answers 500, or of a TCP route that rejects all connections.
-pub(crate) fn refusal(kind: ResourceKind, references: &mut dyn References) -> Value {
-    match kind {
-        ResourceKind::TlsRoute => json!({"upstream": references.closed_upstream()}),
-        _ => json!({"respond": {"status": 500}}),
+/// Completes `answer` with the filters that apply to a request that is not forwarded.
+fn answer_directly(mut answer: Action, filters: Action) -> Action {
+    answer.typed.redirect = filters.typed.redirect;
+    answer.typed.policies = filters.typed.policies;
+    answer.typed.response = filters.typed.response;
+    for field in ["redirect", "response"] {
+        set(&mut answer.verbatim, field, filters.verbatim[field].clone());
     }
+    answer
+}
+
+/// True if a share changes requests or responses.
+fn has_changes(share: &Fragment<SplitUpstream>) -> bool {
+    share.typed.request != Default::default()
+        || share.typed.response != Default::default()
+        || has_entries(&share.verbatim)
+}
+
+/// Returns the action that answers 500, or that rejects all connections of a TCP route.
+pub(crate) fn refusal(kind: ResourceKind, references: &mut dyn References) -> Action {
+    let mut action = Action::new(Route::default());
+    if kind == ResourceKind::TlsRoute {
+        action.typed.upstream = references.closed_upstream();
+        if action.typed.upstream.is_none() {
+            // `gwctl import` shows the field that the user must fill in.
+            action.verbatim["upstream"] = Value::Null;
+        }
+    } else {
+        action.typed.respond = Some(Box::new(Respond {
+            status: 500,
+            ..Respond::default()
+        }));
+    }
+    action
 }
 
 /// Returns the entries of `upstreams`.
@@ -133,7 +171,7 @@ fn shares(
     backends: &[Backend],
     settings: &Value,
     references: &mut dyn References,
-) -> Result<Vec<Value>, String> {
+) -> Result<Vec<Fragment<SplitUpstream>>, String> {
     // Weights of the Gateway API go up to 1,000,000.
     let largest = backends
         .iter()
@@ -141,15 +179,27 @@ fn shares(
         .max()
         .unwrap_or(1);
     let divisor = largest.div_ceil(u32::from(u16::MAX)).max(1);
+
     let mut shares = Vec::new();
     for backend in backends {
-        let mut share = filter::for_backend(&backend.filters)?;
+        let mut action = filter::for_backend(&backend.filters)?;
         match references.upstream(&backend.reference, settings) {
-            Some(upstream) => share["upstream"] = upstream.into(),
-            None => share = refusal(kind, references),
+            Some(upstream) => action.typed.upstream = Some(upstream),
+            None => action = refusal(kind, references),
         }
-        share["weight"] = backend.weight.unwrap_or(1).div_ceil(divisor).into();
-        shares.push(share);
+
+        let weight = backend.weight.unwrap_or(1).div_ceil(divisor);
+        shares.push(Fragment {
+            typed: SplitUpstream {
+                upstream: action.typed.upstream,
+                respond: action.typed.respond,
+                weight: u16::try_from(weight).unwrap_or(u16::MAX),
+                when: None,
+                request: action.typed.request,
+                response: action.typed.response,
+            },
+            verbatim: action.verbatim,
+        });
     }
     Ok(shares)
 }
@@ -167,11 +217,9 @@ fn upstream_settings(kind: ResourceKind, rule: &Rule) -> Value {
             .chain(retry.codes.iter().map(|code| json!(code)))
             .collect();
         settings["retry"] = json!({"on": on});
-        set(
-            &mut settings["retry"],
-            "attempts",
-            json!(retry.attempts.map(|attempts| attempts.min(RETRIES_MAX))),
-        );
+        if let Some(attempts) = retry.attempts {
+            settings["retry"]["attempts"] = json!(attempts.min(RETRIES_MAX));
+        }
         if let Some(backoff) = &retry.backoff {
             settings["retry"]["backoff"] = json!({"base": backoff, "max": backoff});
         }

@@ -1,7 +1,7 @@
 //! Has the crate `kubernetes` translate a rule, and names the upstreams and policies that it needs.
 
 use kubernetes::{Reference, ResourceKind, rule::References};
-use model::Kind;
+use model::{Kind, Name};
 use serde_json::{Value, from_value, json};
 
 use super::{fields::to_json, namespace};
@@ -27,6 +27,7 @@ impl Translator<'_> {
         let value = to_json("rules", self.node);
         let matches: Result<Vec<_>, _> = kubernetes::rule::matches(kind, &value)
             .into_iter()
+            .map(|entry| entry.map(|entry| entry.to_json()))
             .collect();
         let matches = matches.unwrap_or_else(|error| {
             self.rule.close_itself(error);
@@ -37,14 +38,14 @@ impl Translator<'_> {
             .map(|entry| condition(entry, self.rule))
             .collect();
         match kubernetes::rule::action(kind, &value, self) {
-            Ok(action) => treat(self.rule, &action),
+            Ok(action) => treat(self.rule, &action.to_json()),
             Err(error) => self.rule.close_itself(error),
         }
     }
 }
 
 impl References for Translator<'_> {
-    fn upstream(&mut self, backend: &Reference, settings: &Value) -> Option<String> {
+    fn upstream(&mut self, backend: &Reference, settings: &Value) -> Option<Name> {
         let Reference {
             name, kind, port, ..
         } = backend;
@@ -84,23 +85,28 @@ impl References for Translator<'_> {
         let text = "targets have the names of services in the Kubernetes cluster. Nodes outside \
                     of it need other addresses";
         self.output.report_step(position, text);
-        Some(self.output.share(Kind::Upstream, name, upstream, position))
+        let name = self.output.share(Kind::Upstream, name, upstream, position);
+        Some(object_name(&name))
     }
 
-    fn policy(&mut self, reference: &Reference) -> Option<String> {
+    fn policy(&mut self, _: &Reference) -> Option<Name> {
         self.rule
             .close_itself("the filter `ExtensionRef` has no equivalent. Use a policy");
-        // With a name, the rest of the rule is translated for the comment on the closed route.
-        Some(reference.name.clone())
+        // With any name, the rest of the rule is translated for the comment on the closed route.
+        Some(Name::min())
     }
 
-    fn cors(&mut self, policy: Value) -> String {
+    fn cors(&mut self, policy: Value) -> Name {
         let name = self
             .output
             .share(Kind::Policy, "cors", policy, &self.node.position);
         self.rule.treatment.policies.push(name.clone());
-        name
+        object_name(&name)
     }
+}
+
+fn object_name(name: &str) -> Name {
+    Name::new(name).expect("the output generates only valid names")
 }
 
 /// Sets the treatment of a rule from the fields of a route. The rule already has its policies.

@@ -48,7 +48,7 @@ impl<'m> Manifests<'m> {
             .pop()
             .map_or(action, |problem| Err(problem.text))
         {
-            Ok(object) => object,
+            Ok(action) => action.to_json(),
             Err(error) => return self.output.skip(&route.position, name(route), &error),
         };
         let names: Vec<String> = listeners

@@ -1,15 +1,22 @@
-//! Translates the filters of rules and backends. Values are passed on as they are where the checks
-//! of the generated objects verify them.
+//! Translates the filters of rules and backends. Values are passed on unchanged where the checks of
+//! the generated objects verify them.
 
-use model::template;
+use std::collections::BTreeMap;
+
+use model::{
+    Route, TextOrSecret,
+    route::{HeaderChanges, Mirror, MirrorChanges, PathRewrite, Redirect},
+    template,
+};
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 
-use super::{References, set};
+use super::{Action, Fragment, References, fragment::parse_or_keep, set};
 use crate::spec::Reference;
 
 /// The maximum `max_age` of a policy `cors`, in seconds.
 const CORS_AGE_MAX_S: u64 = 86_400;
+const DEFAULT_REDIRECT_STATUS: u16 = 302;
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -30,18 +37,21 @@ pub(super) fn for_rule(
     filters: &[Value],
     settings: &Value,
     references: &mut dyn References,
-) -> Result<Option<Value>, String> {
-    let mut route = json!({});
+) -> Result<Option<Action>, String> {
+    let mut action = Action::new(Route::default());
     let mut policies = Vec::new();
     let mut mirrors = Vec::new();
     for filter in filters {
         match filter["type"].as_str().unwrap_or_default() {
-            "RequestRedirect" => route["redirect"] = redirect(object(filter, "requestRedirect")?)?,
-            "RequestMirror" => mirrors.extend(mirror(
-                object(filter, "requestMirror")?,
-                settings,
-                references,
-            )?),
+            "RequestRedirect" => {
+                let redirect = redirect(object(filter, "requestRedirect")?)?;
+                action.typed.redirect = Some(Box::new(redirect.typed));
+                action.verbatim["redirect"] = redirect.verbatim;
+            }
+            "RequestMirror" => {
+                let filter = object(filter, "requestMirror")?;
+                mirrors.extend(mirror(filter, settings, references)?);
+            }
             "CORS" => policies.push(references.cors(cors(object(filter, "cors")?))),
             "ExtensionRef" => {
                 let Some(policy) = references.policy(&parse(filter, "extensionRef")?) else {
@@ -51,51 +61,60 @@ pub(super) fn for_rule(
                     policies.push(policy);
                 }
             }
-            _ => add_change(&mut route, filter)?,
+            _ => add_change(&mut action, filter)?,
         }
     }
 
-    if !policies.is_empty() {
-        route["policies"] = policies.into();
-    }
+    action.typed.policies = policies;
     if !mirrors.is_empty() {
-        route["mirror"] = mirrors.into();
+        let (typed, verbatim) = Fragment::unzip(mirrors);
+        action.typed.mirror = typed;
+        action.verbatim["mirror"] = verbatim.into();
     }
-    Ok(Some(route))
+    Ok(Some(action))
 }
 
 /// Returns `request` and `response` of an entry in `upstreams`.
-pub(super) fn for_backend(filters: &[Value]) -> Result<Value, String> {
-    let mut share = json!({});
-    filters
-        .iter()
-        .try_for_each(|filter| add_change(&mut share, filter))?;
-    Ok(share)
+pub(super) fn for_backend(filters: &[Value]) -> Result<Action, String> {
+    let mut action = Action::new(Route::default());
+    for filter in filters {
+        add_change(&mut action, filter)?;
+    }
+    Ok(action)
 }
 
-/// Adds a filter that changes requests or responses.
-fn add_change(to: &mut Value, filter: &Value) -> Result<(), String> {
+/// Adds a filter that changes requests or responses. An empty header modifier stays visible.
+fn add_change(action: &mut Action, filter: &Value) -> Result<(), String> {
+    let Fragment {
+        typed: route,
+        verbatim,
+    } = action;
     match filter["type"].as_str().unwrap_or_default() {
         "RequestHeaderModifier" => {
-            to["request"]["headers"] = headers(&parse(filter, "requestHeaderModifier")?)
+            route.request.headers = header_changes(parse(filter, "requestHeaderModifier")?);
+            if route.request.headers == HeaderChanges::default() {
+                verbatim["request"]["headers"] = json!({});
+            }
         }
         "ResponseHeaderModifier" => {
-            to["response"]["headers"] = headers(&parse(filter, "responseHeaderModifier")?)
+            route.response.headers = header_changes(parse(filter, "responseHeaderModifier")?);
+            if route.response.headers == HeaderChanges::default() {
+                verbatim["response"]["headers"] = json!({});
+            }
         }
         "URLRewrite" => {
             let rewrite = object(filter, "urlRewrite")?;
-            for (field, value) in [
-                ("host", rewrite["hostname"].clone()),
-                ("path", path(&rewrite["path"])?),
-            ] {
-                if !value.is_null() {
-                    to["request"][field] = value;
-                }
+            let hostname = &rewrite["hostname"];
+            if !hostname.is_null() {
+                route.request.host = parse_or_keep(hostname, &mut verbatim["request"], "host");
+            }
+            if let Some(path) = path(&rewrite["path"])? {
+                route.request.path = Some(path);
             }
         }
-        other => {
+        kind => {
             return Err(format!(
-                "the filter {other:?} is not supported in this place"
+                "the filter {kind:?} is not supported in this place"
             ));
         }
     }
@@ -103,9 +122,11 @@ fn add_change(to: &mut Value, filter: &Value) -> Result<(), String> {
 }
 
 fn object<'f>(parent: &'f Value, field: &str) -> Result<&'f Value, String> {
-    Some(&parent[field])
-        .filter(|value| value.is_object())
-        .ok_or_else(|| format!("a filter lacks {field}"))
+    let value = &parent[field];
+    if !value.is_object() {
+        return Err(format!("a filter lacks {field}"));
+    }
+    Ok(value)
 }
 
 fn parse<T: DeserializeOwned>(parent: &Value, field: &str) -> Result<T, String> {
@@ -113,56 +134,60 @@ fn parse<T: DeserializeOwned>(parent: &Value, field: &str) -> Result<T, String> 
         .map_err(|error| format!("{field} is unreadable: {error}"))
 }
 
-fn headers(modifier: &HeaderModifier) -> Value {
-    let mut changes = json!({});
-    if !modifier.remove.is_empty() {
-        changes["remove"] = json!(modifier.remove);
+fn header_changes(modifier: HeaderModifier) -> HeaderChanges {
+    HeaderChanges {
+        remove: modifier.remove,
+        set: header_values(&modifier.set),
+        add: header_values(&modifier.add),
     }
-    for (field, headers) in [("set", &modifier.set), ("add", &modifier.add)] {
-        // Of entries with the same name, the first counts.
-        for header in headers.iter().rev() {
-            changes[field][header.name.to_ascii_lowercase()] =
-                template::escape(&header.value).into();
-        }
-    }
-    changes
 }
 
-/// Translates an HTTPPathModifier, or returns null if there is none.
-fn path(modifier: &Value) -> Result<Value, String> {
-    let (field, text) = match (
-        modifier["replacePrefixMatch"].as_str(),
-        modifier["replaceFullPath"].as_str(),
-    ) {
-        (Some(prefix), _) => ("prefix", prefix),
-        (None, Some(full)) => ("full", full),
-        (None, None) if modifier.is_null() => return Ok(Value::Null),
-        (None, None) => {
-            return Err("a new path needs replacePrefixMatch or replaceFullPath".to_owned());
-        }
-    };
+/// Of entries with the same name, the first counts.
+fn header_values(headers: &[Header]) -> BTreeMap<String, TextOrSecret> {
+    let mut values = BTreeMap::new();
+    for header in headers {
+        let value = TextOrSecret::Text(template::escape(&header.value));
+        values
+            .entry(header.name.to_ascii_lowercase())
+            .or_insert(value);
+    }
+    values
+}
 
-    // Encoded, these characters begin no expression and no query.
-    let text = text
-        .replace('{', "%7B")
+/// Translates an HTTPPathModifier, if there is one.
+fn path(modifier: &Value) -> Result<Option<PathRewrite>, String> {
+    if modifier.is_null() {
+        Ok(None)
+    } else if let Some(prefix) = modifier["replacePrefixMatch"].as_str() {
+        Ok(Some(PathRewrite::Prefix(encode_path(prefix))))
+    } else if let Some(full) = modifier["replaceFullPath"].as_str() {
+        Ok(Some(PathRewrite::Full(encode_path(full))))
+    } else {
+        Err("a new path needs replacePrefixMatch or replaceFullPath".to_owned())
+    }
+}
+
+/// Encodes the characters that would begin an expression or a query.
+fn encode_path(path: &str) -> String {
+    if path.is_empty() {
+        return "/".to_owned();
+    }
+    path.replace('{', "%7B")
         .replace('}', "%7D")
-        .replace('?', "%3F");
-    let text = if text.is_empty() { "/" } else { text.as_str() };
-    Ok(json!({field: text}))
+        .replace('?', "%3F")
 }
 
-fn redirect(filter: &Value) -> Result<Value, String> {
-    let mut redirect = json!({"status": 302});
-    for (field, from) in [
-        ("status", "statusCode"),
-        ("scheme", "scheme"),
-        ("host", "hostname"),
-        ("port", "port"),
-    ] {
-        set(&mut redirect, field, filter[from].clone());
-    }
-    set(&mut redirect, "path", path(&filter["path"])?);
-    Ok(redirect)
+fn redirect(filter: &Value) -> Result<Fragment<Redirect>, String> {
+    let mut verbatim = json!({});
+    let status = parse_or_keep(&filter["statusCode"], &mut verbatim, "status");
+    let typed = Redirect {
+        status: status.unwrap_or(DEFAULT_REDIRECT_STATUS),
+        scheme: parse_or_keep(&filter["scheme"], &mut verbatim, "scheme"),
+        host: parse_or_keep(&filter["hostname"], &mut verbatim, "host"),
+        port: parse_or_keep(&filter["port"], &mut verbatim, "port"),
+        path: path(&filter["path"])?,
+    };
+    Ok(Fragment { typed, verbatim })
 }
 
 /// Returns an entry of `mirror`, or `None` if the backend is invalid or gets no copies.
@@ -170,20 +195,30 @@ fn mirror(
     filter: &Value,
     settings: &Value,
     references: &mut dyn References,
-) -> Result<Option<Value>, String> {
+) -> Result<Option<Fragment<Mirror>>, String> {
     let backend: Reference = parse(filter, "backendRef")?;
+    let Some(upstream) = references.upstream(&backend, settings) else {
+        return Ok(None);
+    };
+
     let fraction = &filter["fraction"];
     let numerator = filter["percent"]
         .as_u64()
         .or(fraction["numerator"].as_u64())
         .unwrap_or(100);
-    let percent = numerator
-        .saturating_mul(100)
-        .div_ceil(fraction["denominator"].as_u64().unwrap_or(100).max(1));
-    let upstream = references
-        .upstream(&backend, settings)
-        .filter(|_| percent > 0);
-    Ok(upstream.map(|upstream| json!({"upstream": upstream, "percent": percent})))
+    let denominator = fraction["denominator"].as_u64().unwrap_or(100).max(1);
+    let percent = numerator.saturating_mul(100).div_ceil(denominator);
+    if percent == 0 {
+        return Ok(None);
+    }
+
+    let mut verbatim = json!({});
+    let typed = Mirror {
+        upstream,
+        percent: parse_or_keep(&json!(percent), &mut verbatim, "percent").unwrap_or(u32::MAX),
+        request: MirrorChanges::default(),
+    };
+    Ok(Some(Fragment { typed, verbatim }))
 }
 
 fn cors(filter: &Value) -> Value {
@@ -199,14 +234,8 @@ fn cors(filter: &Value) -> Value {
         set(&mut policy, field, filter[from].clone());
     }
 
-    set(
-        &mut policy,
-        "max_age",
-        json!(
-            filter["maxAge"]
-                .as_u64()
-                .map(|age| format!("{}s", age.min(CORS_AGE_MAX_S)))
-        ),
-    );
+    if let Some(age_s) = filter["maxAge"].as_u64() {
+        policy["max_age"] = format!("{}s", age_s.min(CORS_AGE_MAX_S)).into();
+    }
     policy
 }

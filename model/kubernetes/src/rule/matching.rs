@@ -1,16 +1,20 @@
 //! Translates the `matches` of a rule.
 
-use serde::Deserialize;
+use std::collections::BTreeMap;
+
+use model::route::{Match, PathMatch, ValueMatch};
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use super::Fragment;
 use crate::key::ResourceKind;
 
 /// Fits the content types of gRPC and gRPC-Web.
 const GRPC_CONTENT_TYPE: &str = "(?i)application/grpc.*";
 
 #[derive(Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-struct Match {
+#[serde(default, rename_all = "camelCase", expecting = "struct Match")]
+struct MatchSpec {
     path: Option<Comparison>,
     method: Option<Method>,
     headers: Vec<Comparison>,
@@ -39,9 +43,29 @@ enum Method {
     },
 }
 
+/// The `type` of a comparison.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+enum Operator {
+    Exact,
+    Prefix,
+    Regex,
+}
+
+impl Operator {
+    fn parse(kind: &str) -> Result<Self, String> {
+        match kind {
+            "Exact" => Ok(Self::Exact),
+            "PathPrefix" => Ok(Self::Prefix),
+            "RegularExpression" => Ok(Self::Regex),
+            _ => Err(format!("matches of the type {kind} are not supported")),
+        }
+    }
+}
+
 /// Returns the entries of `match` for a rule of an HTTPRoute or GRPCRoute. There is at least one.
 /// A match that is unreadable, or has an unknown type, becomes an error.
-pub fn matches(kind: ResourceKind, rule: &Value) -> Vec<Result<Value, String>> {
+pub fn matches(kind: ResourceKind, rule: &Value) -> Vec<Result<Fragment<Match>, String>> {
     match &rule["matches"] {
         Value::Array(list) if !list.is_empty() => {
             list.iter().map(|entry| translate(kind, entry)).collect()
@@ -51,95 +75,108 @@ pub fn matches(kind: ResourceKind, rule: &Value) -> Vec<Result<Value, String>> {
     }
 }
 
-fn translate(kind: ResourceKind, entry: &Value) -> Result<Value, String> {
-    let matching =
-        Match::deserialize(entry).map_err(|error| format!("a match is unreadable: {error}"))?;
-    let mut result = json!({"path": {"prefix": "/"}});
-    if let Some(path) = &matching.path {
-        let field = comparison(path.kind.as_deref().unwrap_or("PathPrefix"))?;
-        result["path"] = json!({field: path.value.as_deref().unwrap_or("/")});
-    }
-    match (&matching.method, kind) {
-        (None, _) => {}
-        (Some(Method::Http(method)), ResourceKind::HttpRoute) => {
-            result["methods"] = json!([method])
+fn translate(kind: ResourceKind, entry: &Value) -> Result<Fragment<Match>, String> {
+    let mut spec =
+        MatchSpec::deserialize(entry).map_err(|error| format!("a match is unreadable: {error}"))?;
+    let mut typed = Match {
+        path: Some(http_path(spec.path.unwrap_or_default())?),
+        ..Match::ANY
+    };
+
+    let mut names_service = false;
+    match spec.method {
+        None => {}
+        Some(Method::Http(method)) if kind == ResourceKind::HttpRoute => typed.methods.push(method),
+        Some(Method::Grpc {
+            kind: operator,
+            service,
+            method,
+        }) if kind == ResourceKind::GrpcRoute => {
+            let operator = Operator::parse(operator.as_deref().unwrap_or("Exact"))?;
+            typed.path = Some(grpc_path(operator, service.as_deref(), method.as_deref()));
+            names_service = service.is_some() && operator != Operator::Regex;
         }
-        (
-            Some(Method::Grpc {
-                kind,
-                service,
-                method,
-            }),
-            ResourceKind::GrpcRoute,
-        ) => {
-            result["path"] = grpc_path(
-                kind.as_deref().unwrap_or("Exact"),
-                service.as_deref(),
-                method.as_deref(),
-            )?;
+        Some(_) => {
+            return Err("the method of a match does not fit the kind of the route".to_owned());
         }
-        _ => return Err("the method of a match does not fit the kind of the route".to_owned()),
     }
 
     // Without the name of a service, the path would also fit the requests of an HTTPRoute.
-    let names_service = matches!(
-        matching.method,
-        Some(Method::Grpc {
-            service: Some(_),
-            ..
-        })
-    ) && result["path"]["regex"].is_null();
     if kind == ResourceKind::GrpcRoute && !names_service {
-        result["headers"]["content-type"] = json!({"regex": GRPC_CONTENT_TYPE});
+        spec.headers.push(Comparison {
+            kind: Some("RegularExpression".to_owned()),
+            name: "content-type".to_owned(),
+            value: Some(GRPC_CONTENT_TYPE.to_owned()),
+        });
+    }
+    for header in &mut spec.headers {
+        header.name.make_ascii_lowercase();
     }
 
-    for (field, values) in [
-        ("headers", &matching.headers),
-        ("query", &matching.query_params),
-    ] {
-        // Of entries with the same name, the first counts.
-        for entry in values.iter().rev() {
-            let name = if field == "headers" {
-                entry.name.to_ascii_lowercase()
-            } else {
-                entry.name.clone()
-            };
-            let operator = comparison(entry.kind.as_deref().unwrap_or("Exact"))?;
-            result[field][name] = json!({operator: entry.value});
+    let mut verbatim = json!({});
+    typed.headers = value_matches(spec.headers, &mut verbatim, "headers")?;
+    typed.query = value_matches(spec.query_params, &mut verbatim, "query")?;
+    Ok(Fragment { typed, verbatim })
+}
+
+/// Translates comparisons of headers or query parameters. A comparison without an equivalent is
+/// kept in `field` of `verbatim`.
+fn value_matches(
+    comparisons: Vec<Comparison>,
+    verbatim: &mut Value,
+    field: &str,
+) -> Result<BTreeMap<String, ValueMatch>, String> {
+    // Of entries with the same name, the first counts.
+    let mut by_name = BTreeMap::new();
+    for comparison in comparisons.into_iter().rev() {
+        let operator = Operator::parse(comparison.kind.as_deref().unwrap_or("Exact"))?;
+        by_name.insert(comparison.name, (operator, comparison.value));
+    }
+
+    let mut matches = BTreeMap::new();
+    for (name, comparison) in by_name {
+        match comparison {
+            (Operator::Exact, Some(value)) => {
+                matches.insert(name, ValueMatch::Exact(value));
+            }
+            (Operator::Regex, Some(regex)) => {
+                matches.insert(name, ValueMatch::Regex(regex));
+            }
+            invalid => verbatim[field][name] = json!(BTreeMap::from([invalid])),
         }
     }
-    Ok(result)
+    Ok(matches)
 }
 
-fn comparison(kind: &str) -> Result<&'static str, String> {
-    match kind {
-        "Exact" => Ok("exact"),
-        "PathPrefix" => Ok("prefix"),
-        "RegularExpression" => Ok("regex"),
-        _ => Err(format!("matches of the type {kind} are not supported")),
+fn http_path(comparison: Comparison) -> Result<PathMatch, String> {
+    let operator = Operator::parse(comparison.kind.as_deref().unwrap_or("PathPrefix"))?;
+    let path = comparison.value.unwrap_or_else(|| "/".to_owned());
+    Ok(match operator {
+        Operator::Exact => PathMatch::Exact(path),
+        Operator::Prefix => PathMatch::Prefix(path),
+        Operator::Regex => PathMatch::Regex(path),
+    })
+}
+
+fn grpc_path(operator: Operator, service: Option<&str>, method: Option<&str>) -> PathMatch {
+    if operator == Operator::Regex {
+        let service = segment_regex(service);
+        let method = segment_regex(method);
+        return PathMatch::Regex(format!("/(?:{service})/(?:{method})"));
+    }
+
+    let service = service.map(|service| service.trim_start_matches('.'));
+    match (service, method) {
+        (Some(service), Some(method)) => PathMatch::Exact(format!("/{service}/{method}")),
+        (None, Some(method)) => PathMatch::Template(format!("/{{service}}/{method}")),
+        (service, None) => PathMatch::Prefix(format!("/{}", service.unwrap_or_default())),
     }
 }
 
-fn grpc_path(kind: &str, service: Option<&str>, method: Option<&str>) -> Result<Value, String> {
-    if comparison(kind)? == "regex" {
-        // Each part must match completely, and an anchor inside the path would never match.
-        let part = |regex: Option<&str>| {
-            regex
-                .unwrap_or("[^/]+")
-                .trim_start_matches('^')
-                .trim_end_matches('$')
-                .to_owned()
-        };
-        return Ok(json!({"regex": format!("/(?:{})/(?:{})", part(service), part(method))}));
-    }
-    Ok(
-        match (
-            service.map(|service| service.trim_start_matches('.')),
-            method,
-        ) {
-            (Some(service), Some(method)) => json!({"exact": format!("/{service}/{method}")}),
-            (None, Some(method)) => json!({"template": format!("/{{service}}/{method}")}),
-            (service, None) => json!({"prefix": format!("/{}", service.unwrap_or_default())}),
-        },
-    )
+/// Returns the regex for a service or method. An anchor inside the path would never match.
+fn segment_regex(regex: Option<&str>) -> &str {
+    regex
+        .unwrap_or("[^/]+")
+        .trim_start_matches('^')
+        .trim_end_matches('$')
 }
