@@ -33,73 +33,76 @@ pub(crate) fn parents(
     spec: &RouteSpec,
 ) -> Vec<Parent> {
     let mut parents = Vec::new();
-    for reference in spec
-        .parent_refs
-        .iter()
-        .filter(|reference| reference.is_to(GATEWAY_GROUP, "Gateway"))
-    {
-        let Some(gateway) = gateways
-            .by_key
-            .get(&reference.key(ResourceKind::Gateway, route))
-        else {
+    for reference in &spec.parent_refs {
+        if !reference.is_to(GATEWAY_GROUP, "Gateway") {
+            continue;
+        }
+        let key = reference.key(ResourceKind::Gateway, route);
+        let Some(gateway) = gateways.by_key.get(&key) else {
             continue;
         };
 
-        let mut candidates: Vec<usize> = gateway.listeners.clone().collect();
-        let mut keep =
-            |reason: &'static str, message: &str, fits: &mut dyn FnMut(&Listener) -> bool| {
-                candidates.retain(|at| fits(&gateways.listeners[*at]));
-                if candidates.is_empty() {
-                    Err(Fault::new(reason, message))
-                } else {
-                    Ok(())
-                }
-            };
-        let result = keep(
-            "NoMatchingParent",
-            "no listener has this sectionName and port",
-            &mut |listener| reference.selects_listener(&listener.spec.name, listener.spec.port),
-        )
-        .and_then(|()| {
-            let message = "no listener allows routes of this kind from this namespace";
-            keep("NotAllowedByListeners", message, &mut |listener| {
-                listener.allows(context, route)
+        let selected = gateway
+            .listeners
+            .clone()
+            .filter(|&index| {
+                let listener = &gateways.listeners[index].spec;
+                reference.selects_listener(&listener.name, listener.port)
             })
-        })
-        .and_then(|()| {
-            keep(
-                "NoMatchingListenerHostname",
-                "no listener has a hostname of the route",
-                &mut |listener| {
-                    hostname::route_hosts(&spec.hostnames, &[&listener.spec.hostname]).is_some()
-                },
-            )
-        });
+            .collect();
         parents.push(Parent {
             reference: status_reference(reference),
-            listeners: result.map(|()| candidates),
+            listeners: attach(context, &gateways.listeners, selected, route, spec),
         });
     }
     parents
 }
 
+/// Returns the indexes of the `selected` listeners that accept a route.
+fn attach(
+    context: &mut Context<'_>,
+    listeners: &[Listener],
+    selected: Vec<usize>,
+    route: &ObjectKey,
+    spec: &RouteSpec,
+) -> Result<Vec<usize>, Fault> {
+    if selected.is_empty() {
+        let message = "no listener has this sectionName and port";
+        return Err(Fault::new("NoMatchingParent", message));
+    }
+
+    let mut accepting = Vec::new();
+    for index in selected {
+        if listeners[index].allows(context, route) {
+            accepting.push(index);
+        }
+    }
+    if accepting.is_empty() {
+        let message = "no listener allows routes of this kind from this namespace";
+        return Err(Fault::new("NotAllowedByListeners", message));
+    }
+
+    accepting.retain(|&index| {
+        hostname::route_hosts(&spec.hostnames, &[&listeners[index].spec.hostname]).is_some()
+    });
+    if accepting.is_empty() {
+        let message = "no listener has a hostname of the route";
+        return Err(Fault::new("NoMatchingListenerHostname", message));
+    }
+    Ok(accepting)
+}
+
 /// Returns a reference to a Gateway as the API server stores it, which is with its defaults.
 pub(crate) fn status_reference(reference: &Reference) -> Value {
-    let Reference {
-        namespace,
-        name,
-        section_name,
-        port,
-        ..
-    } = reference;
-    let fields = [
-        ("namespace", json!(namespace)),
-        ("sectionName", json!(section_name)),
-        ("port", json!(port)),
-    ];
-    let mut value = json!({"group": GATEWAY_GROUP, "kind": "Gateway", "name": name});
-    for (field, content) in fields.into_iter().filter(|(_, content)| !content.is_null()) {
-        value[field] = content;
+    let mut value = json!({"group": GATEWAY_GROUP, "kind": "Gateway", "name": reference.name});
+    if let Some(namespace) = &reference.namespace {
+        value["namespace"] = json!(namespace);
+    }
+    if let Some(section_name) = &reference.section_name {
+        value["sectionName"] = json!(section_name);
+    }
+    if let Some(port) = reference.port {
+        value["port"] = json!(port);
     }
     value
 }
@@ -121,31 +124,32 @@ impl Placement {
     ) -> Option<Self> {
         let serving: Vec<&Listener> = attached
             .iter()
-            .map(|at| &all[*at])
+            .map(|index| &all[*index])
             .filter(|own| own.outage().is_none())
             .collect();
-        let of_listeners: Vec<&str> = serving
+        let listener_hostnames: Vec<&str> = serving
             .iter()
             .map(|own| own.spec.hostname.as_str())
             .collect();
-        let mut hosts = hostname::route_hosts(hostnames, &of_listeners)?;
+        let mut hosts = hostname::route_hosts(hostnames, &listener_hostnames)?;
         if hosts.len() > HOSTS_MAX {
             // The listeners still restrict the route.
             hosts = hostname::route_hosts(hostnames, &[""])?;
         }
 
         let mut listeners = Vec::new();
-        for other in all {
-            let (Some(listener), name) = (other.owns, other.spec.hostname.as_str()) else {
+        for candidate in all {
+            let Some(listener) = candidate.owns else {
                 continue;
             };
-            let same_port = || serving.iter().filter(|own| own.owns == other.owns);
-            if same_port().any(|own| hostname::covers(&own.spec.hostname, name))
-                && (hosts.is_empty()
-                    || hosts
-                        .iter()
-                        .any(|host| hostname::intersect(host, name).is_some()))
-            {
+            let name = candidate.spec.hostname.as_str();
+            let same_port = || serving.iter().filter(|own| own.owns == candidate.owns);
+            let is_covered = same_port().any(|own| hostname::covers(&own.spec.hostname, name));
+            let shares_host = hosts.is_empty()
+                || hosts
+                    .iter()
+                    .any(|host| hostname::intersect(host, name).is_some());
+            if is_covered && shares_host {
                 let attached = same_port().any(|own| own.spec.hostname == name);
                 let hostname = (!name.is_empty()).then(|| name.to_owned());
                 listeners.push(GatewayListener {

@@ -20,7 +20,7 @@ use crate::{
 /// object.
 const HOSTS_MAX: usize = 100;
 /// The host of a default certificate that owns no other. Without `hosts`, a certificate would get
-/// all of its names, also those of other listeners.
+/// all of its names, also the hostnames of other listeners.
 const NO_HOST: &str = "default.invalid";
 const INVALID: &str = "InvalidCertificateRef";
 
@@ -35,79 +35,105 @@ struct Certificate {
 
 /// Returns the certificates of all listeners, and sets their `certificate_fault`.
 pub(crate) fn translate(context: &mut Context<'_>, listeners: &mut [Listener]) -> Vec<Checked> {
-    let owners = listeners
+    let owned: Vec<String> = listeners
         .iter()
-        .filter(|listener| listener.owns == Some(NodeListener::ProxyTls));
-    let owned: Vec<String> = owners
+        .filter(|listener| listener.owns == Some(NodeListener::ProxyTls))
         .map(|listener| listener.spec.hostname.clone())
         .collect();
-    let mut certificates = BTreeMap::new();
-    for listener in listeners
-        .iter_mut()
-        .filter(|listener| listener.spec.protocol == "HTTPS")
-    {
-        let references = listener.spec.tls.certificate_refs.iter();
-        let resolved: Result<Vec<_>, Fault> = references
-            .map(|reference| resolve(context, &listener.gateway, reference, &mut certificates))
-            .collect();
-        listener.certificate_fault = match &resolved {
-            Ok(secrets) => secrets
-                .is_empty()
-                .then(|| Fault::new(INVALID, "tls.certificateRefs is empty")),
-            Err(fault) => Some(fault.clone()),
-        };
 
-        let own = listener.spec.hostname.as_str();
-        let secrets = resolved
-            .into_iter()
-            .flatten()
-            .filter(|_| listener.refusal.is_none());
-        for (at, secret) in secrets.enumerate() {
-            let Some(Certificate { names, hosts, .. }) = certificates.get_mut(&secret) else {
-                continue;
-            };
-            let common = names
-                .iter()
-                .filter_map(|name| hostname::intersect(own, name));
-            // The first certificate also serves the hosts for which no certificate is valid.
-            let wanted = common.chain((at == 0).then_some(own));
-            hosts.extend(
-                wanted
-                    .filter(|host| !has_closer_owner(host, own, &owned))
-                    .map(str::to_owned),
-            );
+    let mut certificates = BTreeMap::new();
+    for listener in listeners {
+        if listener.spec.protocol != "HTTPS" {
+            continue;
         }
+        let secrets = resolve_all(context, listener, &mut certificates);
+        if listener.refusal.is_none()
+            && let Ok(secrets) = &secrets
+        {
+            assign_hosts(&listener.spec.hostname, secrets, &owned, &mut certificates);
+        }
+        listener.certificate_fault = secrets.err();
     }
 
     let mut checked = Vec::new();
-    for (
-        secret,
-        Certificate {
-            draft: mut certificate,
-            mut hosts,
-            ..
-        },
-    ) in certificates
-    {
-        let is_default = hosts.remove("");
-        if is_default && hosts.is_empty() {
-            hosts.insert(NO_HOST.to_owned());
+    for (secret, certificate) in certificates {
+        checked.extend(generate(context, &secret, certificate));
+    }
+    checked
+}
+
+/// Returns the Secrets of a listener, and adds them to `certificates`.
+fn resolve_all(
+    context: &mut Context<'_>,
+    listener: &Listener,
+    certificates: &mut BTreeMap<ObjectKey, Certificate>,
+) -> Result<Vec<ObjectKey>, Fault> {
+    let mut secrets = Vec::new();
+    for reference in &listener.spec.tls.certificate_refs {
+        secrets.push(resolve(
+            context,
+            &listener.gateway,
+            reference,
+            certificates,
+        )?);
+    }
+    if secrets.is_empty() {
+        return Err(Fault::new(INVALID, "tls.certificateRefs is empty"));
+    }
+    Ok(secrets)
+}
+
+/// Assigns the hosts of the listener with the hostname `own` to the certificates of its Secrets.
+/// `owned` has the hostnames of all TLS listeners.
+fn assign_hosts(
+    own: &str,
+    secrets: &[ObjectKey],
+    owned: &[String],
+    certificates: &mut BTreeMap<ObjectKey, Certificate>,
+) {
+    for (index, secret) in secrets.iter().enumerate() {
+        let Some(Certificate { names, hosts, .. }) = certificates.get_mut(secret) else {
+            continue;
+        };
+        let common = names
+            .iter()
+            .filter_map(|name| hostname::intersect(own, name));
+        // The first certificate also serves the hosts for which no certificate is valid.
+        let fallback = (index == 0).then_some(own);
+        for host in common.chain(fallback) {
+            if !has_closer_owner(host, own, owned) {
+                hosts.insert(host.to_owned());
+            }
         }
-        for (at, part) in Vec::from_iter(hosts).chunks(HOSTS_MAX).enumerate() {
-            certificate["hosts"] = json!(part);
-            certificate["default"] = json!(is_default && at == 0);
-            let rest = if at == 0 {
-                secret.name.clone()
-            } else {
-                format!("{}_{at}", secret.name)
-            };
-            let draft = (
-                Kind::Certificate,
-                context.name(&secret.namespace, &rest),
-                certificate.clone(),
-            );
-            checked.extend(context.check(&secret, &[draft]).unwrap_or_default());
-        }
+    }
+}
+
+/// Returns the config objects for the certificate of a Secret.
+fn generate(
+    context: &mut Context<'_>,
+    secret: &ObjectKey,
+    certificate: Certificate,
+) -> Vec<Checked> {
+    let mut hosts = certificate.hosts;
+    let is_default = hosts.remove("");
+    if is_default && hosts.is_empty() {
+        hosts.insert(NO_HOST.to_owned());
+    }
+
+    let mut checked = Vec::new();
+    for (index, chunk) in Vec::from_iter(hosts).chunks(HOSTS_MAX).enumerate() {
+        let mut document = certificate.draft.clone();
+        document["hosts"] = json!(chunk);
+        document["default"] = json!(is_default && index == 0);
+
+        let local_name = if index == 0 {
+            secret.name.clone()
+        } else {
+            format!("{}_{index}", secret.name)
+        };
+        let name = context.name(&secret.namespace, &local_name);
+        let draft = (Kind::Certificate, name, document);
+        checked.extend(context.check(secret, &[draft]).unwrap_or_default());
     }
     checked
 }
@@ -119,12 +145,12 @@ fn has_closer_owner(host: &str, own: &str, owned: &[String]) -> bool {
         .any(|other| hostname::covers(other, host) && !hostname::covers(other, own))
 }
 
-/// Returns the Secret that a Gateway names, and adds its certificate to `known`.
+/// Returns the Secret that a Gateway names, and adds the Secret to `certificates`.
 fn resolve(
     context: &mut Context<'_>,
     gateway: &ObjectKey,
     reference: &Reference,
-    known: &mut BTreeMap<ObjectKey, Certificate>,
+    certificates: &mut BTreeMap<ObjectKey, Certificate>,
 ) -> Result<ObjectKey, Fault> {
     if !reference.is_to("", "Secret") {
         return Err(Fault::new(
@@ -135,7 +161,7 @@ fn resolve(
 
     let secret = reference.key(ResourceKind::Secret, gateway);
     context.check_grant(gateway, &secret)?;
-    if known.contains_key(&secret) {
+    if certificates.contains_key(&secret) {
         return Ok(secret);
     }
 
@@ -157,7 +183,7 @@ fn resolve(
         .map_err(|message| Fault::new(INVALID, message))?;
 
     let names = dns_names(chain).unwrap_or_default();
-    known.insert(
+    certificates.insert(
         secret.clone(),
         Certificate {
             draft: certificate,

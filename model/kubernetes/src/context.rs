@@ -1,5 +1,5 @@
 //! All inputs of a step of the translation. The context records what a step reads and checks, so
-//! that the step only runs again after one of its inputs has changed.
+//! that the step only runs again after an input has changed.
 
 use std::{collections::BTreeSet, fmt, sync::Arc};
 
@@ -10,7 +10,7 @@ use crate::{
     key::{GATEWAY_GROUP, ObjectKey, ResourceKind},
     names,
     objects::{Body, Object, Objects},
-    spec::Reference,
+    spec::{GrantSpec, Reference},
     status::Fault,
 };
 
@@ -54,6 +54,16 @@ pub(crate) struct Trace {
     checks: Vec<(Vec<Op>, Result<(), String>)>,
 }
 
+impl Trace {
+    fn check_result(&self, ops: &[Op]) -> Option<Result<(), String>> {
+        let (_, result) = self
+            .checks
+            .iter()
+            .find(|(checked, _)| checked.as_slice() == ops)?;
+        Some(result.clone())
+    }
+}
+
 pub(crate) struct Context<'c> {
     pub(crate) registry: &'c Name,
     pub(crate) settings: &'c GatewayApi,
@@ -88,25 +98,15 @@ impl<'c> Context<'c> {
 
     /// Fails if a reference to a Service or Secret leaves its namespace without a ReferenceGrant.
     pub(crate) fn check_grant(&mut self, from: &ObjectKey, to: &ObjectKey) -> Result<(), Fault> {
-        let has_kind = |entry: &Reference, group: &str, kind: ResourceKind| {
-            entry.group.as_deref().unwrap_or_default() == group
-                && entry.kind.as_deref() == Some(kind.kind())
-        };
-        let is_source = |entry: &Reference| {
-            has_kind(entry, GATEWAY_GROUP, from.kind)
-                && entry.namespace.as_ref() == Some(&from.namespace)
-        };
-        let is_target = |entry: &Reference| {
-            has_kind(entry, "", to.kind) && (entry.name.is_empty() || entry.name == to.name)
-        };
-        let allows = |object: &Object| matches!(&object.body, Body::Grant(grant) if grant.from.iter().any(is_source) && grant.to.iter().any(is_target));
-        if from.namespace == to.namespace
-            || self
-                .list(ResourceKind::ReferenceGrant, &to.namespace)
-                .into_iter()
-                .any(|(_, grant)| allows(grant))
-        {
+        if from.namespace == to.namespace {
             return Ok(());
+        }
+        for (_, object) in self.list(ResourceKind::ReferenceGrant, &to.namespace) {
+            if let Body::Grant(grant) = &object.body
+                && grant_allows(grant, from, to)
+            {
+                return Ok(());
+            }
         }
 
         Err(Fault::new(
@@ -141,24 +141,42 @@ impl<'c> Context<'c> {
             ));
         }
 
-        let result = match self
-            .trace
-            .checks
-            .iter()
-            .chain(&self.last.checks)
-            .find(|(known, _)| *known == ops)
-        {
-            Some((_, result)) => result.clone(),
+        self.check_once(ops)?;
+        Ok(checked)
+    }
+
+    /// Calls the checker, unless this run or the last run of the step has checked the same objects.
+    fn check_once(&mut self, ops: Vec<Op>) -> Result<(), String> {
+        if let Some(result) = self.trace.check_result(&ops) {
+            return result;
+        }
+
+        let result = match self.last.check_result(&ops) {
+            Some(result) => result,
             None => self
                 .checker
                 .check(&ops)
                 .map_err(|violations| describe(&violations)),
         };
-        if self.trace.checks.iter().all(|(known, _)| *known != ops) {
-            self.trace.checks.push((ops, result.clone()));
-        }
-        result.map(|()| checked)
+        self.trace.checks.push((ops, result.clone()));
+        result
     }
+}
+
+fn grant_allows(grant: &GrantSpec, from: &ObjectKey, to: &ObjectKey) -> bool {
+    let has_source = grant.from.iter().any(|entry| {
+        has_kind(entry, GATEWAY_GROUP, from.kind)
+            && entry.namespace.as_ref() == Some(&from.namespace)
+    });
+    let has_target = grant.to.iter().any(|entry| {
+        has_kind(entry, "", to.kind) && (entry.name.is_empty() || entry.name == to.name)
+    });
+    has_source && has_target
+}
+
+fn has_kind(entry: &Reference, group: &str, kind: ResourceKind) -> bool {
+    entry.group.as_deref().unwrap_or_default() == group
+        && entry.kind.as_deref() == Some(kind.kind())
 }
 
 fn describe(violations: &[Violation]) -> String {

@@ -78,10 +78,11 @@ pub(crate) struct Gateway {
 
 impl Gateways {
     pub(crate) fn translate(context: &mut Context<'_>) -> Self {
-        let mut all = Self {
+        let mut gateways = Self {
             addresses: addresses(context),
             ..Self::default()
         };
+
         let mut class_faults = BTreeMap::new();
         for (key, object) in context.list(ResourceKind::GatewayClass, "") {
             let Body::Class(spec) = &object.body else {
@@ -94,7 +95,8 @@ impl Gateways {
                     "conditions": [condition("Accepted", fault.as_ref())],
                     "supportedFeatures": features,
                 });
-                all.classes
+                gateways
+                    .classes
                     .push((key.clone(), Status::new(&object.version, status)));
                 class_faults.insert(&key.name, fault);
             }
@@ -108,35 +110,38 @@ impl Gateways {
                 continue;
             };
 
-            let refusal = class_fault.clone().or_else(|| all.refusal(object, spec));
-            let start = all.listeners.len();
+            let refusal = class_fault
+                .clone()
+                .or_else(|| gateways.refusal(object, spec));
+            let start = gateways.listeners.len();
             for listener in &spec.listeners {
                 let mut listener = Listener::new(key, spec, listener, context.settings.ports);
                 if let Some(fault) = &refusal {
                     listener.owns = None;
                     listener.refusal = Some(Fault::new("Invalid", &fault.message));
                 }
-                all.listeners.push(listener);
+                gateways.listeners.push(listener);
             }
 
             let gateway = Gateway {
                 version: object.version.clone(),
                 refusal,
                 warning: ignored_fields(spec),
-                listeners: start..all.listeners.len(),
+                listeners: start..gateways.listeners.len(),
             };
-            all.by_key.insert(key.clone(), gateway);
+            gateways.by_key.insert(key.clone(), gateway);
         }
 
-        all.settle_conflicts();
-        all.certificates = certificate::translate(context, &mut all.listeners);
-        all
+        gateways.settle_conflicts();
+        gateways.certificates = certificate::translate(context, &mut gateways.listeners);
+        gateways
     }
 
     fn refusal(&self, object: &Object, spec: &GatewaySpec) -> Option<Fault> {
         if let Some(error) = &object.error {
             return Some(Fault::new("Invalid", error));
         }
+
         // A Gateway that asks for a private address must not be served at a public one.
         let mut requested = spec
             .addresses
@@ -207,6 +212,7 @@ impl Gateways {
             refusal => condition("Accepted", refusal.as_ref()),
         };
         let outage = (outages.len() == listeners.len()).then(|| Fault::new("Invalid", message));
+
         let addresses = self.addresses.iter().take(ADDRESSES_MAX).map(|address| {
             let kind = if address.parse::<IpAddr>().is_ok() {
                 "IPAddress"
@@ -218,7 +224,7 @@ impl Gateways {
         let listeners: Value = gateway
             .listeners
             .clone()
-            .map(|at| self.listeners[at].status(attached[at]))
+            .map(|index| self.listeners[index].status(attached[index]))
             .collect();
         let conditions = [accepted, condition("Programmed", outage.as_ref())];
         let status = json!({
@@ -236,10 +242,8 @@ fn ignored_fields(spec: &GatewaySpec) -> String {
     if has_entries(&spec.tls["backend"]) {
         warnings.push("tls.backend is not supported, so backends get no client certificate");
     }
-    if spec.allowed_listeners["namespaces"]["from"]
-        .as_str()
-        .is_some_and(|from| from != "None")
-    {
+    let allowed_from = spec.allowed_listeners["namespaces"]["from"].as_str();
+    if allowed_from.is_some_and(|from| from != "None") {
         warnings.push("allowedListeners is not supported, so no ListenerSet is served");
     }
     warnings.join("; ")
@@ -257,17 +261,15 @@ fn parameters_fault(reference: &Value) -> Option<Fault> {
 /// Returns the addresses at which clients reach the nodes.
 fn addresses(context: &mut Context<'_>) -> Vec<String> {
     let settings = context.settings;
-    let service = settings
-        .service
-        .as_deref()
-        .and_then(|service| service.split_once('/'));
-    let key = service
-        .map(|(namespace, name)| ObjectKey::from_parts(ResourceKind::Service, namespace, name));
-    match key
-        .and_then(|key| context.get(&key))
-        .map(|object| &object.body)
+    if let Some(service) = &settings.service
+        && let Some((namespace, name)) = service.split_once('/')
     {
-        Some(Body::Service(service)) => service.addresses.clone(),
-        _ => settings.addresses.clone(),
+        let key = ObjectKey::from_parts(ResourceKind::Service, namespace, name);
+        if let Some(object) = context.get(&key)
+            && let Body::Service(service) = &object.body
+        {
+            return service.addresses.clone();
+        }
     }
+    settings.addresses.clone()
 }

@@ -3,6 +3,10 @@
 
 use std::collections::BTreeSet;
 
+// RFC 1035, section 2.3.4.
+const LABEL_BYTES_MAX: usize = 63;
+const NAME_BYTES_MAX: usize = 253;
+
 /// True if `outer` matches each host that `inner` matches.
 pub(crate) fn covers(outer: &str, inner: &str) -> bool {
     outer.is_empty()
@@ -13,11 +17,11 @@ pub(crate) fn covers(outer: &str, inner: &str) -> bool {
 }
 
 /// Returns the hostname that matches the hosts that both match, or `None` if there are none.
-pub(crate) fn intersect<'h>(one: &'h str, other: &'h str) -> Option<&'h str> {
-    if covers(one, other) {
-        Some(other)
+pub(crate) fn intersect<'h>(left: &'h str, right: &'h str) -> Option<&'h str> {
+    if covers(left, right) {
+        Some(right)
     } else {
-        covers(other, one).then_some(one)
+        covers(right, left).then_some(left)
     }
 }
 
@@ -43,17 +47,17 @@ pub fn route_hosts(hostnames: &[String], listeners: &[&str]) -> Option<Vec<Strin
 
 /// True for a DNS name in lower case, or a wildcard. An IP address is no hostname.
 pub(crate) fn is_valid(hostname: &str) -> bool {
-    let is_label = |label: &str| {
-        let is_allowed =
-            |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
-        (1..=63).contains(&label.len())
-            && label.bytes().all(is_allowed)
-            && label.trim_matches('-') == label
-    };
     let name = hostname.strip_prefix("*.").unwrap_or(hostname);
-    hostname.len() <= 253
+    hostname.len() <= NAME_BYTES_MAX
         && name.split('.').all(is_label)
         && name.parse::<std::net::Ipv4Addr>().is_err()
+}
+
+fn is_label(label: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
+    (1..=LABEL_BYTES_MAX).contains(&label.len())
+        && label.bytes().all(is_allowed)
+        && label.trim_matches('-') == label
 }
 
 #[cfg(test)]

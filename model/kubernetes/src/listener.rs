@@ -58,31 +58,15 @@ impl Listener {
                 format!("the kind {kind} is not supported on this listener"),
             )
         });
+
         let served_by = node_listener(spec, ports);
 
-        // Serving without the requested validation would let all clients in.
-        let validates_clients =
-            !gateway.tls["frontend"].is_null() || !spec.tls.frontend_validation.is_null();
-        let unsupported = (spec.protocol == "HTTPS" && validates_clients).then(|| {
-            Fault::new(
-                "UnsupportedValue",
-                "the validation of client certificates is not supported",
-            )
-        });
-
-        // Options can restrict the versions and ciphers of TLS.
-        let options_fault = has_entries(&spec.tls.options).then(|| {
-            Fault::new(
-                "UnsupportedValue",
-                "tls.options is not supported: remove it",
-            )
-        });
         Self {
             gateway: key.clone(),
             spec: spec.clone(),
             kinds: kinds.copied().collect(),
             owns: served_by.as_ref().ok().copied(),
-            refusal: served_by.err().or(unsupported).or(options_fault),
+            refusal: served_by.err().or_else(|| unsupported_tls(gateway, spec)),
             kinds_fault,
             certificate_fault: None,
         }
@@ -99,39 +83,38 @@ impl Listener {
 
     /// True if `allowedRoutes` admits the kind and the namespace of a route.
     pub(crate) fn allows(&self, context: &mut Context<'_>, route: &ObjectKey) -> bool {
+        if !self.kinds.contains(&route.kind) {
+            return false;
+        }
+
         let namespaces = &self.spec.allowed_routes.namespaces;
-        self.kinds.contains(&route.kind)
-            && match (
-                namespaces.from.as_deref().unwrap_or("Same"),
-                &namespaces.selector,
-            ) {
-                ("All", _) => true,
-                ("Same", _) => route.namespace == self.gateway.namespace,
-                ("Selector", Some(selector)) => selects(context, selector, &route.namespace),
-                _ => false,
-            }
+        let from = namespaces.from.as_deref().unwrap_or("Same");
+        match (from, &namespaces.selector) {
+            ("All", _) => true,
+            ("Same", _) => route.namespace == self.gateway.namespace,
+            ("Selector", Some(selector)) => selects(context, selector, &route.namespace),
+            _ => false,
+        }
     }
 
     pub(crate) fn status(&self, attached_routes: usize) -> Value {
-        let conflicted = match self
-            .refusal
-            .as_ref()
-            .filter(|fault| fault.reason == "HostnameConflict")
-        {
-            Some(conflict) => conflict.condition("Conflicted", true),
-            None => Fault::new("NoConflicts", "").condition("Conflicted", false),
+        let conflicted = match &self.refusal {
+            Some(fault) if fault.reason == "HostnameConflict" => {
+                fault.condition("Conflicted", true)
+            }
+            _ => Fault::new("NoConflicts", "").condition("Conflicted", false),
         };
+        let unresolved = self
+            .certificate_fault
+            .as_ref()
+            .or(self.kinds_fault.as_ref());
         let conditions = [
             condition("Accepted", self.refusal.as_ref()),
-            condition(
-                "ResolvedRefs",
-                self.certificate_fault
-                    .as_ref()
-                    .or(self.kinds_fault.as_ref()),
-            ),
+            condition("ResolvedRefs", unresolved),
             conflicted,
             condition("Programmed", self.outage().as_ref()),
         ];
+
         let kinds: Value = self
             .kinds
             .iter()
@@ -144,6 +127,22 @@ impl Listener {
             "conditions": conditions,
         })
     }
+}
+
+/// Returns a fault if a listener requests TLS restrictions that the nodes would not enforce.
+fn unsupported_tls(gateway: &GatewaySpec, spec: &ListenerSpec) -> Option<Fault> {
+    let validates_clients =
+        !gateway.tls["frontend"].is_null() || !spec.tls.frontend_validation.is_null();
+    let message = if spec.protocol == "HTTPS" && validates_clients {
+        // Serving without the requested validation would let all clients in.
+        "the validation of client certificates is not supported"
+    } else if has_entries(&spec.tls.options) {
+        // Options can restrict the versions and ciphers of TLS.
+        "tls.options is not supported: remove it"
+    } else {
+        return None;
+    };
+    Some(Fault::new("UnsupportedValue", message))
 }
 
 fn is_passthrough(spec: &ListenerSpec) -> bool {
@@ -168,6 +167,7 @@ fn node_listener(spec: &ListenerSpec, ports: GatewayPorts) -> Result<NodeListene
             return Err(Fault::new("UnsupportedProtocol", message));
         }
     };
+
     if spec.port != port {
         let message = format!(
             "the port for {protocol} must be {port}, as in gateway_api.ports of the registry"
@@ -185,32 +185,34 @@ fn node_listener(spec: &ListenerSpec, ports: GatewayPorts) -> Result<NodeListene
 
 /// True if a label selector selects a namespace. Of an unknown namespace, only the name can fit.
 fn selects(context: &mut Context<'_>, selector: &Selector, namespace: &str) -> bool {
-    let object = context.get(&ObjectKey::from_parts(
-        ResourceKind::Namespace,
-        "",
-        namespace,
-    ));
+    let key = ObjectKey::from_parts(ResourceKind::Namespace, "", namespace);
+    let object = context.get(&key);
     let label = |key: &str| match object.map(|object| &object.body) {
         _ if key == NAME_LABEL => Some(namespace),
         Some(Body::Labels(labels)) => labels.get(key).map(String::as_str),
         _ => None,
     };
-    selector
+
+    let has_labels = selector
         .match_labels
         .iter()
-        .all(|(key, value)| label(key) == Some(value.as_str()))
-        && selector.match_expressions.iter().all(|expression| {
-            let value = label(&expression.key);
-            let is_listed = expression
-                .values
-                .iter()
-                .any(|listed| Some(listed.as_str()) == value);
-            match expression.operator.as_str() {
-                "In" => is_listed,
-                "Exists" => value.is_some(),
-                "NotIn" => !is_listed && (object.is_some() || value.is_some()),
-                "DoesNotExist" => value.is_none() && object.is_some(),
-                _ => false,
-            }
-        })
+        .all(|(key, value)| label(key) == Some(value.as_str()));
+    if !has_labels {
+        return false;
+    }
+
+    selector.match_expressions.iter().all(|expression| {
+        let value = label(&expression.key);
+        let is_listed = expression
+            .values
+            .iter()
+            .any(|listed| Some(listed.as_str()) == value);
+        match expression.operator.as_str() {
+            "In" => is_listed,
+            "Exists" => value.is_some(),
+            "NotIn" => !is_listed && (object.is_some() || value.is_some()),
+            "DoesNotExist" => value.is_none() && object.is_some(),
+            _ => false,
+        }
+    })
 }

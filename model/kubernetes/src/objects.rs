@@ -108,6 +108,7 @@ impl Object {
         let spec = &object["spec"];
         let data = &object["data"];
         let mut error = None;
+
         let body = match kind {
             ResourceKind::GatewayClass => {
                 Body::Class(read_spec(spec, "controllerName", &mut error))
@@ -123,19 +124,10 @@ impl Object {
             ResourceKind::BackendTlsPolicy => {
                 Body::TlsPolicy(read_spec(spec, "targetRefs", &mut error))
             }
-            ResourceKind::Service => {
-                let ingress = object["status"]["loadBalancer"]["ingress"]
-                    .as_array()
-                    .into_iter()
-                    .flatten();
-                let addresses =
-                    ingress.filter_map(|entry| entry["ip"].as_str().or(entry["hostname"].as_str()));
-                let addresses = addresses.map(str::to_owned).collect();
-                Body::Service(ServiceSpec {
-                    addresses,
-                    ..read_spec(spec, "type", &mut error)
-                })
-            }
+            ResourceKind::Service => Body::Service(ServiceSpec {
+                addresses: load_balancer_addresses(object),
+                ..read_spec(spec, "type", &mut error)
+            }),
             ResourceKind::Secret => Body::Secret {
                 chain: decode(&data["tls.crt"])?,
                 key: decode(&data["tls.key"])?,
@@ -145,6 +137,7 @@ impl Object {
                 Body::Labels(BTreeMap::deserialize(&metadata["labels"]).unwrap_or_default())
             }
         };
+
         let created = metadata["creationTimestamp"]
             .as_str()
             .and_then(|text| text.parse::<jiff::Timestamp>().ok());
@@ -163,6 +156,17 @@ impl Object {
             body,
         })
     }
+}
+
+fn load_balancer_addresses(service: &Value) -> Vec<String> {
+    let Some(ingress) = service["status"]["loadBalancer"]["ingress"].as_array() else {
+        return Vec::new();
+    };
+    ingress
+        .iter()
+        .filter_map(|entry| entry["ip"].as_str().or(entry["hostname"].as_str()))
+        .map(str::to_owned)
+        .collect()
 }
 
 /// Returns the key of an annotation with which cloud providers make a load balancer internal. Some

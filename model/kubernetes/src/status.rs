@@ -45,9 +45,10 @@ impl Fault {
 
 /// Returns a condition that is true unless there is a fault.
 pub(crate) fn condition(kind: &'static str, fault: Option<&Fault>) -> Value {
-    fault
-        .unwrap_or(&Fault::new(kind, ""))
-        .condition(kind, fault.is_none())
+    match fault {
+        Some(fault) => fault.condition(kind, false),
+        None => Fault::new(kind, "").condition(kind, true),
+    }
 }
 
 /// A list in a status in which each controller has its own entries.
@@ -131,6 +132,7 @@ impl Status {
         if !is_served && self.has_observed_generation(current) {
             return None;
         }
+
         let stamp = Stamp {
             generation: self.version.generation,
             is_served,
@@ -141,6 +143,7 @@ impl Status {
         } else {
             json!({})
         };
+
         if let Some((list, controller)) = &self.shared {
             let entries = self.merge_entries(list, controller, items(&current[list.field]), &stamp);
             if entries == items(&current[list.field]) {
@@ -151,12 +154,8 @@ impl Status {
         }
 
         let mut wanted = stamp.apply(&self.wanted, current);
-        for listener in wanted
-            .get_mut("listeners")
-            .and_then(Value::as_array_mut)
-            .into_iter()
-            .flatten()
-        {
+        let listeners = wanted.get_mut("listeners").and_then(Value::as_array_mut);
+        for listener in listeners.into_iter().flatten() {
             let old = items(&current["listeners"])
                 .iter()
                 .find(|old| old["name"] == listener["name"]);
@@ -202,21 +201,21 @@ impl Status {
         for old in current {
             if old["controllerName"] != controller {
                 entries.push(old.clone());
-            } else if let Some(at) = missing
+                continue;
+            }
+            let position = missing
                 .iter()
-                .position(|new| new[list.reference] == old[list.reference])
-            {
-                entries.push(stamp.apply(missing.remove(at), old));
+                .position(|new| new[list.reference] == old[list.reference]);
+            if let Some(position) = position {
+                let new = missing.remove(position);
+                entries.push(stamp.apply(new, old));
             }
         }
 
         let room = list.entries_max.saturating_sub(entries.len());
-        entries.extend(
-            missing
-                .into_iter()
-                .take(room)
-                .map(|new| stamp.apply(new, &Value::Null)),
-        );
+        for new in missing.into_iter().take(room) {
+            entries.push(stamp.apply(new, &Value::Null));
+        }
         entries
     }
 }
@@ -233,17 +232,13 @@ impl Stamp<'_> {
     fn apply(&self, wanted: &Value, current: &Value) -> Value {
         let current = items(&current["conditions"]);
         let own = items(&wanted["conditions"]).iter().map(|new| {
-            self.complete(
-                new,
-                current
-                    .iter()
-                    .find(|old| old["type"] == new["type"])
-                    .unwrap_or(&Value::Null),
-            )
+            let old = current.iter().find(|old| old["type"] == new["type"]);
+            self.complete(new, old.unwrap_or(&Value::Null))
         });
         let foreign = current
             .iter()
             .filter(|old| OWN_TYPES.iter().all(|kind| old["type"] != *kind));
+
         let mut stamped = wanted.clone();
         stamped["conditions"] = own.chain(foreign.cloned()).collect();
         stamped
@@ -254,10 +249,12 @@ impl Stamp<'_> {
         if new["type"] == "Programmed" && new["status"] == "True" && !self.is_served {
             new = Fault::new("Pending", PENDING_MESSAGE).condition("Programmed", false);
         }
-        let since = old["lastTransitionTime"]
-            .as_str()
-            .filter(|_| old["status"] == new["status"]);
-        new["lastTransitionTime"] = since.unwrap_or(self.now).into();
+
+        let since = match old["lastTransitionTime"].as_str() {
+            Some(time) if old["status"] == new["status"] => time,
+            _ => self.now,
+        };
+        new["lastTransitionTime"] = since.into();
         new["observedGeneration"] = self.generation.into();
         new
     }

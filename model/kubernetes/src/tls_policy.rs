@@ -49,6 +49,7 @@ pub(crate) fn settings(context: &mut Context<'_>, key: &ObjectKey) -> Result<Val
         }) => &spec.validation,
         _ => return Err(Fault::new("Invalid", "the spec is unreadable")),
     };
+
     let references = validation.ca_certificate_refs.iter();
     let authorities: Vec<&str> = references
         .map(|reference| read_ca(context, key, reference))
@@ -132,32 +133,30 @@ pub(crate) fn conditions(context: &mut Context<'_>, key: &ObjectKey) -> (Version
         ),
     };
     let refusal = conflict(context, key, spec).or(refusal);
-    (
-        version.clone(),
-        vec![
-            condition("Accepted", refusal.as_ref()),
-            condition("ResolvedRefs", unresolved.as_ref()),
-        ],
-    )
+    let conditions = vec![
+        condition("Accepted", refusal.as_ref()),
+        condition("ResolvedRefs", unresolved.as_ref()),
+    ];
+    (version.clone(), conditions)
 }
 
-/// Returns a fault if an older policy has one of this policy's targets.
+/// Returns a fault if an older policy shares a target with this policy.
 fn conflict(context: &mut Context<'_>, key: &ObjectKey, spec: &TlsPolicySpec) -> Option<Fault> {
-    spec.target_refs
-        .iter()
-        .filter(|target| target.is_to("", "Service"))
-        .find_map(|target| {
-            let service =
-                ObjectKey::from_parts(ResourceKind::Service, &key.namespace, &target.name);
-            let policies = for_service(context, &service);
-            let (oldest, _) = policies
-                .into_iter()
-                .find(|(_, port)| *port == target.section_name.as_deref())?;
-            (oldest != key).then(|| {
-                Fault::new(
-                    "Conflicted",
-                    format!("{oldest} already applies to {service}"),
-                )
-            })
-        })
+    for target in &spec.target_refs {
+        if !target.is_to("", "Service") {
+            continue;
+        }
+
+        let service = ObjectKey::from_parts(ResourceKind::Service, &key.namespace, &target.name);
+        let oldest = for_service(context, &service)
+            .into_iter()
+            .find(|(_, port)| *port == target.section_name.as_deref());
+        if let Some((oldest, _)) = oldest
+            && oldest != key
+        {
+            let message = format!("{oldest} already applies to {service}");
+            return Some(Fault::new("Conflicted", message));
+        }
+    }
+    None
 }

@@ -92,20 +92,12 @@ impl Round<'_> {
 
     /// Runs a step, and returns its previous result.
     fn run<T>(&self, step: &mut Step<T>, compute: impl FnOnce(&mut Context<'_>) -> T) -> T {
-        let Self {
-            registry,
-            settings,
-            objects,
-            checker,
-            ..
-        } = *self;
-        let last = mem::take(&mut step.trace);
         let mut context = Context {
-            registry,
-            settings,
-            objects,
-            checker,
-            last,
+            registry: self.registry,
+            settings: self.settings,
+            objects: self.objects,
+            checker: self.checker,
+            last: mem::take(&mut step.trace),
             trace: Trace::default(),
         };
         let result = compute(&mut context);
@@ -120,15 +112,16 @@ impl Round<'_> {
         steps: &mut BTreeMap<ObjectKey, Step<T>>,
         kinds: &[ResourceKind],
     ) -> bool {
-        let changed = || self.changes.iter().filter(|key| kinds.contains(&key.kind));
-        for key in changed() {
+        let mut is_changed = false;
+        for key in self.changes.iter().filter(|key| kinds.contains(&key.kind)) {
+            is_changed = true;
             if self.objects.get(key).is_some() {
                 steps.entry(key.clone()).or_default();
             } else {
                 steps.remove(key);
             }
         }
-        changed().next().is_some()
+        is_changed
     }
 }
 
@@ -175,6 +168,7 @@ impl Translator {
             has_new_parents = old.by_key != new.by_key || old.listeners != new.listeners;
             is_changed = true;
         }
+
         for (key, step) in &mut self.routes {
             if has_new_parents || round.is_stale(step) {
                 let old = round.run(step, |context| {
@@ -198,53 +192,49 @@ impl Translator {
 
     fn collect(&self) -> Translation {
         let gateways = &self.gateways.result;
-        let routes = || self.routes.values().map(|step| &step.result);
+        let route_objects = self.routes.values().flat_map(|step| &step.result.objects);
         let mut objects = BTreeMap::new();
-        for (key, generated) in routes()
-            .flat_map(|route| &route.objects)
-            .chain(&gateways.certificates)
-        {
+        for (key, generated) in route_objects.chain(&gateways.certificates) {
             objects
                 .entry(key.clone())
                 .or_insert_with(|| generated.clone());
         }
 
-        let mut attached = vec![0; gateways.listeners.len()];
-        routes()
-            .flat_map(|route| &route.listeners)
-            .for_each(|at| attached[*at] += 1);
-
-        let of_gateways = gateways
-            .by_key
-            .iter()
-            .map(|(key, gateway)| (key.clone(), gateways.status(gateway, &attached)));
-        let others = gateways
-            .classes
-            .iter()
-            .cloned()
-            .chain(of_gateways)
-            .chain(self.policy_statuses());
-        let others = others.map(|(key, status)| {
-            let unchanged = self
-                .last
-                .statuses
-                .get(&key)
-                .filter(|old| ***old == status)
-                .cloned();
-            (key, unchanged.unwrap_or_else(|| Arc::new(status)))
-        });
-        let of_routes = self
-            .routes
-            .iter()
-            .map(|(key, step)| (key.clone(), step.result.status.clone()));
         Translation {
             has_class: !gateways.classes.is_empty(),
             objects,
-            statuses: of_routes.chain(others).collect(),
+            statuses: self.collect_statuses(),
         }
     }
 
-    /// A BackendTLSPolicy has a status for each Gateway with a route to one of its Services.
+    fn collect_statuses(&self) -> BTreeMap<ObjectKey, Arc<Status>> {
+        let gateways = &self.gateways.result;
+        let mut statuses = BTreeMap::new();
+        let mut attached_routes = vec![0; gateways.listeners.len()];
+        for (key, step) in &self.routes {
+            statuses.insert(key.clone(), step.result.status.clone());
+            for &index in &step.result.listeners {
+                attached_routes[index] += 1;
+            }
+        }
+
+        let mut recomputed = gateways.classes.clone();
+        for (key, gateway) in &gateways.by_key {
+            recomputed.push((key.clone(), gateways.status(gateway, &attached_routes)));
+        }
+        recomputed.extend(self.policy_statuses());
+
+        for (key, status) in recomputed {
+            let status = match self.last.statuses.get(&key) {
+                Some(old) if **old == status => old.clone(),
+                _ => Arc::new(status),
+            };
+            statuses.insert(key, status);
+        }
+        statuses
+    }
+
+    /// A BackendTLSPolicy has a status for each Gateway with a route to the policy's Services.
     fn policy_statuses(&self) -> Vec<(ObjectKey, Status)> {
         let mut ancestors: BTreeMap<&ObjectKey, BTreeSet<&ObjectKey>> = BTreeMap::new();
         for route in self.routes.values().map(|step| &step.result) {
@@ -252,41 +242,25 @@ impl Translator {
                 let gateways = route
                     .listeners
                     .iter()
-                    .map(|at| &self.gateways.result.listeners[*at].gateway);
+                    .map(|index| &self.gateways.result.listeners[*index].gateway);
                 ancestors.entry(policy).or_default().extend(gateways);
             }
         }
 
         let mut statuses = Vec::new();
-        for (
-            key,
-            Step {
-                result: (version, conditions),
-                ..
-            },
-        ) in &self.tls_policies
-        {
-            let entries = ancestors.remove(key).into_iter().flatten().map(|gateway| {
-                let namespace = Some(gateway.namespace.clone());
-                let name = gateway.name.clone();
-                (
-                    attachment::status_reference(&Reference {
-                        namespace,
-                        name,
-                        ..Reference::default()
-                    }),
-                    conditions.clone(),
-                )
-            });
-            statuses.push((
-                key.clone(),
-                Status::shared(
-                    version,
-                    &ANCESTORS,
-                    &self.settings.controller,
-                    entries.collect(),
-                ),
-            ));
+        for (key, step) in &self.tls_policies {
+            let (version, conditions) = &step.result;
+            let mut entries = Vec::new();
+            for gateway in ancestors.remove(key).unwrap_or_default() {
+                let reference = Reference {
+                    namespace: Some(gateway.namespace.clone()),
+                    name: gateway.name.clone(),
+                    ..Reference::default()
+                };
+                entries.push((attachment::status_reference(&reference), conditions.clone()));
+            }
+            let status = Status::shared(version, &ANCESTORS, &self.settings.controller, entries);
+            statuses.push((key.clone(), status));
         }
         statuses
     }
