@@ -100,7 +100,7 @@ impl Server {
         let shared = Shared {
             ticks_due_ms: counts
                 .iter()
-                .map(|_| AtomicU64::new(timer::now_ms()))
+                .map(|_| AtomicU64::new(timer::now().as_millis()))
                 .collect(),
             has_io_uring: !settings.is_trial
                 && choose_io_uring(settings.options.io_uring, counts.len())?,
@@ -162,7 +162,7 @@ impl Server {
             .map(|due_ms| due_ms.load(Relaxed))
             .min();
         Duration::from_millis(
-            earliest_ms.map_or(0, |due_ms| timer::now_ms().saturating_sub(due_ms)),
+            earliest_ms.map_or(0, |due_ms| timer::now().as_millis().saturating_sub(due_ms)),
         )
     }
 

@@ -37,7 +37,7 @@ const NEW_CONNECTION_GRACE_MS: u64 = 500;
 const RESET_WAIT: Duration = Duration::from_millis(250);
 
 /// Tracks a connection's activity to detect timeouts. Times come from
-/// [`timer::now_ms`]; 0 means that the gateway is not waiting.
+/// [`timer::now`]; 0 means that the gateway is not waiting.
 #[derive(Debug, Default)]
 pub struct Watch {
     tunnel: Cell<bool>,

@@ -17,7 +17,7 @@ use crate::support::{socket::Socket, timer};
 /// A lingering close ends if the client sends nothing for this long.
 const SILENCE_MS_MAX: u64 = 5_000;
 
-/// The state of a lingering close. Times come from [`timer::now_ms`].
+/// The state of a lingering close. Times come from [`timer::now`].
 #[derive(Debug, Default)]
 pub struct Linger {
     /// The time limit, or 0 if the connection closes without lingering.

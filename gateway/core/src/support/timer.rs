@@ -34,7 +34,7 @@ pub fn now() -> CoarseInstant {
 }
 
 /// Returns [`now`] in milliseconds, which is never 0.
-pub fn now_ms() -> u64 {
+pub(crate) fn now_ms() -> u64 {
     NOW_MS.get()
 }
 

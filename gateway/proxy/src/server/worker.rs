@@ -63,7 +63,7 @@ pub(crate) struct Shared {
     pub(crate) connections: Arc<AtomicUsize>,
     /// The number of connections of each client address, if it is limited.
     pub(crate) addresses: Option<Arc<ConnectionsByAddress>>,
-    /// When the next tick of each worker is due, by [`timer::now_ms`].
+    /// When the next tick of each worker is due, by [`timer::now`].
     pub(crate) ticks_due_ms: Arc<[AtomicU64]>,
     /// True if the batches of writes are submitted with io_uring.
     pub(crate) has_io_uring: bool,

@@ -64,7 +64,7 @@ impl Load {
             state
                 .load
                 .latency
-                .record(micros_since(sent), timer::now_ms());
+                .record(micros_since(sent), timer::now().as_millis());
         }
     }
 
@@ -74,7 +74,7 @@ impl Load {
             state
                 .load
                 .latency
-                .record_failure(micros_since(sent), timer::now_ms());
+                .record_failure(micros_since(sent), timer::now().as_millis());
         }
     }
 
@@ -91,7 +91,7 @@ impl Drop for Load {
             state
                 .load
                 .latency
-                .record_minimum(micros_since(sent), timer::now_ms());
+                .record_minimum(micros_since(sent), timer::now().as_millis());
         }
         if let Some(request) = &self.request {
             request.state.load.in_flight.fetch_sub(1, Relaxed);
@@ -114,7 +114,7 @@ pub(super) fn has_less_load(one: &Endpoint, other: &Endpoint) -> bool {
 /// the recent response time, multiplied by the requests in flight relative to the endpoint's
 /// weight. `mean` is the average weight.
 pub(super) fn is_faster(one: &Endpoint, other: &Endpoint, mean: f32) -> bool {
-    let now_ms = timer::now_ms();
+    let now_ms = timer::now().as_millis();
     let cost = |endpoint: &Endpoint| {
         let in_flight = endpoint.state.load.in_flight.load(Relaxed);
         match endpoint.state.load.latency.expected_us(now_ms) {

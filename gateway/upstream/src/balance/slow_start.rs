@@ -10,7 +10,9 @@ use crate::endpoint::state::TargetState;
 /// True if the target accepts this request. During the window, it accepts only a fraction.
 pub(super) fn accepts(target: &TargetState, window_ms: u64) -> bool {
     is_accepted(
-        timer::now_ms().saturating_sub(target.in_use_since_ms.load(Relaxed)),
+        timer::now()
+            .as_millis()
+            .saturating_sub(target.in_use_since_ms.load(Relaxed)),
         window_ms,
     )
 }

@@ -209,7 +209,11 @@ fn p2c_prefers_fast_endpoints_and_avoids_failing_ones() {
     let upstream = upstream("p2c", &[1, 1, 1]);
     let all = upstream.endpoints.all();
     for (endpoint, took_us) in all.iter().zip([1_000, 1_000, 20_000]) {
-        endpoint.state.load.latency.record(took_us, timer::now_ms());
+        endpoint
+            .state
+            .load
+            .latency
+            .record(took_us, timer::now().as_millis());
     }
 
     let slow_gets_none = counts(&upstream, 1_000);
@@ -230,7 +234,11 @@ fn p2c_prefers_fast_endpoints_and_avoids_failing_ones() {
 fn p2c_tries_a_new_endpoint_with_one_request_at_a_time() {
     let upstream = upstream("p2c", &[1, 1]);
     let all = upstream.endpoints.all();
-    all[0].state.load.latency.record(1_000, timer::now_ms());
+    all[0]
+        .state
+        .load
+        .latency
+        .record(1_000, timer::now().as_millis());
     let first = Choice::with_affinity(&upstream, Affinity::default())
         .pick()
         .unwrap()
@@ -248,7 +256,11 @@ fn p2c_tries_a_new_endpoint_with_one_request_at_a_time() {
 fn p2c_gives_a_fast_endpoint_no_more_than_its_weight() {
     let upstream = upstream("p2c", &[1, 99]);
     for (endpoint, took_us) in upstream.endpoints.all().iter().zip([10, 1_000]) {
-        endpoint.state.load.latency.record(took_us, timer::now_ms());
+        endpoint
+            .state
+            .load
+            .latency
+            .record(took_us, timer::now().as_millis());
     }
     let counts = counts(&upstream, 10_000);
     assert!((50..400).contains(&counts[0]), "{counts:?}");
@@ -263,7 +275,11 @@ fn other_strategies_do_not_record_the_load() {
         load.record_response();
         assert_eq!(endpoint.state.load.in_flight.load(Relaxed), 0);
         assert_eq!(
-            endpoint.state.load.latency.expected_us(timer::now_ms()),
+            endpoint
+                .state
+                .load
+                .latency
+                .expected_us(timer::now().as_millis()),
             None
         );
     }
@@ -504,7 +520,7 @@ fn a_new_target_gets_its_share_gradually() {
     let upstream = compiled(json!({"slow_start": "1ms", "targets": targets(0..2)}));
     let since = |at: usize| &upstream.endpoints.all()[at].state.in_use_since_ms;
     since(0).store(0, Relaxed);
-    since(1).store(timer::now_ms() + 1_000, Relaxed);
+    since(1).store(timer::now().as_millis() + 1_000, Relaxed);
     assert_eq!(
         counts(&upstream, 100),
         [100, 0],
@@ -513,7 +529,7 @@ fn a_new_target_gets_its_share_gradually() {
 
     since(1).store(0, Relaxed);
     assert_eq!(counts(&upstream, 100), [50, 50]);
-    since(1).store(timer::now_ms() + 1_000, Relaxed);
+    since(1).store(timer::now().as_millis() + 1_000, Relaxed);
     eject(&upstream, 0);
     assert_eq!(
         counts(&upstream, 100),

@@ -123,7 +123,7 @@ impl CompiledUpstream {
                 endpoint
                     .state
                     .in_use_since_ms
-                    .fetch_max(timer::now_ms(), Relaxed);
+                    .fetch_max(timer::now().as_millis(), Relaxed);
             }
         }
     }

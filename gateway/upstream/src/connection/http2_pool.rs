@@ -14,7 +14,7 @@ use gateway_core::{
         http2::{Backlog, Chunk, Inboxes},
         reason::Reason,
     },
-    support::timer,
+    support::timer::{self, CoarseInstant},
 };
 use h2::client::SendRequest;
 use tokio::sync::Notify;
@@ -29,11 +29,11 @@ const STREAMS_ASSUMED: usize = 128;
 /// The maximum number of connections to one target that a worker opens. Above that, requests wait
 /// for a stream.
 const CONNECTIONS_MAX: usize = 64;
-/// New requests avoid a connection with this many resets in [`RESETS_WINDOW_MS`]. Targets end a
+/// New requests avoid a connection with this many resets in [`RESETS_WINDOW`]. Targets end a
 /// connection with all its streams if they get too many: Netty after 200 in 30 s. The 128 open
 /// streams may still follow.
 const RESETS_MAX: usize = 64;
-const RESETS_WINDOW_MS: u64 = 30_000;
+const RESETS_WINDOW: Duration = Duration::from_secs(30);
 /// An upload that has made no progress for this long may have filled the window of its connection.
 const BLOCKED_AFTER: Duration = Duration::from_millis(100);
 
@@ -46,7 +46,7 @@ pub(crate) struct Http2Connection {
     /// The number of requests that use it.
     streams: Rc<Cell<usize>>,
     /// The times of the last [`RESETS_MAX`] resets by the gateway.
-    resets_at_ms: RefCell<VecDeque<u64>>,
+    resets_at: RefCell<VecDeque<CoarseInstant>>,
     /// The unwritten data of request bodies.
     uploads: RefCell<Vec<Weak<Backlog>>>,
     /// The target's settings.
@@ -54,11 +54,11 @@ pub(crate) struct Http2Connection {
     /// True if the connection accepts no new requests.
     retired: Cell<bool>,
     /// When the target last answered a request on it.
-    answered_at_ms: Cell<u64>,
+    answered_at: Cell<CoarseInstant>,
     /// When a request on it last ended.
-    ended_at_ms: Cell<u64>,
+    ended_at: Cell<CoarseInstant>,
     /// How long it may be idle.
-    idle_ms_max: u64,
+    keep_alive: Duration,
 }
 
 impl Http2Connection {
@@ -75,13 +75,13 @@ impl Http2Connection {
             inboxes,
             reservation,
             streams: Rc::default(),
-            resets_at_ms: RefCell::default(),
+            resets_at: RefCell::default(),
             uploads: RefCell::default(),
             settings,
             retired: Cell::new(false),
-            answered_at_ms: Cell::new(timer::now_ms()),
-            ended_at_ms: Cell::new(timer::now_ms()),
-            idle_ms_max: timer::millis(keep_alive),
+            answered_at: Cell::new(timer::now()),
+            ended_at: Cell::new(timer::now()),
+            keep_alive,
         })
     }
 
@@ -98,16 +98,16 @@ impl Http2Connection {
 
     /// Counts a stream that the gateway resets.
     pub(super) fn count_reset(&self) {
-        let mut resets = self.resets_at_ms.borrow_mut();
+        let mut resets = self.resets_at.borrow_mut();
         if resets.len() == RESETS_MAX {
             resets.pop_front();
         }
-        resets.push_back(timer::now_ms());
+        resets.push_back(timer::now());
     }
 
     fn has_many_resets(&self) -> bool {
-        let resets = self.resets_at_ms.borrow();
-        resets.len() == RESETS_MAX && resets[0] + RESETS_WINDOW_MS >= timer::now_ms()
+        let resets = self.resets_at.borrow();
+        resets.len() == RESETS_MAX && resets[0] + RESETS_WINDOW >= timer::now()
     }
 
     /// Watches the progress of a request body.
@@ -140,7 +140,7 @@ impl Http2Connection {
 
     /// True if the connection's idle timeout has passed since its last request ended.
     fn is_expired(&self) -> bool {
-        timer::now_ms().saturating_sub(self.ended_at_ms.get()) > self.idle_ms_max
+        timer::now().since(self.ended_at.get()) > self.keep_alive
     }
 
     fn is_idle(&self) -> bool {
@@ -156,7 +156,7 @@ impl Http2Connection {
         self.streams.set(self.streams.get() + 1);
         StreamSlot {
             connection: self.clone(),
-            since_ms: timer::now_ms(),
+            since: timer::now(),
         }
     }
 }
@@ -165,7 +165,7 @@ impl Http2Connection {
 #[derive(Debug)]
 pub(crate) struct StreamSlot {
     connection: Rc<Http2Connection>,
-    since_ms: u64,
+    since: CoarseInstant,
 }
 
 impl StreamSlot {
@@ -187,13 +187,13 @@ impl StreamSlot {
 
     /// Records that the target has answered.
     pub(crate) fn record_response(&self) {
-        self.connection.answered_at_ms.set(timer::now_ms());
+        self.connection.answered_at.set(timer::now());
     }
 
     /// Records that the response did not arrive in time. If the target has answered nothing else
     /// since the request was sent, the connection may be dead and gets no more requests.
     pub(crate) fn timed_out(&self) {
-        if self.connection.answered_at_ms.get() <= self.since_ms {
+        if self.connection.answered_at.get() <= self.since {
             self.connection.retired.set(true);
         }
     }
@@ -204,7 +204,7 @@ impl Drop for StreamSlot {
         self.connection
             .streams
             .set(self.connection.streams.get() - 1);
-        self.connection.ended_at_ms.set(timer::now_ms());
+        self.connection.ended_at.set(timer::now());
     }
 }
 

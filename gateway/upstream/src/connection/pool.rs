@@ -165,7 +165,7 @@ impl Pool {
     /// Takes the most recently used idle connection with this reservation, if it has not expired
     /// and the target has not closed it.
     pub(crate) fn take(&self, reservation: Option<&Reservation>) -> Option<Http1Connection> {
-        let now = timer::now_ms();
+        let now = timer::now().as_millis();
         let mut idle = self.idle.borrow_mut();
         loop {
             let at = idle
@@ -180,7 +180,7 @@ impl Pool {
 
     /// Takes the reserved connection that has been idle for longest, to make room for another one.
     pub(crate) fn take_oldest_reserved(&self) -> Option<Http1Connection> {
-        let now = timer::now_ms();
+        let now = timer::now().as_millis();
         let mut idle = self.idle.borrow_mut();
         let can_go = |idle: &Idle| idle.connection.reservation.is_some() && idle.can_be_closed(now);
         let at = idle.iter().position(can_go)?;
@@ -277,7 +277,7 @@ impl Pool {
         if idle.len() < self.idle_max {
             idle.push(Idle {
                 connection,
-                since_ms: timer::now_ms(),
+                since_ms: timer::now().as_millis(),
                 protection,
             });
         }
@@ -331,7 +331,7 @@ mod tests {
     #[tokio::test]
     async fn after_a_target_has_closed_an_idle_connection_the_gateway_closes_them_first() {
         let pools = Pools::new(&Limits::default());
-        let now = timer::now_ms();
+        let now = timer::now().as_millis();
         let is_kept_for = |idle_ms: u64| {
             let (open, _target_end) = connection(None);
             pools.get(1, 1).put(open);
@@ -402,7 +402,7 @@ mod tests {
             idle.since_ms = 0;
         }
 
-        let now = timer::now_ms();
+        let now = timer::now().as_millis();
         assert!(
             pool.idle
                 .borrow()

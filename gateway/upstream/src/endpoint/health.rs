@@ -25,7 +25,7 @@ pub fn is_unavailable(target: &TargetState) -> bool {
 pub(crate) fn is_ejected(target: &TargetState) -> bool {
     match target.ejected_until_ms.load(Relaxed) {
         0 => false,
-        until => timer::now_ms() < until,
+        until => timer::now().as_millis() < until,
     }
 }
 
@@ -84,7 +84,7 @@ pub(crate) fn record_failure(
     let ejections = target.ejections.fetch_add(1, Relaxed);
     let eject_ms = timer::millis(rule.eject).saturating_mul(1 << ejections.min(DOUBLINGS_MAX));
     target.problem.store(Some(Arc::new(reason.to_owned())));
-    let until_ms = timer::now_ms().saturating_add(eject_ms);
+    let until_ms = timer::now().as_millis().saturating_add(eject_ms);
     target.ejected_until_ms.store(until_ms, Relaxed);
     target.in_use_since_ms.store(until_ms, Relaxed);
 
@@ -99,7 +99,7 @@ pub(crate) fn record_failure(
 /// Counts a request in the current window. Returns `true` if the share of failures has reached the
 /// limit.
 fn count_in_window(target: &TargetState, rule: &FailureRate, failed: bool) -> bool {
-    let window = (timer::now_ms() / timer::millis(rule.window).max(1)) & 0xFFFF;
+    let window = (timer::now().as_millis() / timer::millis(rule.window).max(1)) & 0xFFFF;
     let add = |packed: u64| {
         let is_same = packed >> (2 * COUNT_BITS) == window;
         let (failures, requests) = if is_same {
@@ -165,7 +165,7 @@ mod tests {
         let target = TargetState::new();
         for seconds in [1, 2, 4, 8, 16, 16] {
             assert!(record_test_failure(&target, &rule));
-            let left = target.ejected_until_ms.swap(0, Relaxed) - timer::now_ms();
+            let left = target.ejected_until_ms.swap(0, Relaxed) - timer::now().as_millis();
             assert_eq!(left, seconds * 1_000);
         }
         assert!(

@@ -48,7 +48,7 @@ impl LevelShares {
 
     /// Computes the shares again if they are outdated. `health` yields the health of each level.
     pub(crate) fn refresh(&self, panic_percent: u32, health: impl Iterator<Item = LevelHealth>) {
-        let now_ms = timer::now_ms();
+        let now_ms = timer::now().as_millis();
         let computed_ms = self.computed_ms.load(Relaxed);
         if computed_ms != 0 && now_ms.saturating_sub(computed_ms) < CACHE_MS {
             return;

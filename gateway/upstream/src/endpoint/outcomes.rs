@@ -8,7 +8,7 @@ use gateway_core::{message::reason::Reason, support::timer};
 /// The precision of the time of the last success. Workers share the value, and rarely write it.
 const PRECISION_MS: u64 = 250;
 
-/// The recent outcomes of a target. Times are in milliseconds of [`timer::now_ms`], and 0 means
+/// The recent outcomes of a target. Times are in milliseconds of [`timer::now`], and 0 means
 /// never.
 #[derive(Debug, Default)]
 pub(crate) struct Outcomes {
@@ -34,7 +34,7 @@ impl Outcomes {
     /// Records a successful request.
     pub(crate) fn record_success(&self) {
         let last_ms = self.request_succeeded_ms.load(Relaxed);
-        let now_ms = timer::now_ms();
+        let now_ms = timer::now().as_millis();
         if last_ms == 0 || now_ms.saturating_sub(last_ms) >= PRECISION_MS {
             self.request_succeeded_ms.store(now_ms, Relaxed);
             self.failing_since_ms.store(0, Relaxed);
@@ -43,7 +43,8 @@ impl Outcomes {
 
     /// Records a failed request.
     pub(crate) fn record_failure(&self) {
-        self.request_failed_ms.store(timer::now_ms(), Relaxed);
+        self.request_failed_ms
+            .store(timer::now().as_millis(), Relaxed);
         self.begin_failing();
     }
 
@@ -53,7 +54,8 @@ impl Outcomes {
             self.begin_failing();
             return;
         }
-        self.check_passed_ms.store(timer::now_ms(), Relaxed);
+        self.check_passed_ms
+            .store(timer::now().as_millis(), Relaxed);
         // A target can pass its checks while its requests fail.
         if self.request_failed_ms.load(Relaxed) <= self.request_succeeded_ms.load(Relaxed) {
             self.failing_since_ms.store(0, Relaxed);
@@ -61,8 +63,8 @@ impl Outcomes {
     }
 
     fn begin_failing(&self) {
-        let _ = self
-            .failing_since_ms
-            .compare_exchange(0, timer::now_ms(), Relaxed, Relaxed);
+        let _ =
+            self.failing_since_ms
+                .compare_exchange(0, timer::now().as_millis(), Relaxed, Relaxed);
     }
 }

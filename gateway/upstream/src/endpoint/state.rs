@@ -7,7 +7,7 @@ use std::sync::{
 
 use arc_swap::ArcSwapOption;
 use base::stripes::{self, STRIPES};
-use gateway_core::support::timer;
+use gateway_core::support::timer::{self, CoarseInstant};
 
 use super::{latency::Latency, outcomes::Outcomes};
 
@@ -20,7 +20,7 @@ pub struct TargetState {
     pub failures: AtomicU32,
     /// Ejections in a row.
     pub ejections: AtomicU32,
-    /// The end of the ejection, in milliseconds of [`timer::now_ms`]. 0 if the
+    /// The end of the ejection, in milliseconds of [`timer::now`]. 0 if the
     /// target is not ejected.
     pub ejected_until_ms: AtomicU64,
     /// When the target became available, or will do so, in milliseconds of the same clock. Must be
@@ -93,7 +93,7 @@ impl TargetState {
         timer::refresh();
         Self {
             id: NEXT.fetch_add(1, Ordering::Relaxed),
-            in_use_since_ms: AtomicU64::new(timer::now_ms()),
+            in_use_since_ms: AtomicU64::new(timer::now().as_millis()),
             ..Self::default()
         }
     }
@@ -108,5 +108,5 @@ pub struct NodeResult {
     pub is_healthy: bool,
     /// When the result was found or received, in milliseconds of the health checker's monotonic
     /// clock.
-    pub(crate) at_ms: u64,
+    pub(crate) at: CoarseInstant,
 }

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use gateway_core::support::timer;
+use gateway_core::support::timer::{self, CoarseInstant};
 
 use super::{checked_target::CheckedTarget, checks::Checks, probe};
 use crate::{
@@ -22,7 +22,7 @@ const INTERVAL: Duration = Duration::from_millis(50);
 /// The interval while no upstream has health checks.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the list of targets is updated, in milliseconds.
-const LIST_INTERVAL_MS: u64 = 500;
+const LIST_INTERVAL: Duration = Duration::from_millis(500);
 /// The maximum number of checks that run at the same time.
 const RUNNING_MAX: usize = 256;
 
@@ -43,7 +43,7 @@ pub async fn run(
     let mut all = CheckedTargets::default();
     let running = Rc::new(Cell::new(0));
     let _reported = checks.mark_running();
-    let mut listed_at_ms = 0;
+    let mut listed_at = CoarseInstant::ZERO;
     loop {
         tokio::time::sleep(if all.by_id.is_empty() {
             IDLE_INTERVAL
@@ -53,9 +53,9 @@ pub async fn run(
         .await;
         timer::refresh();
 
-        let now_ms = timer::now_ms();
-        if all.by_id.is_empty() || now_ms.saturating_sub(listed_at_ms) >= LIST_INTERVAL_MS {
-            listed_at_ms = now_ms;
+        let now = timer::now();
+        if all.by_id.is_empty() || now.since(listed_at) >= LIST_INTERVAL {
+            listed_at = now;
             all.list(&checked(), !checks.nodes().is_alone());
         }
         while let Some((from, result)) = checks.next_received() {

@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use gateway_core::support::timer;
+use gateway_core::support::timer::CoarseInstant;
 use model::upstream::Active;
 use smallvec::SmallVec;
 
@@ -36,8 +36,8 @@ pub(super) struct CheckHistory {
 }
 
 /// Returns how long another node's result is valid: long enough to tolerate one lost message.
-pub(crate) fn result_ttl_ms(active: &Active) -> u64 {
-    timer::millis(active.interval * 5 / 2 + active.timeout + Duration::from_millis(500))
+pub(crate) fn result_ttl(active: &Active) -> Duration {
+    active.interval * 5 / 2 + active.timeout + Duration::from_millis(500)
 }
 
 impl CheckHistory {
@@ -50,18 +50,18 @@ impl CheckHistory {
     pub(super) fn results(
         &self,
         active: &Active,
-        now_ms: u64,
+        now: CoarseInstant,
     ) -> impl Iterator<Item = &NodeResult> {
-        let result_ttl_ms = result_ttl_ms(active);
+        let result_ttl = result_ttl(active);
         self.results
             .iter()
-            .filter(move |result| now_ms.saturating_sub(result.at_ms) <= result_ttl_ms)
+            .filter(move |result| now.since(result.at) <= result_ttl)
     }
 
     /// Returns the combined results of the other nodes.
-    pub(super) fn others(&self, active: &Active, now_ms: u64) -> OtherNodes {
+    pub(super) fn others(&self, active: &Active, now: CoarseInstant) -> OtherNodes {
         let mut combined = OtherNodes::Unknown;
-        for result in self.results(active, now_ms) {
+        for result in self.results(active, now) {
             if !result.is_healthy {
                 return OtherNodes::Unhealthy;
             }
@@ -86,9 +86,8 @@ impl CheckHistory {
     /// Records a result of another node. Returns `true` if this node should check the target soon,
     /// because the result contradicts its current state.
     pub(super) fn receive(&mut self, active: &Active, unhealthy: bool, result: NodeResult) -> bool {
-        let result_ttl_ms = result_ttl_ms(active);
-        let is_valid =
-            |known: &NodeResult| result.at_ms.saturating_sub(known.at_ms) <= result_ttl_ms;
+        let result_ttl = result_ttl(active);
+        let is_valid = |known: &NodeResult| result.at.since(known.at) <= result_ttl;
         let before = match self.results.iter_mut().find(|known| known.by == result.by) {
             Some(known) => {
                 let before = is_valid(known).then_some(known.is_healthy);
@@ -136,12 +135,12 @@ mod tests {
         }
     }
 
-    fn result(by: u64, is_healthy: bool, at_ms: u64) -> NodeResult {
-        NodeResult {
-            by,
-            is_healthy,
-            at_ms,
-        }
+    fn time(millis: u64) -> CoarseInstant {
+        CoarseInstant::from_millis(millis)
+    }
+
+    fn result(by: u64, is_healthy: bool, at: CoarseInstant) -> NodeResult {
+        NodeResult { by, is_healthy, at }
     }
 
     #[test]
@@ -167,15 +166,15 @@ mod tests {
         let active = active();
         let mut history = CheckHistory::default();
         assert!(
-            !history.receive(&active, false, result(2, true, 1)),
+            !history.receive(&active, false, result(2, true, time(1))),
             "it changes nothing"
         );
-        assert!(history.receive(&active, false, result(2, false, 2)));
+        assert!(history.receive(&active, false, result(2, false, time(2))));
         assert!(
             history.record_own(&active, false, false),
             "one failed check here is enough"
         );
-        assert!(history.receive(&active, true, result(2, true, 3)));
+        assert!(history.receive(&active, true, result(2, true, time(3))));
         assert!(
             !history.record_own(&active, true, true),
             "and one successful check"
@@ -186,17 +185,17 @@ mod tests {
     fn a_node_that_alone_can_t_reach_a_target_does_not_make_it_unavailable_for_others() {
         let active = active();
         let mut history = CheckHistory::default();
-        assert!(history.receive(&active, false, result(2, false, 1)));
+        assert!(history.receive(&active, false, result(2, false, time(1))));
         assert!(
             !history.record_own(&active, false, true),
             "this node reaches the target"
         );
         // Repeated reports of the same result change nothing, so this node still needs all failures
         // in a row.
-        assert!(!history.receive(&active, false, result(2, false, 2)));
+        assert!(!history.receive(&active, false, result(2, false, time(2))));
         let after = [false, false].map(|good| history.record_own(&active, false, good));
         assert_eq!(after, [false, false]);
-        assert_eq!(history.others(&active, 2), OtherNodes::Unhealthy);
+        assert_eq!(history.others(&active, time(2)), OtherNodes::Unhealthy);
         assert!(history.record_own(&active, false, false));
     }
 
@@ -204,27 +203,31 @@ mod tests {
     fn a_repeated_result_counts_again_after_the_old_one_has_expired() {
         let active = active();
         let mut history = CheckHistory::default();
-        assert!(history.receive(&active, false, result(2, false, 1)));
-        assert!(history.receive(&active, false, result(2, false, 2 + result_ttl_ms(&active))));
+        assert!(history.receive(&active, false, result(2, false, time(1))));
+        assert!(history.receive(
+            &active,
+            false,
+            result(2, false, time(2) + result_ttl(&active))
+        ));
     }
 
     #[test]
     fn results_expire_and_one_bad_result_outweighs_good_ones() {
         let active = active();
         let mut history = CheckHistory::default();
-        assert_eq!(history.others(&active, 1), OtherNodes::Unknown);
-        history.receive(&active, false, result(2, true, 100));
-        history.receive(&active, false, result(3, false, 200));
-        assert_eq!(history.others(&active, 200), OtherNodes::Unhealthy);
+        assert_eq!(history.others(&active, time(1)), OtherNodes::Unknown);
+        history.receive(&active, false, result(2, true, time(100)));
+        history.receive(&active, false, result(3, false, time(200)));
+        assert_eq!(history.others(&active, time(200)), OtherNodes::Unhealthy);
 
-        history.receive(&active, false, result(3, true, 300));
-        assert_eq!(history.others(&active, 300), OtherNodes::Healthy);
+        history.receive(&active, false, result(3, true, time(300)));
+        assert_eq!(history.others(&active, time(300)), OtherNodes::Healthy);
         assert_eq!(
-            history.others(&active, 300 + result_ttl_ms(&active)),
+            history.others(&active, time(300) + result_ttl(&active)),
             OtherNodes::Healthy
         );
         assert_eq!(
-            history.others(&active, 301 + result_ttl_ms(&active)),
+            history.others(&active, time(301) + result_ttl(&active)),
             OtherNodes::Unknown
         );
     }
@@ -234,13 +237,13 @@ mod tests {
         let active = active();
         let mut history = CheckHistory::default();
         for by in 0..100 {
-            history.receive(&active, false, result(by, true, 1));
+            history.receive(&active, false, result(by, true, time(1)));
         }
         assert_eq!(history.results.len(), RESULTS_MAX);
         history.receive(
             &active,
             false,
-            result(100, true, 2 + result_ttl_ms(&active)),
+            result(100, true, time(2) + result_ttl(&active)),
         );
         assert_eq!(history.results.len(), 1);
     }

@@ -4,15 +4,16 @@
 use std::{
     cell::{Cell, RefCell},
     sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
 };
 
 use base::random;
-use gateway_core::support::timer;
+use gateway_core::support::timer::{self, CoarseInstant};
 use model::upstream::Active;
 use siphasher::sip128::SipHasher13;
 
 use super::{
-    check_history::{CheckHistory, OtherNodes, result_ttl_ms},
+    check_history::{CheckHistory, OtherNodes, result_ttl},
     checks::{CheckResult, CheckingNodes, Checks},
     probe::CheckFailure,
 };
@@ -33,15 +34,15 @@ pub(super) struct CheckedTarget {
     /// The index of its endpoint in the upstream.
     at: Cell<usize>,
     digest: Cell<u64>,
-    due_ms: Cell<u64>,
+    due_at: Cell<CoarseInstant>,
     is_running: Cell<bool>,
     history: RefCell<CheckHistory>,
     /// The last result of this node.
     last_own_result: Cell<Option<NodeResult>>,
     /// Until this time, results from other nodes may still be in transit.
-    waits_until_ms: Cell<u64>,
+    waits_until: Cell<CoarseInstant>,
     /// Until this time, this node checks the target itself, regardless of other nodes' reports.
-    own_checks_until_ms: Cell<u64>,
+    own_checks_until: Cell<CoarseInstant>,
     /// The number of consecutive failed requests when this was last read.
     seen_failures: Cell<u32>,
 }
@@ -55,22 +56,22 @@ impl CheckedTarget {
         is_shared: bool,
     ) -> Self {
         let interval_ms = timer::millis(active.interval);
-        let now_ms = timer::now_ms();
+        let now = timer::now();
         let new = Self {
             upstream: RefCell::new(upstream.clone()),
             at: Cell::new(at),
             digest: Cell::new(0),
             // The random delay keeps all nodes from checking all targets at once after a change.
-            due_ms: Cell::new(now_ms + random::below(interval_ms / 4)),
+            due_at: Cell::new(now + Duration::from_millis(random::below(interval_ms / 4))),
             is_running: Cell::new(false),
             history: RefCell::default(),
             last_own_result: Cell::new(None),
-            waits_until_ms: Cell::new(if is_shared {
-                now_ms + result_ttl_ms(active)
+            waits_until: Cell::new(if is_shared {
+                now + result_ttl(active)
             } else {
-                0
+                CoarseInstant::ZERO
             }),
-            own_checks_until_ms: Cell::new(0),
+            own_checks_until: Cell::new(CoarseInstant::ZERO),
             seen_failures: Cell::new(0),
         };
         new.digest.set(new.compute_digest(active));
@@ -102,13 +103,12 @@ impl CheckedTarget {
         }
         *self.upstream.borrow_mut() = upstream.clone();
         self.at.set(at);
-        let next_ms = timer::now_ms() + timer::millis(active.interval);
-        self.due_ms.set(self.due_ms.get().min(next_ms));
+        let next = timer::after(active.interval);
+        self.due_at.set(self.due_at.get().min(next));
         let digest = self.compute_digest(active);
         if self.digest.replace(digest) != digest {
             self.history.borrow_mut().forget_others();
-            self.waits_until_ms
-                .set(timer::now_ms() + result_ttl_ms(active));
+            self.waits_until.set(timer::after(result_ttl(active)));
         }
     }
 
@@ -140,7 +140,7 @@ impl CheckedTarget {
     /// Starts a check if it is due and this node must run it. The check is then in progress until
     /// [`Self::end`].
     pub(super) fn begin(&self, nodes: &CheckingNodes) -> bool {
-        if self.due_ms.get() > timer::now_ms() || self.is_running.get() {
+        if self.due_at.get() > timer::now() || self.is_running.get() {
             return false;
         }
         let is_skipped = self.with(|active, target| {
@@ -154,8 +154,8 @@ impl CheckedTarget {
                 true => (interval_ms / 8, interval_ms / 8),
                 false => (interval_ms - interval_ms / 10, interval_ms / 5),
             };
-            self.due_ms
-                .set(timer::now_ms() + least_ms + random::below(spread_ms));
+            let delay = Duration::from_millis(least_ms + random::below(spread_ms));
+            self.due_at.set(timer::after(delay));
             is_skipped
         });
         self.is_running.set(is_skipped == Some(false));
@@ -168,25 +168,26 @@ impl CheckedTarget {
         target: &Endpoint,
         nodes: &CheckingNodes,
     ) -> bool {
-        let now_ms = timer::now_ms();
+        let now = timer::now();
         let failures = target.state.failures.load(Relaxed);
         if failures > self.seen_failures.replace(failures) {
             let own_checks_ms = timer::millis(active.interval).saturating_mul(OWN_CHECK_INTERVALS);
-            self.own_checks_until_ms.set(now_ms + own_checks_ms);
+            self.own_checks_until
+                .set(now + Duration::from_millis(own_checks_ms));
         }
         if active.checkers == 0
             || nodes.is_alone()
             || target.state.unhealthy.load(Relaxed)
-            || now_ms < self.own_checks_until_ms.get()
+            || now < self.own_checks_until.get()
             || nodes.is_responsible(self.digest.get(), active.checkers)
         {
             return false;
         }
 
-        match self.history.borrow().others(active, now_ms) {
+        match self.history.borrow().others(active, now) {
             OtherNodes::Healthy => true,
             OtherNodes::Unhealthy => false,
-            OtherNodes::Unknown => now_ms < self.waits_until_ms.get(),
+            OtherNodes::Unknown => now < self.waits_until.get(),
         }
     }
 
@@ -223,7 +224,9 @@ impl CheckedTarget {
                     state.problem.store(Some(Arc::new(failure.into_owned())));
                 }
             } else if before && !after {
-                state.in_use_since_ms.store(timer::now_ms(), Relaxed);
+                state
+                    .in_use_since_ms
+                    .store(timer::now().as_millis(), Relaxed);
                 tracing::info!(
                     %upstream,
                     %target,
@@ -235,7 +238,7 @@ impl CheckedTarget {
             let current = NodeResult {
                 by: nodes.me,
                 is_healthy: !after,
-                at_ms: timer::now_ms(),
+                at: timer::now(),
             };
             let is_responsible =
                 active.checkers > 0 && nodes.is_responsible(self.digest.get(), active.checkers);
@@ -263,14 +266,15 @@ impl CheckedTarget {
             let result = NodeResult {
                 by,
                 is_healthy,
-                at_ms: timer::now_ms(),
+                at: timer::now(),
             };
             let unhealthy = target.state.unhealthy.load(Relaxed);
             let is_new = self.history.borrow_mut().receive(active, unhealthy, result);
             if active.checkers > 0 && is_new {
                 // A random delay keeps all nodes from checking at the same moment.
-                let soon_ms = timer::now_ms() + random::below(timer::millis(active.interval) / 8);
-                self.due_ms.set(self.due_ms.get().min(soon_ms));
+                let delay_ms = random::below(timer::millis(active.interval) / 8);
+                let soon = timer::after(Duration::from_millis(delay_ms));
+                self.due_at.set(self.due_at.get().min(soon));
             }
             active.checkers > 0
         });
@@ -281,10 +285,10 @@ impl CheckedTarget {
 
     /// Updates the results that the admin API shows.
     fn update_view(&self) {
-        let now_ms = timer::now_ms();
+        let now = timer::now();
         let _ = self.with(|active, target| {
             let history = self.history.borrow();
-            let mut results: Vec<NodeResult> = history.results(active, now_ms).copied().collect();
+            let mut results: Vec<NodeResult> = history.results(active, now).copied().collect();
             results.extend(self.last_own_result.get());
             results.sort_by_key(|result| result.by);
             target.state.check_results.store(Some(Arc::new(results)));

@@ -149,7 +149,7 @@ impl CompiledUpstream {
 /// Returns the time since `at_ms`, or `None` if it is 0.
 fn elapsed(at_ms: &AtomicU64) -> Option<Duration> {
     let at_ms = at_ms.load(Relaxed);
-    (at_ms != 0).then(|| Duration::from_millis(timer::now_ms().saturating_sub(at_ms)))
+    (at_ms != 0).then(|| Duration::from_millis(timer::now().as_millis().saturating_sub(at_ms)))
 }
 
 fn diagnose(label: &str, state: &TargetState, is_last_resort: bool) -> Option<FailingTarget> {

@@ -16,7 +16,7 @@ use model::{
     upstream::Target,
 };
 
-use super::check_history::result_ttl_ms;
+use super::check_history::result_ttl;
 use crate::{
     compiled::CompiledUpstream,
     endpoint::{Endpoint, health::is_ejected, source_name, state::TargetState},
@@ -255,7 +255,7 @@ impl<'u> Row<'u> {
             back_in_ms: ejected.map(|one| {
                 one.ejected_until_ms
                     .load(Relaxed)
-                    .saturating_sub(timer::now_ms())
+                    .saturating_sub(timer::now().as_millis())
             }),
             failures: health.map_or(0, |one| one.failures.load(Relaxed)),
             checked: checked.is_some(),
@@ -287,14 +287,14 @@ fn check_results(upstream: &CompiledUpstream, endpoint: &Endpoint) -> Vec<Target
     let Some(active) = &upstream.spec.health.active else {
         return Vec::new();
     };
-    let result_ttl_ms = result_ttl_ms(active);
-    let now_ms = timer::now_ms();
+    let result_ttl_ms = timer::millis(result_ttl(active));
+    let now = timer::now();
     let results = endpoint.state.check_results.load();
     let results = results.iter().flat_map(|results| results.iter());
     let found = results.map(|result| TargetCheckResult {
         node_id: NodeId(result.by),
         healthy: result.is_healthy,
-        age_ms: now_ms.saturating_sub(result.at_ms),
+        age_ms: timer::millis(now.since(result.at)),
     });
     found
         .filter(|found| found.age_ms <= result_ttl_ms)
