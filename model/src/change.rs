@@ -68,13 +68,27 @@ impl fmt::Debug for Op {
 }
 
 impl Op {
-    /// Returns the kind and name of the object.
-    pub fn target(&self) -> (Kind, &Name) {
+    /// Returns the kind of the object.
+    pub fn kind(&self) -> Kind {
         match self {
-            Self::Put { kind, name, .. }
-            | Self::Delete { kind, name }
-            | Self::SetCreated { kind, name, .. } => (*kind, name),
+            Self::Put { kind, .. } | Self::Delete { kind, .. } | Self::SetCreated { kind, .. } => {
+                *kind
+            }
         }
+    }
+
+    /// Returns the name of the object.
+    pub fn name(&self) -> &Name {
+        match self {
+            Self::Put { name, .. } | Self::Delete { name, .. } | Self::SetCreated { name, .. } => {
+                name
+            }
+        }
+    }
+
+    /// Returns the kind and name, which together identify the object.
+    pub fn target(&self) -> (Kind, &Name) {
+        (self.kind(), self.name())
     }
 }
 

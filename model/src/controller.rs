@@ -22,6 +22,17 @@ impl Name {
     }
 }
 
+/// The precedence of a route from Kubernetes. The fields are compared in this order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct OriginRank<'o> {
+    /// When the Kubernetes object was created, in seconds since the Unix epoch.
+    pub created_s: u64,
+    /// The name of the object.
+    pub name: &'o str,
+    /// The position of the rule in the object.
+    pub rule: u16,
+}
+
 /// The rule in Kubernetes from which a route was generated.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct KubernetesOrigin {
@@ -57,8 +68,12 @@ pub struct GatewayListener {
 impl KubernetesOrigin {
     /// Returns the rank among equally specific routes. The lowest wins (Gateway API,
     /// HTTPRouteRule).
-    pub fn rank(&self) -> (u64, &str, u16) {
-        (self.created_s, &self.name, self.rule)
+    pub fn rank(&self) -> OriginRank<'_> {
+        OriginRank {
+            created_s: self.created_s,
+            name: &self.name,
+            rule: self.rule,
+        }
     }
 
     /// True if the route is attached to the most specific of the listeners for this host (Gateway

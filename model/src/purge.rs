@@ -19,6 +19,15 @@ pub struct Purge {
     pub is_soft: bool,
 }
 
+/// The numbers of the purges that [`Purges::add`] has changed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PurgeNumbers {
+    /// The new purges.
+    pub added: RangeInclusive<u64>,
+    /// The old purges that were evicted to make room.
+    pub dropped: Vec<u64>,
+}
+
 /// The newest purges, each with its number. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub struct Purges {
@@ -33,7 +42,7 @@ impl Purges {
     }
 
     /// Adds purges. Returns their numbers, and the numbers of the evicted purges.
-    pub fn add(&mut self, purges: &[Purge]) -> (RangeInclusive<u64>, Vec<u64>) {
+    pub fn add(&mut self, purges: &[Purge]) -> PurgeNumbers {
         let first = self.newest + 1;
         for purge in purges {
             self.insert(self.newest + 1, *purge);
@@ -47,7 +56,10 @@ impl Purges {
         for number in &dropped {
             self.kept.remove(number);
         }
-        (first..=self.newest, dropped)
+        PurgeNumbers {
+            added: first..=self.newest,
+            dropped,
+        }
     }
 
     /// Inserts a purge with a known number.
@@ -93,7 +105,13 @@ mod tests {
     fn a_node_gets_the_purges_that_it_has_not_seen() {
         let mut purges = Purges::default();
         assert_eq!(purges.after(0), Some(Vec::new()));
-        assert_eq!(purges.add(&[purge(1), purge(2)]), (1..=2, vec![]));
+        assert_eq!(
+            purges.add(&[purge(1), purge(2)]),
+            PurgeNumbers {
+                added: 1..=2,
+                dropped: vec![]
+            }
+        );
         purges.add(&[purge(3)]);
         assert_eq!(purges.after(1), Some(vec![purge(2), purge(3)]));
         assert_eq!((purges.after(3), purges.newest()), (Some(Vec::new()), 3));
@@ -113,7 +131,7 @@ mod tests {
         let mut purges = Purges::default();
         purges.add(&vec![purge(1); usize::try_from(PURGES_MAX).unwrap()]);
         assert!(purges.after(0).is_some());
-        assert_eq!(purges.add(&[purge(2), purge(3)]).1, [1, 2]);
+        assert_eq!(purges.add(&[purge(2), purge(3)]).dropped, [1, 2]);
         assert_eq!((purges.after(1), purges.get(1)), (None, None));
         assert_eq!(
             purges.after(2).map(|purges| purges.len() as u64),

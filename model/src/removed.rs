@@ -86,9 +86,18 @@ pub fn is_policy_type(name: &str) -> bool {
     find(Kind::Policy, &json!({"type": name})).next().is_some()
 }
 
+/// The use of a removed feature by a stored object.
+#[derive(Debug, PartialEq)]
+pub struct RemovedUse {
+    /// The field, and what to change.
+    pub violation: Violation,
+    /// The effect on clients.
+    pub effect: &'static str,
+}
+
 /// Returns the error and the effect on clients, if a stored object has a removed feature that
 /// affects clients.
-pub fn find_stored(kind: Kind, name: &Name, doc: &[u8]) -> Option<(Violation, &'static str)> {
+pub fn find_stored(kind: Kind, name: &Name, doc: &[u8]) -> Option<RemovedUse> {
     // Most documents lack the names of the fields, and need not be parsed.
     let text = std::str::from_utf8(doc).ok()?;
     FEATURES.iter().find(|feature| {
@@ -97,10 +106,10 @@ pub fn find_stored(kind: Kind, name: &Name, doc: &[u8]) -> Option<(Violation, &'
     let object: Value = serde_json::from_str(text).ok()?;
     let (feature, effect) =
         find(kind, &object).find_map(|feature| Some((feature, feature.effect?)))?;
-    Some((
-        feature.violation(&format!("{}.{name}", kind.plural())),
+    Some(RemovedUse {
+        violation: feature.violation(&format!("{}.{name}", kind.plural())),
         effect,
-    ))
+    })
 }
 
 /// Parses a stored object without the top-level field that contains a removed feature, such as
@@ -208,7 +217,7 @@ mod tests {
             (1, false)
         );
         assert_eq!(entry.doc, document::canonical(&object));
-        let (violation, _) = find_stored(Kind::Upstream, &name, &entry.doc).unwrap();
+        let RemovedUse { violation, .. } = find_stored(Kind::Upstream, &name, &entry.doc).unwrap();
         assert_eq!(violation.path, "upstreams.a.hedge.after");
     }
 

@@ -6,11 +6,22 @@ use base::clock::Timestamp;
 
 use crate::{Config, Kind, Name, PolicyCatalog, RotatingKey, rotating_key::KeyAlgorithm};
 
+/// A key that must be created.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NewKey {
+    /// The policy that uses the key.
+    pub policy: Name,
+    /// The algorithm of the key.
+    pub algorithm: KeyAlgorithm,
+    /// When the key becomes active, in seconds since the Unix epoch.
+    pub used_from_s: u64,
+}
+
 /// The keys that the leader must create and delete.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Due {
-    /// The keys to create: policy, algorithm and activation time.
-    pub create: Vec<(Name, KeyAlgorithm, u64)>,
+    /// The keys to create.
+    pub create: Vec<NewKey>,
     /// The keys to delete.
     pub delete: Vec<Name>,
 }
@@ -49,17 +60,21 @@ pub fn due(config: &Config, now: Timestamp, catalog: &dyn PolicyCatalog) -> Due 
         let is_usable = |key: &RotatingKey| key.algorithm == algorithm && key.used_from_s <= now_s;
         match keys.iter().rfind(|(_, key)| key.algorithm == algorithm) {
             _ if !keys.iter().any(|(_, key)| is_usable(key)) => {
-                due.create.push((name.clone(), algorithm, now_s));
+                due.create.push(NewKey {
+                    policy: name.clone(),
+                    algorithm,
+                    used_from_s: now_s,
+                });
             }
             None => {}
             Some((_, newest)) => {
                 let next_s = newest.used_from_s.saturating_add(algorithm.period_s());
                 if next_s.saturating_sub(algorithm.notice().as_secs()) <= now_s {
-                    due.create.push((
-                        name.clone(),
+                    due.create.push(NewKey {
+                        policy: name.clone(),
                         algorithm,
-                        next_s.max(now_s + algorithm.notice().as_secs()),
-                    ));
+                        used_from_s: next_s.max(now_s + algorithm.notice().as_secs()),
+                    });
                 }
             }
         }
@@ -135,12 +150,20 @@ mod tests {
             "tokens",
             r#"{"type":"t","signs":"ES256"}"#,
         );
-        let first = (name("tokens"), KeyAlgorithm::ES256, now_s);
+        let first = NewKey {
+            policy: name("tokens"),
+            algorithm: KeyAlgorithm::ES256,
+            used_from_s: now_s,
+        };
         assert_eq!(due(&config, now_s).create, [first]);
 
         put_key(&mut config, "a", "tokens", "ES256", now_s);
         assert_eq!(due(&config, now_s + 29 * DAY_S - 1), Due::default());
-        let second = (name("tokens"), KeyAlgorithm::ES256, now_s + 30 * DAY_S);
+        let second = NewKey {
+            policy: name("tokens"),
+            algorithm: KeyAlgorithm::ES256,
+            used_from_s: now_s + 30 * DAY_S,
+        };
         assert_eq!(due(&config, now_s + 29 * DAY_S).create, [second]);
 
         put_key(&mut config, "b", "tokens", "ES256", now_s + 30 * DAY_S);
@@ -189,7 +212,11 @@ mod tests {
         delete.sort();
         assert_eq!(
             create,
-            [(Name::new("tokens").unwrap(), KeyAlgorithm::RS256, DAY_S)]
+            [NewKey {
+                policy: Name::new("tokens").unwrap(),
+                algorithm: KeyAlgorithm::RS256,
+                used_from_s: DAY_S
+            }]
         );
         assert_eq!(
             delete.iter().map(Name::as_str).collect::<Vec<_>>(),

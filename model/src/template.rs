@@ -204,11 +204,26 @@ pub fn from_nginx_variable(variable: &str) -> Option<String> {
     Some(format!("{{{expression}}}"))
 }
 
+/// The parts of a template for a request target.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PathAndQuery<'t> {
+    /// The text before the `?`.
+    pub path: &'t str,
+    /// The text after the `?`, if there is one.
+    pub query: Option<&'t str>,
+}
+
 /// Splits a template at the first `?` outside an expression.
-pub fn split_query(text: &str) -> (&str, Option<&str>) {
+pub fn split_query(text: &str) -> PathAndQuery<'_> {
     match brace_depths(text).find(|(_, char, level)| (*char, *level) == ('?', 0)) {
-        Some((at, ..)) => (&text[..at], Some(&text[at + 1..])),
-        None => (text, None),
+        Some((at, ..)) => PathAndQuery {
+            path: &text[..at],
+            query: Some(&text[at + 1..]),
+        },
+        None => PathAndQuery {
+            path: text,
+            query: None,
+        },
     }
 }
 
@@ -265,9 +280,18 @@ mod tests {
         assert_eq!(without_expressions(text), "/a/x.json?b=x&d");
         assert_eq!(
             split_query(text),
-            ("/a/{x ? '/a?}' : \"{\"}.json", Some("b={c}&d"))
+            PathAndQuery {
+                path: "/a/{x ? '/a?}' : \"{\"}.json",
+                query: Some("b={c}&d")
+            }
         );
-        assert_eq!(split_query("/a/{m['b']}-{c}"), ("/a/{m['b']}-{c}", None));
+        assert_eq!(
+            split_query("/a/{m['b']}-{c}"),
+            PathAndQuery {
+                path: "/a/{m['b']}-{c}",
+                query: None
+            }
+        );
     }
 
     #[test]

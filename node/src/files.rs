@@ -35,7 +35,7 @@ impl Files {
     /// Returns the merged document as JSON, or all errors with their files.
     fn read(&self) -> Result<(String, Origins), Vec<String>> {
         match model_files::document(&self.file, &self.values) {
-            Ok((text, origins)) => Ok((text.unwrap_or_default(), origins)),
+            Ok(merged) => Ok((merged.json.unwrap_or_default(), merged.origins)),
             Err(error) if !error.lines.is_empty() => Err(error.lines),
             Err(model_files::Error {
                 text,

@@ -252,7 +252,7 @@ impl Traffic {
     /// step. Never waits for the disk.
     pub(crate) fn busiest_address(&self) -> Option<IpAddr> {
         let current = self.current.lock();
-        let (busiest, _) = current.counts.sampled.addresses.top(1);
+        let busiest = current.counts.sampled.addresses.top(1).rows;
         let (name, _) = busiest.first()?;
         name.trim_end_matches("/64").parse().ok()
     }

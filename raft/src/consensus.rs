@@ -112,6 +112,15 @@ struct Inner {
     dismissed: watch::Sender<BTreeSet<NodeId>>,
 }
 
+/// A change that waits for its confirmation.
+#[derive(Debug)]
+pub struct PendingChange {
+    /// The open change.
+    pub change: Unconfirmed,
+    /// The time that is left to confirm it.
+    pub time_left: Duration,
+}
+
 /// This node's membership in the Raft group. Cheap to clone.
 #[derive(Clone)]
 pub struct Consensus {
@@ -420,12 +429,12 @@ impl Consensus {
     }
 
     /// The open change, and the time that is left for its confirmation.
-    pub fn unconfirmed(&self) -> Option<(Unconfirmed, Duration)> {
+    pub fn unconfirmed(&self) -> Option<PendingChange> {
         let waiting = self.inner.state_machine.waiting();
-        waiting
-            .borrow()
-            .as_ref()
-            .map(|waiting| (waiting.change.clone(), waiting.left()))
+        waiting.borrow().as_ref().map(|waiting| PendingChange {
+            change: waiting.change.clone(),
+            time_left: waiting.left(),
+        })
     }
 
     /// Writes a backup of the state that is applied on this node.

@@ -33,9 +33,8 @@ fn text(error: impl std::fmt::Display) -> String {
 
 /// Reads the node id and the public key from the certificate of a client on the peer port.
 #[must_use]
-pub fn peer_certificate(der: &[u8], cluster_id: &str) -> Option<(u64, String)> {
-    let certificate = PeerCertificate::read(&der.into(), cluster_id)?;
-    Some((certificate.node_id.0, certificate.public_key))
+pub fn peer_certificate(der: &[u8], cluster_id: &str) -> Option<PeerCertificate> {
+    PeerCertificate::read(&der.into(), cluster_id)
 }
 
 /// Returns the payload of the record with this key.
@@ -129,8 +128,25 @@ pub fn wire_vote_again(message: proto::Vote) -> proto::Vote {
     wire::vote(&wire::read_vote(message))
 }
 
-/// A state record: the key's first byte, the rest of the key, and the payload.
-pub type StateRecord = (u8, Vec<u8>, Vec<u8>);
+/// A record of the state.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StateRecord {
+    /// The first byte of the key.
+    pub space: u8,
+    /// The rest of the key.
+    pub rest: Vec<u8>,
+    /// The value.
+    pub payload: Vec<u8>,
+}
+
+/// All records of a [`Machine`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StoredState {
+    /// The applied record, as a message.
+    pub applied: Vec<u8>,
+    /// All other records.
+    pub records: Vec<StateRecord>,
+}
 
 /// A state machine over a store in memory.
 #[derive(Debug, Default)]
@@ -162,13 +178,20 @@ impl Machine {
 
     /// Returns the applied record as a message, and all other records.
     #[must_use]
-    pub fn records(&self) -> (Vec<u8>, Vec<StateRecord>) {
+    pub fn records(&self) -> StoredState {
         let mut records = Vec::new();
         let Ok(()) = self.state.records(|space, rest, payload| {
-            records.push((space, rest.to_vec(), payload.to_vec()));
+            records.push(StateRecord {
+                space,
+                rest: rest.to_vec(),
+                payload: payload.to_vec(),
+            });
             Ok::<_, std::convert::Infallible>(())
         });
-        (self.state.applied_payload(), records)
+        StoredState {
+            applied: self.state.applied_payload(),
+            records,
+        }
     }
 
     /// Restarts: returns a machine with the state that the store contains.

@@ -200,8 +200,8 @@ impl State {
                 Response::Change(outcome)
             }
             Command::Cluster(ClusterChange::Purge { purges }) => {
-                let (added, dropped) = self.purges.add(purges);
-                for number in added.chain(dropped) {
+                let numbers = self.purges.add(purges);
+                for number in numbers.added.chain(numbers.dropped) {
                     steps.push(self.purge_step(number));
                 }
                 Response::Cluster(ClusterOutcome::Purged(self.purges.newest()))
@@ -297,7 +297,7 @@ impl State {
 
     /// Deletes the tokens of each `sso` that these applied operations have changed or deleted.
     fn end_logins(&mut self, ops: &[Op], steps: &mut Vec<Step>) {
-        if ops.iter().any(|op| op.target().0 == Kind::Sso) {
+        if ops.iter().any(|op| op.kind() == Kind::Sso) {
             let config = self.config.clone();
             self.change_cluster(steps, |cluster| {
                 cluster.logins.retain(|login| config.upholds(login))

@@ -399,11 +399,11 @@ fn cover_purged_entries(
 /// complete.
 fn check_end(journal: &Journal, mark: &Mark) -> Result<(), Error> {
     let behind = |what: String| {
-        let (file, location) = journal.end();
+        let end = journal.end();
         let reason = format!(
             "{what}: it lost writes that this node acknowledged, which high-water beside it shows"
         );
-        Err(Error::damaged(file, location, reason))
+        Err(Error::damaged(end.file, end.location, reason))
     };
     if let Some(want) = &mark.vote {
         let have = journal.vote().unwrap_or_default();

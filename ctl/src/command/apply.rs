@@ -2,6 +2,7 @@
 
 use clap::Args;
 use model::api::{self, ApplyRequest};
+use model_files::MergedDocument;
 
 use crate::{
     client::{Call, Client},
@@ -29,7 +30,10 @@ struct Document {
 
 impl Document {
     fn request(&self, dry_run: bool) -> Result<(ApplyRequest, Origins), Failure> {
-        let (document, origins) = input::document(&self.file, &self.values)?;
+        let MergedDocument {
+            json: document,
+            origins,
+        } = input::document(&self.file, &self.values)?;
         Ok((
             ApplyRequest {
                 document: document.unwrap_or_default(),

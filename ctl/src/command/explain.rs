@@ -6,6 +6,7 @@ use model::api::{
     self, ExplainRequest, ExplainedCaller, ExplainedPolicy, ExplainedStep, Explanation,
     PolicyResult,
 };
+use model_files::MergedDocument;
 
 use crate::{
     failure::Failure,
@@ -79,7 +80,10 @@ impl Explain {
             Some(path) => input::read(path)?,
             None => data,
         };
-        let (document, origins) = input::document(&self.file, &self.values)?;
+        let MergedDocument {
+            json: document,
+            origins,
+        } = input::document(&self.file, &self.values)?;
         Ok((
             ExplainRequest {
                 method: self.method,

@@ -38,8 +38,8 @@
 //! impl Policy for DenyMethod {
 //!     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
 //!         if exchange.method.as_str() == self.method {
-//!             return Err(Refusal::new(Code::Denied, Reason::RuleDenied, "This method is not
-//!             allowed."));
+//!             let detail = "This method is not allowed.";
+//!             return Err(Refusal::new(Code::Denied, Reason::RuleDenied, detail));
 //!         }
 //!         Ok(Verdict::Pass)
 //!     }
@@ -102,7 +102,7 @@ pub use gateway_core::{
         error::{Error, ErrorResponse},
         oauth::ProviderOutage,
         reason::Reason,
-        refusal::{Form, Refusal},
+        refusal::{Form, ProblemType, Refusal},
         retry_after::retry_after,
     },
     observe::{

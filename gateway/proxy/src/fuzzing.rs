@@ -1,3 +1,3 @@
 //! Functions that only the fuzz targets in `tests/fuzz/` need.
 
-pub use crate::server::tcp::hello::fuzzing::read_pieces as client_hello;
+pub use crate::server::tcp::hello::fuzzing::{HelloOutcome, read_pieces as client_hello};

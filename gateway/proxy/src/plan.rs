@@ -41,7 +41,7 @@ use std::{
 
 use ahash::RandomState;
 use aws_lc_rs::hmac;
-use base::clock::Timestamp;
+use base::{clock::Timestamp, hash_secret::HashSecret};
 use gateway_core::{
     message::{matcher::Head, reading::Reading},
     support::{Map, limits::Limits},
@@ -98,7 +98,7 @@ pub struct Plan {
     pub(crate) peppers: Vec<hmac::Key>,
     /// The secret for hashing rate limit keys. It is derived from the pepper, so it is the same on
     /// all nodes.
-    pub(crate) rate_secret: (u64, u64),
+    pub(crate) rate_secret: HashSecret,
     pub(crate) router: Router,
     /// When this node began to install the revision, in whole milliseconds.
     pub(crate) revision_at: Timestamp,
@@ -176,7 +176,7 @@ impl Plan {
             keys: KnownKeys::new(hasher.clone()),
             consumers: Map::with_hasher(hasher.clone()),
             peppers: Vec::new(),
-            rate_secret: (0, 0),
+            rate_secret: HashSecret::default(),
             router: Router::new(hasher.clone()),
             revision_at: Timestamp::EPOCH,
             routes_version: 0,
@@ -379,7 +379,7 @@ impl Directory for Plan {
             .for_each(|prefix| remove_cookies_with_prefix(headers, prefix));
     }
 
-    fn rate_secret(&self) -> (u64, u64) {
+    fn rate_secret(&self) -> HashSecret {
         self.rate_secret
     }
 }

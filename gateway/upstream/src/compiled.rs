@@ -12,7 +12,7 @@ pub mod token;
 
 use std::{collections::BTreeSet, net::SocketAddr, sync::Arc};
 
-use base::clock::Timestamp;
+use base::{clock::Timestamp, hash_secret::HashSecret};
 use gateway_core::{message::oauth::TokenSource, outside::Connector};
 use model::{Drains, Leases, Name, NamedSecret, Objects, Violation, upstream::Condition};
 use rustls::sign::CertifiedKey;
@@ -227,7 +227,7 @@ pub struct CompileContext {
     pub(crate) zone: Option<String>,
     /// The secret for hash keys and sticky cookies. It is derived from the cluster's pepper, so it
     /// is the same on all nodes.
-    pub secret: (u64, u64),
+    pub secret: HashSecret,
     /// The secrets of the config.
     pub secrets: Objects<NamedSecret>,
     /// The drains of the cluster.
@@ -249,7 +249,7 @@ impl CompileContext {
         Self {
             sources,
             zone,
-            secret: (0, 0),
+            secret: HashSecret::default(),
             secrets: Objects::default(),
             drains: Drains::default(),
             leases: Leases::default(),

@@ -35,7 +35,7 @@ use self::{failure::LookupStatus, schedule::Schedule};
 pub use answers::SourceAnswers;
 pub use lookup::{DnsMetrics, start};
 pub use resolver::LookupFailure;
-pub use services::{Listing, NoInstance, ServiceAnswer};
+pub use services::{Listing, NoInstance, ServiceAnswer, UsedService};
 
 /// A source of targets.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

@@ -15,6 +15,7 @@ pub mod contexts;
 pub mod cookie;
 pub mod file;
 pub mod handover;
+pub mod hash_secret;
 pub mod hex;
 pub mod html;
 pub mod log_limit;

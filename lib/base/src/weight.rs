@@ -15,13 +15,21 @@ pub fn read(text: &[u8]) -> Option<u16> {
     (weight <= 1_000).then_some(weight)
 }
 
-/// Parses a list such as `Accept-Encoding`. Returns each name with its weight in thousandths, and
-/// skips invalid elements.
-pub fn elements(list: &[u8]) -> impl Iterator<Item = (&[u8], u16)> {
+/// An element of a weighted list, such as `gzip;q=0.5`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Element<'l> {
+    /// The text before the weight.
+    pub name: &'l [u8],
+    /// The weight in thousandths.
+    pub weight: u16,
+}
+
+/// Parses a list such as `Accept-Encoding`. Skips invalid elements.
+pub fn elements(list: &[u8]) -> impl Iterator<Item = Element<'_>> {
     list.split(|byte| *byte == b',').filter_map(read_element)
 }
 
-fn read_element(element: &[u8]) -> Option<(&[u8], u16)> {
+fn read_element(element: &[u8]) -> Option<Element<'_>> {
     let mut parts = element.split(|byte| *byte == b';').map(<[u8]>::trim_ascii);
     let name = parts.next().filter(|name| !name.is_empty())?;
     let weight = match parts.next() {
@@ -29,7 +37,7 @@ fn read_element(element: &[u8]) -> Option<(&[u8], u16)> {
         Some([b'q' | b'Q', b'=', text @ ..]) => read(text)?,
         Some(_) => return None,
     };
-    parts.next().is_none().then_some((name, weight))
+    parts.next().is_none().then_some(Element { name, weight })
 }
 
 #[cfg(test)]

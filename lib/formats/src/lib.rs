@@ -28,7 +28,9 @@ mod shape;
 mod xml;
 
 pub use form::{Form, FormError};
-pub use xml::{Envelope, Fault, InvalidXml, SoapVersion, Xml, declared_encoding};
+pub use xml::{
+    Envelope, Fault, InvalidXml, RootElement, SoapVersion, TextPosition, Xml, declared_encoding,
+};
 
 /// The output would exceed the size limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

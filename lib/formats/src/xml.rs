@@ -11,7 +11,8 @@ mod write;
 use expression::Problem;
 
 pub use charset::declared_encoding;
-pub use invalid::InvalidXml;
+pub use invalid::{InvalidXml, TextPosition};
+pub use read::RootElement;
 pub use soap::{Envelope, Fault, SoapVersion};
 
 use crate::shape::{Scalar, Shape};

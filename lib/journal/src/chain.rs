@@ -42,6 +42,15 @@ pub trait Replay {
     fn record(&mut self, payload: &[u8], position: Position) -> Result<(), String>;
 }
 
+/// Where a [`Chain`] ends.
+#[derive(Debug)]
+pub struct ChainEnd {
+    /// The last file, or the folder if the chain has no files.
+    pub file: PathBuf,
+    /// The position in the file, as text for an error message.
+    pub location: String,
+}
+
 /// An append-only list of records in segment files.
 ///
 /// The first byte of each record is its kind, which must not be 0. Each segment begins with a
@@ -140,17 +149,22 @@ impl Chain {
 
     /// The file and position at which the chain ends, for an error about missing records.
     #[must_use]
-    pub fn end(&self) -> (PathBuf, String) {
-        match (&self.torn, self.segments.values().next_back()) {
-            (Some(torn), _) => (
-                torn.file.clone(),
-                format!("byte {} ({})", torn.at, torn.reason),
-            ),
-            (None, Some(newest)) => (
-                newest.path.clone(),
-                format!("byte {}, the end of the file", newest.end),
-            ),
-            (None, None) => (self.folder.clone(), "the whole folder".to_owned()),
+    pub fn end(&self) -> ChainEnd {
+        if let Some(torn) = &self.torn {
+            return ChainEnd {
+                file: torn.file.clone(),
+                location: format!("byte {} ({})", torn.at, torn.reason),
+            };
+        }
+        match self.segments.values().next_back() {
+            Some(newest) => ChainEnd {
+                file: newest.path.clone(),
+                location: format!("byte {}, the end of the file", newest.end),
+            },
+            None => ChainEnd {
+                file: self.folder.clone(),
+                location: "the whole folder".to_owned(),
+            },
         }
     }
 

@@ -24,7 +24,7 @@ mod segment;
 mod spool;
 
 pub use archive::{Archive, Selection, Series};
-pub use chain::{Chain, PendingSync, Replay, Stored};
+pub use chain::{Chain, ChainEnd, PendingSync, Replay, Stored};
 pub use encryption::DataDir;
 pub use error::Error;
 pub use files::{Files, OpenFile, Sequential, SystemFiles};

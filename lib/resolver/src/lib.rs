@@ -55,6 +55,15 @@ impl From<NetError> for LookupFailure {
     }
 }
 
+/// The result of looking up a host name.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HostAddresses {
+    /// The addresses, IPv4 first.
+    pub ips: Vec<IpAddr>,
+    /// How long they are valid.
+    pub ttl: Duration,
+}
+
 /// A DNS client that follows `/etc/hosts` and `/etc/resolv.conf`, and notices when they change.
 ///
 /// It has no cache, so a host that has just got its name or a new address is found at once. Clones
@@ -100,20 +109,23 @@ impl Resolver {
     }
 
     /// Returns the addresses of a host name, IPv4 first, and how long they are valid.
-    pub async fn lookup_ips(&self, host: &str) -> Result<(Vec<IpAddr>, Duration), LookupFailure> {
+    pub async fn lookup_ips(&self, host: &str) -> Result<HostAddresses, LookupFailure> {
         let name = parse_name(host)?;
         let sources = self.sources()?;
         let listed = sources.find_in_hosts(&name, self.strategy);
         if !listed.is_empty() {
-            return Ok((listed, HOSTS_TTL));
+            return Ok(HostAddresses {
+                ips: listed,
+                ttl: HOSTS_TTL,
+            });
         }
         let answer = Box::pin(sources.dns.lookup_ip(name)).await?;
-        Ok((
-            answer.iter().collect(),
-            answer
+        Ok(HostAddresses {
+            ips: answer.iter().collect(),
+            ttl: answer
                 .valid_until()
                 .saturating_duration_since(Instant::now()),
-        ))
+        })
     }
 
     /// Returns the records of the answer to a query. For a negative answer, returns only the SOA
@@ -147,7 +159,7 @@ impl Resolver {
         let (host, port) =
             parts.ok_or_else(|| io::Error::other(format!("{address:?} is not HOST:PORT")))?;
         match self.lookup_ips(host).await {
-            Ok((ips, _)) => Ok(ips
+            Ok(HostAddresses { ips, .. }) => Ok(ips
                 .into_iter()
                 .map(|ip| SocketAddr::new(ip, port))
                 .collect()),

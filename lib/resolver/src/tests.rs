@@ -47,7 +47,7 @@ fn ips(texts: &[&str]) -> Vec<IpAddr> {
 }
 
 async fn lookup(resolver: &Resolver, host: &str) -> Result<Vec<IpAddr>, LookupFailure> {
-    resolver.lookup_ips(host).await.map(|(ips, _)| ips)
+    resolver.lookup_ips(host).await.map(|answer| answer.ips)
 }
 
 #[tokio::test]

@@ -29,6 +29,15 @@ impl Sampled {
     }
 }
 
+/// The most frequent names of a [`Frequent`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TopNames<'f> {
+    /// The number of requests by name, the most frequent first.
+    pub rows: Vec<(&'f str, u64)>,
+    /// The number of all other requests.
+    pub others: u64,
+}
+
 /// Request counts of the most frequent names (heavy hitters; J. Misra and D. Gries, "Finding
 /// repeated elements", 1982).
 ///
@@ -83,7 +92,7 @@ impl Frequent {
     /// Returns at most `max` names with their requests, the most frequent first, and the number of
     /// all other requests.
     #[must_use]
-    pub fn top(&self, max: usize) -> (Vec<(&str, u64)>, u64) {
+    pub fn top(&self, max: usize) -> TopNames<'_> {
         let mut rows: Vec<(&str, u64)> = self
             .counts
             .iter()
@@ -91,11 +100,10 @@ impl Frequent {
             .collect();
         rows.sort_unstable_by_key(|(name, count)| (Reverse(*count), *name));
         let rest = rows.split_off(max.min(rows.len()));
-        (
-            rows,
-            rest.iter()
-                .fold(self.others, |sum, (_, count)| sum.saturating_add(*count)),
-        )
+        let others = rest
+            .iter()
+            .fold(self.others, |sum, (_, count)| sum.saturating_add(*count));
+        TopNames { rows, others }
     }
 }
 
@@ -152,7 +160,7 @@ mod tests {
             assert!(frequent.counts.len() <= 2 * NAMES_AFTER_EVICTION);
         }
 
-        let (rows, others) = frequent.top(2);
+        let TopNames { rows, others } = frequent.top(2);
         let [("busy", busy), ("late", late)] = rows[..] else {
             panic!("{rows:?}")
         };

@@ -43,14 +43,14 @@ mod summary;
 
 pub use counts::Counts;
 pub use epoch::Epoch;
-pub use frequent::{Frequent, Sampled, path_shape, shape_segments};
+pub use frequent::{Frequent, Sampled, TopNames, path_shape, shape_segments};
 pub use histogram::Histogram;
 pub use judge::{
     Client, Doubt, Failure, Harm, History, Measurement, Outcomes, Regression, Responses, SLICE_S,
     Symptom, Watcher, compare_stored,
 };
 pub use names::{NONE, OTHERS, RESPOND, TARGET_ERROR};
-pub use query::{Answer, Busiest, By, Columns, Quantiles, Query, QueryError, Row, Sum};
+pub use query::{Answer, Busiest, By, Columns, Quantiles, Query, QueryError, QueryTotal, Row, Sum};
 pub use record::{Fault, Record, Variant, Verdict};
 pub use recorder::{Batch, Recorder};
 pub use stats::{RequestStats, Tally, Totals};

@@ -7,9 +7,18 @@ mod tests;
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
-use crate::{Counts, Parts, Summary};
+use crate::{Counts, Parts, Summary, Tally};
 
 pub use by::{By, QueryError};
+
+/// The sum of all requests that pass the filters of a [`Query`].
+#[derive(Debug)]
+pub struct QueryTotal {
+    /// The counters of the requests.
+    pub tally: Tally,
+    /// The quantiles of their durations, if known.
+    pub durations: Option<Quantiles>,
+}
 
 /// A query about the traffic in a time range.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -46,14 +46,20 @@ impl Origins {
     }
 }
 
+/// Several config files as one document.
+#[derive(Default)]
+pub struct MergedDocument {
+    /// The document, or `None` if no paths were given.
+    pub json: Option<String>,
+    /// The files that its parts come from.
+    pub origins: Origins,
+}
+
 /// Reads files, folders and standard input (`-`), and returns them as one JSON document. Without
 /// paths, there is no document.
-pub fn document(
-    paths: &[String],
-    options: &ValueOptions,
-) -> Result<(Option<String>, Origins), Error> {
+pub fn document(paths: &[String], options: &ValueOptions) -> Result<MergedDocument, Error> {
     if paths.is_empty() {
-        return Ok((None, Origins::default()));
+        return Ok(MergedDocument::default());
     }
     let mut merger = Merger {
         values: Values::read(options)?,
@@ -93,10 +99,10 @@ pub fn document(
         .by_path
         .entry("version".to_owned())
         .or_default();
-    Ok((
-        Some(Value::Object(merger.document).to_string()),
-        merger.origins,
-    ))
+    Ok(MergedDocument {
+        json: Some(Value::Object(merger.document).to_string()),
+        origins: merger.origins,
+    })
 }
 
 #[derive(Default)]
@@ -234,8 +240,8 @@ mod tests {
 
         fn read(&self, names: &[&str], options: &ValueOptions) -> Result<(Value, Origins), Error> {
             let paths: Vec<_> = names.iter().map(|name| self.path(name)).collect();
-            let (text, origins) = document(&paths, options)?;
-            Ok((serde_json::from_str(&text.unwrap()).unwrap(), origins))
+            let MergedDocument { json, origins } = document(&paths, options)?;
+            Ok((serde_json::from_str(&json.unwrap()).unwrap(), origins))
         }
 
         /// Returns the details of an error, with relative file names.

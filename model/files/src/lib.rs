@@ -16,7 +16,7 @@ use std::{
 use serde_json::Value;
 
 pub use self::{
-    document::{Origins, document},
+    document::{MergedDocument, Origins, document},
     source::Source,
     values::ValueOptions,
 };

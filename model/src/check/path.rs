@@ -89,7 +89,7 @@ pub(super) fn check_rewrite(
     match rewrite {
         None => {}
         Some(PathRewrite::Full(text)) => {
-            let (path, query) = template::split_query(text);
+            let template::PathAndQuery { path, query } = template::split_query(text);
             let path = template::without_expressions(path);
             let query = template::without_expressions(query.unwrap_or_default());
             let location = format!("{location}.full");
@@ -139,7 +139,7 @@ pub(super) fn check_rewrite(
 
 /// True if a new path has the whole old path before its query.
 fn inserts_whole_path(text: &str) -> bool {
-    let (path, _) = template::split_query(text);
+    let path = template::split_query(text).path;
     let path = path.replace(' ', "");
     path.contains("{request.path}") || path.contains("{request.path+")
 }
@@ -157,7 +157,7 @@ pub(super) fn check_placeholders(text: &str, route: &Route) -> Result<(), String
     check_numbered_groups(&literal)
         .map_err(|error| format!("{error}, or %24 for a dollar sign"))?;
 
-    let (path, _) = template::split_query(&literal);
+    let path = template::split_query(&literal).path;
     let is_placeholder = |segment: &&str| {
         segment.starts_with(['*', ':'])
             || segment

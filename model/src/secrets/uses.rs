@@ -44,7 +44,7 @@ pub fn uses(
     let mut changed: BTreeSet<(Kind, Name)> = change
         .ops
         .iter()
-        .map(|op| (op.target().0, op.target().1.clone()))
+        .map(|op| (op.kind(), op.name().clone()))
         .collect();
 
     // Consumers and groups decide who gets a signed token, and with which scopes.

@@ -7,7 +7,7 @@ use model::{
     Name,
     registry::{Registry, ServiceQuery},
 };
-use upstream::sources::Sources;
+use upstream::sources::{Sources, UsedService};
 
 use crate::failures::Failures;
 
@@ -28,7 +28,7 @@ impl Context {
     /// node, so don't call it for each answer.
     pub(crate) fn queries(&self) -> Queries {
         let mut queries = Queries::new();
-        for (query, is_answered) in self.sources.services() {
+        for UsedService { query, is_answered } in self.sources.services() {
             if query.registry == self.name {
                 queries
                     .entry(query.service.clone())

@@ -54,19 +54,20 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
     let lost = plan
         .iter()
         .flat_map(|plan| plan.lost_hosts(Timestamp::from_secs(now_s.saturating_sub(LOST_HOST_S))));
-    let lost = lost.map(|(name, what, routes)| {
+    let lost = lost.map(|host| {
+        let name = host.certificate;
         let next = format!("gwctl certificate set {name} --chain FILE --key FILE");
         let problem = FoundProblem::new(
             ProblemKind::CertificateEnds,
             name,
-            what,
+            host.message,
             "can't connect with TLS",
             next,
         );
         (
             name,
             FoundProblem {
-                routes,
+                routes: host.routes,
                 ..problem.critical()
             },
         )

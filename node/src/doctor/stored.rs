@@ -123,11 +123,11 @@ impl Progress {
                 if !is_due {
                     continue;
                 }
-                if let Some((violation, clients)) = removed::find_stored(kind, &name, &stored.doc) {
+                if let Some(usage) = removed::find_stored(kind, &name, &stored.doc) {
                     problems.push(problem(
-                        &violation,
+                        &usage.violation,
                         "uses a feature that was removed",
-                        clients,
+                        usage.effect,
                     ));
                     self.refused.insert((kind, name));
                 } else {

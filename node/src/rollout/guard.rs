@@ -12,7 +12,7 @@ use model::{
     rollout::{Guard, GuardReport, GuardRow, REQUESTS_MIN, Reason, Verdict},
     usage::NodeProcess,
 };
-use raft::Error;
+use raft::{Error, PendingChange};
 use tokio::time::Instant;
 use traffic::{Doubt, Harm};
 
@@ -77,7 +77,7 @@ struct RowHarm {
 impl PhaseWatch {
     /// Returns the watch of the current phase, which is `old` unless the phase is new.
     pub(super) fn current(member: &Member, old: Option<Self>) -> Option<Self> {
-        let (open, _) = member.consensus.unconfirmed()?;
+        let open = member.consensus.unconfirmed()?.change;
         let revision = open.revision;
         let guard = open.guard?;
         let now = Instant::now();
@@ -481,7 +481,10 @@ fn list(rows: &Rows, worse: &[usize]) -> Vec<GuardRow> {
 
 /// Describes the open change.
 pub(super) fn describe(member: &Member, reports: &Reports) -> Option<OpenChange> {
-    let (open, left) = member.consensus.unconfirmed()?;
+    let PendingChange {
+        change: open,
+        time_left: left,
+    } = member.consensus.unconfirmed()?;
     let past = member.consensus.past();
     let revision = open.revision;
     let event = past.history.event_of(open.revision);

@@ -180,7 +180,7 @@ pub(super) async fn respond(
     let open = member
         .consensus
         .unconfirmed()
-        .map(|(open, _)| open.revision);
+        .map(|open| open.change.revision);
     let reading = node.traffic.run_blocking(move |traffic| {
         let serves = open.filter(|revision| includes(&rollouts.served.borrow(), *revision));
         let local = rollouts.local.lock();

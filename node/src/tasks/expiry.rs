@@ -177,7 +177,7 @@ mod tests {
         config.remove(Kind::Revocation, &Name::new("r").unwrap());
         let removed: Vec<String> = removals(&config, 1_000 + RETENTION_S)
             .iter()
-            .map(|op| op.target().1.to_string())
+            .map(|op| op.name().to_string())
             .collect();
         assert_eq!(removed, ["old"]);
         assert!(removals(&config, 0).is_empty());

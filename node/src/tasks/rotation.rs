@@ -15,7 +15,7 @@ use model::{
     document,
     event::Action,
     rotating_key::KeyAlgorithm,
-    rotation::{self, Due},
+    rotation::{self, Due, NewKey},
 };
 use raft::{Consensus, Edit};
 use tokio::sync::watch;
@@ -68,7 +68,7 @@ async fn rotate_due(
                 .values()
                 .any(|key| key.spec.policy == *policy)
         };
-        due.create.retain(|(policy, ..)| !has_key(policy));
+        due.create.retain(|key| !has_key(&key.policy));
         due.delete.clear();
     }
 
@@ -190,7 +190,11 @@ pub(crate) fn rotate(
         } else {
             now_s + algorithm.notice().as_secs()
         };
-        due.create.push((name.clone(), algorithm, first_use_s));
+        due.create.push(NewKey {
+            policy: name.clone(),
+            algorithm,
+            used_from_s: first_use_s,
+        });
     }
 
     if now {
@@ -209,25 +213,27 @@ fn operations(due: Due) -> Vec<Op> {
         kind: Kind::RotatingKey,
         name,
     });
-    let created = due
-        .create
-        .into_iter()
-        .filter_map(|(policy, algorithm, used_from_s)| {
-            let value = Secret(hex::encode(&generate(algorithm)?));
-            let name = tokens::object_id('r');
-            let key = serde_json::to_value(RotatingKey {
-                policy,
-                algorithm,
-                value,
-                used_from_s,
-            })
-            .ok()?;
-            Some(Op::Put {
-                kind: Kind::RotatingKey,
-                name,
-                doc: document::canonical(&key),
-            })
-        });
+    let created = due.create.into_iter().filter_map(|new_key| {
+        let NewKey {
+            policy,
+            algorithm,
+            used_from_s,
+        } = new_key;
+        let value = Secret(hex::encode(&generate(algorithm)?));
+        let name = tokens::object_id('r');
+        let key = serde_json::to_value(RotatingKey {
+            policy,
+            algorithm,
+            value,
+            used_from_s,
+        })
+        .ok()?;
+        Some(Op::Put {
+            kind: Kind::RotatingKey,
+            name,
+            doc: document::canonical(&key),
+        })
+    });
     deleted.chain(created).collect()
 }
 

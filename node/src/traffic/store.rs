@@ -354,8 +354,20 @@ mod tests {
         store.read_series(DAYS, 0..u64::MAX, Parts::ALL, &mut |_, summary| {
             days.add(summary)
         });
-        assert_eq!(hours.sampled.addresses.top(1), (vec![("10.0.0.7", 144)], 0));
-        assert_eq!(days.sampled.addresses.top(1), (vec![], 0));
+        assert_eq!(
+            hours.sampled.addresses.top(1),
+            traffic::TopNames {
+                rows: vec![("10.0.0.7", 144)],
+                others: 0
+            }
+        );
+        assert_eq!(
+            days.sampled.addresses.top(1),
+            traffic::TopNames {
+                rows: vec![],
+                others: 0
+            }
+        );
     }
 
     #[test]

@@ -9,8 +9,8 @@ use http::{HeaderValue, header};
 use limits::{Bounds, Key, KeyName, LimitName, PolicyId, Request, Rule, Span};
 use model::{Code, Name};
 use policy::{
-    BuildContext, BuildResult, Declaration, Exchange, Policy, PolicyType, Reason, Refusal, Stage,
-    Verdict, Violations,
+    BuildContext, BuildResult, Declaration, Exchange, Policy, PolicyType, ProblemType, Reason,
+    Refusal, Stage, Verdict, Violations,
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -32,14 +32,14 @@ const LIMIT_MAX: u32 = Rule::LIMIT_MAX - 1;
 /// will end.
 const RETRY_AFTER_S: u64 = 1;
 /// The problem types of refusals, with their titles (draft-ietf-httpapi-ratelimit-headers-11).
-const QUOTA_EXCEEDED: (&str, &str) = (
-    "https://iana.org/assignments/http-problem-types#quota-exceeded",
-    "Too many requests at once",
-);
-const REDUCED_CAPACITY: (&str, &str) = (
-    "https://iana.org/assignments/http-problem-types#temporary-reduced-capacity",
-    "There is more to do than can be done now",
-);
+const QUOTA_EXCEEDED: ProblemType = ProblemType {
+    uri: "https://iana.org/assignments/http-problem-types#quota-exceeded",
+    title: "Too many requests at once",
+};
+const REDUCED_CAPACITY: ProblemType = ProblemType {
+    uri: "https://iana.org/assignments/http-problem-types#temporary-reduced-capacity",
+    title: "There is more to do than can be done now",
+};
 
 /// Limits how many requests are in flight at the same time. Needs either `limit` or `adaptive`.
 #[derive(Deserialize, JsonSchema)]

@@ -246,7 +246,7 @@ impl Partition {
         by: &[Property],
         exchange: &Exchange<'_>,
     ) -> Result<Self, Ambiguous> {
-        let (one, other) = exchange.directory.rate_secret();
+        let secret = exchange.directory.rate_secret();
         // The data is collected first, because hashing once is faster than many small updates. Each
         // item starts with its type and length, so that different partitions never result in the
         // same bytes.
@@ -279,7 +279,7 @@ impl Partition {
             }
         }
 
-        let digest = SipHasher13::new_with_keys(one, other).hash(&bytes);
+        let digest = SipHasher13::new_with_keys(secret.key0, secret.key1).hash(&bytes);
         Ok(Self {
             counter: digest.h1,
             label: digest.h2,

@@ -121,7 +121,7 @@ fn survives_revert(
             ..
         } => serde_json::from_slice::<Key>(doc).is_ok_and(|key| is_untouched(&key.consumer)),
         // Only the kinds in documents have a history, so an open change contains no others.
-        _ => !op.target().0.is_in_documents(),
+        _ => !op.kind().is_in_documents(),
     }
 }
 

@@ -16,8 +16,14 @@ use crate::{
 
 const FOLDER: &str = "/log";
 
-/// A log id: term and index.
-pub type LogId = (u64, u64);
+/// Identifies an entry of the log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LogId {
+    /// The term of the leader that created the entry.
+    pub term: u64,
+    /// The position in the log.
+    pub index: u64,
+}
 
 /// The contents of a journal.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -45,12 +51,12 @@ pub enum Step {
 
 impl From<&Step> for Record {
     fn from(step: &Step) -> Self {
-        let id = |(term, index): &LogId| LogIdRecord {
-            term: *term,
-            index: *index,
+        let id = |id: &LogId| LogIdRecord {
+            term: id.term,
+            index: id.index,
         };
         match step {
-            Step::Entry((term, index), body) => Self::Entry(EntryV1 {
+            Step::Entry(LogId { term, index }, body) => Self::Entry(EntryV1 {
                 term: *term,
                 index: *index,
                 kind: 0,
@@ -142,12 +148,19 @@ impl Segments {
 fn contents(journal: &Journal) -> Result<Contents, String> {
     let mut entries = Vec::new();
     let take = |entry: EntryV1| {
-        entries.push(((entry.term, entry.index), entry.body));
+        let id = LogId {
+            term: entry.term,
+            index: entry.index,
+        };
+        entries.push((id, entry.body));
         Ok(())
     };
     journal.read(0, u64::MAX, take).map_err(text)?;
     let vote = journal.vote().map(|vote| vote.encode_to_vec());
-    let purged = journal.purged().map(|purged| (purged.term, purged.index));
+    let purged = journal.purged().map(|purged| LogId {
+        term: purged.term,
+        index: purged.index,
+    });
     Ok(Contents {
         vote,
         purged,

@@ -19,7 +19,7 @@ use std::{
     },
 };
 
-use ::journal::{Chain, Files, Stored};
+use ::journal::{Chain, ChainEnd, Files, Stored};
 use parking_lot::{Mutex, MutexGuard};
 
 use self::index::{Entry, Index};
@@ -92,7 +92,7 @@ impl Journal {
     }
 
     /// The file and position at which the journal ends, for an error about missing records.
-    pub(crate) fn end(&self) -> (PathBuf, String) {
+    pub(crate) fn end(&self) -> ChainEnd {
         self.lock().chain.end()
     }
 

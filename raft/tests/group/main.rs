@@ -122,10 +122,10 @@ impl Admission for NoBadNames {
         let bad = change
             .ops
             .iter()
-            .filter(|op| op.target().1.as_str().contains("bad"));
+            .filter(|op| op.name().as_str().contains("bad"));
         let violations: Vec<Violation> = bad
             .map(|op| Violation {
-                path: op.target().1.to_string(),
+                path: op.name().to_string(),
                 message: "is bad".into(),
             })
             .collect();
@@ -141,7 +141,7 @@ impl Admission for NoBadNames {
             Command::Change(change) => change
                 .ops
                 .iter()
-                .any(|op| op.target().1.as_str() == "new-field"),
+                .any(|op| op.name().as_str() == "new-field"),
             command => matches!(command, Command::Cluster(ClusterChange::Freeze { .. })),
         };
         if is_new {

@@ -318,9 +318,9 @@ impl ErrorResponse {
             document["detail"] = self.detail.as_ref().into();
         }
         if let Some(form) = &self.form {
-            if let Some((kind, title)) = form.problem {
-                document["type"] = kind.into();
-                document["title"] = title.into();
+            if let Some(problem) = form.problem {
+                document["type"] = problem.uri.into();
+                document["title"] = problem.title.into();
             }
             for (member, value) in &form.members {
                 document[member] = value.clone();

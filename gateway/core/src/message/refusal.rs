@@ -23,6 +23,15 @@ pub struct Refusal {
     pub form: Option<Box<Form>>,
 }
 
+/// The type of a problem document (RFC 9457, section 3.1).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ProblemType {
+    /// The member `type`.
+    pub uri: &'static str,
+    /// The member `title`.
+    pub title: &'static str,
+}
+
 /// Differences from the default response for a rejection.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Form {
@@ -31,7 +40,7 @@ pub struct Form {
     /// The title of the problem document.
     pub title: Option<&'static str>,
     /// The type of the problem as a URI, and its title.
-    pub problem: Option<(&'static str, &'static str)>,
+    pub problem: Option<ProblemType>,
     /// Additional members of the problem document.
     pub members: serde_json::Map<String, serde_json::Value>,
     /// A body instead of the problem document, with its content type.

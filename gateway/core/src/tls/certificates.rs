@@ -38,6 +38,15 @@ pub struct LostHost {
     requested_s: AtomicU64,
 }
 
+/// How a certificate matches an SNI name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct CertificateMatch {
+    /// How specific the matching name is. 0 for the default certificate.
+    pub specificity: Specificity,
+    /// True if the certificate is from Kubernetes.
+    pub is_generated: bool,
+}
+
 /// All server certificates of a Plan. Clones share their data.
 #[derive(Clone)]
 pub struct Certificates {
@@ -234,12 +243,14 @@ impl Certificates {
         Some(&self.for_host(host).or(self.defaults())?.first()?.name)
     }
 
-    /// Returns how specifically the certificate for this SNI name matches (0 for the default), and
-    /// whether it is from Kubernetes.
-    pub fn best_match(&self, host: Option<&str>) -> Option<(Specificity, bool)> {
+    /// Returns how the certificate for this SNI name matches.
+    pub fn best_match(&self, host: Option<&str>) -> Option<CertificateMatch> {
         let named = host.and_then(|host| self.specificity(host).zip(self.for_host(host)));
         let (specificity, candidates) = named.or_else(|| Some((0, self.defaults()?)))?;
-        Some((specificity, is_generated(candidates)))
+        Some(CertificateMatch {
+            specificity,
+            is_generated: is_generated(candidates),
+        })
     }
 
     /// True if a certificate from `gwctl` has this host, also if one from Kubernetes is more
@@ -467,7 +478,13 @@ mod tests {
             assert_eq!(name_for(&all, host).as_deref(), Some("own"));
         }
         all.remove(&Name::new("own").unwrap());
-        assert_eq!(all.best_match(Some("a.example")), Some((EXACT, true)));
+        assert_eq!(
+            all.best_match(Some("a.example")),
+            Some(CertificateMatch {
+                specificity: EXACT,
+                is_generated: true
+            })
+        );
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Config look-ups for policies.
 
-use base::clock::Timestamp;
+use base::{clock::Timestamp, hash_secret::HashSecret};
 use http::HeaderMap;
 use model::{Consumer, Name, key::StoredKey};
 
@@ -34,5 +34,5 @@ pub trait Directory {
     fn remove_private_cookies(&self, headers: &mut HeaderMap);
 
     /// The secret for hashing rate limit keys. It is the same on all nodes.
-    fn rate_secret(&self) -> (u64, u64);
+    fn rate_secret(&self) -> HashSecret;
 }

@@ -255,8 +255,8 @@ impl Verdict {
     /// }
     ///
     /// fn unavailable() -> Refusal {
-    ///     Refusal::new(Code::Unavailable, Reason::AuthUnavailable, "The plan can't be checked
-    ///     now.")
+    ///     let detail = "The plan can't be checked now.";
+    ///     Refusal::new(Code::Unavailable, Reason::AuthUnavailable, detail)
     /// }
     /// ```
     pub fn wait<F, R>(future: F) -> Self

@@ -28,12 +28,7 @@ impl<'c> Affected<'c> {
     /// Takes the policies that `ops` don't change from `plan`, if there is one.
     pub(super) fn new(kinds: PolicyKinds<'c>, ops: &[Op], plan: Option<&Plan>) -> Self {
         let config = kinds.config;
-        let of_kind = |kind: Kind| {
-            ops.iter()
-                .map(Op::target)
-                .filter(move |one| one.0 == kind)
-                .map(|one| one.1)
-        };
+        let of_kind = |kind: Kind| ops.iter().filter(move |op| op.kind() == kind).map(Op::name);
         let mut policies =
             dependent_policies(kinds.catalog, config, ops, &[Kind::Policy, Kind::Schema]);
         policies.extend(of_kind(Kind::Policy));

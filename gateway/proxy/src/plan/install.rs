@@ -7,7 +7,7 @@ mod stale;
 use std::{collections::BTreeSet, sync::Arc};
 
 use aws_lc_rs::hmac;
-use base::clock::Timestamp;
+use base::{clock::Timestamp, hash_secret::HashSecret};
 use gateway_core::{support::violations::Violations, tls};
 use model::{Config, Entry, Kind, Name, Violation, objects::Diff};
 use policy::{
@@ -553,8 +553,8 @@ fn with_other_drains_or_leases(old: &Config, new: &Config) -> BTreeSet<Name> {
 
 /// Logs what to change if a stored object uses a feature that a release has removed.
 fn warn_of_removed_feature(kind: Kind, name: &Name, doc: &[u8]) {
-    if let Some((violation, clients)) = model::removed::find_stored(kind, name, doc) {
-        tracing::warn!(%violation, clients, "the config uses a removed feature");
+    if let Some(removed) = model::removed::find_stored(kind, name, doc) {
+        tracing::warn!(violation = %removed.violation, clients = removed.effect, "the config uses a removed feature");
     }
 }
 
@@ -575,14 +575,17 @@ pub(crate) fn missing_upstreams(
 }
 
 /// Derives a secret for one purpose. It is the same on all nodes of a cluster.
-fn derive_secret(pepper: &hmac::Key, of: &[u8]) -> (u64, u64) {
+fn derive_secret(pepper: &hmac::Key, of: &[u8]) -> HashSecret {
     let tag = hmac::sign(pepper, of);
     let half = |half: &[u8]| {
         half.iter()
             .fold(0, |number, byte| number << 8 | u64::from(*byte))
     };
-    let (one, other) = tag.as_ref().split_at(8);
-    (half(one), half(&other[..8]))
+    let (first, rest) = tag.as_ref().split_at(8);
+    HashSecret {
+        key0: half(first),
+        key1: half(&rest[..8]),
+    }
 }
 
 /// Compiles a route of `config`.

@@ -5,11 +5,21 @@ use model::{Name, Route};
 
 use crate::plan::Plan;
 
+/// A host of a route that has lost its certificate.
+#[derive(Debug)]
+pub struct UncoveredHost<'p> {
+    /// The former certificate.
+    pub certificate: &'p Name,
+    /// A sentence about the host, for a warning.
+    pub message: String,
+    /// The routes that serve the host.
+    pub routes: Vec<Name>,
+}
+
 impl Plan {
-    /// Returns the hosts of routes that had a certificate in this process and have none now: the
-    /// former certificate, a sentence about the host, and the routes. Unless `since` is the epoch,
-    /// a client must have asked for the host since that time.
-    pub fn lost_hosts(&self, since: Timestamp) -> impl Iterator<Item = (&Name, String, Vec<Name>)> {
+    /// Returns the hosts of routes that had a certificate in this process and have none now. Unless
+    /// `since` is the epoch, a client must have asked for the host since that time.
+    pub fn lost_hosts(&self, since: Timestamp) -> impl Iterator<Item = UncoveredHost<'_>> {
         self.certificates
             .lost(since)
             .filter_map(move |(host, lost)| {
@@ -31,7 +41,11 @@ impl Plan {
                     "host {host} of route {route} has lost certificate {former}, and no other \
                      covers it"
                 );
-                Some((former, what, routes))
+                Some(UncoveredHost {
+                    certificate: former,
+                    message: what,
+                    routes,
+                })
             })
     }
 }

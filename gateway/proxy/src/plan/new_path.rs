@@ -39,7 +39,7 @@ impl NewPathTemplate {
             return None;
         }
 
-        let (path, query) = template::split_query(text);
+        let template::PathAndQuery { path, query } = template::split_query(text);
         let mut compile = |text| {
             let problems =
                 |problems: Vec<_>| violations.add_problems(&format!("{location}.full"), &problems);

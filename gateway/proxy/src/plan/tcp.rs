@@ -12,7 +12,12 @@ use gateway_core::{
     tls::certificates::{Certificates, EXACT, Specificity},
 };
 use imbl::OrdMap;
-use model::{Name, controller::KubernetesOrigin, route, tcp_route::PROXY_TLS};
+use model::{
+    Name,
+    controller::{KubernetesOrigin, OriginRank},
+    route,
+    tcp_route::PROXY_TLS,
+};
 use upstream::compiled::stats::ByWorker;
 
 use super::{route::Weighted, router::Router};
@@ -49,7 +54,7 @@ impl CompiledTcpRoute {
 
     /// Returns the rank among routes for the same host. The lowest wins, so routes from Kubernetes
     /// come last.
-    pub(crate) fn rank(&self) -> (Option<(u64, &str, u16)>, &Name) {
+    pub(crate) fn rank(&self) -> (Option<OriginRank<'_>>, &Name) {
         (
             self.spec.kubernetes.as_deref().map(KubernetesOrigin::rank),
             &self.name,
@@ -211,9 +216,11 @@ impl TcpRoutes {
         let wins = match certificates.best_match(host) {
             _ if is_generated && host.is_some_and(is_own) => false,
             None => true,
-            Some((other, _)) if other != specificity => other < specificity,
-            Some((_, is_other_generated)) if is_other_generated != is_generated => {
-                is_other_generated
+            Some(certificate) if certificate.specificity != specificity => {
+                certificate.specificity < specificity
+            }
+            Some(certificate) if certificate.is_generated != is_generated => {
+                certificate.is_generated
             }
             Some(_) => specificity > 0,
         };

@@ -149,7 +149,7 @@ impl Plan {
                 changed_plan
                     .lost_hosts(Timestamp::EPOCH)
                     .take(HOSTS_MAX)
-                    .map(|(_, what, _)| what),
+                    .map(|host| host.message),
             );
         }
 

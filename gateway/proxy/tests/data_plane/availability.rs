@@ -109,7 +109,7 @@ async fn the_check_asks_a_source_that_the_installed_config_does_not_use() {
         let sources = gateway.inner.sources();
         let answering = async {
             wait_until(|| !sources.services().is_empty()).await;
-            sources.publish(&sources.services()[0].0, Ok(instances));
+            sources.publish(&sources.services()[0].query, Ok(instances));
         };
         let (found, ()) = tokio::join!(is_down(&gateway, &upstream, HTTP), answering);
         assert_eq!(found, expected);

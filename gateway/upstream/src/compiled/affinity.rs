@@ -2,6 +2,7 @@
 
 use std::{fmt, net::IpAddr};
 
+use base::hash_secret::HashSecret;
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use gateway_core::message::matcher;
 use http::{HeaderMap, HeaderName, HeaderValue};
@@ -29,7 +30,7 @@ pub struct AffinityRules {
     sticky: Option<Cookie>,
     /// The hash secret. It is the same on all nodes, and keeps clients from forging cookies or
     /// choosing keys that all map to the same target.
-    secret: (u64, u64),
+    secret: HashSecret,
 }
 
 impl fmt::Debug for AffinityRules {
@@ -78,13 +79,13 @@ impl Key {
     /// All versions of the gateway must compute the same hash.
     pub fn hash(
         &self,
-        secret: (u64, u64),
+        secret: HashSecret,
         headers: &HeaderMap,
         query: Option<&str>,
         client: impl FnOnce() -> IpAddr,
     ) -> Option<u64> {
         let hash = |bytes: &[u8]| {
-            SipHasher13::new_with_keys(secret.0, secret.1)
+            SipHasher13::new_with_keys(secret.key0, secret.key1)
                 .hash(bytes)
                 .h1
         };
@@ -129,7 +130,7 @@ impl AffinityRules {
         name: &Name,
         spec: &Upstream,
         endpoints: &Endpoints,
-        secret: (u64, u64),
+        secret: HashSecret,
     ) -> Result<Option<Box<Self>>, Vec<Violation>> {
         let invalid = |field: &str, message| {
             vec![Violation {
@@ -216,9 +217,9 @@ impl AffinityRules {
     }
 }
 
-fn value(secret: (u64, u64), upstream: &Name, label: &str) -> Value {
+fn value(secret: HashSecret, upstream: &Name, label: &str) -> Value {
     let text = format!("{upstream}\n{label}");
-    let digest = SipHasher13::new_with_keys(secret.0, secret.1)
+    let digest = SipHasher13::new_with_keys(secret.key0, secret.key1)
         .hash(text.as_bytes())
         .as_u128();
     let mut value = [b'A'; 22];

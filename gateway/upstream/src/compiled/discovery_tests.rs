@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use super::*;
 use crate::{
     health::view::targets_health,
-    sources::{NoInstance, Resolution, SourceAnswers},
+    sources::{NoInstance, Resolution, SourceAnswers, UsedService},
 };
 
 /// An upstream `u` that is compiled again like by the installer.
@@ -131,7 +131,13 @@ fn terminating_instances_are_the_last_resort() {
 fn requests_wait_for_the_first_answer_and_a_failure_keeps_the_last_one() {
     let mut fixture = Fixture::with_hold("2m");
     assert!(fixture.upstream.is_resolving);
-    assert_eq!(fixture.context.sources.services(), [(service(), false)]);
+    assert_eq!(
+        fixture.context.sources.services(),
+        [UsedService {
+            query: service(),
+            is_answered: false
+        }]
+    );
     fixture
         .context
         .sources
@@ -152,7 +158,13 @@ fn requests_wait_for_the_first_answer_and_a_failure_keeps_the_last_one() {
         .sources
         .publish(&service(), Err((NoInstance::Failure, "403\n".to_owned())));
     assert_eq!(fixture.refresh(), [1]);
-    assert_eq!(fixture.context.sources.services(), [(service(), true)]);
+    assert_eq!(
+        fixture.context.sources.services(),
+        [UsedService {
+            query: service(),
+            is_answered: true
+        }]
+    );
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use resolver::{
-    LookupFailure, Resolver,
+    HostAddresses, LookupFailure, Resolver,
     proto::rr::{RData, RecordType, rdata::SRV},
 };
 
@@ -31,7 +31,7 @@ pub(super) async fn resolve(
 ) -> Result<Answer, LookupFailure> {
     let (addresses, ttl) = match query {
         DnsQuery::Host(name) => {
-            let (ips, ttl) = resolver.lookup_ips(name).await?;
+            let HostAddresses { ips, ttl } = resolver.lookup_ips(name).await?;
             (
                 ips.into_iter()
                     .map(|ip| ResolvedAddress { ip, record: None })
@@ -87,7 +87,7 @@ async fn resolve_service(
             weight: *weight,
         };
         match resolver.lookup_ips(&host).await {
-            Ok((ips, host_ttl)) => {
+            Ok(HostAddresses { ips, ttl: host_ttl }) => {
                 ttl = ttl.min(host_ttl);
                 addresses.extend(ips.into_iter().map(|ip| ResolvedAddress {
                     ip,

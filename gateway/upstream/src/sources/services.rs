@@ -99,17 +99,26 @@ impl WatchedSource {
     }
 }
 
+/// A service of a registry that an upstream uses.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct UsedService {
+    /// The query for its instances.
+    pub query: ServiceQuery,
+    /// True if the registry has answered. Failures, and stored or adopted answers don't count.
+    pub is_answered: bool,
+}
+
 impl Sources {
-    /// Returns the services that upstreams use, each with `true` if the registry has answered for
-    /// this entry. Failures, and stored or adopted answers don't count.
-    pub fn services(&self) -> Vec<(ServiceQuery, bool)> {
+    /// Returns the services that upstreams use.
+    pub fn services(&self) -> Vec<UsedService> {
         let services = self
             .entries()
             .into_iter()
             .filter_map(|entry| match &entry.source {
-                Source::Service(service) => {
-                    Some((service.clone(), entry.is_published.load(Relaxed)))
-                }
+                Source::Service(service) => Some(UsedService {
+                    query: service.clone(),
+                    is_answered: entry.is_published.load(Relaxed),
+                }),
                 Source::Dns(_) => None,
             });
         services.collect()

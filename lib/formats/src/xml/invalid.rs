@@ -4,13 +4,22 @@ use std::fmt;
 
 use roxmltree::{Error, TextPos};
 
+/// A position in a document.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct TextPosition {
+    /// The line, from 1.
+    pub line: u32,
+    /// The column, from 1.
+    pub column: u32,
+}
+
 /// Why an XML document can't be converted. It never contains parts of the document.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct InvalidXml {
     /// The error message.
     pub message: &'static str,
-    /// The line and column of the error, if known. Both begin with 1.
-    pub position: Option<(u32, u32)>,
+    /// The line and column of the error, if known.
+    pub position: Option<TextPosition>,
 }
 
 impl InvalidXml {
@@ -25,9 +34,10 @@ impl InvalidXml {
 impl fmt::Display for InvalidXml {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.message)?;
-        self.position.map_or(Ok(()), |(line, column)| {
-            write!(f, " at line {line}, column {column}")
-        })
+        self.position
+            .map_or(Ok(()), |TextPosition { line, column }| {
+                write!(f, " at line {line}, column {column}")
+            })
     }
 }
 
@@ -57,7 +67,10 @@ impl From<Error> for InvalidXml {
         let TextPos { row, col } = error.pos();
         Self {
             message,
-            position: Some((row, col)),
+            position: Some(TextPosition {
+                line: row,
+                column: col,
+            }),
         }
     }
 }

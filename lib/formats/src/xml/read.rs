@@ -36,6 +36,15 @@ pub(super) fn parse(xml: &[u8]) -> Result<Document<'_>, InvalidXml> {
     Ok(Document::parse_with_options(text, options)?)
 }
 
+/// The root element of an XML document.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RootElement {
+    /// Its name, with the configured prefix of its namespace.
+    pub name: String,
+    /// Its content as JSON.
+    pub json: Vec<u8>,
+}
+
 impl Xml {
     /// Returns the approximate memory for reading a document, in bytes. It includes the JSON.
     pub fn memory(xml: &[u8]) -> usize {
@@ -50,7 +59,7 @@ impl Xml {
     /// If the document is malformed, has a DTD, more than 128 levels, or other parts that would
     /// take much more time or memory than its size suggests.
     pub fn read(&self, xml: &[u8]) -> Result<Vec<u8>, InvalidXml> {
-        self.read_named(xml).map(|(_, json)| json)
+        self.read_named(xml).map(|root| root.json)
     }
 
     /// Returns the name of the root element, and its content as [`read`](Self::read) does.
@@ -58,11 +67,14 @@ impl Xml {
     /// # Errors
     ///
     /// As for [`read`](Self::read).
-    pub fn read_named(&self, xml: &[u8]) -> Result<(String, Vec<u8>), InvalidXml> {
+    pub fn read_named(&self, xml: &[u8]) -> Result<RootElement, InvalidXml> {
         let document = parse(xml)?;
         let root = document.root_element();
         let name = self.member_name(root.tag_name().namespace(), root.tag_name().name());
-        Ok((name.into_owned(), self.convert(root)?))
+        Ok(RootElement {
+            name: name.into_owned(),
+            json: self.convert(root)?,
+        })
     }
 
     /// Returns the content of an element as JSON.

@@ -5,7 +5,7 @@
 //! namespaces, and characters that XML 1.1 forbids are accepted.
 
 use expression::Value;
-use formats::{TooLarge, Xml};
+use formats::{RootElement, TooLarge, Xml};
 
 const XSI: &str = "xmlns:xsi='http://www.w3.org/2001/XMLSchema-instance'";
 
@@ -190,7 +190,7 @@ fn values_become_elements_in_their_order() {
 fn a_changed_document_can_keep_its_root_element() {
     let mut xml = plain();
     xml.namespace("o", "urn:o").unwrap();
-    let (root, json) = xml
+    let RootElement { name: root, json } = xml
         .read_named(b"<x:order xmlns:x='urn:o' id='7'/>")
         .unwrap();
     assert_eq!((&*root, &*json), ("o:order", &br#"{"@id":"7"}"#[..]));

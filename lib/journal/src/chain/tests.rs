@@ -122,7 +122,7 @@ fn bytes_after_an_incomplete_frame_are_never_read_as_records() {
     assert!(
         chain
             .end()
-            .1
+            .location
             .contains("there are unknown bytes after the last record"),
         "{:?}",
         chain.end()

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 
 use ahash::HashMap;
 
-use super::{Busiest, By, Columns, Quantiles, Query, Row};
+use super::{Busiest, By, Columns, Quantiles, Query, QueryTotal, Row};
 use crate::{
     Counts, Frequent, Histogram, NONE, OTHERS, RequestStats, Summary, TARGET_ERROR, Tally,
+    TopNames,
     names::OTHERS_ID,
     stats::{Caller, Mergeable, Timed},
 };
@@ -60,7 +61,7 @@ fn part_row(keys: &[&str], Timed { tally, times }: &Timed) -> Row {
 
 /// Returns a row for each name, and one for all other requests.
 pub(super) fn frequent(frequent: &Frequent) -> Vec<Row> {
-    let (mut rows, others) = frequent.top(usize::MAX);
+    let TopNames { mut rows, others } = frequent.top(usize::MAX);
     rows.extend((others > 0).then_some((OTHERS, others)));
     count_rows(rows.into_iter(), str::to_owned)
 }
@@ -271,9 +272,12 @@ impl Query {
     /// Returns the sum of all requests that pass the filters. Quantiles are not known for a
     /// consumer.
     #[must_use]
-    pub fn total(&self, counts: &Counts) -> (Tally, Option<Quantiles>) {
+    pub fn total(&self, counts: &Counts) -> QueryTotal {
         let Timed { tally, times } = self.select(counts);
-        (tally, Quantiles::from_durations(&times))
+        QueryTotal {
+            tally,
+            durations: Quantiles::from_durations(&times),
+        }
     }
 
     /// Adds the requests of `summary` that pass the filters to the totals of `counts`.

@@ -145,7 +145,7 @@ fn the_total_has_only_the_requests_that_pass_the_filters() {
     let total = |route: Option<&str>, consumer: Option<&str>| {
         let route = route.map(str::to_owned);
         let consumer = consumer.map(str::to_owned);
-        let (tally, durations) = Query {
+        let QueryTotal { tally, durations } = Query {
             route,
             consumer,
             ..Query::new(By::Route)
@@ -183,7 +183,7 @@ fn costs_are_added_up_over_nodes() {
         consumer: Some("shop".into()),
         ..Query::new(By::Route)
     };
-    assert_eq!(query.total(sum().counts()).0.cost, 56);
+    assert_eq!(query.total(sum().counts()).tally.cost, 56);
 }
 
 #[test]

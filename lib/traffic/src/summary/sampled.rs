@@ -3,7 +3,7 @@
 use prost::Message;
 
 use super::columns::StringColumn;
-use crate::{Frequent, Sampled};
+use crate::{Frequent, Sampled, TopNames};
 
 /// The maximum number of addresses in a summary, and also of paths.
 const NAMES_MAX: usize = 200;
@@ -29,7 +29,7 @@ struct FrequentColumns {
 
 impl FrequentColumns {
     fn new(frequent: &Frequent) -> Self {
-        let (rows, others) = frequent.top(NAMES_MAX);
+        let TopNames { rows, others } = frequent.top(NAMES_MAX);
         let mut names = StringColumn::default();
         for (name, _) in rows.iter() {
             names.push(name);

@@ -143,7 +143,7 @@ impl Entry {
                 let found = Box::pin(resolver.lookup_ips(&host)).await;
                 // The lowest address, because name servers rotate their answers.
                 (
-                    found.ok().and_then(|(ips, _)| ips.into_iter().min()),
+                    found.ok().and_then(|answer| answer.ips.into_iter().min()),
                     Some(host),
                 )
             }

@@ -167,7 +167,7 @@ fn find_phase(config: &Config, op: &Op) -> Phase {
         {
             Phase::DeleteRestrictedRoutes
         }
-        _ if matches!(op.target().0, Kind::Route | Kind::TcpRoute) => Phase::ChangeRoutes,
+        _ if matches!(op.kind(), Kind::Route | Kind::TcpRoute) => Phase::ChangeRoutes,
         Op::Delete { .. } => Phase::DeleteDependency,
         _ => Phase::PutDependency,
     }
@@ -207,7 +207,7 @@ fn count_bytes(steps: &[Step]) -> usize {
     steps
         .iter()
         .flat_map(|step| &step.ops)
-        .map(|op| op.target().1.as_str().len() + doc_bytes(op))
+        .map(|op| op.name().as_str().len() + doc_bytes(op))
         .sum()
 }
 

@@ -58,7 +58,7 @@ impl Cluster for FakeCluster {
         if base != self.current().revision {
             return Err(Rejection::Outdated);
         }
-        if ops.iter().any(|op| op.target().1.as_str().contains("bad")) {
+        if ops.iter().any(|op| op.name().as_str().contains("bad")) {
             return Err(Rejection::Invalid("it is bad".to_owned()));
         }
         self.config

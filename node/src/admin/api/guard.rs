@@ -69,7 +69,7 @@ pub(super) async fn prepare(
         member.consensus.cluster().borrow().clone(),
         node.config.borrow().clone(),
     );
-    let has_history = ops.iter().any(|op| op.target().0.is_in_documents());
+    let has_history = ops.iter().any(|op| op.kind().is_in_documents());
     let Some((duration, first)) =
         choose(&node.catalog, call, &cluster, &config, ops)?.filter(|_| has_history)
     else {

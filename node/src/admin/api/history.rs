@@ -141,7 +141,7 @@ async fn list(node: Arc<Node>, call: Call<ListChanges>) -> Answer<HistoryReport>
         .member
         .get()
         .and_then(|member| member.consensus.unconfirmed());
-    let unconfirmed = open.filter(|(change, _)| change.guard.is_none());
+    let unconfirmed = open.filter(|open| open.change.guard.is_none());
     let history = &past.history;
     if let Some((kind, name)) = object
         && past.config.get(kind, name).is_none()
@@ -167,10 +167,10 @@ async fn list(node: Arc<Node>, call: Call<ListChanges>) -> Answer<HistoryReport>
     let report = HistoryReport {
         revision: past.config.revision,
         since: history.since(),
-        unconfirmed: unconfirmed.map(|(change, left)| UnconfirmedChange {
-            revision: change.revision,
-            author: change.author,
-            left_ms: clock::millis(left),
+        unconfirmed: unconfirmed.map(|open| UnconfirmedChange {
+            revision: open.change.revision,
+            author: open.change.author,
+            left_ms: clock::millis(open.time_left),
         }),
         items: items.map(|event| Event::clone(event)).collect(),
     };
@@ -376,7 +376,7 @@ async fn undo(
 async fn confirm(node: Arc<Node>, call: Call<ConfirmChange>) -> Answer<Confirmed> {
     objects::newest(&node, &call).await?;
     let member = &*node.member()?;
-    let open = member.consensus.unconfirmed().map(|(change, _)| change);
+    let open = member.consensus.unconfirmed().map(|open| open.change);
     let revision = call.body.revision.or(open.as_ref().map(|change| change.revision)).ok_or_else(|| {
         Refusal::from_code(
             Code::Conflict,
@@ -447,7 +447,7 @@ pub(super) async fn config_at(
 /// Fails if the change touches an object whose old versions are not stored.
 pub(super) fn check_reversible(option: &str, ops: &[Op]) -> Result<(), Refusal> {
     let is_lost = |op: &&Op| {
-        let kind = op.target().0;
+        let kind = op.kind();
         !kind.is_in_documents()
             && !matches!(
                 op,
@@ -467,7 +467,7 @@ pub(super) fn check_reversible(option: &str, ops: &[Op]) -> Result<(), Refusal> 
         .map(Kind::plural)
         .collect();
     let kinds = kinds.join(", ");
-    let kind = op.target().0;
+    let kind = op.kind();
     Err(Refusal::invalid(format!(
         "{option} works only for {kinds}: the cluster keeps no old versions of a {kind}"
     )))

@@ -338,7 +338,7 @@ pub(super) fn delete_expired(config: &Config, ops: &mut Vec<Op>) {
     let consumers: BTreeSet<&Name> = ops
         .iter()
         .filter(|op| is_consumer(op))
-        .map(|op| op.target().1)
+        .map(|op| op.name())
         .collect();
     if consumers.is_empty() {
         return;

@@ -102,8 +102,5 @@ pub(super) async fn find_unprotected(
 }
 
 fn affects_requests(op: &Op) -> bool {
-    matches!(
-        op.target().0,
-        Kind::Route | Kind::Policy | Kind::Requirement
-    )
+    matches!(op.kind(), Kind::Route | Kind::Policy | Kind::Requirement)
 }

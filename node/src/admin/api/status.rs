@@ -183,7 +183,8 @@ fn describe(node: &Node, member: &Member, followers: Option<&Followers>) -> Clus
         unconfirmed: member
             .consensus
             .unconfirmed()
-            .and_then(|(change, _)| change.guard.is_none().then_some(change.revision)),
+            .filter(|open| open.change.guard.is_none())
+            .map(|open| open.change.revision),
         leaving: cluster.leaving.keys().copied().collect(),
         members,
     }

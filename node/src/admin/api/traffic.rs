@@ -21,7 +21,7 @@ use model::{
     },
 };
 use raft::Past;
-use traffic::{Columns, Counts, Harm, Parts, Query, Row, Sum, Symptom, Tally};
+use traffic::{Columns, Counts, Harm, Parts, Query, QueryTotal, Row, Sum, Symptom, Tally};
 
 use self::{
     admitted::admitted_requests,
@@ -211,17 +211,15 @@ fn quantiles(quantiles: traffic::Quantiles) -> Quantiles {
 
 /// Returns the sum of the requests that pass the filters. Refuses a filter whose name is not known.
 fn total(query: &Query, counts: &Counts, config: &Config) -> Result<TrafficTotal, Refusal> {
-    let (
-        Tally {
-            requests,
-            client_errors,
-            errors,
-            bytes,
-            cost,
-            ..
-        },
-        durations,
-    ) = query.total(counts);
+    let QueryTotal { tally, durations } = query.total(counts);
+    let Tally {
+        requests,
+        client_errors,
+        errors,
+        bytes,
+        cost,
+        ..
+    } = tally;
     if requests == 0 {
         check_names(query, config)?;
     }

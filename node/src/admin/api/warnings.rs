@@ -28,7 +28,7 @@ pub(super) fn routing_ops(ops: &[Op]) -> Vec<Op> {
         Certificate,
     ];
     ops.iter()
-        .filter(|op| kinds.contains(&op.target().0))
+        .filter(|op| kinds.contains(&op.kind()))
         .cloned()
         .collect()
 }

@@ -297,7 +297,7 @@ async fn propose(
         .ops
         .iter()
         .take(8)
-        .map(|op| format!("{} {}", op.target().0, op.target().1))
+        .map(|op| format!("{} {}", op.kind(), op.name()))
         .collect();
     let base = edit.base;
     let needed_keys = rotation::needed_keys(&node.catalog, &edit.ops);

@@ -64,8 +64,14 @@ const MAX_VERSION: u8 = 2;
 /// The status byte of a fact that is not a tombstone. Nodes never delete facts.
 const PRESENT: u8 = 0;
 
-/// One boot of a member: the node id, and the boot time in milliseconds since the Unix epoch.
-pub type Start = (NodeId, u64);
+/// One boot of a member.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub struct Start {
+    /// The member.
+    pub node: NodeId,
+    /// The boot time, in milliseconds since the Unix epoch.
+    pub started_ms: u64,
+}
 
 /// Validates messages, and tracks which boots chitchat knows.
 pub struct Content {
@@ -113,7 +119,7 @@ impl Content {
             let known = self
                 .starts
                 .keys()
-                .filter(|(node, _)| *node == sender.0)
+                .filter(|start| start.node == sender.node)
                 .count();
             if known >= STARTS_MAX / members.max(1) || self.starts.len() >= STARTS_MAX {
                 return Err(DropReason::Busy);
@@ -270,7 +276,7 @@ pub(super) fn trim_digest(message: &[u8], kept: [NodeId; 2]) -> Option<Vec<u8>> 
         let start = input.start()?;
         // The heartbeat and two versions.
         input.take(3 * size_of::<u64>())?;
-        if start.is_some_and(|(node, _)| kept.contains(&node)) {
+        if start.is_some_and(|start| kept.contains(&start.node)) {
             entries.push(&rest[..rest.len() - input.0.len()]);
         }
     }
@@ -288,7 +294,7 @@ fn is_fact(name: &str, value: &str) -> bool {
 }
 
 /// Returns the chitchat id of this boot of a node.
-pub fn id((node, started_ms): Start) -> ChitchatId {
+pub fn id(Start { node, started_ms }: Start) -> ChitchatId {
     ChitchatId::new(node.to_string(), started_ms, virtual_address(node))
 }
 
@@ -354,7 +360,10 @@ impl<'m> Input<'m> {
             _ => return None,
         };
         self.take(address_bytes + 2)?;
-        Some(name.parse().ok().map(|node| (NodeId(node), started_ms)))
+        Some(name.parse().ok().map(|node| Start {
+            node: NodeId(node),
+            started_ms,
+        }))
     }
 }
 

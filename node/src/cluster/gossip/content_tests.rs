@@ -1,15 +1,22 @@
 use super::*;
 use crate::cluster::gossip::forge::{self, Delta, Known};
 
-const ME: Start = (NodeId(1), 10);
-const TWO: Start = (NodeId(2), 20);
-const THREE: Start = (NodeId(3), 30);
+const ME: Start = boot(1, 10);
+const TWO: Start = boot(2, 20);
+const THREE: Start = boot(3, 30);
 /// Node 2 in each digest from node 3: chitchat has no newer facts to send.
 const THIRD: Known = Known {
     start: TWO,
     heartbeat: 0,
     version: u64::MAX,
 };
+
+const fn boot(node: u64, started_ms: u64) -> Start {
+    Start {
+        node: NodeId(node),
+        started_ms,
+    }
+}
 
 fn known(start: Start, heartbeat: u64, version: u64) -> Known {
     Known {
@@ -51,7 +58,7 @@ fn a_member_can_only_change_its_own_facts() {
         &[
             known(ME, 5, 6),
             known(TWO, u64::MAX, 7),
-            known((NodeId(9), 1), 1, 1),
+            known(boot(9, 1), 1, 1),
             known(THREE, 8, 9),
         ],
     );
@@ -77,7 +84,10 @@ fn a_member_can_only_change_its_own_facts() {
 
 #[test]
 fn former_starts_are_left_out() {
-    let former = (THREE.0, THREE.1 - 1);
+    let former = Start {
+        started_ms: THREE.started_ms - 1,
+        ..THREE
+    };
     assert_rewritten(
         &forge::syn("c", &[known(former, 5, 6)]),
         &forge::syn("c", &[THIRD]),
@@ -163,7 +173,7 @@ fn a_member_that_starts_too_often_takes_no_place_from_others() {
     let now = Instant::now();
     let mut check = |node, started_ms, at| {
         content
-            .check(&forge::syn("c", &[]), (NodeId(node), started_ms), 64, at)
+            .check(&forge::syn("c", &[]), boot(node, started_ms), 64, at)
             .err()
     };
     let each = u64::try_from(STARTS_MAX / 64).unwrap();
@@ -185,9 +195,7 @@ fn a_member_that_starts_too_often_takes_no_place_from_others() {
 
 #[test]
 fn an_outgoing_digest_names_only_its_sender_and_its_receiver() {
-    let all: Vec<_> = (1..=256)
-        .map(|node| known((NodeId(node), 1), 2, 3))
-        .collect();
+    let all: Vec<_> = (1..=256).map(|node| known(boot(node, 1), 2, 3)).collect();
     let kept = [NodeId(1), NodeId(2)];
     let delta = Delta::default().node(ME, 0).fact("phase", "ready", 1, 0);
     assert_eq!(
@@ -203,6 +211,6 @@ fn an_outgoing_digest_names_only_its_sender_and_its_receiver() {
 
 #[test]
 fn the_digest_of_the_maximum_number_of_starts_leaves_room_for_facts() {
-    let longest = vec![known((NodeId(u64::MAX), 1), 2, 3); STARTS_MAX + 1];
+    let longest = vec![known(boot(u64::MAX, 1), 2, 3); STARTS_MAX + 1];
     assert!(forge::syn("c", &longest).len() + FACTS.len() * FACT_BYTES_MAX < 65_000);
 }

@@ -17,7 +17,7 @@ use tokio::{sync::watch, time::MissedTickBehavior};
 
 use super::{
     address::virtual_address,
-    content::{self, FACT_BYTES_MAX, FACTS, FORGET_AFTER},
+    content::{self, FACT_BYTES_MAX, FACTS, FORGET_AFTER, Start},
     transport::{GossipSocket, Messages, Sealed},
 };
 
@@ -68,7 +68,10 @@ impl Exchange {
         mut announcements: watch::Receiver<Facts>,
     ) -> anyhow::Result<Self> {
         let config = ChitchatConfig {
-            chitchat_id: content::id((port.node, port.boot.boot.started_ms)),
+            chitchat_id: content::id(Start {
+                node: port.node,
+                started_ms: port.boot.boot.started_ms,
+            }),
             cluster_id: cluster_id.to_owned(),
             gossip_interval: ROUND_INTERVAL,
             listen_addr: address,
@@ -140,7 +143,10 @@ impl Exchange {
 
             let now = Instant::now();
             for (node, contact) in self.port.contacts.lock().iter() {
-                let state = states.get(&content::id((*node, contact.boot.started_ms)));
+                let state = states.get(&content::id(Start {
+                    node: *node,
+                    started_ms: contact.boot.started_ms,
+                }));
                 let is_unknown = state.is_none_or(|state| state.max_version() == 0);
                 if (has_news || is_unknown) && contact.health(now).is_reachable() {
                     // An error means that chitchat has ended, which `run` reports.

@@ -11,7 +11,7 @@ use tokio::{sync::mpsc, time::sleep_until};
 use super::{
     confirm::{Ask, Confirmations},
     contact::{Contact, HEARTBEAT_INTERVAL},
-    content::Content,
+    content::{Content, Start},
     heartbeats::{Heartbeat, Heartbeats},
     open::Opener,
     removed::RemovedSenderLog,
@@ -66,7 +66,13 @@ impl Reader {
             opener: Opener::default(),
             confirmations: Confirmations::new(ask),
             removed_senders,
-            content: Content::new(cluster_id, (port.node, port.boot.boot.started_ms)),
+            content: Content::new(
+                cluster_id,
+                Start {
+                    node: port.node,
+                    started_ms: port.boot.boot.started_ms,
+                },
+            ),
             messages,
             heartbeats: Heartbeats::new(port.node, Instant::now()),
             heartbeats_due_at: Instant::now(),
@@ -182,7 +188,10 @@ impl Reader {
             Kind::Gossip => {
                 let message = self.content.check(
                     opened.body,
-                    (sender, started_ms),
+                    Start {
+                        node: sender,
+                        started_ms,
+                    },
                     members.addresses.len(),
                     now,
                 )?;

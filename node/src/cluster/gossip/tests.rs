@@ -9,6 +9,7 @@ use model::{
 use tempfile::TempDir;
 
 use super::{
+    content::Start,
     forge::{Delta, Known},
     seal::{Keyring, Kind, Sealer},
     *,
@@ -59,7 +60,10 @@ impl Ring {
         ring.boots.lock().insert(NodeId(3), boot.clone());
 
         let keyring = Keyring::new("c", &ring.cluster.borrow().gossip_keys);
-        let start = (NodeId(3), boot.boot.started_ms);
+        let start = Start {
+            node: NodeId(3),
+            started_ms: boot.boot.started_ms,
+        };
         (
             ring,
             Attacker {
@@ -155,7 +159,7 @@ impl Ring {
 struct Attacker {
     socket: UdpSocket,
     keyring: Keyring,
-    start: (NodeId, u64),
+    start: Start,
     sealer: Sealer,
 }
 
@@ -323,7 +327,10 @@ async fn a_member_that_invents_nodes_changes_nothing() {
     // chitchat ends the process once it knows 1,140 nodes.
     for datagram in 0..17_u64 {
         let invented = |node| Known {
-            start: (NodeId(1_000 + datagram * 70 + node), 1),
+            start: Start {
+                node: NodeId(1_000 + datagram * 70 + node),
+                started_ms: 1,
+            },
             heartbeat: 1,
             version: 1,
         };
@@ -384,7 +391,10 @@ async fn a_member_can_not_change_facts_of_others() {
     until("node 2", || hears(one, 2, "starting")).await;
     attacker.is_heard(one).await;
 
-    let start = |node| (node, ring.boots.lock()[&node].boot.started_ms);
+    let start = |node| Start {
+        node,
+        started_ms: ring.boots.lock()[&node].boot.started_ms,
+    };
     let me = start(NodeId(1));
     let two = start(NodeId(2));
     // The highest heartbeat and version would make chitchat ignore every later one. Of this node

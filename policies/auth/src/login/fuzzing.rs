@@ -11,6 +11,15 @@ use super::{
 
 const HOST: &str = "shop.example";
 
+/// Two values of a `Cookie` header.
+#[derive(Debug)]
+pub struct CookieHeaders {
+    /// A session and other cookies, as a client sends them.
+    pub with_session: Vec<u8>,
+    /// Only the other cookies, as a target gets them.
+    pub without_session: Vec<u8>,
+}
+
 /// Logins with a fixed key.
 #[derive(Debug)]
 pub struct Logins {
@@ -72,7 +81,7 @@ impl Logins {
     /// Returns a `Cookie` header with a session and these cookies, and one with these cookies
     /// alone.
     #[must_use]
-    pub fn with_session(&self, others: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
+    pub fn with_session(&self, others: &[u8]) -> Option<CookieHeaders> {
         let others = headers(others)?;
         let sealed = self.sealer.seal(Purpose::Session, HOST, 1, b"{}")?;
         let set = self.cookies.session.store(&sealed, 60, &HeaderMap::new())?;
@@ -84,7 +93,10 @@ impl Logins {
             .into_iter()
             .filter(|cookie| !is_hidden(cookie))
             .collect();
-        Some((with_session, others.join(&b"; "[..])))
+        Some(CookieHeaders {
+            with_session,
+            without_session: others.join(&b"; "[..]),
+        })
     }
 
     /// Returns the `Cookie` header that targets get, or an empty one if they get none.

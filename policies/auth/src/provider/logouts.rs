@@ -154,7 +154,7 @@ mod tests {
             issued_before_s: 100,
             ends_at_s,
         };
-        let name = |revocation: Revocation| operation(&revocation).unwrap().target().1.clone();
+        let name = |revocation: Revocation| operation(&revocation).unwrap().name().clone();
         assert_eq!(name(revocation("ann", 200)), name(revocation("ann", 200)));
         // A provider reports a logout to each policy. One with short sessions must not replace the
         // revocation for one with long sessions.

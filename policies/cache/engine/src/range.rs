@@ -36,10 +36,19 @@ pub fn requested(request: &HeaderMap, response: &HeaderMap, length: u64) -> Part
         .unwrap_or(Part::Whole)
 }
 
+/// The `Content-Range` of a 206 response.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ContentRange {
+    /// The bytes that the response has.
+    pub part: Range<u64>,
+    /// The length of the whole body.
+    pub length: u64,
+}
+
 /// Returns the bytes that a 206 has, and the length of the whole body (RFC 9110, section 14.4).
 /// Returns `None` for several ranges, and if the length is unknown.
 #[must_use]
-pub fn received(response: &HeaderMap) -> Option<(Range<u64>, u64)> {
+pub fn received(response: &HeaderMap) -> Option<ContentRange> {
     let text = response
         .get(header::CONTENT_RANGE)?
         .to_str()
@@ -47,10 +56,10 @@ pub fn received(response: &HeaderMap) -> Option<(Range<u64>, u64)> {
         .strip_prefix("bytes ")?;
     let (range, length) = text.split_once('/')?;
     let (first, last) = range.split_once('-')?;
-    Some((
-        first.parse().ok()?..last.parse::<u64>().ok()?.checked_add(1)?,
-        length.parse().ok()?,
-    ))
+    Some(ContentRange {
+        part: first.parse().ok()?..last.parse::<u64>().ok()?.checked_add(1)?,
+        length: length.parse().ok()?,
+    })
 }
 
 /// Parses `bytes=FIRST-LAST`, `bytes=FIRST-` or `bytes=-LENGTH`. Returns `None` for everything

@@ -31,11 +31,9 @@ impl StoreResponse {
             return Ok(());
         }
 
-        let (repeat, (part, length)) = self
-            .repeat
-            .take()
-            .zip(range::received(response.headers()))
-            .ok_or(Unstorable::Status)?;
+        let repeat = self.repeat.take().ok_or(Unstorable::Status)?;
+        let range::ContentRange { part, length } =
+            range::received(response.headers()).ok_or(Unstorable::Status)?;
         self.judge(StatusCode::OK, response, now)?;
         if length > self.policy.settings.bytes_max {
             return Err(Unstorable::TooLarge);

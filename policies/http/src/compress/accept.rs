@@ -19,7 +19,11 @@ pub(super) fn accepted_encodings(request: &HeaderMap, offered: &[Encoding]) -> A
     let mut others = None;
     let mut identity = None;
     for value in request.get_all(header::ACCEPT_ENCODING) {
-        for (coding, weight) in weight::elements(value.as_bytes()) {
+        for weight::Element {
+            name: coding,
+            weight,
+        } in weight::elements(value.as_bytes())
+        {
             if coding == b"*" {
                 others = Some(weight);
             } else if coding.eq_ignore_ascii_case(b"identity") {

@@ -12,6 +12,7 @@ use std::{
 
 use bytes::Bytes;
 use http::{HeaderName, HeaderValue};
+use policy::ProblemType;
 
 use super::Limit;
 use crate::partition::{LABEL_CHARS, Partition};
@@ -19,10 +20,10 @@ use crate::partition::{LABEL_CHARS, Partition};
 pub(super) const RATELIMIT_POLICY: HeaderName = HeaderName::from_static("ratelimit-policy");
 pub(super) const RATELIMIT: HeaderName = HeaderName::from_static("ratelimit");
 /// The problem type of a refusal, with its title.
-pub(super) const QUOTA_EXCEEDED: (&str, &str) = (
-    "https://iana.org/assignments/http-problem-types#quota-exceeded",
-    "A rate limit or quota is exceeded",
-);
+pub(super) const QUOTA_EXCEEDED: ProblemType = ProblemType {
+    uri: "https://iana.org/assignments/http-problem-types#quota-exceeded",
+    title: "A rate limit or quota is exceeded",
+};
 
 /// The number of `RateLimit-Policy` values that a thread caches, because clients usually send
 /// several requests.

@@ -10,7 +10,7 @@ use policy::{
     Declaration, Exchange, FieldNames, Operations, Reason, Refusal,
     message::{Address, matcher::Head},
 };
-use transcode::Schema;
+use transcode::{FieldName, Schema};
 
 use super::Transcode;
 
@@ -95,15 +95,18 @@ impl Operations for Transcode {
             return None;
         }
 
-        let (field, json) = if other.field_names == FieldNames::Exact {
-            ("page_size", "pageSize")
+        let FieldName { proto, json } = if other.field_names == FieldNames::Exact {
+            FieldName {
+                proto: "page_size",
+                json: "pageSize",
+            }
         } else {
             self.schema
                 .field_names()
-                .find(|(field, json)| !Spelling::Json.matches(json, field))?
+                .find(|field| !Spelling::Json.matches(field.json, field.proto))?
         };
         Some(format!(
-            "fields have two names (`{json}` and `{field}`), so clients can bypass policy {name}: \
+            "fields have two names (`{json}` and `{proto}`), so clients can bypass policy {name}: \
              set `strict_names: true` in policy {own}"
         ))
     }

@@ -312,8 +312,8 @@ impl Converter {
         let (root, json) = match format {
             Format::Json => (None, decoded),
             Format::Xml => {
-                let (root, json) = self.xml.read_named(&decoded).map_err(MappingError::Xml)?;
-                (Some(root), json.into())
+                let root = self.xml.read_named(&decoded).map_err(MappingError::Xml)?;
+                (Some(root.name), root.json.into())
             }
             Format::Soap => match self
                 .xml

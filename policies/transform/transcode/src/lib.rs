@@ -38,5 +38,5 @@ pub use call::Call;
 pub use error::{InvalidReply, InvalidRequest};
 pub use options::{Options, Style, UnknownNames};
 pub use reply::{Format, Reply};
-pub use schema::{Match, Schema};
+pub use schema::{FieldName, Match, Schema};
 pub use status::Status;

@@ -43,6 +43,15 @@ const SHIPPED: [(&str, &str); 11] = shipped![
     "google/rpc/status.proto",
 ];
 
+/// Both spellings of the name of a field.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct FieldName<'s> {
+    /// The name in the `.proto` file, such as `page_size`.
+    pub proto: &'s str,
+    /// The name in JSON, such as `pageSize`.
+    pub json: &'s str,
+}
+
 /// gRPC services with their paths.
 #[derive(Debug)]
 pub struct Schema {
@@ -190,13 +199,16 @@ impl Schema {
     }
 
     /// Returns both names of each field: in the `.proto` file, and in JSON.
-    pub fn field_names(&self) -> impl Iterator<Item = (&str, &str)> {
+    pub fn field_names(&self) -> impl Iterator<Item = FieldName<'_>> {
         let fields = self
             .types
             .messages
             .iter()
             .flat_map(|message| &message.fields);
-        fields.map(|field| (&*field.name, &*field.json_name))
+        fields.map(|field| FieldName {
+            proto: &field.name,
+            json: &field.json_name,
+        })
     }
 
     /// Returns the gRPC method that is offered for an HTTP method and a path, without the query.

@@ -18,7 +18,7 @@ use super::{
     runtime::{below, ms, percent},
 };
 use crate::{
-    Role,
+    PendingChange, Role,
     state::{
         State,
         history::{History, Past, Unconfirmed},
@@ -95,7 +95,7 @@ impl Simulation {
             let Some((id, process)) = choose(leaders) else {
                 continue;
             };
-            let Some((open, _)) = process.consensus.unconfirmed() else {
+            let Some(PendingChange { change: open, .. }) = process.consensus.unconfirmed() else {
                 continue;
             };
             if open.guard.is_none() {

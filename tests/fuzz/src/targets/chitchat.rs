@@ -24,7 +24,10 @@ use tokio::sync::Notify;
 use crate::Input;
 
 const CLUSTER: &str = "c";
-const ME: Start = (NodeId(1), 1);
+const ME: Start = Start {
+    node: NodeId(1),
+    started_ms: 1,
+};
 /// The maximum size of a datagram body.
 const BODY_BYTES_MAX: usize = 65_451;
 
@@ -35,11 +38,14 @@ pub(super) fn fuzz(data: &[u8]) {
     let now = Instant::now();
     let mut is_any = false;
     while !input.is_empty() {
-        let sender = (NodeId(2 + u64::from(input.byte() % 2)), 1);
-        let (message, is_raw) = message(&mut input, sender.0);
+        let sender = Start {
+            node: NodeId(2 + u64::from(input.byte() % 2)),
+            started_ms: 1,
+        };
+        let (message, is_raw) = message(&mut input, sender.node);
         is_any |= is_raw;
         if let Ok(message) = content.check(&message, sender, 3, now) {
-            messages.push_back((virtual_address(sender.0), message));
+            messages.push_back((virtual_address(sender.node), message));
         }
     }
 
@@ -61,7 +67,7 @@ async fn run(messages: VecDeque<(SocketAddr, ChitchatMessage)>, is_any: bool) {
         chitchat_id: id(ME),
         cluster_id: CLUSTER.to_owned(),
         gossip_interval: Duration::from_secs(3_600),
-        listen_addr: virtual_address(ME.0),
+        listen_addr: virtual_address(ME.node),
         seed_nodes: Vec::new(),
         failure_detector_config: FailureDetectorConfig::default(),
         marked_for_deletion_grace_period: Duration::from_secs(3_600),
@@ -143,7 +149,10 @@ fn delta(input: &mut Input<'_>, sender: NodeId) -> Delta {
 
 fn start(input: &mut Input<'_>) -> Start {
     let byte = input.byte();
-    (NodeId(u64::from(byte % 5)), 1 + u64::from(byte >= 240))
+    Start {
+        node: NodeId(u64::from(byte % 5)),
+        started_ms: 1 + u64::from(byte >= 240),
+    }
 }
 
 /// Returns a very small or very large number.

@@ -1,7 +1,7 @@
 //! Round trips between JSON and XML, SOAP envelopes or forms.
 
 use expression::Value;
-use formats::{Envelope, Form, SoapVersion, Xml};
+use formats::{Envelope, Form, RootElement, SoapVersion, Xml};
 
 const BYTES_MAX: usize = 1 << 20;
 
@@ -12,7 +12,7 @@ pub(super) fn fuzz(data: &[u8]) {
     xml.namespace("n", "urn:n").expect("the namespace is new");
 
     let _ = formats::declared_encoding(data);
-    if let Ok((root, json)) = xml.read_named(data) {
+    if let Ok(RootElement { name: root, json }) = xml.read_named(data) {
         let value = Value::from_json(json).expect("a document becomes JSON");
         if let Ok(written) = xml.write_named(&root, &value, BYTES_MAX) {
             let again = xml.read(&written).expect("a written document can be read");

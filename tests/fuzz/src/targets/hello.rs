@@ -6,7 +6,7 @@
 use std::sync::LazyLock;
 
 use gateway_core::tls::tickets::{ClientAuthContext, Tickets};
-use gateway_proxy::fuzzing::client_hello;
+use gateway_proxy::fuzzing::{HelloOutcome, client_hello};
 use rustls::server::ProducesTickets;
 
 use crate::Input;
@@ -22,9 +22,15 @@ pub(super) fn fuzz(data: &[u8]) {
     let mut input = Input(data);
     let cut = usize::from(input.byte());
     let stream = input.0;
-    let (found, read) = client_hello([stream]);
+    let HelloOutcome {
+        server_name: found,
+        bytes_read: read,
+    } = client_hello([stream]);
     for piece in [1, cut + 1] {
-        let (again, read_again) = client_hello(stream.chunks(piece));
+        let HelloOutcome {
+            server_name: again,
+            bytes_read: read_again,
+        } = client_hello(stream.chunks(piece));
         assert_eq!(
             again, found,
             "the result differs for pieces of {piece} bytes"

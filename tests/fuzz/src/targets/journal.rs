@@ -1,7 +1,7 @@
 //! The segments of the log. The first byte selects how the rest is used: as segments, as frames
 //! with valid checksums, or as operations on a journal whose segments are damaged afterwards.
 
-use raft::fuzzing::journal::{self, Contents, Segments, Step};
+use raft::fuzzing::journal::{self, Contents, LogId, Segments, Step};
 
 use crate::Input;
 
@@ -34,9 +34,12 @@ fn check_continuation(segments: &Segments) {
 
     let last = before.entries.last().map(|(id, _)| *id).or(before.purged);
     let next = match last {
-        None => (1, 0),
-        Some((_, u64::MAX)) => return,
-        Some((term, index)) => (term, index + 1),
+        None => LogId { term: 1, index: 0 },
+        Some(id) if id.index == u64::MAX => return,
+        Some(id) => LogId {
+            index: id.index + 1,
+            ..id
+        },
     };
     segments
         .write(SEGMENT_BYTES, &[Step::Entry(next, b"next".to_vec())])
@@ -86,7 +89,10 @@ fn check_frames(input: &mut Input<'_>) {
 
 /// Returns the frame of a record or header for byte `at` of a segment.
 fn any_frame(input: &mut Input<'_>, number: u64, at: u64) -> Result<Vec<u8>, String> {
-    let id = |input: &mut Input<'_>| (u64::from(input.byte()), u64::from(input.byte()));
+    let id = |input: &mut Input<'_>| LogId {
+        term: u64::from(input.byte()),
+        index: u64::from(input.byte()),
+    };
     let step = match input.byte() % 6 {
         0 => return journal::head(number, at, None),
         1 => {
@@ -207,11 +213,9 @@ fn next_step(input: &mut Input<'_>, model: &Contents) -> Option<Step> {
         1 => Step::Truncated(some(input).or(model.purged)),
         2 => Step::Purged(some(input)?),
         _ => {
-            let (term, index) = last.map_or((1, 0), |(term, index)| (term, index + 1));
-            Step::Entry(
-                (term + u64::from(input.byte() & 1), index),
-                input.part().to_vec(),
-            )
+            let term = last.map_or(1, |id| id.term) + u64::from(input.byte() & 1);
+            let index = last.map_or(0, |id| id.index + 1);
+            Step::Entry(LogId { term, index }, input.part().to_vec())
         }
     })
 }
@@ -221,12 +225,12 @@ fn apply_step(model: &mut Contents, step: &Step) {
         Step::Vote(..) => {}
         Step::Entry(id, body) => model.entries.push((*id, body.clone())),
         Step::Truncated(last) => {
-            let last = last.map(|(_, index)| index);
-            model.entries.retain(|((_, index), _)| Some(*index) <= last);
+            let last = last.map(|id| id.index);
+            model.entries.retain(|(id, _)| Some(id.index) <= last);
         }
         Step::Purged(upto) => {
             model.purged = Some(*upto);
-            model.entries.retain(|((_, index), _)| *index > upto.1);
+            model.entries.retain(|(id, _)| id.index > upto.index);
         }
     }
 }

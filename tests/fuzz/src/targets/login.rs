@@ -30,11 +30,14 @@ pub(super) fn fuzz(data: &[u8]) {
     check_changed_state(logins, state);
 
     // A session must survive alongside any other cookies, and targets get only those others.
-    let Some((session, others)) = logins.with_session(cookies) else {
+    let Some(headers) = logins.with_session(cookies) else {
         return;
     };
-    assert!(logins.has_session(&session), "the session was lost");
-    assert_eq!(Logins::hide(&session), others);
+    assert!(
+        logins.has_session(&headers.with_session),
+        "the session was lost"
+    );
+    assert_eq!(Logins::hide(&headers.with_session), headers.without_session);
 }
 
 /// Encrypts `bytes`, and changes one character of the ciphertext. Random inputs can't test this,

@@ -5,10 +5,11 @@ use raft::fuzzing::peer_certificate;
 const CLUSTER: &str = "0123456789abcdef0123456789abcdef";
 
 pub(super) fn fuzz(data: &[u8]) {
-    if let Some((_, public_key)) = peer_certificate(data, CLUSTER) {
+    if let Some(certificate) = peer_certificate(data, CLUSTER) {
+        let public_key = certificate.public_key;
         assert!(
             public_key.len() == 64 && public_key.bytes().all(|digit| digit.is_ascii_hexdigit())
         );
-        assert_eq!(peer_certificate(data, "another"), None);
+        assert!(peer_certificate(data, "another").is_none());
     }
 }

@@ -120,14 +120,14 @@ fn state(input: &mut Input<'_>) {
         let _ = machine.load(space, rest, payload);
     }
 
-    let (_, records) = machine.records();
+    let records = machine.records().records;
     let mut again = Machine::default();
-    for (space, rest, payload) in &records {
+    for record in &records {
         again
-            .load(*space, rest, payload)
+            .load(record.space, &record.rest, &record.payload)
             .expect("written records can be loaded");
     }
-    assert_eq!(again.records().1, records);
+    assert_eq!(again.records().records, records);
     survives_a_snapshot(&machine);
 }
 

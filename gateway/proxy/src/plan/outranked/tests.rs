@@ -50,7 +50,7 @@ fn warnings(routes: &[&str]) -> String {
     let installed = Plan::empty().install(&config).unwrap();
     for op in ops
         .iter()
-        .filter(|op| ["r0", "r1"].contains(&op.target().1.as_str()))
+        .filter(|op| ["r0", "r1"].contains(&op.name().as_str()))
     {
         assert_eq!(
             installed.warnings(&config, std::slice::from_ref(op)),

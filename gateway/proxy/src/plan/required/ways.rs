@@ -89,7 +89,7 @@ impl<'p> Way<'p> {
             };
             let to = match rewrite {
                 Some(PathRewrite::Prefix(prefix)) => below(prefix),
-                Some(PathRewrite::Full(text)) => template::split_query(text).0.to_owned(),
+                Some(PathRewrite::Full(text)) => template::split_query(text).path.to_owned(),
                 None => from.clone(),
             };
             let host = spec.request.host.as_deref();

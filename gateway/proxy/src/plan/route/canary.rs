@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use base::hash_secret::HashSecret;
 use gateway_core::support::violations::Violations;
 use http::{HeaderMap, HeaderName};
 use model::{Name, route::Canary};
@@ -121,12 +122,15 @@ impl CompiledCanary {
     /// their versions differ.
     fn bucket(
         &self,
-        secret: (u64, u64),
+        secret: HashSecret,
         headers: &HeaderMap,
         query: Option<&str>,
         client: IpAddr,
     ) -> u64 {
-        let secret = (secret.0 ^ self.upstream_hash, secret.1);
+        let secret = HashSecret {
+            key0: secret.key0 ^ self.upstream_hash,
+            ..secret
+        };
         let hash = |key: &Key| key.hash(secret, headers, query, || client);
         hash(&self.key)
             .or_else(|| hash(&Key::Address))
@@ -141,8 +145,10 @@ mod tests {
 
     use super::*;
 
+    const SECRET: HashSecret = HashSecret { key0: 1, key1: 2 };
+
     /// Returns the numbers of 20 addresses, for requests with this query.
-    fn buckets(spec: Value, secret: (u64, u64), query: Option<&str>) -> Vec<u64> {
+    fn buckets(spec: Value, secret: HashSecret, query: Option<&str>) -> Vec<u64> {
         let spec: Canary = serde_json::from_value(spec).unwrap();
         let canary =
             CompiledCanary::compile(&Name::min(), None, &spec, &mut Violations::default()).unwrap();
@@ -153,19 +159,26 @@ mod tests {
 
     #[test]
     fn the_choice_depends_on_the_secret_and_the_upstream() {
-        let first = buckets(json!({"upstream": "a"}), (1, 2), None);
-        assert_ne!(first, buckets(json!({"upstream": "b"}), (1, 2), None));
-        assert_ne!(first, buckets(json!({"upstream": "a"}), (1, 3), None));
+        let first = buckets(json!({"upstream": "a"}), SECRET, None);
+        assert_ne!(first, buckets(json!({"upstream": "b"}), SECRET, None));
+        assert_ne!(
+            first,
+            buckets(
+                json!({"upstream": "a"}),
+                HashSecret { key1: 3, ..SECRET },
+                None
+            )
+        );
     }
 
     #[test]
     fn a_request_without_the_key_counts_by_its_address() {
         let by_user = || json!({"upstream": "a", "by": {"query": "user"}});
         assert_eq!(
-            buckets(by_user(), (1, 2), None),
-            buckets(json!({"upstream": "a"}), (1, 2), None)
+            buckets(by_user(), SECRET, None),
+            buckets(json!({"upstream": "a"}), SECRET, None)
         );
-        let one_user = buckets(by_user(), (1, 2), Some("user=7"));
+        let one_user = buckets(by_user(), SECRET, Some("user=7"));
         assert!(one_user.iter().all(|bucket| *bucket == one_user[0]));
     }
 }

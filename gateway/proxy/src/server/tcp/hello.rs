@@ -124,7 +124,10 @@ mod tests {
     use rustls::{ClientConfig, ClientConnection, RootCertStore};
     use rustls_pki_types::ServerName;
 
-    use super::{fuzzing::read_pieces, *};
+    use super::{
+        fuzzing::{HelloOutcome, read_pieces},
+        *,
+    };
 
     /// Returns the ClientHello of rustls for this host, in one record.
     fn hello(host: &str) -> Vec<u8> {
@@ -156,7 +159,10 @@ mod tests {
             let records = in_records(&hello, size);
             let stream = [&records[..], b"\x17\x03\x03\0\x02hi"].concat();
             for piece in [1, 5, 4_096, stream.len()] {
-                let (name, read) = read_pieces(stream.chunks(piece));
+                let HelloOutcome {
+                    server_name: name,
+                    bytes_read: read,
+                } = read_pieces(stream.chunks(piece));
                 assert_eq!(
                     (name, read),
                     (Ok(Some("db.example".to_owned())), records.len()),
@@ -164,7 +170,10 @@ mod tests {
                 );
             }
         }
-        assert_eq!(read_pieces([&hello_without_server_name()[..]]).0, Ok(None));
+        assert_eq!(
+            read_pieces([&hello_without_server_name()[..]]).server_name,
+            Ok(None)
+        );
     }
 
     /// A client that connects to an IP address sends no server name.
@@ -174,7 +183,7 @@ mod tests {
 
     #[test]
     fn invalid_handshakes_are_distinguished() {
-        let read = |bytes: &[u8]| read_pieces([bytes]).0;
+        let read = |bytes: &[u8]| read_pieces([bytes]).server_name;
         assert_eq!(read(b"GET / HTTP/1.1\r\n\r\n"), Err("no TLS"));
         assert_eq!(read(b"\x80\x2e\x01\x03\x01"), Err("no TLS"));
         assert_eq!(read(b"\x16\x03\x01\0\x04\x01\0\0\0"), Err("bad"));
@@ -207,8 +216,8 @@ mod tests {
                 hello[at] = byte;
             }
             let stream = in_records(&hello, size);
-            let (whole, read) = read_pieces([&stream[..]]);
-            let (again, read_again) = read_pieces(stream.chunks(piece));
+            let HelloOutcome{server_name:whole,bytes_read:read} = read_pieces([&stream[..]]);
+            let HelloOutcome{server_name:again,bytes_read:read_again} = read_pieces(stream.chunks(piece));
             prop_assert_eq!(&again, &whole);
             // An invalid ClientHello may be recognized before all of it has arrived.
             prop_assert!(whole.is_err() || read_again == read);
@@ -219,7 +228,7 @@ mod tests {
         fn no_bytes_panic(bytes in prop::collection::vec(any::<u8>(), 0..400)) {
             let framed = [&[HANDSHAKE, 3, 1][..], &bytes].concat();
             for bytes in [&bytes, &framed] {
-                prop_assert!(read_pieces([&bytes[..]]).1 <= bytes.len());
+                prop_assert!(read_pieces([&bytes[..]]).bytes_read <= bytes.len());
             }
         }
     }

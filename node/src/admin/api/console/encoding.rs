@@ -3,5 +3,5 @@
 /// True if this `Accept-Encoding` value accepts gzip (RFC 9110, section 12.5.3).
 pub fn accepts_gzip(accepted: &str) -> bool {
     base::weight::elements(accepted.as_bytes())
-        .any(|(coding, weight)| coding == b"gzip" && weight > 0)
+        .any(|coding| coding.name == b"gzip" && coding.weight > 0)
 }

@@ -2,11 +2,17 @@
 
 use super::{HelloError, Reader};
 
-/// Reads a ClientHello from a stream that arrives in these pieces. Returns the server name or the
-/// reason for an error, and the number of bytes read.
-pub fn read_pieces<'p>(
-    pieces: impl IntoIterator<Item = &'p [u8]>,
-) -> (Result<Option<String>, &'static str>, usize) {
+/// The result of reading a ClientHello.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HelloOutcome {
+    /// The server name (SNI), or the reason for an error.
+    pub server_name: Result<Option<String>, &'static str>,
+    /// The number of bytes taken from the stream.
+    pub bytes_read: usize,
+}
+
+/// Reads a ClientHello from a stream that arrives in these pieces.
+pub fn read_pieces<'p>(pieces: impl IntoIterator<Item = &'p [u8]>) -> HelloOutcome {
     let mut reader = Reader::default();
     for mut piece in pieces {
         while !piece.is_empty() {
@@ -20,8 +26,14 @@ pub fn read_pieces<'p>(
                 Err(HelloError::TooLong) => Err("too long"),
                 Err(HelloError::Closed) => Err("gone"),
             };
-            return (result, reader.bytes.len());
+            return HelloOutcome {
+                server_name: result,
+                bytes_read: reader.bytes.len(),
+            };
         }
     }
-    (Err("gone"), reader.bytes.len())
+    HelloOutcome {
+        server_name: Err("gone"),
+        bytes_read: reader.bytes.len(),
+    }
 }
