@@ -46,8 +46,9 @@ impl Preload {
     pub fn load(&self, node: &mut Node, clock_ahead_s: i64) {
         self.set_clock(node, clock_ahead_s);
         let clock_file = self.clock_file(node);
-        let mut set =
-            |name: &str, value: String| drop(node.environment.insert(name.to_owned(), value));
+        let mut set = |name: &str, value: String| {
+            node.environment.insert(name.to_owned(), value);
+        };
         set("LD_PRELOAD", self.library());
         set("PHALANX_TEST_CLOCK_FILE", clock_file.display().to_string());
         set(

@@ -278,10 +278,9 @@ fn run_job(name: &str, mut command: Command) -> bool {
     let failure = match command.output() {
         Ok(output) if output.status.success() => {
             let stdout = String::from_utf8_lossy(&output.stdout);
-            stdout
-                .lines()
-                .filter(|line| line.starts_with("Skipped"))
-                .for_each(|line| println!("{name}: {line}"));
+            for line in stdout.lines().filter(|line| line.starts_with("Skipped")) {
+                println!("{name}: {line}");
+            }
             None
         }
         Ok(output) => {

@@ -144,9 +144,9 @@ fn run_all(sh: &Shell, args: &Args) -> Result<()> {
     }
 
     for (filter, reason) in skips {
-        list(sh, filter, &args.names)?
-            .iter()
-            .for_each(|test| eprintln!("SKIPPED {test}: {reason}"));
+        for test in list(sh, filter, &args.names)?.iter() {
+            eprintln!("SKIPPED {test}: {reason}");
+        }
     }
     Ok(results.into_iter().collect::<Result<(), _>>()?)
 }

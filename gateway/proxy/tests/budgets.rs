@@ -112,7 +112,7 @@ async fn requests_and_idle_connections_keep_to_their_heap_budgets() {
     );
     let address = gateway.inner.address();
     let live_bytes = || {
-        batches.try_iter().for_each(drop);
+        while batches.try_recv().is_ok() {}
         let stats = ALLOCATOR.stats();
         stats.bytes_allocated - stats.bytes_deallocated
     };

@@ -408,9 +408,10 @@ async fn a_feature_is_used_once_every_member_supports_it() {
         );
 
         let refused = through.consensus.change(edit("new-field"), LONG).await;
-        assert!(
-            matches!(&refused, Err(Error::Refused { reason, .. }) if reason.contains("upgrade node"))
-        );
+        assert!(matches!(
+            &refused,
+            Err(Error::Refused { reason, .. }) if reason.contains("upgrade node")
+        ));
     }
     assert_eq!(first.consensus.cluster().borrow().feature_level.level, 0);
     second.stop().await;

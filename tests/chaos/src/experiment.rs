@@ -123,11 +123,9 @@ impl Experiment {
             watch,
             _origin: origin,
         };
-        experiment
-            .nodes
-            .members()
-            .into_iter()
-            .for_each(|member| experiment.observe(member));
+        for member in experiment.nodes.members() {
+            experiment.observe(member);
+        }
         experiment.wait_for_writes();
         experiment.first_term = experiment.nodes.term();
         Ok(experiment)

@@ -194,9 +194,9 @@ fn main() -> ExitCode {
             direct,
         } => up(nodes, image, direct),
         Command::Sweep => {
-            Compose::sweep()
-                .iter()
-                .for_each(|project| println!("{project}: removed"));
+            for project in Compose::sweep().iter() {
+                println!("{project}: removed");
+            }
             true
         }
     };
@@ -257,10 +257,9 @@ fn matrix(names: &[String], cluster: ClusterOptions, runs: u64, first: u64, keep
                 began.elapsed().as_secs_f64(),
                 run.metrics.0
             );
-            run.problems
-                .iter()
-                .take(5)
-                .for_each(|problems| println!("  {problems}"));
+            for problems in run.problems.iter().take(5) {
+                println!("  {problems}");
+            }
             row.runs.push(run);
         }
         println!("\n{}", matrix::table(&rows, &not_run));
@@ -296,10 +295,9 @@ fn soak(cluster: ClusterOptions, minutes: usize, seed: u64) -> bool {
         "\n{minutes} minutes: {} requests failed; {} operations",
         result.failed, result.operations
     );
-    result
-        .violations
-        .iter()
-        .for_each(|violation| println!("{violation}"));
+    for violation in result.violations.iter() {
+        println!("{violation}");
+    }
     passed
 }
 
@@ -344,9 +342,9 @@ fn power(
 /// Prints the violations in a history. Returns true if there are none.
 fn check(history: &History) -> bool {
     let violations = history::judge(history);
-    violations
-        .iter()
-        .for_each(|violation| println!("{violation}"));
+    for violation in violations.iter() {
+        println!("{violation}");
+    }
     violations.is_empty()
 }
 

@@ -59,9 +59,9 @@ pub fn lose_all(
     };
     for number in 0..losses {
         // Forming the cluster is not part of the test, so syncs work until now.
-        disks
-            .iter()
-            .for_each(|disk| disk.ignore_fsync(disk_mode == DiskMode::IgnoresSyncs));
+        for disk in disks.iter() {
+            disk.ignore_fsync(disk_mode == DiskMode::IgnoresSyncs);
+        }
         recording.wait_for_writes(WRITES);
         if number % 2 == 1 {
             // Data written by a killed process is visible to the next one, but still not durable.

@@ -33,10 +33,9 @@ pub fn inject(nodes: &mut dyn Nodes, recording: &Recording, rng: &mut Rng, opera
                 nodes.heal();
             }
             3 => {
-                nodes
-                    .others(index)
-                    .into_iter()
-                    .for_each(|other| nodes.cut(other, index));
+                for other in nodes.others(index) {
+                    nodes.cut(other, index);
+                }
                 wait(recording, rng, operations);
                 nodes.heal();
             }

@@ -56,10 +56,9 @@ pub fn soak(platform: Platform, nodes: usize, minutes: usize, seed: u64) -> Soak
     let origin = nodes.route_to_origin();
     let began = Instant::now();
     let mut traffic = Traffic::new(began);
-    nodes
-        .members()
-        .iter()
-        .for_each(|member| traffic.add(member));
+    for member in nodes.members().iter() {
+        traffic.add(member);
+    }
 
     let direct = traffic.add_address("origin", origin.address);
     let mut rng = Rng::new(seed, u64::MAX);
@@ -135,10 +134,11 @@ fn inject_fault(nodes: &dyn Nodes, rng: &mut Rng) {
     let other = (index + 1) % nodes.count();
     match rng.below(4) {
         0 => nodes.isolate(index),
-        1 => nodes
-            .others(index)
-            .into_iter()
-            .for_each(|other| nodes.cut(other, index)),
+        1 => {
+            for other in nodes.others(index) {
+                nodes.cut(other, index);
+            }
+        }
         2 => {
             nodes.cut(index, other);
             nodes.cut(other, index);

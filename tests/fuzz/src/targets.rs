@@ -38,9 +38,10 @@ mod waf;
 macro_rules! with_target_names {
     ($callback:ident) => {
         $callback! {
-            admin chitchat compressed convert document expression ext_proc floating_ips framing gossip headers
-            hello imports journal jwt login path peer_certificate proto proto_files proxy_header records
-            request responses signing_request sinks summaries tokens transcode usage validate waf
+            admin chitchat compressed convert document expression ext_proc floating_ips framing
+            gossip headers hello imports journal jwt login path peer_certificate proto proto_files
+            proxy_header records request responses signing_request sinks summaries tokens transcode
+            usage validate waf
         }
     };
 }

@@ -49,8 +49,10 @@ fn commits<'a>(history: &'a History, problems: &mut Vec<String>) -> Commits<'a> 
 
 /// Checks that there are enough writes of unknown outcome to explain the missing revisions.
 fn gaps(history: &History, commits: &Commits<'_>, problems: &mut Vec<String>) {
-    let (Some((first, _)), Some((last, _))) = (commits.first_key_value(), commits.last_key_value())
-    else {
+    let Some((first, _)) = commits.first_key_value() else {
+        return;
+    };
+    let Some((last, _)) = commits.last_key_value() else {
         return;
     };
 
@@ -91,7 +93,10 @@ fn real_time(history: &History, problems: &mut Vec<String>) {
             }
         }
 
-        let (Some(newest), Some(revision)) = (newest, operation.revision()) else {
+        let Some(newest) = newest else {
+            continue;
+        };
+        let Some(revision) = operation.revision() else {
             continue;
         };
         let writes = matches!(operation.outcome, Outcome::Committed(_));
@@ -147,9 +152,10 @@ fn contents(
     problems: &mut Vec<String>,
 ) {
     for operation in reads {
-        let (Action::ReadAll, Outcome::Returned(seen, Some(revision))) =
-            (&operation.action, &operation.outcome)
-        else {
+        if !matches!(operation.action, Action::ReadAll) {
+            continue;
+        }
+        let Outcome::Returned(seen, Some(revision)) = &operation.outcome else {
             continue;
         };
         for (route, (value, at)) in last_writes(commits, *revision) {

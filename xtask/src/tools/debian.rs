@@ -146,7 +146,9 @@ fn apt<'a>(sh: &'a Shell, packages: &[&str]) -> Result<Cmd<'a>> {
     let apt = || cmd!(sh, "apt-get {options...}").env("LC_ALL", "C").quiet();
 
     // Ignore errors, which may concern an unrelated repository. A missing list fails later.
-    UPDATE.call_once(|| drop(apt().args(["update", "-qq"]).run()));
+    UPDATE.call_once(|| {
+        let _ = apt().args(["update", "-qq"]).run();
+    });
     Ok(apt())
 }
 

@@ -64,7 +64,8 @@ fn gateway_with_client_certificates(
     let secrets = Some(Arc::new(model::config::Secrets::single([7; 32])));
     gateway.config.send_modify(|config| {
         let config = Arc::make_mut(config);
-        (config.cluster_secrets, config.revision) = (secrets, config.revision.next());
+        config.cluster_secrets = secrets;
+        config.revision = config.revision.next();
     });
     (gateway, secure)
 }

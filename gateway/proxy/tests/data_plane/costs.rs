@@ -181,9 +181,9 @@ async fn check(
 
         let mut counts = traffic::Counts::default();
         wait_until(|| {
-            batches
-                .try_iter()
-                .for_each(|batch| counts.add_batch(&batch));
+            for batch in batches.try_iter() {
+                counts.add_batch(&batch);
+            }
             counts.route("r").is_some()
         })
         .await;

@@ -133,9 +133,9 @@ fn received(target: &Recorder) -> Vec<Received> {
     let one = |seen: RecordedRequest| {
         let mut headers = seen.headers();
         headers.retain(|(name, _)| !["via", "x-request-id"].contains(&&*name.to_ascii_lowercase()));
-        headers
-            .iter_mut()
-            .for_each(|(name, _)| name.make_ascii_lowercase());
+        for (name, _) in headers.iter_mut() {
+            name.make_ascii_lowercase();
+        }
         headers.sort();
         (seen.line(), headers)
     };

@@ -100,13 +100,16 @@ impl Provider {
         let used = Mutex::new(Vec::new());
         let server = Origin::with_response(move |request| {
             let scheme = header(&request.head, "x-forwarded-proto").unwrap_or("http");
-            let host = header(&request.head, "x-forwarded-host").or(header(&request.head, "host")).unwrap();
+            let host = header(&request.head, "x-forwarded-host")
+                .or(header(&request.head, "host"))
+                .unwrap();
             let issuer = format!("{scheme}://{host}{path}");
             let head = request.head.replacen(path, "", 1);
             if head.starts_with("GET /.well-known/openid-configuration ") {
                 let needs_form = now.lock().unwrap().needs_secret_in_form;
+                let auth_methods = needs_form.then_some(["client_secret_post"]);
                 let document = json!({
-                    "token_endpoint_auth_methods_supported": needs_form.then_some(["client_secret_post"]),
+                    "token_endpoint_auth_methods_supported": auth_methods,
                     "issuer": issuer,
                     "jwks_uri": format!("{issuer}/keys"),
                     "authorization_endpoint": format!("{issuer}/authorize"),
@@ -131,18 +134,29 @@ impl Provider {
             }
 
             if head.starts_with("POST /userinfo ") {
-                assert!(header(&request.head, "authorization").unwrap().starts_with("Bearer access-"));
+                assert!(
+                    header(&request.head, "authorization")
+                        .unwrap()
+                        .starts_with("Bearer access-")
+                );
                 return ok(&json!({
                     "sub": "7f",
                     "email": "ann@shop.example",
                     "iss": "forged",
-                }).to_string());
+                })
+                .to_string());
             }
 
             let behaviour = now.lock().unwrap();
             let granted = match behaviour.error {
                 Some(error) => Err(error),
-                None => grant(request, &issuer, &signer, &behaviour, &mut used.lock().unwrap()),
+                None => grant(
+                    request,
+                    &issuer,
+                    &signer,
+                    &behaviour,
+                    &mut used.lock().unwrap(),
+                ),
             };
             match granted {
                 Ok(grant) => ok(&grant.to_string()),

@@ -129,9 +129,10 @@ pub(crate) fn all(root: &Value) -> Vec<Field> {
             let mut found = Vec::new();
             walk(root, schema, &[], &mut found);
             // Only a controller can set this field, so no document can have it.
-            found.retain(
-                |(path, ..)| !matches!(path.first(), Some(Step::Member(name)) if name == "kubernetes"),
-            );
+            found.retain(|(path, ..)| match path.first() {
+                Some(Step::Member(name)) => name != "kubernetes",
+                _ => true,
+            });
             fields.extend(found.into_iter().map(|(path, shape, schema)| Field {
                 kind,
                 policy_type: condition["const"].clone(),
@@ -189,9 +190,9 @@ fn walk<'s>(
     // Some variants only say which members are required.
     let is_form =
         |variant: &&Value| variant.get("type").is_some() || variant.get("required").is_none();
-    variants(schema)
-        .filter(is_form)
-        .for_each(|variant| walk(root, variant, path, found));
+    for variant in variants(schema).filter(is_form) {
+        walk(root, variant, path, found);
+    }
     if schema.get("type").is_none() && variants(schema).next().is_none() {
         found.push((path.to_vec(), Shape::Any, schema));
     }

@@ -318,7 +318,10 @@ impl Project {
             "healthcheck": {"interval": "1h"},
             "networks": {
                 "clients": {},
-                "peers": {"aliases": [format!("{name}.peers")], "ipv4_address": self.address(index).ip()},
+                "peers": {
+                    "aliases": [format!("{name}.peers")],
+                    "ipv4_address": self.address(index).ip(),
+                },
             },
             "ports": [format!("{}:8080", plan.proxy), format!("{}:9000", plan.admin)],
             "volumes": [

@@ -28,9 +28,9 @@ impl Experiment {
         // A node can be down permanently, so its impairment must outlast the traffic.
         let served = self.traffic.stop();
         let now_us = self.recording.now_us();
-        self.impaired_periods
-            .iter_mut()
-            .for_each(|period| period.to_us = period.to_us.min(now_us));
+        for period in self.impaired_periods.iter_mut() {
+            period.to_us = period.to_us.min(now_us);
+        }
 
         let extra = self
             .nodes

@@ -169,10 +169,9 @@ fn release(experiment: &mut Experiment, index: usize) {
 
 fn slow(experiment: &mut Experiment, ms: u64) {
     let delay = |experiment: &Experiment, ms| {
-        experiment
-            .disks()
-            .iter()
-            .for_each(|disk| disk.set_fsync_delay(Duration::from_millis(ms)));
+        for disk in experiment.disks().iter() {
+            disk.set_fsync_delay(Duration::from_millis(ms));
+        }
     };
     let median = |experiment: &Experiment| {
         let from_us = experiment.recording.now_us();

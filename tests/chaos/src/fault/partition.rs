@@ -51,9 +51,9 @@ pub(super) const FAULTS: &[Fault] = &[
             experiment.expect_elections(1);
             let leader = experiment.nodes.leader();
             let others = experiment.nodes.others(leader);
-            others
-                .iter()
-                .for_each(|other| experiment.nodes.cut(*other, leader));
+            for other in others.iter() {
+                experiment.nodes.cut(*other, leader);
+            }
             experiment.nodes.leader_among(&others);
             heal(experiment);
         },
@@ -92,11 +92,9 @@ fn heal(experiment: &mut Experiment) {
     experiment.wait_for_writes();
     experiment.wait(DURATION);
     // The impairments end before the first message can pass.
-    experiment
-        .nodes
-        .indexes()
-        .into_iter()
-        .for_each(|index| experiment.end_impairments(index));
+    for index in experiment.nodes.indexes() {
+        experiment.end_impairments(index);
+    }
     let healed = Instant::now();
     experiment.nodes.heal();
     experiment.measure_convergence(healed);

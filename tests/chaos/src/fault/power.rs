@@ -15,9 +15,9 @@ pub(super) const FAULTS: &[Fault] = &[Fault {
     inject: |experiment| {
         experiment.expect_elections(1);
         let indexes = experiment.nodes.indexes();
-        indexes
-            .iter()
-            .for_each(|index| experiment.begin_impairment(*index, Impairment::Down));
+        for index in indexes.iter() {
+            experiment.begin_impairment(*index, Impairment::Down);
+        }
         experiment.lose_power(Loss::All);
         experiment.nodes.start_all(&indexes);
 

@@ -82,9 +82,9 @@ impl Nodes for Cluster {
     }
 
     fn stop_all(&mut self, indexes: &[usize]) -> Vec<i32> {
-        indexes
-            .iter()
-            .for_each(|index| self.nodes[*index].terminate());
+        for index in indexes.iter() {
+            self.nodes[*index].terminate();
+        }
         indexes
             .iter()
             .map(|index| exit_code(self.nodes[*index].wait_for_exit()))

@@ -20,9 +20,9 @@ fn slow_syncs_cause_no_elections_and_no_failed_requests() {
 
     let term = nodes.term();
     let set_sync_time = |ms| {
-        disks
-            .iter()
-            .for_each(|disk| disk.set_fsync_delay(Duration::from_millis(ms)))
+        for disk in disks.iter() {
+            disk.set_fsync_delay(Duration::from_millis(ms));
+        }
     };
     for ms in [100, 500] {
         set_sync_time(ms);

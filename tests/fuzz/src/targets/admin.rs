@@ -52,12 +52,14 @@ macro_rules! check_round_trip {
 
 fn check_bodies(data: &[u8]) {
     check_round_trip!(data;
-        api::Object, api::Objects, api::ApplyRequest, api::WriteResult, api::Step, api::KeyRequest, api::NewKey,
-        api::ExplainRequest, api::Explanation, api::InitRequest, api::NewCluster, api::JoinRequest, api::JoinResult,
-        api::JoinTokenRequest, api::NewJoinToken, api::AdminTokenRequest, api::NewAdminToken, api::TokenInfo,
-        api::TransferRequest, api::ClusterStatus, api::MemberStatus, api::Problem, Violation, model::Upstream,
-        model::Policy, model::Group, model::Consumer, model::Route, model::Key, cluster::Founding, cluster::Node,
-        api::LoginRequest, api::Registration, api::RegisterResult, api::DeregisterResult,
+        api::Object, api::Objects, api::ApplyRequest, api::WriteResult, api::Step, api::KeyRequest,
+        api::NewKey, api::ExplainRequest, api::Explanation, api::InitRequest, api::NewCluster,
+        api::JoinRequest, api::JoinResult, api::JoinTokenRequest, api::NewJoinToken,
+        api::AdminTokenRequest, api::NewAdminToken, api::TokenInfo, api::TransferRequest,
+        api::ClusterStatus, api::MemberStatus, api::Problem, Violation, model::Upstream,
+        model::Policy, model::Group, model::Consumer, model::Route, model::Key, cluster::Founding,
+        cluster::Node, api::LoginRequest, api::Registration, api::RegisterResult,
+        api::DeregisterResult,
     );
 }
 

@@ -104,9 +104,9 @@ fn cluster_change(json: &[u8]) {
 }
 
 fn entry(bytes: &[u8]) {
-    round_trip::<wire::Entry>(bytes)
-        .into_iter()
-        .for_each(one_entry);
+    if let Some(entry) = round_trip::<wire::Entry>(bytes) {
+        one_entry(entry);
+    }
 }
 
 fn one_entry(message: wire::Entry) {
@@ -117,15 +117,14 @@ fn one_entry(message: wire::Entry) {
 
 fn append(bytes: &[u8]) {
     let message = round_trip::<wire::AppendRequest>(bytes);
-    message
-        .into_iter()
-        .flat_map(|message| message.entries)
-        .for_each(one_entry);
+    for entry in message.into_iter().flat_map(|message| message.entries) {
+        one_entry(entry);
+    }
 }
 
 fn cluster_change_request(bytes: &[u8]) {
     let message = round_trip::<forward::ClusterChangeRequest>(bytes);
-    for message in message {
+    if let Some(message) = message {
         cluster_change(&message.change);
     }
 }
@@ -154,6 +153,7 @@ fn others(bytes: &[u8]) {
     each!(bytes;
         common::Header, forward::ReadIndexRequest, forward::TransferRequest, forward::ForwardReply,
         peer::AskRequest, peer::AskReply, wire::AppendReply, wire::VoteRequest, wire::VoteReply,
-        wire::SnapshotRequest, wire::SnapshotReply, wire::TransferLeaderRequest, wire::TransferLeaderReply,
+        wire::SnapshotRequest, wire::SnapshotReply, wire::TransferLeaderRequest,
+        wire::TransferLeaderReply,
     );
 }

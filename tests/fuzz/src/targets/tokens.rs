@@ -95,9 +95,9 @@ fn check_generated(bytes: &[u8], at: usize, to: u8) {
     if let Some(key) = model::key::generate(bytes) {
         assert!(model::key::is_well_formed(&key), "{key}");
         let damaged = damaged(&key, at, to);
-        damaged
-            .iter()
-            .for_each(|other| assert!(!model::key::is_well_formed(other), "{other} for {key}"));
+        for other in damaged.iter() {
+            assert!(!model::key::is_well_formed(other), "{other} for {key}");
+        }
     }
     // A string in token format with a valid checksum.
     for prefix in ["gwj1", "gwa1"] {

@@ -72,10 +72,10 @@ fn check_messages(target: &str, body: &[u8]) {
 /// Checks that validating a `serde_json::Value` gives the same verdict.
 fn compare(schema: &[u8], body: &[u8], violations: &[Violation]) {
     let text = String::from_utf8_lossy(schema);
-    let (Ok(schema), Ok(body)) = (
-        serde_json::from_slice::<Value>(schema),
-        serde_json::from_slice::<Value>(body),
-    ) else {
+    let Ok(schema) = serde_json::from_slice::<Value>(schema) else {
+        return;
+    };
+    let Ok(body) = serde_json::from_slice::<Value>(body) else {
         return;
     };
 

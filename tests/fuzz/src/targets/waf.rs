@@ -88,9 +88,8 @@ pub(super) fn fuzz(data: &[u8]) {
     for found in [find_sql(data), find_script(data)].into_iter().flatten() {
         assert!(data.get(found).is_some(), "a finding is in the value");
     }
-    let mut lines = data.splitn(3, |byte| *byte == b'\n');
-    let (Some(content_type), Some(target), Some(body)) = (lines.next(), lines.next(), lines.next())
-    else {
+    let lines: Vec<&[u8]> = data.splitn(3, |byte| *byte == b'\n').collect();
+    let [content_type, target, body] = lines[..] else {
         return;
     };
     let Some(request) = read(content_type, &String::from_utf8_lossy(target), body) else {

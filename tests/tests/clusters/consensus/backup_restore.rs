@@ -113,8 +113,12 @@ fn a_backup_is_restored_exactly_with_a_new_epoch_and_a_higher_revision() {
     // Restoring a backup of the restored cluster increases the epoch again.
     let second = dir.path().join("second");
     backup(&new, 0, &second);
-    new.nodes.iter_mut().for_each(Node::kill);
-    old.nodes.iter_mut().for_each(Node::kill);
+    for node in &mut new.nodes {
+        node.kill();
+    }
+    for node in &mut old.nodes {
+        node.kill();
+    }
     let third = Cluster::restored(&second);
     wait_until_ready(&third);
     assert_eq!(third.admin(0).status()["epoch"], 3);
@@ -262,10 +266,14 @@ fn the_traffic_of_all_nodes_survives_restores_and_counts_once() {
             report["silent"].is_null() && report["total"]["requests"] == requests
         });
     };
-    old.nodes.iter().for_each(send);
+    for node in &old.nodes {
+        send(node);
+    }
     until_counted(&old, 0, 2);
     backup(&old, 0, &dir.path().join("first"));
-    old.nodes.iter_mut().for_each(Node::kill);
+    for node in &mut old.nodes {
+        node.kill();
+    }
 
     let mut second = Cluster::restored(&dir.path().join("first"));
     wait_until_ready(&second);
@@ -273,7 +281,9 @@ fn the_traffic_of_all_nodes_survives_restores_and_counts_once() {
     send(&second.nodes[0]);
     until_counted(&second, 1, 3);
     backup(&second, 1, &dir.path().join("second"));
-    second.nodes.iter_mut().for_each(Node::kill);
+    for node in &mut second.nodes {
+        node.kill();
+    }
 
     let mut third = Cluster::restored(&dir.path().join("second"));
     wait_until_ready(&third);

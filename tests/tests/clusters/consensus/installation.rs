@@ -64,10 +64,9 @@ impl Installation {
 fn nodes_with_the_same_secret_find_together_and_replace_a_lost_one() {
     let mut installed = Installation::new(3);
     // All at the same time, as a group of virtual machines.
-    installed
-        .nodes
-        .iter_mut()
-        .for_each(Node::start_in_background);
+    for node in &mut installed.nodes {
+        node.start_in_background();
+    }
     until_true("all nodes are in one cluster", || {
         (0..3).all(|at| installed.voters(at) == 3)
     });
@@ -118,10 +117,9 @@ fn a_surplus_member_is_removed_when_it_is_silent_and_joins_again_by_itself() {
     assert!(copied.unwrap().success());
 
     installed.nodes[2].program.clone_from(&binary);
-    installed
-        .nodes
-        .iter_mut()
-        .for_each(Node::start_in_background);
+    for node in &mut installed.nodes {
+        node.start_in_background();
+    }
     until_true("all nodes are in one cluster", || {
         (0..3).all(|at| installed.voters(at) == 2)
     });
@@ -172,7 +170,9 @@ fn new_nodes_form_no_cluster_beside_a_member_that_has_lost_its_majority() {
     until_true("all nodes are in one cluster", || {
         (0..3).all(|at| installed.voters(at) == 3)
     });
-    installed.nodes[..2].iter_mut().for_each(Node::kill);
+    for node in &mut installed.nodes[..2] {
+        node.kill();
+    }
 
     let before = installed.nodes[0]
         .log_text()

@@ -2,9 +2,7 @@
 
 use std::thread;
 
-use phalanx_tests::{
-    Cluster, Load, Node, Origin, Writers, Written, http, origin, until, until_true,
-};
+use phalanx_tests::{Cluster, Load, Origin, Writers, Written, http, origin, until, until_true};
 use serde_json::{Value, json};
 
 #[test]
@@ -96,7 +94,9 @@ fn a_single_restarted_node_serves_clients_and_rejects_writes() {
     for n in 0..9 {
         assert!(written.write(cluster.admin(n % 3), format!("before-{n}"), "10s"));
     }
-    cluster.nodes.iter_mut().for_each(Node::kill);
+    for node in &mut cluster.nodes {
+        node.kill();
+    }
     cluster.nodes[1].start();
     assert_eq!(
         http::get(cluster.nodes[1].proxy, "/x", &[]).unwrap().status,
@@ -251,9 +251,9 @@ fn flip_the_middle(file: &std::path::Path) {
         .iter()
         .rposition(|byte| *byte != 0)
         .expect("the file is not empty");
-    bytes[used / 3..used * 2 / 3]
-        .iter_mut()
-        .for_each(|byte| *byte = !*byte);
+    for byte in bytes[used / 3..used * 2 / 3].iter_mut() {
+        *byte = !*byte;
+    }
     std::fs::write(file, bytes).expect("write the file");
 }
 

@@ -141,10 +141,9 @@ fn a_leader_that_receives_nothing_is_replaced() {
     let cluster = Cluster::form_linked(3);
     let leader = cluster.leader();
     test_partition(&cluster, leader, || {
-        cluster
-            .others(leader)
-            .into_iter()
-            .for_each(|other| cluster.cut(other, leader))
+        for other in cluster.others(leader) {
+            cluster.cut(other, leader);
+        }
     });
 }
 

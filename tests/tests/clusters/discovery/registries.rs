@@ -240,9 +240,9 @@ fn replace_pods(site: &Site, api: &ApiServer, consul: &Consul, old: &[Origin]) -
     let pods: Vec<Origin> = (0..3).map(|_| start_pod()).collect();
     let addresses: Vec<SocketAddr> = pods.iter().map(|pod| pod.address).collect();
     api.put_endpoints("shop/orders", &addresses);
-    addresses
-        .iter()
-        .for_each(|address| consul.register("billing", *address, &["v2", "eu"], "passing"));
+    for address in addresses.iter() {
+        consul.register("billing", *address, &["v2", "eu"], "passing");
+    }
     for pod in old.iter() {
         consul.deregister(pod.address);
     }
@@ -298,10 +298,9 @@ fn check_start_without_registries(site: &mut Site, pods: &[Origin]) {
         node.kill();
     }
     let files = STORED_TARGETS.map(|name| site.cluster.nodes[2].data.join(name));
-    files
-        .iter()
-        .filter(|file| file.exists())
-        .for_each(|file| fs::remove_file(file).unwrap());
+    for file in files.iter().filter(|file| file.exists()) {
+        fs::remove_file(file).unwrap();
+    }
     for node in site.cluster.nodes.iter_mut() {
         node.start();
     }

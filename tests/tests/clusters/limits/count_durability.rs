@@ -162,15 +162,15 @@ fn no_wrong_clock_changes_the_usage_and_the_next_period_shows_it() {
     let clients = PATHS.map(|path| (path, key.as_str()));
     let leader = cluster.leader();
     let follower = cluster.others(leader)[0];
-    clients
-        .iter()
-        .for_each(|client| use_up(&cluster, follower, *client, 10));
+    for client in clients.iter() {
+        use_up(&cluster, follower, *client, 10);
+    }
 
     // The leader's clock is in the next day: first unnoticed, and then for long.
     preload.set_clock(&cluster.nodes[leader], right_s + 9 * HOUR_S);
-    clients
-        .iter()
-        .for_each(|client| use_up(&cluster, leader, *client, 5));
+    for client in clients.iter() {
+        use_up(&cluster, leader, *client, 5);
+    }
     until_true("the leader has compared the clocks", || {
         cluster.nodes[leader]
             .log_text()
@@ -191,10 +191,9 @@ fn no_wrong_clock_changes_the_usage_and_the_next_period_shows_it() {
     }
 
     // The day ends.
-    cluster
-        .nodes
-        .iter()
-        .for_each(|node| preload.set_clock(node, right_s + 9 * HOUR_S));
+    for node in cluster.nodes.iter() {
+        preload.set_clock(node, right_s + 9 * HOUR_S);
+    }
     until_true("the node is in the next day", || {
         usage(&cluster)["over"] == true
     });
@@ -219,9 +218,9 @@ fn a_single_node_keeps_its_counts_through_a_wrong_clock() {
 
     let [key, _] = apply_limits(&cluster, zone_far_from_midnight());
     let clients = PATHS.map(|path| (path, key.as_str()));
-    clients
-        .iter()
-        .for_each(|client| assert_eq!(admits(&cluster, 0, *client, 2 * LIMIT), LIMIT));
+    for client in clients.iter() {
+        assert_eq!(admits(&cluster, 0, *client, 2 * LIMIT), LIMIT);
+    }
     for ahead_s in [400 * DAY_S, -3 * DAY_S] {
         // A wrong clock is in another period of the quota. Under the rate limit, requests keep
         // their age.
@@ -257,10 +256,9 @@ fn long_rate_limits_survive_restarts() {
     assert_eq!(admits(&cluster, 0, local, 20), 20);
 
     // Nobody is left to ask, so each node reads its own counts.
-    cluster
-        .nodes
-        .iter_mut()
-        .for_each(|node| assert!(node.stop().success()));
+    for node in cluster.nodes.iter_mut() {
+        assert!(node.stop().success());
+    }
     for node in cluster.nodes.iter_mut() {
         node.start();
     }

@@ -27,9 +27,11 @@ fn serve(stream: TcpStream, gate: &RwLock<()>) {
     let mut lines = BufReader::new(&stream).lines().map_while(Result::ok);
     let Some(request) = lines.next() else { return };
     // The body is one line.
-    lines
-        .take_while(|line| !line.starts_with('{'))
-        .for_each(drop);
+    for line in lines {
+        if line.starts_with('{') {
+            break;
+        }
+    }
     drop(gate.read());
     let cost = request.split('/').nth(1).unwrap();
     let body = format!(r#"{{"usage":{{"total_tokens":{cost}}}}}"#);

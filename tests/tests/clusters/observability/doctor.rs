@@ -150,7 +150,9 @@ fn a_provider_and_a_name_server_that_fail_are_found_with_their_routes() {
     ];
     let settings = settings.map(|(name, value)| (name.to_owned(), value.to_owned()));
     let cluster = Cluster::form_of(gwnode(), settings.into(), 1);
-    let put = |path: &str, spec: Value| drop(cluster.admin(0).must("PUT", path, &spec));
+    let put = |path: &str, spec: Value| {
+        cluster.admin(0).must("PUT", path, &spec);
+    };
     put(
         "/v1/upstreams/web",
         json!({"targets": [{"address": "web.example:80"}]}),

@@ -16,9 +16,9 @@ fn send_traffic(proxies: Vec<SocketAddr>, paths: &'static [&str]) -> mpsc::Sende
     let (sender, stopped) = mpsc::channel();
     thread::spawn(move || {
         for proxy in proxies.iter().cycle() {
-            paths
-                .iter()
-                .for_each(|path| drop(http::get(*proxy, path, &[])));
+            for path in paths.iter() {
+                let _ = http::get(*proxy, path, &[]);
+            }
             if stopped.recv_timeout(Duration::from_millis(100))
                 == Err(mpsc::RecvTimeoutError::Disconnected)
             {

@@ -161,9 +161,9 @@ fn find_queries(value: &Value, queries: &mut BTreeSet<String>) {
         .as_object()
         .into_iter()
         .flat_map(|object| object.values());
-    members
-        .chain(value.as_array().into_iter().flatten())
-        .for_each(|part| find_queries(part, queries));
+    for part in members.chain(value.as_array().into_iter().flatten()) {
+        find_queries(part, queries);
+    }
 }
 
 fn dashboard_queries() -> BTreeSet<String> {
@@ -199,7 +199,10 @@ fn configure(cluster: &Cluster, origin: &Origin, dir: &Path) {
                 "targets": [{"address": cluster.nodes[1].proxy.to_string()}],
                 "retry": {"on": ["gateway_error"], "budget": {"percent": 0, "min_per_s": 0}},
             },
-            "checked": {"targets": [up, down], "health": {"active": {"tcp": {}, "interval": "500ms", "timeout": "250ms"}}},
+            "checked": {
+                "targets": [up, down],
+                "health": {"active": {"tcp": {}, "interval": "500ms", "timeout": "250ms"}},
+            },
             "full": {"targets": [up], "limits": {"requests": 1}, "timeout": {"response": "5m"}},
         },
         "policies": {
@@ -213,7 +216,11 @@ fn configure(cluster: &Cluster, origin: &Origin, dir: &Path) {
             "buggy": route("buggy", "good", &["drill"]),
             "flaky": route("flaky", "flaky", &[]),
             // Another node is the target that fails.
-            "down": {"match": [{"path": {"prefix": "/down"}}], "upstream": "down", "request": marked},
+            "down": {
+                "match": [{"path": {"prefix": "/down"}}],
+                "upstream": "down",
+                "request": marked,
+            },
             "second": {"match": [is_marked], "respond": {"status": 503}},
             "held": route("held", "full", &[]),
             "full": route("full", "full", &[]),

@@ -278,9 +278,17 @@ fn opentelemetry_reads_traces_and_logs_and_a_rotated_log_continues() {
         "version": 1,
         "upstreams": {"collector": {"targets": [{"address": address}]}},
         // The origin reads only UTF-8.
-        "routes": {"all": {"upstream": "origin", "request": {"headers": {"remove": ["user-agent"]}}}},
+        "routes": {
+            "all": {"upstream": "origin", "request": {"headers": {"remove": ["user-agent"]}}},
+        },
         "sinks": {
-            "all": {"type": "otlp", "upstream": "collector", "traces": {"percent": 100}, "logs": logs, "audit": true},
+            "all": {
+                "type": "otlp",
+                "upstream": "collector",
+                "traces": {"percent": 100},
+                "logs": logs,
+                "audit": true,
+            },
         },
     });
     apply(&cluster, 0, &document);

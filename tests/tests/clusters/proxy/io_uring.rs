@@ -7,9 +7,9 @@ use serde_json::json;
 #[test]
 #[ignore = "needs strace"]
 fn without_io_uring_on_is_an_error_and_auto_falls_back() {
-    ["io_uring_setup", "io_uring_enter"]
-        .into_iter()
-        .for_each(start_without);
+    for system_call in ["io_uring_setup", "io_uring_enter"] {
+        start_without(system_call);
+    }
 }
 
 fn start_without(system_call: &str) {

@@ -76,9 +76,9 @@ fn an_isolated_node_rejects_requests_only_where_configured() {
     cluster.leader_among(&others);
     revoke(&cluster, others[0], &id);
     for other in &others {
-        let refused =
-            || (status(cluster.nodes[*other].proxy, "/closed", &key) == 401).then_some(());
-        until("the connected nodes reject the key", refused);
+        until_true("the connected nodes reject the key", || {
+            status(cluster.nodes[*other].proxy, "/closed", &key) == 401
+        });
     }
     until_true("the confirmation of the isolated node has expired", || {
         status(proxy, "/closed", &key) == 503

@@ -216,15 +216,14 @@ mod tests {
                 "then": schema,
             })
         };
+        let plain = json!({"properties": {"type": {"const": "plain"}}});
+        let ip = json!({"properties": {"type": {"const": "ip"}, "shadow": {"type": "boolean"}}});
         json!({
             "openapi": {
                 "components": {
                     "schemas": {
                         "Policy": {
-                            "allOf": [
-                                policy("plain", json!({"properties": {"type": {"const": "plain"}}})),
-                                policy("ip", json!({"properties": {"type": {"const": "ip"}, "shadow": {"type": "boolean"}}})),
-                            ],
+                            "allOf": [policy("plain", plain), policy("ip", ip)],
                         },
                         "Upstream": {
                             "required": ["targets"],

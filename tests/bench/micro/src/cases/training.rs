@@ -220,7 +220,10 @@ fn document(origins: [SocketAddr; 2]) -> Value {
             "office": prefix("/office", &["office"]),
             "pages": prefix("/pages", &["pages"]),
             "small": prefix("/form", &["small"]),
-            "every": prefix("/all", &["keys", "limited", "cors", "ids", "compressed", "few", "office", "small"]),
+            "every": prefix(
+                "/all",
+                &["keys", "limited", "cors", "ids", "compressed", "few", "office", "small"],
+            ),
         },
     })
 }

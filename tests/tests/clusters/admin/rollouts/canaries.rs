@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, net::SocketAddr, thread, time::Instant};
 
-use phalanx_tests::{Node, until, until_true};
+use phalanx_tests::{until, until_true};
 use serde_json::{Value, json};
 
 use super::{
@@ -88,8 +88,12 @@ fn users_move_to_a_canary_in_steps_and_never_return() {
     shop.refuses("rollout promote orders", "frozen");
     shop.must("cluster unfreeze");
 
-    shop.cluster.nodes.iter_mut().for_each(Node::kill);
-    shop.cluster.nodes.iter_mut().for_each(Node::start);
+    for node in &mut shop.cluster.nodes {
+        node.kill();
+    }
+    for node in &mut shop.cluster.nodes {
+        node.start();
+    }
     shop.wait_until_whole();
     let revision = shop.revision();
     let mut users = expect_step(&shop, 25, &users);

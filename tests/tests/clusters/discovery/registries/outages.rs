@@ -86,10 +86,9 @@ pub(super) fn check_last_targets_stay(site: &Site, api: &ApiServer, consul: &Con
     api.delete("ClusterRoleBinding other-discovery");
     consul.delete_token(&deleted);
     api.wait_until_refused("other");
-    relays
-        .iter()
-        .zip(FAULTS)
-        .for_each(|(relay, (_, mode, _))| relay.reset(mode));
+    for (relay, (_, mode, _)) in relays.iter().zip(FAULTS) {
+        relay.reset(mode);
+    }
     api.put_endpoints("shop/stock", &[new.address]);
     consul.register("stock", new.address, &[], "passing");
     consul.deregister(old.address);

@@ -28,9 +28,13 @@ impl Site {
     pub(super) fn form() -> Self {
         lan::create_bridge();
         let mut machines = [11, 12, 13].map(Machine::create);
-        machines.iter_mut().for_each(Machine::start_announcer);
+        for machine in &mut machines {
+            machine.start_announcer();
+        }
         let mut nodes = machines.each_ref().map(Machine::create_node);
-        nodes.iter_mut().for_each(Node::start);
+        for node in &mut nodes {
+            node.start();
+        }
 
         let first = &nodes[0].admin;
         let formed = first.must("POST", "/v1/cluster/init", &json!({}));

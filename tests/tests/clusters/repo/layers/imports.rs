@@ -120,10 +120,10 @@ impl Collector {
         let (path, name) = match tree {
             UseTree::Path(path) => return self.add_use(&with(path.ident.to_string()), &path.tree),
             UseTree::Group(group) => {
-                return group
-                    .items
-                    .iter()
-                    .for_each(|tree| self.add_use(prefix, tree));
+                for tree in &group.items {
+                    self.add_use(prefix, tree);
+                }
+                return;
             }
             UseTree::Name(name) => (with(name.ident.to_string()), name.ident.to_string()),
             UseTree::Rename(name) => (with(name.ident.to_string()), name.rename.to_string()),
@@ -207,9 +207,8 @@ impl Visit<'_> for Collector {
     fn visit_macro(&mut self, call: &Macro) {
         self.visit_path(&call.path);
         let arguments = call.parse_body_with(Punctuated::<Expr, Token![,]>::parse_terminated);
-        arguments
-            .iter()
-            .flatten()
-            .for_each(|argument| self.visit_expr(argument));
+        for argument in arguments.iter().flatten() {
+            self.visit_expr(argument);
+        }
     }
 }
