@@ -31,7 +31,7 @@ use serde_json::Value;
 pub use crate::{
     gateway_api::gateway_api,
     kong::kong,
-    nginx::{Files, matches, nginx},
+    nginx::{Files, IncludedFile, matches, nginx},
     openapi::openapi,
     report::{Effect, Finding, SourcePosition},
     traefik::traefik,

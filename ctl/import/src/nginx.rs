@@ -20,7 +20,7 @@ mod upstream;
 mod value;
 mod variable;
 
-pub use self::include::{Files, matches};
+pub use self::include::{Files, IncludedFile, matches};
 use self::{scope::Scope, server::Server, syntax::Directive};
 use crate::{
     Error, Imported, Options, order,

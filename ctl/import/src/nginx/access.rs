@@ -31,7 +31,7 @@ impl<'n> Nginx<'n> {
         if let Some(realm) = realm {
             let file = scope.text("auth_basic_user_file");
             let texts = (self.files)(file);
-            let lines = texts.iter().flat_map(|(_, text)| text.lines());
+            let lines = texts.iter().flat_map(|file| file.text.lines());
             let users = lines
                 .filter_map(|line| line.split_once(':'))
                 .map(|(user, _)| user.trim());

@@ -3,9 +3,18 @@
 use super::syntax::{self, Directive};
 use crate::{Error, output::Output};
 
+/// A file that an nginx config refers to.
+#[derive(Debug)]
+pub struct IncludedFile {
+    /// The path, as it appears in messages.
+    pub name: String,
+    /// The content.
+    pub text: String,
+}
+
 /// Returns the name and content of each file that an `include` pattern matches. The pattern may
 /// contain `*`. The result is empty if no file matches.
-pub type Files<'f> = dyn Fn(&str) -> Vec<(String, String)> + 'f;
+pub type Files<'f> = dyn Fn(&str) -> Vec<IncludedFile> + 'f;
 
 /// The line before each file in the output of `nginx -T`.
 const HEADING: &str = "# configuration file ";
@@ -27,7 +36,7 @@ pub(super) fn read(file: &str, text: &str, files: &Files<'_>) -> Result<Vec<Dire
         .first()
         .and_then(|(name, _)| name.rsplit_once('/'))
         .map_or("", |(folder, _)| folder);
-    let from_dump = |pattern: &str| -> Vec<(String, String)> {
+    let from_dump = |pattern: &str| -> Vec<IncludedFile> {
         let absolute = if pattern.starts_with('/') {
             pattern.to_owned()
         } else {
@@ -35,7 +44,10 @@ pub(super) fn read(file: &str, text: &str, files: &Files<'_>) -> Result<Vec<Dire
         };
         let names = dump.iter().filter(|(name, _)| matches(&absolute, name));
         names
-            .map(|(name, text)| ((*name).to_owned(), text.clone()))
+            .map(|(name, text)| IncludedFile {
+                name: (*name).to_owned(),
+                text: text.clone(),
+            })
             .collect()
     };
     let mut count = 0;
@@ -102,7 +114,7 @@ fn expand(
             expanded.push(directive);
         }
 
-        for (name, text) in found {
+        for IncludedFile { name, text } in found {
             expanded.extend(expand(
                 syntax::parse(&name, &text)?,
                 files,
@@ -162,12 +174,13 @@ mod tests {
 
     #[test]
     fn files_replace_their_include() {
+        let file = |name: &str, text: &str| IncludedFile {
+            name: name.to_owned(),
+            text: text.to_owned(),
+        };
         let files = |pattern: &str| match pattern {
-            "conf.d/*.conf" => vec![
-                ("a.conf".into(), "\na;".into()),
-                ("b.conf".into(), "b;".into()),
-            ],
-            "self" => vec![("self".into(), "include self;".into())],
+            "conf.d/*.conf" => vec![file("a.conf", "\na;"), file("b.conf", "b;")],
+            "self" => vec![file("self", "include self;")],
             _ => Vec::new(),
         };
         let text = "include conf.d/*.conf; include mime.types; include x/*; include missing;";

@@ -6,7 +6,7 @@
 use std::{fs, path::Path};
 
 use gateway_proxy::Plan;
-use import::{Imported, Options};
+use import::{Imported, IncludedFile, Options};
 use model::Kind;
 
 use crate::{config, route};
@@ -27,16 +27,16 @@ const REFERENCES: [(Kind, &str, &str); 2] = [
 ];
 
 /// Reads the files that a config of nginx includes.
-fn files(pattern: &str) -> Vec<(String, String)> {
+fn files(pattern: &str) -> Vec<IncludedFile> {
     let name = match pattern {
         "sites/*.conf" => "sites/status.conf",
         "htpasswd" => "htpasswd",
         _ => return Vec::new(),
     };
-    vec![(
-        name.to_owned(),
-        fs::read_to_string(Path::new(CASES).join(name)).unwrap(),
-    )]
+    vec![IncludedFile {
+        name: name.to_owned(),
+        text: fs::read_to_string(Path::new(CASES).join(name)).unwrap(),
+    }]
 }
 
 fn translate(file: &str, options: &Options) -> Imported {

@@ -5,6 +5,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use import::IncludedFile;
+
 /// The usual nginx config directories. For a copied config, they map to its own directory.
 const FOLDERS: [&str; 4] = [
     "/etc/nginx",
@@ -15,7 +17,7 @@ const FOLDERS: [&str; 4] = [
 
 /// Returns the name and content of each file that an `include` matches. `config` is the main file.
 /// Only the last component of the pattern may contain `*`.
-pub(super) fn read_included(config: &str, pattern: &str) -> Vec<(String, String)> {
+pub(super) fn read_included(config: &str, pattern: &str) -> Vec<IncludedFile> {
     let base = Path::new(config).parent().unwrap_or(Path::new(""));
     let here = |path: &Path| {
         let relative = FOLDERS
@@ -35,7 +37,7 @@ pub(super) fn read_included(config: &str, pattern: &str) -> Vec<(String, String)
         .unwrap_or_default()
 }
 
-fn read(pattern: &Path, here: &dyn Fn(&Path) -> Option<PathBuf>) -> Vec<(String, String)> {
+fn read(pattern: &Path, here: &dyn Fn(&Path) -> Option<PathBuf>) -> Vec<IncludedFile> {
     let (Some(folder), Some(text)) = (pattern.parent(), pattern.to_str()) else {
         return Vec::new();
     };
@@ -64,7 +66,10 @@ fn read(pattern: &Path, here: &dyn Fn(&Path) -> Option<PathBuf>) -> Vec<(String,
         // In a copy, symlinks into `/etc/nginx/sites-available` dangle, so remap their targets.
         let linked = || read_file(&here(&fs::read_link(&path).ok()?)?);
         let text = read_file(&path).or_else(linked)?;
-        Some((path.display().to_string(), text))
+        Some(IncludedFile {
+            name: path.display().to_string(),
+            text,
+        })
     });
     read.collect()
 }
@@ -100,7 +105,7 @@ mod tests {
         let texts = |pattern: &str| -> Vec<String> {
             read_included(config.to_str().unwrap(), pattern)
                 .into_iter()
-                .map(|(_, text)| text)
+                .map(|file| file.text)
                 .collect()
         };
         assert_eq!(texts("conf.d/*.conf"), ["a", "b", "x"]);
