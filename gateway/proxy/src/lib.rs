@@ -60,7 +60,9 @@ pub use plan::{
     Plan,
     certificates::certificate_warnings,
     check::{check, check_applied},
+    lost_hosts::UncoveredHost,
     outranked::LostRequests,
+    reroutes::Effects,
     sinks::Webhook,
 };
 pub use proxy::sinks::webhook::{WEBHOOK_TIMEOUT, WebhookFailure};

@@ -69,7 +69,7 @@ pub(super) fn check_upstreams(after: &Config, change: &Change, violations: &mut 
                 for (upstream, _) in route
                     .spec
                     .weighted_upstreams()
-                    .filter(|shared| speaks_tls(shared.0))
+                    .filter(|(upstream, _)| speaks_tls(upstream))
                 {
                     violations.add(
                         "upstream",

@@ -131,7 +131,8 @@ impl Files {
         }
 
         let (text, _) = self.read().map_err(|errors| anyhow!(errors.join("\n  ")))?;
-        let ops = Document::read_leniently(&text).0.change(config, false).ops;
+        let (document, _violations) = Document::read_leniently(&text);
+        let ops = document.change(config, false).ops;
         match ops
             .iter()
             .map(Op::target)

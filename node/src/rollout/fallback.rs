@@ -105,7 +105,7 @@ async fn find_moves(
         .answers;
     let requests: Vec<RecentRequest> = answers.into_values().flatten().collect();
     let plan = node.with_gateway(Gateway::plan).ok()?;
-    let routing = panics::spawn_blocking(move || plan.effects(&old, &now, &requests).0);
+    let routing = panics::spawn_blocking(move || plan.effects(&old, &now, &requests).reroutes);
 
     let mut moves: Vec<Vec<String>> = Vec::new();
     for reroute in routing.await.ok()? {

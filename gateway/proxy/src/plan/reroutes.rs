@@ -23,6 +23,15 @@ const PAIRS_MAX: usize = 100;
 /// The maximum number of example requests for each pair.
 const EXAMPLES_MAX: usize = 3;
 
+/// What a change would do to requests. Each list has the most frequent requests first.
+#[derive(Debug, Default, PartialEq)]
+pub struct Effects {
+    /// The recent requests that would get another route.
+    pub reroutes: Vec<Reroute>,
+    /// The requests that would lose a protection.
+    pub unprotected: Vec<Unprotected>,
+}
+
 impl Plan {
     /// Routes these requests by both configs. Returns the requests that get another route, and the
     /// requests that lose a protection, each with the most frequent first. The second list also
@@ -30,15 +39,10 @@ impl Plan {
     ///
     /// Only access policies, and routes that differ from this Plan, are compiled. Nothing is
     /// started.
-    pub fn effects(
-        &self,
-        before: &Config,
-        after: &Config,
-        requests: &[RecentRequest],
-    ) -> (Vec<Reroute>, Vec<Unprotected>) {
+    pub fn effects(&self, before: &Config, after: &Config, requests: &[RecentRequest]) -> Effects {
         let has_same_policies = before.policies.ptr_eq(&after.policies);
         if has_same_policies && keeps_routing(before, after) {
-            return (Vec::new(), Vec::new());
+            return Effects::default();
         }
 
         // This Plan usually has the routes of one of the configs, so only the others are compiled.
@@ -110,10 +114,10 @@ impl Plan {
                 share: tally.share(total),
                 examples: tally.examples(),
             });
-        (
-            most_frequent(reroutes.collect(), |one| one.share),
-            most_frequent(unprotected.collect(), |one| one.share),
-        )
+        Effects {
+            reroutes: most_frequent(reroutes.collect(), |one| one.share),
+            unprotected: most_frequent(unprotected.collect(), |one| one.share),
+        }
     }
 
     pub(super) fn matched(&self, head: &Head<'_>) -> Option<Matched<'_>> {

@@ -336,7 +336,7 @@ async fn undo(
         if dry_run {
             let warnings = warnings::deleted_routes(&past.config, &ops);
             // Each node must be able to revert a change that is on one node first.
-            let super::reroutes::Effects {
+            let gateway_proxy::Effects {
                 reroutes,
                 unprotected,
             } = super::reroutes::find(node, &past.config, ops)

@@ -443,7 +443,7 @@ async fn preview(
     let finding_effects = reroutes::find(node, config, change.ops);
     let (bypasses, effects) = tokio::join!(finding_bypasses, finding_effects);
     warnings.extend(bypasses);
-    let reroutes::Effects {
+    let gateway_proxy::Effects {
         reroutes,
         unprotected,
     } = effects?;

@@ -3,11 +3,8 @@
 
 use std::{sync::Arc, time::Duration};
 
-use gateway_proxy::{Gateway, MatchedNames, RecentRequest};
-use model::{
-    Config, Kind, Op, Revision,
-    api::{Reroute, Unprotected},
-};
+use gateway_proxy::{Effects, Gateway, MatchedNames, RecentRequest};
+use model::{Config, Kind, Op, Revision, api::Unprotected};
 
 use crate::{
     admin::server::Refusal,
@@ -16,15 +13,6 @@ use crate::{
 
 /// How long a plan waits for the requests of other nodes. Late nodes are left out.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// What a change would do to requests. Each list has the most frequent requests first.
-#[derive(Debug, Default)]
-pub(crate) struct Effects {
-    /// The recent requests that would get another route.
-    pub(crate) reroutes: Vec<Reroute>,
-    /// The requests that would lose a protection.
-    pub(crate) unprotected: Vec<Unprotected>,
-}
 
 /// Returns the effects on requests if `ops` were applied to `config`. Fails while another node
 /// serves a change first, because only that node may compile the change.
@@ -54,11 +42,7 @@ pub(crate) async fn find(node: &Node, config: &Config, ops: Vec<Op>) -> Result<E
         return Err(raft::Error::Unconfirmed(detail).into());
     }
 
-    let (reroutes, unprotected) = plan.effects(config, &after, &requests);
-    Ok(Effects {
-        reroutes,
-        unprotected,
-    })
+    Ok(plan.effects(config, &after, &requests))
 }
 
 /// Returns the requests that have lost a protection by `ops`, which were applied to `before` and
@@ -91,7 +75,7 @@ pub(super) async fn find_unprotected(
         .traffic
         .samples
         .recent_requests(&MatchedNames::new(&[&*old, &*new]));
-    let finding = panics::spawn_blocking(move || plan.effects(&old, &new, &requests).1);
+    let finding = panics::spawn_blocking(move || plan.effects(&old, &new, &requests).unprotected);
     let found = finding.await.unwrap_or_default();
     if found.is_empty() {
         return found;

@@ -5,11 +5,7 @@ use serde_json::{Value, json};
 
 use super::*;
 
-fn effects(
-    before: &Value,
-    after: &Value,
-    requests: &[RecentRequest],
-) -> (Vec<Reroute>, Vec<Unprotected>) {
+fn effects(before: &Value, after: &Value, requests: &[RecentRequest]) -> Effects {
     let apply = |config: &Config, document: &Value| {
         let mut config = config.clone();
         let mut document = document.clone();
@@ -36,7 +32,10 @@ fn effects(
 
 /// Describes what loses its protection, without any recent request.
 fn unprotected(before: &Value, after: &Value) -> Vec<String> {
-    let (reroutes, unprotected) = effects(before, after, &[]);
+    let Effects {
+        reroutes,
+        unprotected,
+    } = effects(before, after, &[]);
     assert!(reroutes.is_empty() && unprotected.iter().all(|one| one.share == 0.0));
     let describe = |one: &Unprotected| {
         format!(
@@ -79,7 +78,10 @@ fn shares_come_from_the_weights_of_requests() {
     let before = with_keys(json!({"pay": route("/pay", &["keys"])}));
     let after =
         with_keys(json!({"pay": route("/pay", &["keys"]), "cards": route("/pay/cards", &[])}));
-    let (reroutes, unprotected) = effects(&before, &after, &requests);
+    let Effects {
+        reroutes,
+        unprotected,
+    } = effects(&before, &after, &requests);
     assert_eq!(
         (reroutes.len(), reroutes[0].samples, reroutes[0].share),
         (1, 2, 0.25)
