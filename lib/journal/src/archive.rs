@@ -22,7 +22,7 @@ use crate::{
     Error,
     files::Files,
     frame,
-    segment::{self, Head, OVERHEAD_BYTES, RECORD, Segment, Stop},
+    segment::{self, Head, NO_PREALLOCATION, OVERHEAD_BYTES, RECORD, Segment, Stop},
 };
 
 /// Records of one kind, such as the summaries of minutes.
@@ -44,19 +44,20 @@ struct State {
     first_s: u64,
 }
 
-/// A segment that is not open.
+/// The metadata of a segment, which need not be open.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Stored {
+struct SegmentInfo {
     number: u64,
     bytes: u64,
     first_s: u64,
 }
 
+/// The segments of one series.
 struct SeriesStore {
     series: Series,
     folder: PathBuf,
     /// The oldest first.
-    segments: Vec<Stored>,
+    segments: Vec<SegmentInfo>,
     /// The newest segment, once something was written to it.
     newest: Option<Segment>,
 }
@@ -64,7 +65,7 @@ struct SeriesStore {
 /// Several [`Series`] of records, which share one size limit. Times are stored as whole seconds.
 pub struct Archive {
     files: Arc<dyn Files>,
-    shelves: Vec<SeriesStore>,
+    stores: Vec<SeriesStore>,
     bytes_max: u64,
 }
 
@@ -81,11 +82,13 @@ impl Archive {
         series: &[Series],
         bytes_max: u64,
     ) -> Result<Self, Error> {
-        let shelf = |series: &Series| SeriesStore::open(&*files, folder.join(series.name), *series);
-        let shelves = series.iter().map(shelf).collect::<Result<_, _>>()?;
+        let stores = series
+            .iter()
+            .map(|series| SeriesStore::open(&*files, folder.join(series.name), *series))
+            .collect::<Result<_, _>>()?;
         Ok(Self {
             files,
-            shelves,
+            stores,
             bytes_max,
         })
     }
@@ -93,9 +96,9 @@ impl Archive {
     /// The size of all files.
     #[must_use]
     pub fn bytes(&self) -> u64 {
-        self.shelves
+        self.stores
             .iter()
-            .flat_map(|shelf| &shelf.segments)
+            .flat_map(|store| &store.segments)
             .map(|segment| segment.bytes)
             .sum()
     }
@@ -106,8 +109,7 @@ impl Archive {
     /// If the disk fails.
     pub fn set_bytes_max(&mut self, bytes_max: u64) -> Result<(), Error> {
         self.bytes_max = bytes_max;
-        while self.bytes() > bytes_max && self.remove_oldest()? {}
-        Ok(())
+        self.make_room(0)
     }
 
     /// Stores a record with this time in a series, which is named by its position. First deletes
@@ -119,20 +121,19 @@ impl Archive {
     pub fn append(&mut self, series: usize, time: Timestamp, record: &[u8]) -> Result<(), Error> {
         let bytes = record.len() as u64 + OVERHEAD_BYTES;
         let segment_bytes = segment::bytes_max(self.bytes_max);
-        let Some(shelf) = self.shelves.get(series) else {
+        let Some(store) = self.stores.get(series) else {
             return Ok(());
         };
         if bytes > segment_bytes {
-            let file = shelf.folder.clone();
-            let max = segment_bytes.saturating_sub(OVERHEAD_BYTES);
             return Err(Error::TooLarge {
-                file,
+                file: store.folder.clone(),
                 bytes: record.len(),
-                max,
+                max: segment_bytes.saturating_sub(OVERHEAD_BYTES),
             });
         }
-        while self.bytes() + bytes > self.bytes_max && self.remove_oldest()? {}
-        self.shelves[series].append(&*self.files, time.as_secs(), record, segment_bytes)
+
+        self.make_room(bytes)?;
+        self.stores[series].append(&*self.files, time.as_secs(), record, segment_bytes)
     }
 
     /// Deletes the records that are older than [`Series::retention`] at this time, as far as they
@@ -141,26 +142,29 @@ impl Archive {
     /// # Errors
     /// If the disk fails.
     pub fn remove_expired(&mut self, now: Timestamp) -> Result<(), Error> {
-        self.shelves
-            .iter_mut()
-            .try_for_each(|shelf| shelf.remove_expired(&*self.files, now.as_secs()))
+        for store in &mut self.stores {
+            store.remove_expired(&*self.files, now.as_secs())?;
+        }
+        Ok(())
     }
 
-    /// Removes the oldest segment of the first series that has several. Returns `false` if there is
-    /// none left.
-    fn remove_oldest(&mut self) -> Result<bool, Error> {
-        let has = |count| move |shelf: &SeriesStore| shelf.segments.len() >= count;
-        let shelf = self
-            .shelves
-            .iter()
-            .position(has(2))
-            .or_else(|| self.shelves.iter().position(has(1)));
-        match shelf {
-            Some(shelf) => self.shelves[shelf]
-                .remove_oldest(&*self.files)
-                .map(|()| true),
-            None => Ok(false),
+    /// Removes old segments until `bytes` more bytes fit, or no segment is left.
+    fn make_room(&mut self, bytes: u64) -> Result<(), Error> {
+        while self.bytes() + bytes > self.bytes_max
+            && let Some(series) = self.series_to_shrink()
+        {
+            self.stores[series].remove_oldest(&*self.files)?;
         }
+        Ok(())
+    }
+
+    /// Returns the first series that has several segments, or else the first that has any.
+    fn series_to_shrink(&self) -> Option<usize> {
+        let stores = &self.stores;
+        stores
+            .iter()
+            .position(|store| store.segments.len() > 1)
+            .or_else(|| stores.iter().position(|store| !store.segments.is_empty()))
     }
 
     /// Returns the records of a series with times in this range. They can be read while others
@@ -169,8 +173,8 @@ impl Archive {
     /// # Errors
     /// If a file can't be opened.
     pub fn select(&self, series: usize, times: Range<Timestamp>) -> Result<Selection, Error> {
-        match self.shelves.get(series) {
-            Some(shelf) => shelf.select(&*self.files, times.start.as_secs()..times.end.as_secs()),
+        match self.stores.get(series) {
+            Some(store) => store.select(&*self.files, times.start.as_secs()..times.end.as_secs()),
             None => Ok(Selection::default()),
         }
     }
@@ -181,26 +185,20 @@ impl SeriesStore {
         let mut segments = Vec::new();
         for number in segment::list(files, &folder)? {
             let segment = Segment::open(files, &folder, number)?;
-            match segment
-                .head()?
-                .ok()
-                .and_then(|head| State::decode(&head.state[..]).ok())
+            if let Ok(head) = segment.head()?
+                && let Ok(State { first_s }) = State::decode(&head.state[..])
             {
-                Some(State { first_s }) => {
-                    let bytes = segment
-                        .file
-                        .length()
-                        .map_err(|error| Error::io(&segment.path, &error))?;
-                    segments.push(Stored {
-                        number,
-                        bytes,
-                        first_s,
-                    });
-                }
+                segments.push(SegmentInfo {
+                    number,
+                    bytes: segment.file_length()?,
+                    first_s,
+                });
+            } else {
                 // The process ended while it created this segment, or the file is damaged.
-                None => segment::remove(files, &folder, number)?,
+                segment::remove(files, &folder, number)?;
             }
         }
+
         Ok(Self {
             series,
             folder,
@@ -220,20 +218,17 @@ impl SeriesStore {
 
     /// Returns the latest time that a record in the segment at this position can have, or `None` if
     /// that is unknown. A later segment with an earlier time began under a clock that was behind.
-    fn end_s(&self, at: usize) -> Option<u64> {
-        let (segment, later) = self.segments.get(at..)?.split_first()?;
+    fn end_s(&self, index: usize) -> Option<u64> {
+        let (segment, later) = self.segments.get(index..)?.split_first()?;
         let next = later.iter().find(|next| next.first_s >= segment.first_s)?;
-        Some(
-            next.first_s
-                .saturating_add(self.series.lateness_max.as_secs()),
-        )
+        let late_s = self.series.lateness_max.as_secs();
+        Some(next.first_s.saturating_add(late_s))
     }
 
     /// Removes the segments that contain only records that are too old at this time.
     fn remove_expired(&mut self, files: &dyn Files, now_s: u64) -> Result<(), Error> {
-        while self
-            .end_s(0)
-            .is_some_and(|end_s| end_s.saturating_add(self.series.retention.as_secs()) < now_s)
+        while let Some(end_s) = self.end_s(0)
+            && end_s.saturating_add(self.series.retention.as_secs()) < now_s
         {
             self.remove_oldest(files)?;
         }
@@ -255,29 +250,34 @@ impl SeriesStore {
 
         // A much older record gets a new segment, because reading skips segments by the time of
         // their first record. This happens when a wrong clock was corrected.
-        let is_too_old = self.segments.last().is_some_and(|last| {
-            time_s.saturating_add(self.series.lateness_max.as_secs()) < last.first_s
-        });
-        let has_room =
-            |newest: &Segment| newest.end + record.len() as u64 + OVERHEAD_BYTES <= segment_bytes;
-        let mut newest = match newest.filter(|newest| !is_too_old && has_room(newest)) {
-            Some(newest) => newest,
-            None => self.next_segment(files, time_s)?,
+        let late_s = self.series.lateness_max.as_secs();
+        let is_too_old = self
+            .segments
+            .last()
+            .is_some_and(|last| time_s.saturating_add(late_s) < last.first_s);
+        let bytes = record.len() as u64 + OVERHEAD_BYTES;
+        let mut newest = match newest {
+            Some(newest) if !is_too_old && newest.end + bytes <= segment_bytes => newest,
+            _ => self.next_segment(files, time_s)?,
         };
+
         let payload = [&[RECORD], &time_s.to_le_bytes()[..], record].concat();
-        let file = newest.path.clone();
-        let bytes = record.len();
-        let max = frame::PAYLOAD_BYTES_MAX as u64;
-        let frame = frame::seal(newest.number, newest.end, &payload).ok_or(Error::TooLarge {
-            file,
-            bytes,
-            max,
-        })?;
-        let appended = newest.append(&frame, 1).and_then(|()| newest.file.sync());
+        let Some(frame) = frame::seal(newest.number, newest.end, &payload) else {
+            return Err(Error::TooLarge {
+                file: newest.path,
+                bytes: record.len(),
+                max: frame::PAYLOAD_BYTES_MAX as u64,
+            });
+        };
+        let appended = newest
+            .append(&frame, NO_PREALLOCATION)
+            .and_then(|()| newest.file.sync());
 
         // A failed write may have made the file longer, too.
-        if let (Some(stored), Ok(length)) = (self.segments.last_mut(), newest.file.length()) {
-            stored.bytes = length;
+        if let Ok(length) = newest.file.length()
+            && let Some(info) = self.segments.last_mut()
+        {
+            info.bytes = length;
         }
         appended.map_err(|error| Error::io(&newest.path, &error))?;
         self.newest = Some(newest);
@@ -285,19 +285,17 @@ impl SeriesStore {
     }
 
     fn next_segment(&mut self, files: &dyn Files, first_s: u64) -> Result<Segment, Error> {
-        let number = self
-            .segments
-            .last()
-            .map_or(Some(0), |last| last.number.checked_add(1));
-        let number = number.ok_or_else(|| {
-            Error::damaged(&self.folder, "the newest segment", "no number is left")
-        })?;
+        let number = match self.segments.last() {
+            Some(last) => segment::next_number(&self.folder, last.number)?,
+            None => 0,
+        };
         let head = Head {
             previous: None,
             state: State { first_s }.encode_to_vec(),
         };
         let segment = Segment::create(files, &self.folder, number, &head)?;
-        self.segments.push(Stored {
+
+        self.segments.push(SegmentInfo {
             number,
             bytes: segment.end,
             first_s,
@@ -311,6 +309,7 @@ impl SeriesStore {
         let Some(newest) = self.segments.last() else {
             return Ok(None);
         };
+
         let mut segment = Segment::open(files, &self.folder, newest.number)?;
         let bytes = segment.bytes()?;
         let stop = loop {
@@ -319,12 +318,14 @@ impl SeriesStore {
                 Err(stop) => break stop,
             }
         };
+
         if stop != Stop::End {
             let rest = bytes.len() - usize::try_from(segment.end).unwrap_or(bytes.len());
-            let cleared = segment.file.write_at(&vec![0; rest], segment.end);
-            cleared
-                .and_then(|()| segment.file.sync())
+            segment
+                .file
+                .write_at(&vec![0; rest], segment.end)
                 .map_err(|error| Error::io(&segment.path, &error))?;
+            segment.sync()?;
         }
         Ok(Some(segment))
     }

@@ -110,7 +110,7 @@ pub struct Stored {
 }
 
 impl Stored {
-    /// Reads the record, and returns what `decode` makes of its payload.
+    /// Reads the record, and decodes its payload with `decode`.
     ///
     /// # Errors
     /// If the file can't be read, or the record is damaged.
@@ -123,8 +123,9 @@ impl Stored {
             Ok(None) => Err("the record is not there any more".to_owned()),
             Err(error) => Err(error.to_string()),
         };
-        let damaged = |reason| Error::damaged(&self.path, format!("byte {at}"), reason);
-        payload.and_then(decode).map_err(damaged)
+        payload
+            .and_then(decode)
+            .map_err(|reason| Error::damaged_at(&self.path, at, reason))
     }
 }
 
@@ -156,7 +157,7 @@ impl Chain {
                 location: format!("byte {} ({})", torn.at, torn.reason),
             };
         }
-        match self.segments.values().next_back() {
+        match self.newest() {
             Some(newest) => ChainEnd {
                 file: newest.path.clone(),
                 location: format!("byte {}, the end of the file", newest.end),
@@ -168,6 +169,10 @@ impl Chain {
         }
     }
 
+    fn newest(&self) -> Option<&Segment> {
+        self.segments.values().next_back()
+    }
+
     /// Prepares the chain for writing. Called after it is certain that no records are missing at
     /// the end. Until then, nothing on the disk is changed. `state` is the state of the user.
     ///
@@ -176,32 +181,16 @@ impl Chain {
     pub fn begin(&mut self, state: impl FnOnce() -> Vec<u8>) -> Result<(), Error> {
         // Records that a killed process wrote can be read, but may not be on the disk yet. They
         // must be durable before anyone else learns of them.
-        if let Some(newest) = self.segments.values().next_back() {
-            newest
-                .file
-                .sync()
-                .map_err(|error| Error::io(&newest.path, &error))?;
+        if let Some(newest) = self.newest() {
+            newest.sync()?;
             self.files
                 .sync_folder(&self.folder)
                 .map_err(|error| Error::io(&self.folder, &error))?;
         }
 
-        // Segment numbers are never reused. Otherwise an old file could be read as the next
-        // segment.
-        let highest = self.segments.keys().chain(&self.leftovers).max().copied();
-        if self.torn.take().is_some() || self.segments.is_empty() {
-            let number = match highest {
-                None => 0,
-                Some(u64::MAX) => {
-                    let location = format!("segment {}", u64::MAX);
-                    return Err(Error::damaged(
-                        &self.folder,
-                        location,
-                        "no number is left for the next",
-                    ));
-                }
-                Some(highest) => highest + 1,
-            };
+        let was_torn = self.torn.take().is_some();
+        if was_torn || self.segments.is_empty() {
+            let number = self.unused_number()?;
             self.next_segment(number, state())?;
         }
 
@@ -211,14 +200,22 @@ impl Chain {
         Ok(())
     }
 
+    /// Returns a number above those of all segment files. If a number were reused, an old file
+    /// could be read as the next segment.
+    fn unused_number(&self) -> Result<u64, Error> {
+        let Some(highest) = self.segments.keys().chain(&self.leftovers).max() else {
+            return Ok(0);
+        };
+        highest.checked_add(1).ok_or_else(|| {
+            let location = format!("segment {highest}");
+            Error::damaged(&self.folder, location, "no number is left for the next")
+        })
+    }
+
     fn next_segment(&mut self, number: u64, state: Vec<u8>) -> Result<(), Error> {
-        let previous = self.segments.values().next_back().map(Segment::ends);
-        let segment = Segment::create(
-            &*self.files,
-            &self.folder,
-            number,
-            &Head { previous, state },
-        )?;
+        let previous = self.newest().map(Segment::to_end);
+        let head = Head { previous, state };
+        let segment = Segment::create(&*self.files, &self.folder, number, &head)?;
         self.segments.insert(number, segment);
         Ok(())
     }
@@ -267,25 +264,18 @@ impl Chain {
         payloads: &[Vec<u8>],
         state: impl FnOnce() -> Vec<u8>,
     ) -> Result<Vec<Position>, Error> {
-        let full = |segment: &Segment| segment.end >= self.segment_bytes;
-        if let Some(newest) = self
-            .segments
-            .values()
-            .next_back()
-            .filter(|newest| full(newest))
+        if let Some(newest) = self.newest()
+            && newest.end >= self.segment_bytes
         {
             // The header of the next segment says where this one ends, so everything before that
             // must be durable.
-            newest
-                .file
-                .sync()
-                .map_err(|error| Error::io(&newest.path, &error))?;
-            self.synced = self.written;
+            newest.sync()?;
             let number = newest.number + 1;
+            self.synced = self.written;
             self.next_segment(number, state())?;
         }
 
-        let Some(mut newest) = self.segments.last_entry() else {
+        let Some(newest) = self.segments.values_mut().next_back() else {
             let reason = "the journal is not open for writing".to_owned();
             return Err(Error::Io {
                 file: self.folder.clone(),
@@ -293,7 +283,6 @@ impl Chain {
             });
         };
 
-        let newest = newest.get_mut();
         let mut frames = Vec::new();
         let mut positions = Vec::with_capacity(payloads.len());
         for payload in payloads {
@@ -311,8 +300,9 @@ impl Chain {
             frames.extend_from_slice(&frame);
         }
 
+        let preallocation = (self.segment_bytes / PREALLOCATION_STEPS).max(1);
         newest
-            .append(&frames, (self.segment_bytes / PREALLOCATION_STEPS).max(1))
+            .append(&frames, preallocation)
             .map_err(|error| Error::io(&newest.path, &error))?;
         self.written += 1;
         Ok(positions)
@@ -325,17 +315,14 @@ impl Chain {
     /// If an earlier write failed.
     pub fn pending_sync(&self) -> Result<Option<PendingSync>, Error> {
         self.check_poisoned()?;
-        let newest = self
-            .segments
-            .values()
-            .next_back()
-            .filter(|_| self.synced < self.written);
-        let pending = |newest: &Segment| PendingSync {
+        if self.synced >= self.written {
+            return Ok(None);
+        }
+        Ok(self.newest().map(|newest| PendingSync {
             file: newest.file.clone(),
             path: newest.path.clone(),
             written: self.written,
-        };
-        Ok(newest.map(pending))
+        }))
     }
 
     /// Records the result of [`PendingSync::sync`].
@@ -362,7 +349,8 @@ impl Chain {
             && let Some(oldest) = self.segments.first_entry()
             && is_unused(*oldest.key())
         {
-            segment::remove(&*self.files, &self.folder, oldest.remove().number)?;
+            let removed = oldest.remove();
+            segment::remove(&*self.files, &self.folder, removed.number)?;
         }
         Ok(())
     }

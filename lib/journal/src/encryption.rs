@@ -8,6 +8,7 @@ mod file;
 mod tests;
 
 use std::{
+    ffi::OsStr,
     io,
     path::{Path, PathBuf},
     sync::Arc,
@@ -49,6 +50,7 @@ impl Cipher {
         Self(Arc::new(hmac::Key::new(hmac::HMAC_SHA256, key)))
     }
 
+    /// Derives the key of one message.
     fn derive(&self, salt: &[u8]) -> LessSafeKey {
         let key = UnboundKey::new(&AES_256_GCM, hmac::sign(&self.0, salt).as_ref());
         LessSafeKey::new(key.expect("SHA-256 has the size of an AES-256 key"))
@@ -59,14 +61,12 @@ impl Cipher {
     #[must_use]
     pub fn encrypt(&self, context: &[u8], plain: &[u8]) -> Vec<u8> {
         let mut salt = [0; SALT_BYTES];
-        let mut sealed = plain.to_vec();
         aws_lc_rs::rand::fill(&mut salt).expect("the system has random numbers");
+
+        let mut sealed = plain.to_vec();
+        let nonce = Nonce::assume_unique_for_key(NONCE);
         self.derive(&salt)
-            .seal_in_place_append_tag(
-                Nonce::assume_unique_for_key(NONCE),
-                Aad::from(context),
-                &mut sealed,
-            )
+            .seal_in_place_append_tag(nonce, Aad::from(context), &mut sealed)
             .expect("a message is smaller than 64 GiB");
         [&salt[..], &sealed[..]].concat()
     }
@@ -108,17 +108,13 @@ struct EncryptedFiles {
 
 impl Files for EncryptedFiles {
     fn create(&self, path: &Path) -> io::Result<Arc<dyn OpenFile>> {
-        Ok(Arc::new(EncryptedFile::open(
-            self.files.create(path)?,
-            self.cipher.clone(),
-        )?))
+        let stored = self.files.create(path)?;
+        Ok(Arc::new(EncryptedFile::open(stored, self.cipher.clone())?))
     }
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn OpenFile>> {
-        Ok(Arc::new(EncryptedFile::open(
-            self.files.open(path)?,
-            self.cipher.clone(),
-        )?))
+        let stored = self.files.open(path)?;
+        Ok(Arc::new(EncryptedFile::open(stored, self.cipher.clone())?))
     }
 
     fn exists(&self, path: &Path) -> bool {
@@ -160,11 +156,8 @@ pub fn is_encrypted(file: &dyn OpenFile) -> io::Result<bool> {
 /// # Errors
 /// The error of the operating system.
 pub fn rewrite(files: &dyn Files, cipher: &Cipher, path: &Path) -> io::Result<()> {
-    // The rewrite of its original replaces an unfinished copy.
-    if path
-        .extension()
-        .is_some_and(|extension| extension == UNFINISHED)
-    {
+    // Skip an unfinished copy: the rewrite of the original file replaces it.
+    if path.extension() == Some(OsStr::new(UNFINISHED)) {
         return Ok(());
     }
 
@@ -182,6 +175,7 @@ pub fn rewrite(files: &dyn Files, cipher: &Cipher, path: &Path) -> io::Result<()
         copy.sync()?;
         files.rename(&temporary, path)?;
     }
+
     // An earlier process may have been killed between its rename and this sync.
     files.sync_folder(path.parent().unwrap_or(Path::new(".")))
 }

@@ -54,4 +54,13 @@ impl Error {
             reason: reason.into(),
         }
     }
+
+    /// Damage at this byte offset of a file.
+    pub(crate) fn damaged_at(
+        file: impl Into<PathBuf>,
+        offset: u64,
+        reason: impl Into<String>,
+    ) -> Self {
+        Self::damaged(file, format!("byte {offset}"), reason)
+    }
 }

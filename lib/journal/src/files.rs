@@ -12,12 +12,27 @@ use std::{
 /// An open file. Written bytes are durable after [`OpenFile::sync`].
 pub trait OpenFile: Send + Sync {
     /// Reads at offset `at`. Returns the number of bytes read, which is 0 at the end of the file.
+    ///
+    /// # Errors
+    /// The error of the operating system.
     fn read_at(&self, bytes: &mut [u8], at: u64) -> io::Result<usize>;
+
     /// Writes all of `bytes` at offset `at`.
+    ///
+    /// # Errors
+    /// The error of the operating system.
     fn write_at(&self, bytes: &[u8], at: u64) -> io::Result<()>;
+
     /// Makes all written bytes durable.
+    ///
+    /// # Errors
+    /// The error of the operating system.
     fn sync(&self) -> io::Result<()>;
+
     /// The length in bytes.
+    ///
+    /// # Errors
+    /// The error of the operating system.
     fn length(&self) -> io::Result<u64>;
 }
 
@@ -25,20 +40,48 @@ pub trait OpenFile: Send + Sync {
 /// [`Files::sync_folder`].
 pub trait Files: Debug + Send + Sync + 'static {
     /// Creates a file, or truncates an existing one.
+    ///
+    /// # Errors
+    /// The error of the operating system.
     fn create(&self, path: &Path) -> io::Result<Arc<dyn OpenFile>>;
+
     /// Opens an existing file.
+    ///
+    /// # Errors
+    /// The error of the operating system.
     fn open(&self, path: &Path) -> io::Result<Arc<dyn OpenFile>>;
+
     /// True if the file exists.
     fn exists(&self, path: &Path) -> bool;
+
     /// Renames a file. Replaces an existing file with the new name.
+    ///
+    /// # Errors
+    /// The error of the operating system.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
+
     /// Removes a file.
+    ///
+    /// # Errors
+    /// The error of the operating system.
     fn remove(&self, path: &Path) -> io::Result<()>;
+
     /// Lists the files in a directory. Creates the directory if it doesn't exist.
+    ///
+    /// # Errors
+    /// The error of the operating system.
     fn list(&self, folder: &Path) -> io::Result<Vec<PathBuf>>;
+
     /// Makes the entries of this directory durable.
+    ///
+    /// # Errors
+    /// The error of the operating system.
     fn sync_folder(&self, folder: &Path) -> io::Result<()>;
+
     /// The disk space that this process can still use in this directory, in bytes.
+    ///
+    /// # Errors
+    /// The error of the operating system.
     fn free_space(&self, folder: &Path) -> io::Result<u64>;
 }
 
@@ -67,20 +110,18 @@ impl OpenFile for File {
 
 impl Files for SystemFiles {
     fn create(&self, path: &Path) -> io::Result<Arc<dyn OpenFile>> {
-        Ok(Arc::new(
-            OpenOptions::new()
-                .read(true)
-                .write(true)
-                .create(true)
-                .truncate(true)
-                .open(path)?,
-        ))
+        let file = OpenOptions::new()
+            .read(true)
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .open(path)?;
+        Ok(Arc::new(file))
     }
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn OpenFile>> {
-        Ok(Arc::new(
-            OpenOptions::new().read(true).write(true).open(path)?,
-        ))
+        let file = OpenOptions::new().read(true).write(true).open(path)?;
+        Ok(Arc::new(file))
     }
 
     fn exists(&self, path: &Path) -> bool {

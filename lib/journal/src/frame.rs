@@ -45,10 +45,12 @@ pub(crate) fn open(
             Err(BadRecord::Short)
         };
     };
+
     let length = u32::from_le_bytes(*length) as usize;
     if length == 0 {
         return Ok(None);
     }
+
     let record = rest.get(..length).ok_or(BadRecord::Short)?;
     let payload = record::open(&key(segment, at), record)?;
     Ok(Some((payload, LENGTH_BYTES + length)))
@@ -67,7 +69,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_frame_is_only_valid_at_its_position(segment: u64, at: u64, payload: Vec<u8>, elsewhere: u64) {
+        fn a_frame_is_only_valid_at_its_position(
+            segment: u64,
+            at: u64,
+            payload: Vec<u8>,
+            elsewhere: u64
+        ) {
             let frame = seal(segment, at, &payload).unwrap();
             prop_assert_eq!(open(segment, at, &frame), Ok(Some((&payload[..], frame.len()))));
             prop_assume!(elsewhere != at && elsewhere != segment);

@@ -38,16 +38,15 @@ pub struct MemoryFiles(Mutex<BTreeMap<PathBuf, Bytes>>);
 impl MemoryFiles {
     /// Creates a file with these bytes.
     pub fn put(&self, path: &Path, bytes: &[u8]) {
-        self.0
-            .lock()
-            .insert(path.to_owned(), Arc::new(Mutex::new(bytes.to_vec())));
+        let mut files = self.0.lock();
+        files.insert(path.to_owned(), Arc::new(Mutex::new(bytes.to_vec())));
     }
 
     /// The contents of a file.
     #[must_use]
     pub fn bytes(&self, path: &Path) -> Vec<u8> {
-        self.0
-            .lock()
+        let files = self.0.lock();
+        files
             .get(path)
             .map(|bytes| bytes.lock().clone())
             .unwrap_or_default()
@@ -112,21 +111,15 @@ impl Files for MemoryFiles {
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        self.0
-            .lock()
-            .remove(path)
-            .map(drop)
-            .ok_or_else(|| io::ErrorKind::NotFound.into())
+        let mut files = self.0.lock();
+        files.remove(path).ok_or(io::ErrorKind::NotFound)?;
+        Ok(())
     }
 
     fn list(&self, folder: &Path) -> io::Result<Vec<PathBuf>> {
-        Ok(self
-            .0
-            .lock()
-            .keys()
-            .filter(|path| path.parent() == Some(folder))
-            .cloned()
-            .collect())
+        let files = self.0.lock();
+        let in_folder = files.keys().filter(|path| path.parent() == Some(folder));
+        Ok(in_folder.cloned().collect())
     }
 
     fn sync_folder(&self, _: &Path) -> io::Result<()> {

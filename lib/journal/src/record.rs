@@ -73,7 +73,11 @@ mod tests {
         }
 
         #[test]
-        fn any_flipped_bit_is_detected(payload in prop::collection::vec(any::<u8>(), 1..64), at: usize, bit in 0..8_u8) {
+        fn any_flipped_bit_is_detected(
+            payload in prop::collection::vec(any::<u8>(), 1..64),
+            at: usize,
+            bit in 0..8_u8
+        ) {
             let mut record = seal(b"k", &payload);
             let at = at % record.len();
             record[at] ^= 1 << bit;

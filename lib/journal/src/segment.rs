@@ -29,6 +29,10 @@ pub(crate) const OVERHEAD_BYTES: u64 = 64;
 const BYTES_MAX: u64 = 4 << 20;
 /// A full archive or spool has at least this many segments, so that little is deleted at a time.
 const COUNT_MIN: u64 = 16;
+/// The number of digits in the file name of a segment.
+const NAME_DIGITS: usize = 20;
+/// With this step, [`Segment::append`] writes no zeros after its frames.
+pub(crate) const NO_PREALLOCATION: u64 = 1;
 
 /// The header of a segment: a protobuf message with the end of the previous segment, merged with
 /// the caller's state at this point. The state is a message that does not use field 1.
@@ -38,6 +42,7 @@ pub(crate) struct Head {
     pub(crate) state: Vec<u8>,
 }
 
+/// The part of a header that belongs to the journal.
 #[derive(Clone, PartialEq, Eq, Message)]
 struct Link {
     #[prost(message, optional, tag = "1")]
@@ -104,12 +109,22 @@ pub(crate) struct Segment {
 pub fn number(path: &Path) -> Option<u64> {
     let name = path.file_name()?.to_str()?;
     let digits = name.strip_suffix(".log")?;
-    (digits.len() == 20).then(|| digits.parse().ok())?
+    if digits.len() != NAME_DIGITS {
+        return None;
+    }
+    digits.parse().ok()
+}
+
+/// Returns the number of the segment that follows `newest` in this directory.
+pub(crate) fn next_number(folder: &Path, newest: u64) -> Result<u64, Error> {
+    newest
+        .checked_add(1)
+        .ok_or_else(|| Error::damaged(folder, "the newest segment", "no number is left"))
 }
 
 /// The path of the segment with this number.
 pub fn path(folder: &Path, number: u64) -> PathBuf {
-    folder.join(format!("{number:020}.log"))
+    folder.join(format!("{number:0NAME_DIGITS$}.log"))
 }
 
 /// Returns the numbers of the segments in a directory, in ascending order.
@@ -144,21 +159,25 @@ impl Segment {
         head: &Head,
     ) -> Result<Self, Error> {
         let path = path(folder, number);
-        let created = files.create(&path).and_then(|file| {
-            let mut segment = Self {
-                number,
-                path: path.clone(),
-                file,
-                end: 0,
-                reserved: 0,
-            };
-            let head = frame::seal(number, 0, &head.encode()).ok_or(io::ErrorKind::FileTooLarge)?;
-            segment.append(&head, head.len() as u64)?;
-            segment.file.sync()?;
-            files.sync_folder(folder)?;
-            Ok(segment)
-        });
-        created.map_err(|error| Error::io(&path, &error))
+        let io_error = |error: io::Error| Error::io(&path, &error);
+        let mut segment = Self {
+            number,
+            path: path.clone(),
+            file: files.create(&path).map_err(io_error)?,
+            end: 0,
+            reserved: 0,
+        };
+
+        segment.write_head(head).map_err(io_error)?;
+        files.sync_folder(folder).map_err(io_error)?;
+        Ok(segment)
+    }
+
+    fn write_head(&mut self, head: &Head) -> io::Result<()> {
+        let frame =
+            frame::seal(self.number, 0, &head.encode()).ok_or(io::ErrorKind::FileTooLarge)?;
+        self.append(&frame, NO_PREALLOCATION)?;
+        self.file.sync()
     }
 
     /// Opens an existing segment without reading its records.
@@ -177,23 +196,36 @@ impl Segment {
         })
     }
 
-    /// Reads the header, or returns why it is invalid.
+    /// Reads the header. The outer error is a failure of the disk, and the inner error says why the
+    /// header is invalid.
     pub(crate) fn head(&self) -> Result<Result<Head, String>, Error> {
         let bytes =
             read(&*self.file, 0, HEAD_BYTES_MAX).map_err(|error| Error::io(&self.path, &error))?;
         Ok(match frame::open(self.number, 0, &bytes) {
-            Ok(found) => Head::decode(found.map(|(payload, _)| payload).unwrap_or_default()),
+            Ok(Some((payload, _))) => Head::decode(payload),
+            Ok(None) => Head::decode(&[]),
             Err(error) => Err(error.to_string()),
         })
     }
 
     /// Reads the whole file.
     pub(crate) fn bytes(&self) -> Result<Vec<u8>, Error> {
-        let bytes = self
-            .file
+        let length = self.file_length()?;
+        read(&*self.file, 0, length).map_err(|error| Error::io(&self.path, &error))
+    }
+
+    /// The size of the file in bytes, including preallocated space.
+    pub(crate) fn file_length(&self) -> Result<u64, Error> {
+        self.file
             .length()
-            .and_then(|length| read(&*self.file, 0, length));
-        bytes.map_err(|error| Error::io(&self.path, &error))
+            .map_err(|error| Error::io(&self.path, &error))
+    }
+
+    /// Makes all written frames durable.
+    pub(crate) fn sync(&self) -> Result<(), Error> {
+        self.file
+            .sync()
+            .map_err(|error| Error::io(&self.path, &error))
     }
 
     /// Appends frames. When the preallocated space runs out, writes zeros up to the next multiple
@@ -202,11 +234,9 @@ impl Segment {
         let end = self.end + frames.len() as u64;
         if end > self.reserved {
             let reserved = end.next_multiple_of(reserve);
+            let padded_length = usize::try_from(reserved - self.end).map_err(io::Error::other)?;
             let mut bytes = frames.to_vec();
-            bytes.resize(
-                usize::try_from(reserved - self.end).map_err(io::Error::other)?,
-                0,
-            );
+            bytes.resize(padded_length, 0);
             self.file.write_at(&bytes, self.end)?;
             self.reserved = reserved;
         } else {
@@ -217,7 +247,7 @@ impl Segment {
     }
 
     /// The number of the segment and the position after its last frame.
-    pub(crate) fn ends(&self) -> End {
+    pub(crate) fn to_end(&self) -> End {
         End {
             segment: self.number,
             at: self.end,

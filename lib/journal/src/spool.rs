@@ -17,11 +17,13 @@ use crate::{
     Error,
     files::{Files, OpenFile},
     frame, record,
-    segment::{self, Head, OVERHEAD_BYTES, RECORD, Segment},
+    segment::{self, Head, NO_PREALLOCATION, OVERHEAD_BYTES, RECORD, Segment},
 };
 
 /// The name of the file with the position after the last confirmed record.
 const CONFIRMED: &str = "confirmed";
+/// An upper bound for the size of that file.
+const CONFIRMED_BYTES_MAX: u64 = 32;
 
 /// A byte offset in a segment.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -37,6 +39,14 @@ pub struct Unconfirmed {
     pub records: Vec<Vec<u8>>,
     /// Damaged records. The later records of their segments are lost.
     pub damage: Vec<Error>,
+}
+
+/// A [`Spool::read`] in progress.
+struct Reader {
+    position: Position,
+    /// How many more bytes of records the caller wants.
+    bytes_left: usize,
+    unconfirmed: Unconfirmed,
 }
 
 /// A queue of records on a disk, for one writer and one reader.
@@ -60,37 +70,19 @@ impl Spool {
     /// # Errors
     /// If the disk fails.
     pub fn open(files: Arc<dyn Files>, folder: &Path) -> Result<Self, Error> {
-        let there = files
-            .list(folder)
-            .map_err(|error| Error::io(folder, &error))?;
-        let mut ends = Vec::new();
-        for (segment, path) in there
-            .iter()
-            .filter_map(|path| Some((segment::number(path)?, path)))
-        {
-            let length = files.open(path).and_then(|file| file.length());
-            ends.push(Position {
-                segment,
-                at: length.map_err(|error| Error::io(path, &error))?,
-            });
-        }
-
-        ends.sort_unstable();
+        let ends = read_segment_ends(&*files, folder)?;
         // Without this position, some records are read a second time.
         let confirmed = read_position(&*files, &folder.join(CONFIRMED)).unwrap_or_default();
         let last = ends
             .last()
             .map_or(0, |end| end.segment)
             .max(confirmed.segment);
-        let next_number = last
-            .checked_add(1)
-            .ok_or_else(|| Error::damaged(folder, "the newest segment", "no number is left"))?;
-        let folder = folder.to_owned();
-        let ends = ends.into();
+        let next_number = segment::next_number(folder, last)?;
+
         Ok(Self {
             files,
-            folder,
-            ends,
+            folder: folder.to_owned(),
+            ends: ends.into(),
             newest: None,
             next_number,
             confirmed,
@@ -135,21 +127,21 @@ impl Spool {
             Some(newest) => newest,
             None => self.next_segment()?,
         };
-        let before = newest.end;
-        let written = write(
-            &mut newest,
-            std::iter::once(first).chain(fitting),
-            segment_bytes,
-        );
-        let written = written.map_err(|error| Error::io(&newest.path, &error));
+        let previous_end = newest.end;
+        let records = std::iter::once(first).chain(fitting);
+        let written = write(&mut newest, records, segment_bytes)
+            .map_err(|error| Error::io(&newest.path, &error));
         if written.is_err() {
             // The next records overwrite any bytes that have reached the file.
-            newest.end = before;
+            newest.end = previous_end;
         }
+
         if let Some(end) = self.ends.back_mut() {
             end.at = newest.end;
         }
-        self.newest = Some(newest).filter(|newest| newest.end < segment_bytes);
+        if newest.end < segment_bytes {
+            self.newest = Some(newest);
+        }
         written
     }
 
@@ -169,93 +161,128 @@ impl Spool {
     /// # Errors
     /// If the disk fails.
     pub fn read(&mut self, bytes: usize) -> Result<Unconfirmed, Error> {
-        let mut found = Unconfirmed::default();
-        let mut found_bytes = 0;
-        let mut position = self.confirmed;
-        for end in &self.ends {
-            if *end <= position || found_bytes >= bytes {
-                continue;
-            }
-            position = position.max(Position {
-                segment: end.segment,
-                at: 0,
-            });
-
-            let path = segment::path(&self.folder, end.segment);
-            let file = match self.files.open(&path) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                    found.damage.push(Error::io(&path, &error));
-                    position = *end;
-                    continue;
-                }
-                opened => opened.map_err(|error| Error::io(&path, &error))?,
-            };
-            while position < *end && found_bytes < bytes {
-                let bytes = read_frame(&*file, position.at, end.at)
+        let mut reader = Reader {
+            position: self.confirmed,
+            bytes_left: bytes,
+            unconfirmed: Unconfirmed::default(),
+        };
+        for &end in &self.ends {
+            if reader.wants_records_before(end) {
+                let path = segment::path(&self.folder, end.segment);
+                reader
+                    .read_segment(&*self.files, &path, end)
                     .map_err(|error| Error::io(&path, &error))?;
-                let Ok(Some((payload, length))) =
-                    frame::open(position.segment, position.at, &bytes)
-                else {
-                    let reason = "a record is incomplete or damaged";
-                    found.damage.push(Error::damaged(
-                        &path,
-                        format!("byte {}", position.at),
-                        reason,
-                    ));
-                    position = *end;
-                    break;
-                };
-                position.at += length as u64;
-
-                // Skip the header, and any record kinds that newer versions may add.
-                if let Some((&RECORD, record)) = payload.split_first() {
-                    found_bytes += record.len();
-                    found.records.push(record.to_owned());
-                }
             }
         }
-        self.read = position;
-        Ok(found)
+
+        self.read = reader.position;
+        Ok(reader.unconfirmed)
     }
 
     /// Confirms the records that were read last, and deletes segments without other records. After
     /// a loss of power, confirmed records may be read again.
     ///
     /// # Errors
-    /// If the disk fails. This process does not read the records again nevertheless.
+    /// If the disk fails. Even then, this process does not read the records again.
     pub fn confirm(&mut self) -> Result<(), Error> {
         if self.confirmed == self.read {
             return Ok(());
         }
         self.confirmed = self.read;
-
-        let written = self.newest.as_ref().map(|newest| newest.number);
-        while let Some(end) = self
-            .ends
-            .front()
-            .filter(|end| **end <= self.read && Some(end.segment) != written)
-        {
-            let path = segment::path(&self.folder, end.segment);
-            match self.files.remove(&path) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                    return Err(Error::io(&path, &error));
-                }
-                _ => self.ends.pop_front(),
-            };
-        }
+        self.remove_confirmed_segments()?;
 
         let path = self.folder.join(CONFIRMED);
-        let Position { segment, at } = self.confirmed;
-        let record = record::seal(
-            CONFIRMED.as_bytes(),
-            &[segment.to_le_bytes(), at.to_le_bytes()].concat(),
-        );
-        let stored = self
-            .files
-            .create(&path)
-            .and_then(|file| file.write_at(&record, 0));
-        stored.map_err(|error| Error::io(&path, &error))
+        write_position(&*self.files, &path, self.confirmed)
+            .map_err(|error| Error::io(&path, &error))
     }
+
+    /// Removes the segments that have only confirmed records, unless they are open for writing.
+    fn remove_confirmed_segments(&mut self) -> Result<(), Error> {
+        let open_segment = self.newest.as_ref().map(|newest| newest.number);
+        while let Some(&end) = self.ends.front()
+            && end <= self.confirmed
+            && Some(end.segment) != open_segment
+        {
+            let path = segment::path(&self.folder, end.segment);
+            let removed = self.files.remove(&path);
+            if let Err(error) = removed
+                && error.kind() != io::ErrorKind::NotFound
+            {
+                return Err(Error::io(&path, &error));
+            }
+            self.ends.pop_front();
+        }
+        Ok(())
+    }
+}
+
+impl Reader {
+    fn wants_records_before(&self, end: Position) -> bool {
+        self.position < end && self.bytes_left > 0
+    }
+
+    /// Reads records from the segment at `path`, which ends at `end`.
+    fn read_segment(&mut self, files: &dyn Files, path: &Path, end: Position) -> io::Result<()> {
+        let start = Position { at: 0, ..end };
+        self.position = self.position.max(start);
+
+        let file = match files.open(path) {
+            Ok(file) => file,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                self.skip_damage(Error::io(path, &error), end);
+                return Ok(());
+            }
+            Err(error) => return Err(error),
+        };
+
+        while self.wants_records_before(end) {
+            let Position { segment, at } = self.position;
+            let bytes = read_frame(&*file, at, end.at)?;
+            let Ok(Some((payload, length))) = frame::open(segment, at, &bytes) else {
+                let damage = Error::damaged_at(path, at, "a record is incomplete or damaged");
+                self.skip_damage(damage, end);
+                break;
+            };
+            self.position.at += length as u64;
+
+            // Skip the header, and any record kinds that newer versions may add.
+            if let Some((&RECORD, record)) = payload.split_first() {
+                self.bytes_left = self.bytes_left.saturating_sub(record.len());
+                self.unconfirmed.records.push(record.to_owned());
+            }
+        }
+        Ok(())
+    }
+
+    /// Reports damage, and skips the rest of its segment.
+    fn skip_damage(&mut self, damage: Error, segment_end: Position) {
+        self.unconfirmed.damage.push(damage);
+        self.position = segment_end;
+    }
+}
+
+/// Returns the end of each segment in a directory, the oldest first.
+fn read_segment_ends(files: &dyn Files, folder: &Path) -> Result<Vec<Position>, Error> {
+    let paths = files
+        .list(folder)
+        .map_err(|error| Error::io(folder, &error))?;
+
+    let mut ends = Vec::new();
+    for path in &paths {
+        let Some(segment) = segment::number(path) else {
+            continue;
+        };
+        let length = files
+            .open(path)
+            .and_then(|file| file.length())
+            .map_err(|error| Error::io(path, &error))?;
+        ends.push(Position {
+            segment,
+            at: length,
+        });
+    }
+    ends.sort_unstable();
+    Ok(ends)
 }
 
 /// Writes records until the segment has this size, and makes them durable. Returns their number.
@@ -266,12 +293,10 @@ fn write(
 ) -> io::Result<usize> {
     let mut count = 0;
     for record in records {
-        let frame = frame::seal(
-            segment.number,
-            segment.end,
-            &[&[RECORD], &record[..]].concat(),
-        );
-        segment.append(&frame.ok_or(io::ErrorKind::FileTooLarge)?, 1)?;
+        let payload = [&[RECORD], &record[..]].concat();
+        let frame = frame::seal(segment.number, segment.end, &payload)
+            .ok_or(io::ErrorKind::FileTooLarge)?;
+        segment.append(&frame, NO_PREALLOCATION)?;
         count += 1;
         if segment.end >= bytes_max {
             break;
@@ -287,18 +312,23 @@ fn read_frame(file: &dyn OpenFile, at: u64, end: u64) -> io::Result<Vec<u8>> {
     let Some(length) = start.first_chunk() else {
         return Ok(start);
     };
-    segment::read(
-        file,
-        at,
-        (u64::from(u32::from_le_bytes(*length)) + frame::LENGTH_BYTES as u64).min(end - at),
-    )
+    let frame_bytes = u64::from(u32::from_le_bytes(*length)) + frame::LENGTH_BYTES as u64;
+    segment::read(file, at, frame_bytes.min(end - at))
 }
 
+/// Stores the confirmed position, without a sync.
+fn write_position(files: &dyn Files, path: &Path, position: Position) -> io::Result<()> {
+    let payload = [position.segment.to_le_bytes(), position.at.to_le_bytes()].concat();
+    let record = record::seal(CONFIRMED.as_bytes(), &payload);
+    files.create(path)?.write_at(&record, 0)
+}
+
+/// Reads the confirmed position. Returns `None` if its file is missing or damaged.
 fn read_position(files: &dyn Files, path: &Path) -> Option<Position> {
-    let bytes = segment::read(&*files.open(path).ok()?, 0, 32).ok()?;
-    let (segment, at) = record::open(CONFIRMED.as_bytes(), &bytes)
-        .ok()?
-        .split_first_chunk()?;
+    let file = files.open(path).ok()?;
+    let bytes = segment::read(&*file, 0, CONFIRMED_BYTES_MAX).ok()?;
+    let payload = record::open(CONFIRMED.as_bytes(), &bytes).ok()?;
+    let (segment, at) = payload.split_first_chunk()?;
     Some(Position {
         segment: u64::from_le_bytes(*segment),
         at: u64::from_le_bytes(at.try_into().ok()?),

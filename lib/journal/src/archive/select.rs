@@ -35,22 +35,23 @@ impl SeriesStore {
     ) -> Result<Selection, Error> {
         let late_s = self.series.lateness_max.as_secs();
         let mut segments = Vec::new();
-        for (at, segment) in self.segments.iter().enumerate() {
-            let next = self.segments.get(at + 1);
+        for (index, segment) in self.segments.iter().enumerate() {
             let is_newer = segment.first_s.saturating_sub(late_s) >= times_s.end;
-            let is_older = self.end_s(at).is_some_and(|end_s| end_s < times_s.start);
-            if !is_newer && !is_older {
-                let path = segment::path(&self.folder, segment.number);
-                let file = files
-                    .open(&path)
-                    .map_err(|error| Error::io(&path, &error))?;
-                segments.push(OpenSegment {
-                    number: segment.number,
-                    path,
-                    file,
-                    is_newest: next.is_none(),
-                });
+            let is_older = self.end_s(index).is_some_and(|end_s| end_s < times_s.start);
+            if is_newer || is_older {
+                continue;
             }
+
+            let path = segment::path(&self.folder, segment.number);
+            let file = files
+                .open(&path)
+                .map_err(|error| Error::io(&path, &error))?;
+            segments.push(OpenSegment {
+                number: segment.number,
+                path,
+                file,
+                is_newest: index + 1 == self.segments.len(),
+            });
         }
         Ok(Selection { segments, times_s })
     }
@@ -60,40 +61,38 @@ impl Selection {
     /// Calls `each` with the time and content of each record, in storage order. Returns an error
     /// for each file that can't be read to its end; the rest of such a file is skipped.
     pub fn read(&self, mut each: impl FnMut(Timestamp, &[u8])) -> Vec<Error> {
-        self.segments
-            .iter()
-            .filter_map(|segment| self.read_segment(segment, &mut each))
-            .collect()
+        let mut errors = Vec::new();
+        for segment in &self.segments {
+            if let Err(error) = self.read_segment(segment, &mut each) {
+                errors.push(error);
+            }
+        }
+        errors
     }
 
     fn read_segment(
         &self,
         segment: &OpenSegment,
         each: &mut impl FnMut(Timestamp, &[u8]),
-    ) -> Option<Error> {
-        let OpenSegment {
-            number,
-            path,
-            file,
-            is_newest,
-        } = segment;
+    ) -> Result<(), Error> {
         let mut bytes = Vec::new();
-        if let Err(error) = Sequential::new(file.clone()).read_to_end(&mut bytes) {
-            return Some(Error::io(path, &error));
-        }
+        Sequential::new(segment.file.clone())
+            .read_to_end(&mut bytes)
+            .map_err(|error| Error::io(&segment.path, &error))?;
 
-        let mut at = 0;
+        let mut offset = 0;
         loop {
-            let (payload, position) = match segment::next_frame(*number, &bytes, at) {
-                Ok(found) => found,
+            let (payload, position) = match segment::next_frame(segment.number, &bytes, offset) {
+                Ok(frame) => frame,
                 // The last record is being written, or its write was interrupted.
-                Err(Stop::Torn(_)) if *is_newest => return None,
+                Err(Stop::Torn(_)) if segment.is_newest => return Ok(()),
                 Err(Stop::Torn(reason)) => {
-                    return Some(Error::damaged(path, format!("byte {at}"), reason));
+                    return Err(Error::damaged_at(&segment.path, offset, reason));
                 }
-                Err(Stop::End) => return None,
+                Err(Stop::End) => return Ok(()),
             };
-            at += position.bytes as u64;
+            offset += position.bytes as u64;
+
             // Skip the header, and any record kinds that newer versions may add.
             if let Some((&RECORD, payload)) = payload.split_first()
                 && let Some((time_s, record)) = payload.split_first_chunk::<8>()

@@ -62,11 +62,11 @@ fn records_are_found_by_their_time_after_a_restart() {
     }
 
     // The last day arrives late.
-    [1_000, 1_300, 1_200].iter().for_each(|time_s| {
+    for time_s in [1_000, 1_300, 1_200] {
         archive
-            .append(1, Timestamp::from_secs(*time_s), &record(*time_s))
-            .unwrap()
-    });
+            .append(1, Timestamp::from_secs(time_s), &record(time_s))
+            .unwrap();
+    }
     assert!(segments(&dir.path().join("minutes")).len() > 4);
 
     for mut archive in [archive, open(dir.path())] {
@@ -103,11 +103,11 @@ fn a_late_record_is_found_behind_a_newer_segment() {
 fn records_are_found_after_a_wrong_clock_was_corrected() {
     let dir = tempfile::tempdir().unwrap();
     let mut archive = open(dir.path());
-    [10, 1_000_000, 11, 12].iter().for_each(|time_s| {
+    for time_s in [10, 1_000_000, 11, 12] {
         archive
-            .append(0, Timestamp::from_secs(*time_s), &record(*time_s))
-            .unwrap()
-    });
+            .append(0, Timestamp::from_secs(time_s), &record(time_s))
+            .unwrap();
+    }
     assert_eq!(times(&archive, 0, 0..100), [10, 11, 12]);
 }
 
@@ -115,11 +115,11 @@ fn records_are_found_after_a_wrong_clock_was_corrected() {
 fn a_clock_that_was_behind_neither_hides_nor_deletes_earlier_records() {
     let dir = tempfile::tempdir().unwrap();
     let mut archive = open(dir.path());
-    [1_000_000, 5, 1_000_001].iter().for_each(|time_s| {
+    for time_s in [1_000_000, 5, 1_000_001] {
         archive
-            .append(0, Timestamp::from_secs(*time_s), &record(*time_s))
-            .unwrap()
-    });
+            .append(0, Timestamp::from_secs(time_s), &record(time_s))
+            .unwrap();
+    }
     archive
         .remove_expired(Timestamp::from_secs(1_000_002))
         .unwrap();
@@ -241,7 +241,12 @@ proptest! {
 
     /// After each crash, the newest segment has a part of a record or other bytes at its end.
     #[test]
-    fn all_stored_records_survive_any_crash(crashes in prop::collection::vec((0..9_u64, prop::collection::vec(any::<u8>(), 0..300)), 1..8)) {
+    fn all_stored_records_survive_any_crash(
+        crashes in prop::collection::vec(
+            (0..9_u64, prop::collection::vec(any::<u8>(), 0..300)),
+            1..8,
+        )
+    ) {
         let dir = tempfile::tempdir().unwrap();
         let mut stored = Vec::new();
         for (records, garbage) in crashes {

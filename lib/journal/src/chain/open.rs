@@ -34,6 +34,7 @@ impl Chain {
             synced: 0,
             poisoned: false,
         };
+
         let mut linked = chain.open_linked(&numbers)?.into_iter().peekable();
         if let Some((first, head)) = linked.peek() {
             replay
@@ -47,6 +48,7 @@ impl Chain {
             chain.replay_segment(&mut segment, replay, end)?;
             chain.segments.insert(segment.number, segment);
         }
+
         chain.leftovers = numbers
             .into_iter()
             .filter(|number| !chain.segments.contains_key(number))
@@ -62,7 +64,7 @@ impl Chain {
             let segment = Segment::open(&*self.files, &self.folder, *number)?;
             match segment.head()? {
                 Ok(head) => {
-                    next = before(&segment, &head)?;
+                    next = previous_number(&segment, &head)?;
                     chain.push((segment, head));
                     break;
                 }
@@ -83,7 +85,7 @@ impl Chain {
             let head = segment
                 .head()?
                 .map_err(|reason| damaged(&segment, &reason))?;
-            next = before(&segment, &head)?;
+            next = previous_number(&segment, &head)?;
             chain.push((segment, head));
         }
         chain.reverse();
@@ -100,54 +102,67 @@ impl Chain {
     ) -> Result<(), Error> {
         let bytes = segment.bytes()?;
         while end != Some(segment.end) {
-            let stop = match segment::next_frame(segment.number, &bytes, segment.end) {
-                Ok((payload, position)) => {
-                    // The header only repeats the state after the records before it.
-                    if payload.first() != Some(&HEAD) {
-                        // The frame is complete, but its record is invalid. A crash can't cause
-                        // that.
-                        replay
-                            .record(payload, position)
-                            .map_err(|reason| damaged(segment, &reason))?;
-                    }
-                    segment.end += position.bytes as u64;
-                    continue;
-                }
-                Err(stop) => stop,
+            let (payload, position) = match segment::next_frame(segment.number, &bytes, segment.end)
+            {
+                Ok(frame) => frame,
+                Err(stop) => return self.handle_stop(segment, stop, end),
             };
-            return match (stop, end) {
-                (Stop::Torn(reason), Some(_)) => Err(damaged(segment, &reason)),
-                (Stop::End, Some(end)) => {
-                    let reason =
-                        format!("the segment ends here, but it had records up to byte {end}");
-                    Err(damaged(segment, &reason))
-                }
-                (Stop::Torn(reason), None) => {
-                    let file = segment.path.clone();
-                    let at = segment.end;
-                    self.torn.get_or_insert(Torn { file, at, reason });
-                    Ok(())
-                }
-                (Stop::End, None) => Ok(()),
-            };
+
+            // The header only repeats the state after the records before it.
+            if payload.first() != Some(&HEAD) {
+                // A crash can't cause an invalid record in a complete frame, so that is damage.
+                replay
+                    .record(payload, position)
+                    .map_err(|reason| damaged(segment, &reason))?;
+            }
+            segment.end += position.bytes as u64;
         }
         Ok(())
+    }
+
+    /// Handles the end of the valid frames. A segment that stops before its `expected_end` is
+    /// damaged. Only the newest segment has none, and may be torn.
+    fn handle_stop(
+        &mut self,
+        segment: &Segment,
+        stop: Stop,
+        expected_end: Option<u64>,
+    ) -> Result<(), Error> {
+        match (stop, expected_end) {
+            (Stop::Torn(reason), Some(_)) => Err(damaged(segment, &reason)),
+            (Stop::End, Some(end)) => {
+                let reason = format!("the segment ends here, but it had records up to byte {end}");
+                Err(damaged(segment, &reason))
+            }
+            (Stop::Torn(reason), None) => {
+                self.torn.get_or_insert(Torn {
+                    file: segment.path.clone(),
+                    at: segment.end,
+                    reason,
+                });
+                Ok(())
+            }
+            (Stop::End, None) => Ok(()),
+        }
     }
 }
 
 /// Returns the number of the previous segment. It must be lower than this segment's number.
 /// Otherwise reading the segments backwards might never end.
-fn before(segment: &Segment, head: &Head) -> Result<Option<u64>, Error> {
-    let before = head.previous.as_ref().map(|end| end.segment);
-    match before.filter(|before| *before >= segment.number) {
-        Some(before) => Err(damaged(
-            segment,
-            &format!("its header says that it follows segment {before}"),
-        )),
-        None => Ok(before),
+fn previous_number(segment: &Segment, head: &Head) -> Result<Option<u64>, Error> {
+    let Some(previous) = &head.previous else {
+        return Ok(None);
+    };
+    if previous.segment >= segment.number {
+        let reason = format!(
+            "its header says that it follows segment {}",
+            previous.segment
+        );
+        return Err(damaged(segment, &reason));
     }
+    Ok(Some(previous.segment))
 }
 
 fn damaged(segment: &Segment, reason: &str) -> Error {
-    Error::damaged(&segment.path, format!("byte {}", segment.end), reason)
+    Error::damaged_at(&segment.path, segment.end, reason)
 }

@@ -14,7 +14,7 @@ use super::{
 };
 use crate::files::{Files, Sequential, SystemFiles};
 
-/// A node's data directory or one of its subdirectories, with the cipher for its files.
+/// A node's data directory or a subdirectory, with the cipher for its files.
 ///
 /// Code that may store a secret takes this type instead of a path, so its callers can't forget the
 /// cipher.

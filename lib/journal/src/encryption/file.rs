@@ -59,7 +59,8 @@ impl Extent {
         .concat()
     }
 
-    /// What the tag covers besides the message. A wrong size of the message fails by itself.
+    /// The associated data of the message. It omits the message's size, because a wrong size
+    /// already fails the decryption.
     fn context(&self) -> Vec<u8> {
         [
             &self.after.tag[..],
@@ -87,8 +88,8 @@ impl Tail {
         self.tag = message.last_chunk().copied().unwrap_or_default();
     }
 
-    /// Returns the bytes to append for a write at offset `at`, and their extents. Moves behind
-    /// them.
+    /// Returns the bytes to append for a write at offset `at`, and their extents. Advances the tail
+    /// past these bytes.
     pub(super) fn encode(
         &mut self,
         cipher: &Cipher,
@@ -101,18 +102,16 @@ impl Tail {
             let room = BLOCK_BYTES - at % BLOCK_BYTES;
             let length = u16::try_from(room.min(bytes.len() as u64)).map_err(io::Error::other)?;
             let (part, rest) = bytes.split_at(length.into());
-            let used = part
-                .iter()
-                .rposition(|byte| *byte != 0)
-                .map_or(0, |last| last + 1);
+
             let mut extent = Extent {
                 at,
                 length,
                 message_bytes: 0,
                 after: *self,
             };
-            let message = cipher.encrypt(&extent.context(), &part[..used]);
+            let message = cipher.encrypt(&extent.context(), trim_trailing_zeros(part));
             extent.message_bytes = u16::try_from(message.len()).map_err(io::Error::other)?;
+
             stored.extend_from_slice(&extent.head());
             stored.extend_from_slice(&message);
             self.advance(&message);
@@ -123,18 +122,19 @@ impl Tail {
         Ok((stored, extents))
     }
 
-    /// Reads the next extent, and moves behind it. Returns `None` if it is damaged.
+    /// Reads the next extent, and advances the tail. Returns `None` if the extent is damaged.
     fn decode(&mut self, cipher: &Cipher, input: &mut impl Read) -> io::Result<Option<Extent>> {
-        take::<8>(input)?;
-        let at = u64::from_be_bytes(take(input)?);
-        let length = u16::from_be_bytes(take(input)?);
-        let message_bytes = u16::from_be_bytes(take(input)?);
+        let _magic: [u8; MAGIC.len()] = read_array(input)?;
+        let at = u64::from_be_bytes(read_array(input)?);
+        let length = u16::from_be_bytes(read_array(input)?);
+        let message_bytes = u16::from_be_bytes(read_array(input)?);
         let extent = Extent {
             at,
             length,
             message_bytes,
             after: *self,
         };
+
         let mut message = vec![0; usize::from(message_bytes)];
         input.read_exact(&mut message)?;
         if cipher.decrypt(&extent.context(), &message).is_none() {
@@ -145,7 +145,14 @@ impl Tail {
     }
 }
 
-fn take<const N: usize>(input: &mut impl Read) -> io::Result<[u8; N]> {
+fn trim_trailing_zeros(bytes: &[u8]) -> &[u8] {
+    match bytes.iter().rposition(|byte| *byte != 0) {
+        Some(last) => &bytes[..=last],
+        None => &[],
+    }
+}
+
+fn read_array<const N: usize>(input: &mut impl Read) -> io::Result<[u8; N]> {
     let mut bytes = [0; N];
     input.read_exact(&mut bytes)?;
     Ok(bytes)
@@ -171,11 +178,10 @@ impl Index {
 
     /// Returns the extents with bytes from offset `from` up to, but not including, `to`.
     fn overlapping(&self, from: u64, to: u64) -> Vec<Extent> {
-        let near = self
-            .blocks
+        self.blocks
             .range(from / BLOCK_BYTES..=to / BLOCK_BYTES)
-            .flat_map(|(_, extents)| extents);
-        near.filter(|extent| extent.at < to && extent.end() > from)
+            .flat_map(|(_, extents)| extents)
+            .filter(|extent| extent.at < to && extent.end() > from)
             .copied()
             .collect()
     }
@@ -199,10 +205,12 @@ impl EncryptedFile {
         loop {
             match tail.decode(&cipher, &mut input) {
                 Ok(Some(extent)) => index.add(extent),
-                Err(error) if error.kind() != ErrorKind::UnexpectedEof => return Err(error),
-                Ok(None) | Err(_) => break,
+                Ok(None) => break,
+                Err(error) if error.kind() == ErrorKind::UnexpectedEof => break,
+                Err(error) => return Err(error),
             }
         }
+
         Ok(Self {
             stored,
             cipher,
@@ -252,6 +260,7 @@ impl OpenFile for EncryptedFile {
         let (stored, extents) = next.encode(&self.cipher, bytes, at)?;
         self.stored.write_at(&stored, tail.position)?;
         *tail = next;
+
         let mut index = self.index.lock();
         for extent in extents {
             index.add(extent);

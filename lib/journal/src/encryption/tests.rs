@@ -31,7 +31,11 @@ proptest! {
         let plain = SystemFiles.create(&dir.path().join("plain")).unwrap();
         let encrypted = files().create(&path).unwrap();
         for (at, length, step) in writes {
-            let bytes: Vec<u8> = (0..=u8::MAX).cycle().take(length).map(|byte| byte.wrapping_mul(step)).collect();
+            let bytes: Vec<u8> = (0..=u8::MAX)
+                .cycle()
+                .take(length)
+                .map(|byte| byte.wrapping_mul(step))
+                .collect();
             plain.write_at(&bytes, at).unwrap();
             encrypted.write_at(&bytes, at).unwrap();
         }

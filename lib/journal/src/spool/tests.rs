@@ -62,7 +62,9 @@ fn damage_costs_only_the_rest_of_its_segment() {
 
 proptest! {
     #[test]
-    fn records_stay_in_their_order_until_they_are_confirmed(steps in prop::collection::vec((0..4_u8, 1..6_u32), 0..80)) {
+    fn records_stay_in_their_order_until_they_are_confirmed(
+        steps in prop::collection::vec((0..4_u8, 1..6_u32), 0..80)
+    ) {
         let files = Arc::default();
         let mut spool = open(&files);
         let mut confirmed = 0;
@@ -70,14 +72,16 @@ proptest! {
         for (step, count) in steps {
             match step {
                 0 => {
-                    let appended = spool.append((stored..stored + count).map(record), BYTES_MAX).unwrap();
+                    let records = (stored..stored + count).map(record);
+                    let appended = spool.append(records, BYTES_MAX).unwrap();
                     stored += u32::try_from(appended).unwrap();
                 }
                 1 => spool = open(&files),
                 _ => {
                     let found = spool.read(100 * count as usize).unwrap();
                     let end = stored.min(confirmed + count);
-                    prop_assert_eq!(found.records, (confirmed..end).map(record).collect::<Vec<_>>());
+                    let expected: Vec<_> = (confirmed..end).map(record).collect();
+                    prop_assert_eq!(found.records, expected);
                     prop_assert!(found.damage.is_empty());
                     if step == 3 {
                         spool.confirm().unwrap();
