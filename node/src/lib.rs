@@ -20,6 +20,7 @@
 //! | `cluster` | membership, joining, gossip, and calls between members |
 //! | `settings` | the settings of this process |
 //! | `identity` | the node's key and certificate, and the cluster's CA |
+//! | `window_limiter` | the local rate limits of joins and logins |
 //! | `background` | the frame of background tasks |
 //! | `tokens`, `auth_failures`, `os` | tokens and keys; failed logins; files and signals |
 
@@ -50,5 +51,6 @@ mod tasks;
 #[doc(hidden)]
 pub mod tokens;
 mod traffic;
+mod window_limiter;
 
 pub use cli::main;

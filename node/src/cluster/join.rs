@@ -8,7 +8,6 @@
 mod calls;
 mod group;
 mod invitation;
-mod rate;
 mod service;
 mod surplus;
 

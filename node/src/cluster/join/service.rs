@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use base::clock::Timestamp;
+use base::{address::network, clock::Timestamp};
 use cluster_proto::{
     PROTOCOL, PROTOCOL_MIN,
     peer::{
@@ -28,13 +28,12 @@ use tokio::{
 };
 use tonic::{Request, Response, Status};
 
-use super::{
-    Group, JOIN_TIMEOUT, connect_checked, rate::AddressRates, status, surplus::is_spare, tls_error,
-};
+use super::{Group, JOIN_TIMEOUT, connect_checked, status, surplus::is_spare, tls_error};
 use crate::{
     auth_failures::{AuthFailures, PEER_PORT},
     identity::{self, NodeIdentity, ServerCheck},
     tokens::{self, JoinSecret},
+    window_limiter::{WindowLimiter, WindowLimits},
 };
 
 /// The maximum size of a request, in bytes. With all fields at their limits, a request has less
@@ -44,6 +43,11 @@ const REQUEST_BYTES_MAX: usize = 4 << 10;
 const TEXT_BYTES_MAX: usize = 300;
 /// The maximum number of requests of one [`Queue`] that are handled at a time. Others wait.
 const JOINS_MAX: usize = 8;
+/// The limits for the requests of one [`Queue`], by client network.
+const RATE_LIMITS: WindowLimits = WindowLimits {
+    keys: 4_096,
+    ..WindowLimits::per_key(200, Duration::from_secs(10))
+};
 /// The time limit for connecting back to the new node.
 const DIAL_BACK_TIMEOUT: Duration = Duration::from_secs(3);
 /// The header of a request that a member has forwarded to the leader. It is ignored unless a member
@@ -71,19 +75,19 @@ pub(crate) struct JoinService<G> {
 /// valid callers.
 struct Queue {
     slots: Arc<Semaphore>,
-    rates: AddressRates,
+    rates: WindowLimiter<IpAddr>,
 }
 
 impl Queue {
     fn new() -> Self {
         Self {
             slots: Arc::new(Semaphore::new(JOINS_MAX)),
-            rates: AddressRates::new(),
+            rates: WindowLimiter::new(RATE_LIMITS),
         }
     }
 
     async fn enter(&self, address: IpAddr) -> Result<OwnedSemaphorePermit, Status> {
-        if !self.rates.admit(address, Instant::now()) {
+        if !self.rates.admit(network(address), Instant::now()) {
             return Err(status(
                 Code::Exhausted,
                 "too many join requests: try again in 10 s",
