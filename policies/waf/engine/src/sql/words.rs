@@ -1,40 +1,42 @@
 //! The words of SQL, and the fingerprints of attacks.
 //!
-//! Both are data of libinjection, from the crate `libinjectionrs`. The code of that crate is not
-//! used: it may panic, and needs 1 µs for each byte of some values.
+//! Both are data of libinjection, in `words.txt`. Only tests use the crate `libinjectionrs`: its
+//! code may panic, and needs 1 µs for each byte of some values.
 
 use std::{collections::HashMap, sync::LazyLock};
-
-use libinjectionrs::sqli::sqli_data::SQL_KEYWORDS;
 
 use super::token::{Kind, TEXT_MAX};
 
 /// The letter in the table that marks fingerprints. Their keys begin with `0`.
 const FINGERPRINT: u8 = b'F';
 
-static WORDS: LazyLock<HashMap<&'static [u8], u8, ahash::RandomState>> = LazyLock::new(|| {
-    SQL_KEYWORDS
-        .iter()
-        .map(|word| (word.word.as_bytes(), word.token_type))
-        .collect()
-});
+static WORDS: LazyLock<HashMap<&'static [u8], u8, ahash::RandomState>> =
+    LazyLock::new(|| parse_table().collect());
 
 /// For each upper-case first byte, a bitmap of keyword lengths. It rules out most other words
 /// without a search.
 static LENGTHS: LazyLock<[u32; 256]> = LazyLock::new(|| {
     let mut lengths = [0; 256];
-    for word in SQL_KEYWORDS {
-        if let Some(lengths) = word
-            .word
-            .bytes()
-            .next()
-            .and_then(|first| lengths.get_mut(usize::from(first)))
+    for word in WORDS.keys() {
+        if let Some(first) = word.first()
+            && let Some(bitmap) = lengths.get_mut(usize::from(*first))
         {
-            *lengths |= 1 << (word.word.len() % 32);
+            *bitmap |= 1 << (word.len() % 32);
         }
     }
     lengths
 });
+
+/// Returns each word of `words.txt` with the letter of its kind.
+fn parse_table() -> impl Iterator<Item = (&'static [u8], u8)> {
+    include_str!("words.txt")
+        .lines()
+        .filter(|line| !line.starts_with('#'))
+        .filter_map(|line| match line.as_bytes() {
+            [letter, b' ', word @ ..] => Some((word, *letter)),
+            _ => None,
+        })
+}
 
 /// Returns the kind of a word or phrase, in any case. `None` if it has no meaning in SQL.
 pub(super) fn kind(word: &[u8]) -> Option<Kind> {
@@ -83,4 +85,20 @@ fn letter(word: &[u8]) -> Option<u8> {
     upper.copy_from_slice(word);
     upper.make_ascii_uppercase();
     WORDS.get(&*upper).copied()
+}
+
+#[cfg(test)]
+mod tests {
+    use libinjectionrs::sqli::sqli_data::SQL_KEYWORDS;
+
+    use super::parse_table;
+
+    #[test]
+    fn the_table_equals_that_of_libinjection() {
+        assert_eq!(parse_table().count(), SQL_KEYWORDS.len());
+        for ((word, letter), expected) in parse_table().zip(SQL_KEYWORDS) {
+            assert_eq!(word, expected.word.as_bytes(), "{}", expected.word);
+            assert_eq!(letter, expected.token_type, "{}", expected.word);
+        }
+    }
 }
