@@ -35,7 +35,7 @@ pub use self::ownership::ownership;
 pub(crate) use self::references::references_of;
 pub use self::references::{outside_references, upstreams_only_for_sinks};
 pub use self::roles::{NeedsAdmin, operator_edit, target_change};
-pub use self::text::{PROTECTED_HEADERS, REGEX_LEVELS_MAX, regex_error};
+pub use self::text::{PROTECTED_HEADERS, REGEX_LEVELS_MAX, is_dns_name, regex_error};
 pub use crate::violation::VIOLATIONS_MAX;
 use crate::{
     Change, Config, Kind, Name, Op, PolicyCatalog, Violation, file_set,

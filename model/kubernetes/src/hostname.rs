@@ -1,11 +1,12 @@
 //! Hostnames of listeners and routes: exact names, wildcards for one or more labels, and the empty
 //! text for all hosts (Gateway API, Hostname).
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, net::Ipv4Addr};
 
-// RFC 1035, section 2.3.4.
-const LABEL_BYTES_MAX: usize = 63;
-const NAME_BYTES_MAX: usize = 253;
+use model::check::is_dns_name;
+
+/// The maximum length of a hostname, including a wildcard label.
+const HOSTNAME_BYTES_MAX: usize = 253;
 
 /// True if `outer` matches each host that `inner` matches.
 pub(crate) fn covers(outer: &str, inner: &str) -> bool {
@@ -45,19 +46,12 @@ pub fn route_hosts(hostnames: &[String], listeners: &[&str]) -> Option<Vec<Strin
     }
 }
 
-/// True for a DNS name in lower case, or a wildcard. An IP address is no hostname.
+/// True for a DNS name in lower case, or a wildcard. Unlike the config, the Gateway API allows
+/// neither `_` nor an IP address.
 pub(crate) fn is_valid(hostname: &str) -> bool {
     let name = hostname.strip_prefix("*.").unwrap_or(hostname);
-    hostname.len() <= NAME_BYTES_MAX
-        && name.split('.').all(is_label)
-        && name.parse::<std::net::Ipv4Addr>().is_err()
-}
-
-fn is_label(label: &str) -> bool {
-    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
-    (1..=LABEL_BYTES_MAX).contains(&label.len())
-        && label.bytes().all(is_allowed)
-        && label.trim_matches('-') == label
+    let is_forbidden = name.contains('_') || name.parse::<Ipv4Addr>().is_ok();
+    hostname.len() <= HOSTNAME_BYTES_MAX && is_dns_name(name) && !is_forbidden
 }
 
 #[cfg(test)]

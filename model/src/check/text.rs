@@ -49,7 +49,8 @@ pub(super) fn check_host_header(text: &str) -> Result<(), String> {
     check_host(with_port.map_or(text, |(host, _)| host))
 }
 
-fn is_dns_name(text: &str) -> bool {
+/// True for a DNS name in lower case, without a final dot. Its labels may contain `_`.
+pub fn is_dns_name(text: &str) -> bool {
     let label = |label: &str| {
         let plain = label
             .bytes()
