@@ -1,8 +1,8 @@
 //! Clusters of real processes, scenarios, and the promises that a cluster must keep.
 //!
 //! [`Cluster`] starts `gwnode` processes on free ports, and can kill, stop, restart and isolate
-//! them. [`until`] waits for a condition. [`Load`] sends requests continuously and records every
-//! failure. [`Containers`] is a cluster of containers.
+//! them. [`until_true`] waits for a condition. [`Load`] sends requests continuously and records
+//! every failure. [`Containers`] is a cluster of containers.
 
 pub mod admin;
 mod balancer;

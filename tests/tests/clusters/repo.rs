@@ -4,3 +4,4 @@ mod builds;
 mod docs;
 mod layers;
 mod names;
+mod style;

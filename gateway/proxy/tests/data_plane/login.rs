@@ -1191,7 +1191,10 @@ async fn problems_of_the_provider_are_explained() {
         (None, json!({"aud": "other"}), 403, "Its log has the reason"),
         (None, json!({"exp": 1}), 403, "Its log has the reason"),
     ] {
-        provider.set(|now| (now.error, now.claims) = (error, claims));
+        provider.set(|now| {
+            now.error = error;
+            now.claims = claims;
+        });
         let mut browser = Browser::default();
         let callback = provider.log_in(&browser.redirect(&gateway, "/a").await);
         let response = browser

@@ -5,14 +5,18 @@ use std::collections::BTreeSet;
 use std::path::{Component, Path, PathBuf};
 use std::{fs, io};
 
-const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
+pub(super) const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 
 /// Folders and files to skip.
 const SKIPPED: [&str; 3] = ["target", "corpus", "node_modules"];
 
 /// Adds the path of each file under `folder` whose name ends with `ending`, relative to the
 /// repository.
-fn find_files(folder: &Path, ending: &str, files: &mut BTreeSet<PathBuf>) -> io::Result<()> {
+pub(super) fn find_files(
+    folder: &Path,
+    ending: &str,
+    files: &mut BTreeSet<PathBuf>,
+) -> io::Result<()> {
     for entry in fs::read_dir(Path::new(ROOT).join(folder))? {
         let entry = entry?;
         let name = entry.file_name().into_string().unwrap();
