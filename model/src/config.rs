@@ -250,6 +250,9 @@ impl Config {
 
     /// True if this policy is a rate limit or quota of `tokens`. All limits of a policy have one
     /// unit.
+    ///
+    /// As an exception, `model` reads the fields of a policy type here. The admin API and the
+    /// overrides of groups both need the unit, and have only the config.
     pub fn counts_tokens(&self, policy: &str) -> bool {
         let field = |name: &str| self.policies.get(policy)?.spec.body.get(name);
         let limit = field("limit").filter(|limit| limit.is_object());

@@ -195,6 +195,8 @@ fn resolve(
 }
 
 /// Returns the hostnames for which the first certificate of a chain is valid.
+///
+/// `gateway-core` reads these names too, but this crate must not depend on the data plane.
 fn dns_names(chain: &str) -> Option<Vec<String>> {
     let (_, pem) = parse_x509_pem(chain.as_bytes()).ok()?;
     let leaf = pem.parse_x509().ok()?;

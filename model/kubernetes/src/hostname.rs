@@ -9,6 +9,9 @@ use model::check::is_dns_name;
 const HOSTNAME_BYTES_MAX: usize = 253;
 
 /// True if `outer` matches each host that `inner` matches.
+///
+/// This compares two patterns as the Gateway API defines them. The router's matching is in the data
+/// plane, on which this crate must not depend.
 pub(crate) fn covers(outer: &str, inner: &str) -> bool {
     outer.is_empty()
         || outer == inner

@@ -70,6 +70,9 @@ impl Renewals {
     }
 
     /// Expires leases while this node is the leader. Without leases, it needs no timer.
+    ///
+    /// `while_leader` does not fit: it always runs a timer, and owns the state of its rounds. This
+    /// state is shared with [`Self::renew`].
     pub(crate) async fn expire(&self, member: &Member) {
         let mut cluster = member.consensus.cluster();
         while cluster

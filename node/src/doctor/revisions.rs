@@ -2,6 +2,10 @@
 //!
 //! Closeness in time is not enough. The revision must have changed the failing part, and that part
 //! must not have worked since.
+//!
+//! `crate::blame` starts from a revision and from harm in the traffic statistics. This module
+//! starts from a failing target or provider, which may have no traffic, and compares the times of
+//! its last success and first failure. So the two have different rules.
 
 use std::time::Duration;
 

@@ -4,6 +4,10 @@
 //! Failed requests and health checks only start a comparison. The nodes' own TCP connections decide
 //! it. Clients can overload a target, so failed connections count only while no request succeeds,
 //! and the target answers on no open connection.
+//!
+//! The probe tests the network path, also for upstreams without a health check. So it does not use
+//! the client of the health checks, and misses faults of TLS or DNS. A target that bans the holder
+//! looks like a broken path. No node can test the path from the clients to the holder.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

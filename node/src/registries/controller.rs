@@ -29,6 +29,9 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs the controllers in each term in which this node leads.
+///
+/// `while_leader` does not fit: it never cancels a round, but the controllers must stop when the
+/// term ends. It would also wake each node of a cluster that has no controller.
 pub(crate) async fn lead(node: Arc<Node>, member: Arc<Member>) {
     let controllers = Controllers {
         connector: node.settings.options.connector(),

@@ -1,5 +1,10 @@
 //! The check before each automatic step back: the targets to which clients would return must still
 //! work. They may have had no requests for a while, so their traffic does not show that.
+//!
+//! The check can't replay the requests of clients, which may have side effects. So a broken target
+//! passes if it passes its health check. If the new targets fail the check too, the check proves
+//! nothing, and an accepted connection is enough. The targets of an unchanged route are checked
+//! only if recent requests show that the change has taken traffic from that route.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,4 +1,7 @@
 //! Copies of other nodes' daily summaries, one file per node and day (docs/adr/0063).
+//!
+//! Followers keep copies too, so that any surviving node has the history of the whole cluster. This
+//! work grows with the cluster, but runs only every hour and after a change of the members.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -161,6 +161,9 @@ impl PolicyType for Authorize {
 
 impl RuleSpec {
     /// Reports values that would match no request.
+    ///
+    /// Only this policy checks the comparisons in its expressions. The check is a heuristic, and
+    /// matters most here: a deny rule that never matches lets requests pass.
     fn review(&self, path: &str, review: &mut Review) {
         review.refuse_unused_methods(
             &format!("{path}.methods"),

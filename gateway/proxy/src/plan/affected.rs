@@ -1,4 +1,8 @@
 //! Finds the routes on which a change can alter how policies work together.
+//!
+//! `model::Dependencies` answers a wider question: it visits every route, and also follows
+//! upstreams and secrets. This search runs for each `apply`, so it visits all routes only if a
+//! policy or a requirement is affected.
 
 use std::{
     cell::RefCell,

@@ -1,5 +1,8 @@
 //! Finds the routes that don't get the requests that they seem to match. It invents requests that
 //! two routes match, and asks the router which route wins.
+//!
+//! An overlap of two regexes is missed if no invented request matches both. An exact comparison
+//! could take exponential time.
 
 mod claim;
 mod overlaps;

@@ -1,5 +1,8 @@
 //! Tells the caches in front of the gateway, such as a CDN, what a response depends on. They see
 //! the client's request, and not the request that the target has answered.
+//!
+//! The headers by which routes match are not added to `Vary`. They would also be needed on the
+//! routes that get the remaining requests, and the router reports only the route that has won.
 
 use gateway_core::message::{
     changed_body::{CDN_DIRECTIVES, make_private},

@@ -1,5 +1,9 @@
 //! HTTP/2 connections to targets, which requests share up to the number of concurrent streams that
 //! the target permits.
+//!
+//! Sharing has two limits. A target may close a connection because of one request, by rules that
+//! the gateway can't know. And avoiding a connection with resets or a blocked upload costs a new
+//! connection, so that stops before one client could use up the connection limit.
 
 use std::{
     cell::{Cell, RefCell},

@@ -1,5 +1,8 @@
 //! The answers of registries. The table remembers the ready instances before an empty answer, and
 //! each upstream decides how long it holds them.
+//!
+//! Leases have a separate hold. They are replicated, so the leader decides for all nodes. Here each
+//! node has its own answers, and must decide without a leader.
 
 use std::{
     collections::HashMap,

@@ -2,6 +2,8 @@
 //!
 //! A node pushes rarely while much of a limit is left, and each request when little is left. It
 //! pushes a refund at once, because the peers would otherwise refuse too much.
+//!
+//! A refund can still be late or lost, because no response waits for the peers to confirm it.
 
 use super::{Context, Counter};
 use crate::{Scope, Timestamp, log::Entry};

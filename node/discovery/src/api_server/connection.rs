@@ -1,5 +1,8 @@
 //! Builds a client of `kube` that connects through the node's resolver, and limits the time and
 //! the size of each response.
+//!
+//! This uses the client of `kube` instead of our `HttpClient`, because `kube` provides paging,
+//! bookmarks and rotating tokens on top of its own client (ADR 0147).
 
 use std::{io, time::Duration};
 

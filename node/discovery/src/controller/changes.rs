@@ -277,6 +277,9 @@ impl<'a> Proposer<'a> {
     }
 
     /// Returns the objects in Kubernetes of which the last proposal has left out a part.
+    ///
+    /// The objects are compared as text, because the subject of a step can be an object of
+    /// Kubernetes or of the config, and the two have no common key type.
     pub(super) fn refused_sources(&self, wanted: &WantedObjects) -> Vec<String> {
         if self.refused.is_empty() {
             return Vec::new();

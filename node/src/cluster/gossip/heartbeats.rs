@@ -107,6 +107,9 @@ impl Heartbeats {
     }
 
     /// Returns the next heartbeat without the report about floating IPs, and its receivers.
+    ///
+    /// A node that may hold floating IPs is a hub even without a vote. Its claims travel in its own
+    /// heartbeats, which other hubs don't forward.
     pub(super) fn prepare(
         &mut self,
         members: impl Iterator<Item = NodeId>,
