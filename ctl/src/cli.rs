@@ -5,7 +5,7 @@ mod help;
 
 use std::{ffi::OsString, path::PathBuf};
 
-use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
 use model::api::WaitFor;
 
 use crate::{
@@ -27,7 +27,7 @@ use crate::{
     },
     failure::Failure,
     global::Global,
-    output,
+    output::{self, Format},
 };
 
 const EXAMPLES: &str = "\
@@ -37,9 +37,10 @@ Examples:
   gwctl route list";
 
 const EXIT_CODES: &str = "\
-Exit codes: 0 success; 1 refused or invalid; 2 wrong usage; 3 not found; 4 conflict; 5 unavailable or no quorum;
-6 timeout, or unknown whether the change was made; 7 not authenticated or not allowed; 8 `plan --exit-code` or `doctor` has \
-found something; 9 the guarded change was reverted.";
+Exit codes: 0 success; 1 refused or invalid; 2 wrong usage; 3 not found; 4 conflict; \
+5 unavailable or no quorum;
+6 timeout, or unknown whether the change was made; 7 not authenticated or not allowed; \
+8 `plan --exit-code` or `doctor` has found something; 9 the guarded change was reverted.";
 
 /// The command line of a Phalanx cluster.
 #[derive(Debug, Parser)]
@@ -225,42 +226,23 @@ impl Cli {
         let words: Vec<OsString> = words.into_iter().map(Into::into).collect();
         let mut root =
             base::command_line::without_empty_variables(help::with_aliases(Self::command()));
-        if words
-            .iter()
-            .any(|word| matches!(word.to_str(), Some("-h" | "--help" | "help")))
-        {
+        if help::is_requested(&words) {
             root = help::with_types(root, help::chosen_type(&words));
         }
 
         let arguments = help::with_groups(root)
             .try_get_matches_from(&words)
             .map_err(|error| help::suggest(&help::with_aliases(Self::command()), &words, error))?;
-        let is_wide = arguments
-            .get_raw("output")
-            .into_iter()
-            .flatten()
-            .any(|format| format == "wide");
-        let levels = std::iter::successors(Some(&arguments), |level| {
-            level.subcommand().map(|(_, next)| next)
-        });
-        let wait_text = levels
-            .last()
-            .and_then(|level| level.try_get_one::<String>("wait").ok()?.cloned());
         Ok(Self {
-            is_wide,
-            wait_text,
+            is_wide: is_wide(&arguments),
+            wait_text: wait_option(&arguments),
             ..Self::from_arg_matches(&arguments)?
         })
     }
 
     /// Runs the command.
     pub(crate) async fn run(mut self) -> Result<(), Failure> {
-        let has_csv = match &self.command {
-            Command::Traffic(traffic) => traffic.has_csv(),
-            Command::Usage(usage) => usage.has_csv(),
-            _ => false,
-        };
-        if self.global.output == crate::output::Format::Csv && !has_csv {
+        if self.global.output == Format::Csv && !self.command.has_csv() {
             let hint =
                 "use `-o json`; only the tables of `gwctl usage` and `gwctl traffic` have CSV";
             return Err(Failure::usage("this command can't print CSV").hint(hint));
@@ -269,26 +251,55 @@ impl Cli {
             output::fit::use_terminal_width();
         }
         if let Some(text) = &self.wait_text {
-            self.global.wait_for = Some(match text.parse::<WaitFor>() {
-                Ok(wait) => wait,
-                Err(_) => WaitFor::Node(self.global.client()?.node_names().await.id(text)?),
-            });
+            self.global.wait_for = Some(resolve_wait(&self.global, text).await?);
         }
 
-        let Err(mut failure) = Box::pin(self.command.run(&self.global)).await else {
-            return Ok(());
-        };
-        if !failure.nodes.is_empty() {
+        let mut result = Box::pin(self.command.run(&self.global)).await;
+
+        // Commands report nodes by their ids, but users know them by their names.
+        if let Err(failure) = &mut result
+            && !failure.nodes.is_empty()
+        {
             let names = self.global.client()?.node_names().await;
-            failure
-                .text
-                .push_str(&format!(" on node {}", names.list(&failure.nodes)));
+            failure.text += &format!(" on node {}", names.list(&failure.nodes));
         }
-        Err(failure)
+        result
     }
 }
 
+/// True for `-o wide`. It is an alias of `table`, so only the raw value shows it.
+fn is_wide(arguments: &ArgMatches) -> bool {
+    arguments
+        .get_raw("output")
+        .is_some_and(|mut formats| formats.any(|format| format == "wide"))
+}
+
+/// Returns the value of `--wait` of the innermost subcommand.
+fn wait_option(arguments: &ArgMatches) -> Option<String> {
+    match arguments.subcommand() {
+        Some((_, inner)) => wait_option(inner),
+        None => arguments.try_get_one::<String>("wait").ok()?.cloned(),
+    }
+}
+
+/// Parses the value of `--wait`. For the name of a node, queries the cluster for its id.
+async fn resolve_wait(global: &Global, text: &str) -> Result<WaitFor, Failure> {
+    if let Ok(wait) = text.parse::<WaitFor>() {
+        return Ok(wait);
+    }
+    let names = global.client()?.node_names().await;
+    Ok(WaitFor::Node(names.id(text)?))
+}
+
 impl Command {
+    fn has_csv(&self) -> bool {
+        match self {
+            Command::Traffic(traffic) => traffic.has_csv(),
+            Command::Usage(usage) => usage.has_csv(),
+            _ => false,
+        }
+    }
+
     async fn run(self, global: &Global) -> Result<(), Failure> {
         match self {
             Command::Route(command) => command.run(global).await,

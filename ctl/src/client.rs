@@ -15,7 +15,7 @@ use std::{fmt::Display, path::PathBuf, sync::Arc, time::Duration};
 
 use base::secret::Form;
 use bytes::Bytes;
-use http::{HeaderMap, HeaderName, Method, Request, Response};
+use http::{HeaderMap, HeaderName, Request, Response};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
@@ -68,7 +68,7 @@ enum Transport {
 enum AttemptError {
     /// The request was not sent.
     Unreachable(String),
-    /// The request was sent, so the node may have executed it.
+    /// The request was sent but got no complete response, so the node may have executed it.
     Broken(String),
 }
 
@@ -92,14 +92,17 @@ impl Download {
                 .hint("try again")
         };
         loop {
-            let frame = tokio::time::timeout(self.timeout, self.response.body_mut().frame()).await;
-            match frame.map_err(|_| broken("the next part did not arrive in time".to_owned()))? {
-                Some(Ok(frame)) => match frame.into_data() {
-                    Ok(part) => return Ok(Some(part)),
-                    Err(_trailers) => {}
-                },
-                Some(Err(error)) => return Err(broken(error.to_string())),
-                None => return Ok(None),
+            let frame = tokio::time::timeout(self.timeout, self.response.body_mut().frame())
+                .await
+                .map_err(|_| broken("the next part did not arrive in time".to_owned()))?;
+            let Some(frame) = frame else {
+                return Ok(None);
+            };
+
+            // Trailers are skipped.
+            let frame = frame.map_err(|error| broken(error.to_string()))?;
+            if let Ok(chunk) = frame.into_data() {
+                return Ok(Some(chunk));
             }
         }
     }
@@ -210,8 +213,8 @@ impl Client {
     where
         O: Operation<Response: DeserializeOwned>,
     {
-        self.send(Call::new(operation, body, &CommonParameters::default()))
-            .await
+        let call = Call::new(operation, body, &CommonParameters::default());
+        self.send(call).await
     }
 
     /// Sends the request and parses a successful response.
@@ -221,14 +224,13 @@ impl Client {
     /// node (ADR 0077).
     pub(crate) async fn send<T: DeserializeOwned>(&self, call: Call<T>) -> Result<T, Failure> {
         let body = self.exchange(call.raw, read_body).await?;
+
         // An unexpected body is ignored. Otherwise a stolen node could use it to abort its removal.
-        serde_json::from_slice(if call.has_content { &body[..] } else { b"null" }).map_err(
-            |error| {
-                Failure::refused(format!("the node's response is invalid: {error}")).hint(
-                    "`gwctl version` and `gwctl cluster status` show whether the versions differ",
-                )
-            },
-        )
+        let json = if call.has_content { &body[..] } else { b"null" };
+        serde_json::from_slice(json).map_err(|error| {
+            Failure::refused(format!("the node's response is invalid: {error}"))
+                .hint("`gwctl version` and `gwctl cluster status` show whether the versions differ")
+        })
     }
 
     /// Calls an operation, and returns once the head of a successful response has arrived.
@@ -251,14 +253,14 @@ impl Client {
         let read = async |response: Response<Incoming>| {
             let (head, body) = response.into_parts();
             let body = read_body(Response::new(body)).await?;
-            let failure = head
-                .status
-                .is_server_error()
-                .then(|| Failure::from_response(head.status.as_u16(), &body));
-            match failure.filter(|failure| matches!(failure.code.as_str(), "removed" | "disk")) {
-                Some(skipped) => Ok(Err(skipped)),
-                None => Ok(Ok(Response::from_parts(head, body))),
+            if head.status.is_server_error() {
+                let failure = Failure::from_response(head.status.as_u16(), &body);
+                // After these errors, `request` tries the next node.
+                if matches!(failure.code.as_str(), "removed" | "disk") {
+                    return Ok(Err(failure));
+                }
             }
+            Ok(Ok(Response::from_parts(head, body)))
         };
         self.request(call, read).await
     }
@@ -284,30 +286,15 @@ impl Client {
     }
 
     /// Sends the request to the first member that accepts a connection. `read` consumes the
-    /// response, and fails if the response is incomplete.
+    /// response. Its outer error is for an incomplete response, and its inner error for a refusal.
     async fn request<T>(
         &self,
         mut call: RawCall,
         read: impl AsyncFn(Response<Incoming>) -> Result<Result<T, Failure>, String>,
     ) -> Result<T, Failure> {
-        if let Transport::Socket(path) = &self.transport
-            && path.as_os_str().len() > SOCKET_PATH_BYTES_MAX
-        {
-            return Err(Failure::usage(format!(
-                "{}: the path of a socket can have at most {SOCKET_PATH_BYTES_MAX} bytes",
-                path.display()
-            )));
-        }
-
-        let write = call.method != Method::GET;
-        if write {
-            call.headers
-                .push((HeaderName::from_static("idempotency-key"), random_hex()?));
-            if self.timeout < NODE_TIMEOUT && !call.path.contains("timeout=") {
-                let separator = if call.path.contains('?') { '&' } else { '?' };
-                let timeout = model::duration::format(node_timeout(self.timeout));
-                call.path.push_str(&format!("{separator}timeout={timeout}"));
-            }
+        self.check_socket_path()?;
+        if call.is_write() {
+            self.prepare_write(&mut call)?;
         }
 
         let order = if self.is_local() {
@@ -316,69 +303,83 @@ impl Client {
             self.addresses.order()
         };
         let mut reasons = Vec::new();
-        let mut sent = false;
-        let watches = write && self.watches_status;
         for address in &order {
-            let progress = Progress::new();
-            let attempt = async {
-                let response = self.attempt(address, &call, &progress).await?;
-                read(response)
-                    .await
-                    .map_err(|reason| AttemptError::Broken(format!("{address}: {reason}")))
-            };
-            let result = tokio::select! {
-                biased;
-                result = attempt => Some(result),
-                () = progress.stalled(self.timeout) => None,
-                () = Box::pin(self.watch_status(address, &progress)), if watches => None,
-            };
-            match result {
-                Some(Ok(Err(failure))) if failure.code == "removed" && order.len() > 1 => {
+            match self.attempt(address, &call, &read).await {
+                Ok(Err(failure)) if failure.code == "removed" && order.len() > 1 => {
                     self.addresses.avoid(address);
                     reasons.push(format!("{address}: the node was removed from the cluster"));
                 }
-                Some(Ok(Err(failure)))
-                    if failure.code == "disk" && order.last() != Some(address) =>
-                {
+                Ok(Err(failure)) if failure.code == "disk" && order.last() != Some(address) => {
                     self.addresses.avoid(address);
                     reasons.push(format!("{address}: {}", failure.text));
                 }
-                Some(Ok(answer)) => {
+                Ok(result) => {
                     self.addresses.record_success(address);
-                    return answer;
+                    return result;
                 }
-                Some(Err(AttemptError::Unreachable(reason))) => {
+                Err(AttemptError::Unreachable(reason)) => {
                     self.addresses.record_failure(address);
                     reasons.push(reason);
                 }
-                Some(Err(AttemptError::Broken(reason))) => {
-                    sent = true;
+                Err(AttemptError::Broken(reason)) => {
                     reasons.push(reason);
-                    break;
-                }
-                None => {
-                    sent = true;
-                    reasons.push(format!("{address}: no response in time"));
-                    break;
+                    return Err(no_response(&call).with_lines(reasons));
                 }
             }
         }
-
-        let mut failure = if sent && write {
-            Failure::unknown("it is unknown whether the change was made").hint(format!(
-                "check the current state before you repeat the command. {CRASH_HINT}"
-            ))
-        } else if sent {
-            Failure::unknown("no response")
-                .hint(format!("the request went to no other node. {CRASH_HINT}"))
-        } else {
-            hint::unreachable(&reasons, self.is_local())
-        };
-        failure.lines = reasons;
-        Err(failure)
+        Err(hint::unreachable(&reasons, self.is_local()).with_lines(reasons))
     }
 
-    async fn attempt(
+    fn check_socket_path(&self) -> Result<(), Failure> {
+        if let Transport::Socket(path) = &self.transport
+            && path.as_os_str().len() > SOCKET_PATH_BYTES_MAX
+        {
+            return Err(Failure::usage(format!(
+                "{}: the path of a socket can have at most {SOCKET_PATH_BYTES_MAX} bytes",
+                path.display()
+            )));
+        }
+        Ok(())
+    }
+
+    /// Adds an idempotency key, and makes the node time out before this client does.
+    fn prepare_write(&self, call: &mut RawCall) -> Result<(), Failure> {
+        let header = HeaderName::from_static("idempotency-key");
+        call.headers.push((header, random_hex()?));
+
+        if self.timeout < NODE_TIMEOUT && !call.path.contains("timeout=") {
+            let separator = if call.path.contains('?') { '&' } else { '?' };
+            let timeout = model::duration::format(node_timeout(self.timeout));
+            call.path.push_str(&format!("{separator}timeout={timeout}"));
+        }
+        Ok(())
+    }
+
+    /// Sends the request to one node, and reads the response. Gives up if there is no progress.
+    async fn attempt<T>(
+        &self,
+        address: &str,
+        call: &RawCall,
+        read: &impl AsyncFn(Response<Incoming>) -> Result<T, String>,
+    ) -> Result<T, AttemptError> {
+        let broken = |reason: &str| AttemptError::Broken(format!("{address}: {reason}"));
+        let progress = Progress::new();
+        let exchange = async {
+            let response = self.connect_and_send(address, call, &progress).await?;
+            read(response).await.map_err(|reason| broken(&reason))
+        };
+
+        let watches_status = call.is_write() && self.watches_status;
+        tokio::select! {
+            biased;
+            result = exchange => return result,
+            () = progress.stalled(self.timeout) => {}
+            () = Box::pin(self.watch_status(address, &progress)), if watches_status => {}
+        }
+        Err(broken("no response in time"))
+    }
+
+    async fn connect_and_send(
         &self,
         address: &str,
         call: &RawCall,
@@ -387,10 +388,11 @@ impl Client {
         match &self.transport {
             Transport::Network { token, tls, .. } => {
                 let unreachable =
-                    |what: String| AttemptError::Unreachable(format!("{address}: {what}"));
+                    |reason: String| AttemptError::Unreachable(format!("{address}: {reason}"));
                 let host = host(address).ok_or_else(|| unreachable("not HOST:PORT".into()))?;
                 let name = ServerName::try_from(host.to_owned())
-                    .map_err(|e| unreachable(e.to_string()))?;
+                    .map_err(|error| unreachable(error.to_string()))?;
+
                 let connect = async {
                     let stream = Resolver::system().connect(address).await?;
                     stream.set_nodelay(true)?;
@@ -400,16 +402,27 @@ impl Client {
                     .await
                     .map_err(|_| unreachable("the connection was not established in time".into()))?
                     .map_err(|error| unreachable(hint::connection_error(&error)))?;
-                request(progress.watch(stream), address, token.as_deref(), call).await
+                send_on_stream(progress.watch(stream), address, token.as_deref(), call).await
             }
             Transport::Socket(path) => {
-                let at = path.display().to_string();
-                let stream = UnixStream::connect(path)
-                    .await
-                    .map_err(|error| AttemptError::Unreachable(format!("{at}: {error}")))?;
-                request(progress.watch(stream), "localhost", None, call).await
+                let stream = UnixStream::connect(path).await.map_err(|error| {
+                    AttemptError::Unreachable(format!("{}: {error}", path.display()))
+                })?;
+                send_on_stream(progress.watch(stream), "localhost", None, call).await
             }
         }
+    }
+}
+
+/// Returns the error for a request that was sent, but got no complete response.
+fn no_response(call: &RawCall) -> Failure {
+    if call.is_write() {
+        Failure::unknown("it is unknown whether the change was made").hint(format!(
+            "check the current state before you repeat the command. {CRASH_HINT}"
+        ))
+    } else {
+        Failure::unknown("no response")
+            .hint(format!("the request went to no other node. {CRASH_HINT}"))
     }
 }
 
@@ -424,13 +437,13 @@ pub(crate) fn node_timeout(timeout: Duration) -> Duration {
 /// Parses CA certificates in PEM format.
 pub(crate) fn roots(ca: &str) -> Result<rustls::RootCertStore, Failure> {
     let mut roots = rustls::RootCertStore::empty();
-    let bad =
+    let invalid =
         |error: &dyn Display| Failure::usage(format!("the CA certificate is invalid: {error}"));
     for certificate in CertificateDer::pem_slice_iter(ca.as_bytes()) {
-        roots
-            .add(certificate.map_err(|error| bad(&error))?)
-            .map_err(|error| bad(&error))?;
+        let certificate = certificate.map_err(|error| invalid(&error))?;
+        roots.add(certificate).map_err(|error| invalid(&error))?;
     }
+
     if roots.is_empty() {
         return Err(Failure::usage("there is no CA certificate for verifying the nodes").hint(
             "set PHALANX_CA to the cluster's CA certificate (PEM, or a file that contains it), or \
@@ -444,57 +457,60 @@ pub(crate) fn roots(ca: &str) -> Result<rustls::RootCertStore, Failure> {
 async fn read_body(response: Response<Incoming>) -> Result<Bytes, String> {
     let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX)
         .collect()
-        .await;
-    body.map(|body| body.to_bytes())
-        .map_err(|error| error.to_string())
+        .await
+        .map_err(|error| error.to_string())?;
+    Ok(body.to_bytes())
 }
 
 /// Sends the request, and returns once the response head has arrived.
-async fn request(
+async fn send_on_stream(
     stream: impl tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin + Send + 'static,
     authority: &str,
     token: Option<&str>,
     call: &RawCall,
 ) -> Result<Response<Incoming>, AttemptError> {
-    let broken = |what: String| AttemptError::Broken(format!("{authority}: {what}"));
-    let unreachable = |what: String| AttemptError::Unreachable(format!("{authority}: {what}"));
+    let broken = |reason: String| AttemptError::Broken(format!("{authority}: {reason}"));
+    let unreachable = |reason: String| AttemptError::Unreachable(format!("{authority}: {reason}"));
+
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
         .await
         .map_err(|error| unreachable(error.to_string()))?;
+
     let mut request = Request::builder()
         .method(call.method.clone())
         .uri(&call.path)
-        .header("host", authority);
-    request = request.header("user-agent", concat!("gwctl/", env!("CARGO_PKG_VERSION")));
+        .header("host", authority)
+        .header("user-agent", concat!("gwctl/", env!("CARGO_PKG_VERSION")));
     if let Some(token) = token {
         request = request.header("authorization", format!("Bearer {token}"));
     }
     for (name, value) in &call.headers {
         request = request.header(name, value);
     }
-
     let request = request
         .body(Full::new(call.body.clone()))
         .map_err(|error| unreachable(format!("the request is invalid: {error}")))?;
+
     // This task drives the connection. Its errors also surface through the response.
     tokio::spawn(connection);
-    sender
-        .send_request(request)
-        .await
-        .map_err(|error| match error.is_parse() {
+    sender.send_request(request).await.map_err(|error| {
+        if error.is_parse() {
             // The peer port of a node only supports HTTP/2.
-            true => unreachable(hint::NO_ADMIN_PORT.to_owned()),
-            false => broken(error.to_string()),
-        })
+            unreachable(hint::NO_ADMIN_PORT.to_owned())
+        } else {
+            broken(error.to_string())
+        }
+    })
 }
 
 /// Returns the host of `HOST:PORT`, without the brackets of an IPv6 address.
 pub(crate) fn host(address: &str) -> Option<&str> {
     let (host, port) = address.rsplit_once(':')?;
     port.parse::<u16>().ok()?;
-    let host = host
-        .strip_prefix('[')
-        .map_or(Some(host), |host| host.strip_suffix(']'))?;
+    let host = match host.strip_prefix('[') {
+        Some(ipv6) => ipv6.strip_suffix(']')?,
+        None => host,
+    };
     (!host.is_empty()).then_some(host)
 }
 

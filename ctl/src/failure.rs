@@ -93,7 +93,7 @@ impl Failure {
         Self::new(NOT_FOUND, text)
     }
 
-    /// Creates an error for a user who is not logged in, or can't log in.
+    /// Creates an error for a missing or failed login.
     pub(crate) fn unauthenticated(text: impl Into<String>) -> Self {
         Self::new(AUTH, text)
     }
@@ -110,16 +110,26 @@ impl Failure {
         self
     }
 
+    /// Replaces the details.
+    pub(crate) fn with_lines(self, lines: Vec<String>) -> Self {
+        Self { lines, ..self }
+    }
+
+    /// Returns the paths of the fields that a node has refused. Each [`Violation`] is a line of the
+    /// form `PATH: MESSAGE`.
+    pub(crate) fn violation_paths(&self) -> impl Iterator<Item = &str> {
+        self.lines
+            .iter()
+            .filter_map(|line| line.split_once(": "))
+            .map(|(path, _)| path)
+    }
+
     /// Adds the file and line to each of a node's errors that is about a part of the document.
-    pub(crate) fn locate(self, origins: &model_files::Origins) -> Self {
-        Self {
-            lines: self
-                .lines
-                .iter()
-                .map(|error| origins.locate_error(error))
-                .collect(),
-            ..self
+    pub(crate) fn locate(mut self, origins: &model_files::Origins) -> Self {
+        for line in &mut self.lines {
+            *line = origins.locate_error(line);
         }
+        self
     }
 
     /// Adds the nodes on which the error occurred.
@@ -172,18 +182,12 @@ impl Failure {
 }
 
 impl From<model_files::Error> for Failure {
-    fn from(
-        model_files::Error {
-            is_usage,
-            text,
-            lines,
-            hint,
-        }: model_files::Error,
-    ) -> Self {
+    fn from(error: model_files::Error) -> Self {
+        let exit = if error.is_usage { USAGE } else { REFUSED };
         Self {
-            lines,
-            hint,
-            ..Self::new(if is_usage { USAGE } else { REFUSED }, text)
+            lines: error.lines,
+            hint: error.hint,
+            ..Self::new(exit, error.text)
         }
     }
 }
@@ -199,6 +203,17 @@ impl fmt::Display for Failure {
             None => Ok(()),
         }
     }
+}
+
+/// Fails if some nodes did not install the change in time.
+pub(crate) fn check_lagging(nodes: &[NodeId]) -> Result<(), Failure> {
+    if nodes.is_empty() {
+        return Ok(());
+    }
+    let failure = Failure::unknown("the change was made, but not installed in time")
+        .on_nodes(nodes)
+        .hint("these nodes install it as soon as they can; `gwctl cluster wait` waits for them");
+    Err(failure)
 }
 
 #[cfg(test)]

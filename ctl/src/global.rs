@@ -73,17 +73,15 @@ impl Global {
     /// Returns a client for the node or cluster that the options, environment variables and context
     /// select. If they select none, it uses the node on this machine.
     pub(crate) fn client(&self) -> Result<Client, Failure> {
-        let local = || {
-            if self.selects_a_cluster() {
-                None
-            } else {
-                local::socket()
-            }
-        };
-        match self.socket.clone().or_else(local) {
-            Some(socket) => Ok(Client::socket(socket, self.timeout)),
-            None => Client::network(&self.effective_context()?, self.timeout),
+        if let Some(socket) = &self.socket {
+            return Ok(Client::socket(socket.clone(), self.timeout));
         }
+        if !self.selects_a_cluster()
+            && let Some(socket) = local::socket()
+        {
+            return Ok(Client::socket(socket, self.timeout));
+        }
+        Client::network(&self.effective_context()?, self.timeout)
     }
 
     /// The name of the context that [`Global::client`] uses. `None` if other options select the
@@ -93,51 +91,57 @@ impl Global {
             return None;
         }
         let contexts = Contexts::load(&context::path().ok()?).ok()?;
-        context::select(&contexts, self.context.as_deref())
-            .ok()
-            .map(|(name, _)| name.to_owned())
+        let (name, _) = context::select(&contexts, self.context.as_deref()).ok()?;
+        Some(name.to_owned())
     }
 
     fn selects_a_cluster(&self) -> bool {
-        let has_context = || {
-            let contexts = context::path().ok().map(|path| Contexts::load(&path));
-            contexts.is_some_and(|contexts| {
-                contexts.map_or(true, |contexts| !contexts.contexts.is_empty())
-            })
-        };
-        let is_given = self.context.is_some() || !self.address.is_empty() || self.ca.is_some();
-        is_given || self.token.is_some() || self.token_file.is_some() || has_context()
+        let names_a_cluster = self.context.is_some() || !self.address.is_empty();
+        names_a_cluster || self.has_credentials() || has_stored_contexts()
+    }
+
+    fn has_token(&self) -> bool {
+        self.token.is_some() || self.token_file.is_some()
+    }
+
+    fn has_credentials(&self) -> bool {
+        self.has_token() || self.ca.is_some()
+    }
+
+    /// Returns the options that are missing for a complete context.
+    fn missing_options(&self) -> Vec<&'static str> {
+        let mut missing = Vec::new();
+        if self.address.is_empty() {
+            missing.push("--address HOST:PORT");
+        }
+        if !self.has_token() {
+            missing.push("--token-file FILE");
+        }
+        if self.ca.is_none() {
+            missing.push("--ca FILE");
+        }
+        missing
     }
 
     /// Builds a context from the options and environment variables. An address, a token and a CA
-    /// together form a complete context. Otherwise, the options override the context that `given`
-    /// returns.
-    pub(crate) fn describe(
+    /// together form a complete context. Without a token and a CA, the options override the context
+    /// that `fallback` returns.
+    pub(crate) fn build_context(
         &self,
-        given: impl FnOnce() -> Result<Context, Failure>,
+        fallback: impl FnOnce() -> Result<Context, Failure>,
     ) -> Result<Context, Failure> {
-        let has_token = self.token.is_some() || self.token_file.is_some();
-        let base = match (self.address.is_empty(), has_token, self.ca.is_some()) {
-            (false, true, true) => Context::default(),
-            (_, false, false) => given()?,
-            (is_missing, has_token, has_ca) => {
-                let parts = [
-                    (is_missing, "--address HOST:PORT"),
-                    (!has_token, "--token-file FILE"),
-                    (!has_ca, "--ca FILE"),
-                ];
-                let missing = parts
-                    .iter()
-                    .filter(|(is_missing, _)| *is_missing)
-                    .map(|(_, option)| *option);
-                let missing = missing.collect::<Vec<_>>().join(", ");
-                return Err(Failure::usage(format!("missing: {missing}")).hint(
-                    "PHALANX_TOKEN and PHALANX_CA are used if they are set: unset them to paste a \
-                     line instead",
-                ));
-            }
-        };
-        self.override_context(base)
+        if !self.has_credentials() {
+            return self.override_context(fallback()?);
+        }
+
+        let missing = self.missing_options().join(", ");
+        if !missing.is_empty() {
+            return Err(Failure::usage(format!("missing: {missing}")).hint(
+                "PHALANX_TOKEN and PHALANX_CA are used if they are set: unset them to paste a \
+                 line instead",
+            ));
+        }
+        self.override_context(Context::default())
     }
 
     /// Returns only the parts of a context that the options and environment variables set, for
@@ -151,40 +155,31 @@ impl Global {
         }
     }
 
+    /// Returns the selected context with all overrides. Complete options need no stored context.
     fn effective_context(&self) -> Result<Context, Failure> {
-        let has_token = self.token.is_some() || self.token_file.is_some();
-        let is_whole =
-            self.context.is_none() && !self.address.is_empty() && has_token && self.ca.is_some();
-        self.override_context(match is_whole {
-            true => Context::default(),
-            false => context::select(&Contexts::load(&context::path()?)?, self.context.as_deref())?
-                .1
-                .clone(),
-        })
+        if self.context.is_none() && self.missing_options().is_empty() {
+            return self.override_context(Context::default());
+        }
+        let contexts = Contexts::load(&context::path()?)?;
+        let (_, selected) = context::select(&contexts, self.context.as_deref())?;
+        self.override_context(selected.clone())
     }
 
     /// Overrides parts of the context with the options and environment variables.
     fn override_context(&self, mut context: Context) -> Result<Context, Failure> {
         if !self.address.is_empty() {
-            let addresses = self
+            context.addresses = self
                 .address
                 .iter()
-                .map(|address| address.trim())
-                .filter(|address| !address.is_empty());
-            context.addresses = addresses.map(str::to_owned).collect();
+                .map(|address| address.trim().to_owned())
+                .filter(|address| !address.is_empty())
+                .collect();
         }
 
         // The token file can only be given on the command line, so it has priority over an
         // environment variable.
         if let Some(file) = &self.token_file {
-            let token = self
-                .read_token
-                .get()
-                .cloned()
-                .map_or_else(|| secret(file, Form::Token), Ok)?;
-            context
-                .token
-                .clone_from(self.read_token.get_or_init(|| token));
+            context.token = self.read_token_once(file)?;
         } else if let Some(token) = &self.token {
             context.token = clean_secret("--token or PHALANX_TOKEN", token, Form::Token)?;
         }
@@ -197,5 +192,24 @@ impl Global {
             };
         }
         Ok(context)
+    }
+
+    fn read_token_once(&self, file: &str) -> Result<String, Failure> {
+        if let Some(token) = self.read_token.get() {
+            return Ok(token.clone());
+        }
+        let token = secret(file, Form::Token)?;
+        Ok(self.read_token.get_or_init(|| token).clone())
+    }
+}
+
+/// True if the user has contexts. An unreadable file counts, so that its error is reported.
+fn has_stored_contexts() -> bool {
+    let Ok(path) = context::path() else {
+        return false;
+    };
+    match Contexts::load(&path) {
+        Ok(stored) => !stored.contexts.is_empty(),
+        Err(_) => true,
     }
 }

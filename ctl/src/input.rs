@@ -1,6 +1,7 @@
 //! Reads input from files, directories and standard input.
 
 pub(crate) mod field;
+pub(crate) mod shape;
 
 use std::{
     io::{self, BufRead, Read},
@@ -8,6 +9,7 @@ use std::{
 };
 
 use base::secret::{BYTES_MAX, Form, clean, read_file};
+use model::Name;
 use model_files::Error;
 pub(crate) use model_files::{
     Origins, Source, ValueOptions, document, folder, is_stdin_read, parse_text,
@@ -31,12 +33,13 @@ pub(crate) fn secret(file: &str, form: Form) -> Result<String, Failure> {
     if form == Form::Text {
         return clean_secret("standard input", read(file)?, form);
     }
+
     let mut line = Vec::new();
-    let read = io::stdin()
-        .lock()
+    let stdin = io::stdin().lock();
+    stdin
         .take(BYTES_MAX + 1)
-        .read_until(b'\n', &mut line);
-    read.map_err(|error| Error::unreadable("standard input", &error))?;
+        .read_until(b'\n', &mut line)
+        .map_err(|error| Error::unreadable("standard input", &error))?;
     clean_secret("the next line of standard input", line, form)
 }
 
@@ -47,4 +50,33 @@ pub(crate) fn clean_secret(
     form: Form,
 ) -> Result<String, Failure> {
     clean(input.as_ref(), form).map_err(|error| Failure::usage(format!("{source}: {error}")))
+}
+
+/// Parses the name of an object. An invalid name is a usage error.
+pub(crate) fn parse_name(name: &str) -> Result<Name, Failure> {
+    Name::new(name).map_err(|error| Failure::usage(error.to_string()))
+}
+
+/// Reads the answer to a prompt from standard input. Returns true for yes.
+pub(crate) fn read_confirmation() -> Result<bool, Failure> {
+    let mut answer = String::new();
+    io::stdin()
+        .read_line(&mut answer)
+        .map_err(|error| Failure::usage(format!("the answer can't be read: {error}")))?;
+    Ok(is_yes(&answer))
+}
+
+fn is_yes(answer: &str) -> bool {
+    matches!(answer.trim().to_lowercase().as_str(), "y" | "yes")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_yes_means_yes() {
+        assert!(is_yes("y\n") && is_yes(" YES "));
+        assert!(!is_yes("") && !is_yes("n\n") && !is_yes("yess"));
+    }
 }

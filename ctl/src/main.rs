@@ -21,30 +21,40 @@ use crate::{cli::Cli, failure::Failure};
 
 fn main() -> ExitCode {
     cli::complete::complete_if_requested();
+
     let cli = match Cli::from_line(std::env::args_os()) {
         Ok(cli) => cli,
-        Err(error) => {
-            // Ignore write errors, so that a closed pipe does not change the exit code.
-            let _ = error.print();
-            return ExitCode::from(if error.use_stderr() {
-                failure::USAGE
-            } else {
-                0
-            });
-        }
+        Err(error) => return report_usage(&error),
     };
-    let result = tokio::runtime::Builder::new_current_thread()
+    match run(cli) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(failure) => report_failure(&failure),
+    }
+}
+
+fn run(cli: Cli) -> Result<(), Failure> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .map_err(|error| Failure::refused(format!("can't start the runtime: {error}")))
-        .and_then(|runtime| runtime.block_on(cli.run()));
-    match result {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => {
-            if !failure.text.is_empty() {
-                output::note(failure.to_string().trim_end());
-            }
-            ExitCode::from(failure.exit)
-        }
+        .map_err(|error| Failure::refused(format!("can't start the runtime: {error}")))?;
+    runtime.block_on(cli.run())
+}
+
+/// Prints a usage error, or the help or version, which clap also returns as errors.
+fn report_usage(error: &clap::Error) -> ExitCode {
+    // Ignore write errors, so that a closed pipe does not change the exit code.
+    let _ = error.print();
+    if error.use_stderr() {
+        ExitCode::from(failure::USAGE)
+    } else {
+        ExitCode::SUCCESS
     }
+}
+
+fn report_failure(failure: &Failure) -> ExitCode {
+    // A failure without a text only sets the exit code.
+    if !failure.text.is_empty() {
+        output::note(failure.to_string().trim_end());
+    }
+    ExitCode::from(failure.exit)
 }

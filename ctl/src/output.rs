@@ -1,14 +1,19 @@
 //! Prints results: tables for people, and JSON, YAML or CSV for programs.
 
+pub(crate) mod changes;
 pub(crate) mod csv;
 pub(crate) mod diff;
 pub(crate) mod fit;
+pub(crate) mod guide;
+pub(crate) mod number;
 pub(crate) mod table;
+pub(crate) mod time;
+pub(crate) mod tokens;
 
 use std::io::Write;
 
 use clap::ValueEnum;
-use model::api::Items;
+use model::{Kind, api::Items};
 use serde::Serialize;
 
 use crate::{
@@ -45,6 +50,13 @@ pub(crate) fn note(line: &str) {
     let _ = writeln!(std::io::stderr(), "{line}");
 }
 
+/// Writes each line of `text` to standard error.
+pub(crate) fn note_lines(text: &str) {
+    for line in text.lines() {
+        note(line);
+    }
+}
+
 /// Prints the warnings in a response to standard error.
 pub(crate) fn warn(warnings: &[String]) {
     for warning in warnings {
@@ -59,14 +71,12 @@ pub(crate) fn print<T: Serialize>(
     value: &T,
     table: impl FnOnce(&T) -> String,
 ) -> Result<(), Failure> {
-    write(&match format {
+    let text = match format {
         Format::Table | Format::Csv => table(value),
-        Format::Json => {
-            let text = serde_json::to_string_pretty(value);
-            escape(&text.map_err(|error| Failure::refused(format!("not JSON: {error}")))?) + "\n"
-        }
+        Format::Json => json(value)?,
         Format::Yaml => yaml(value)?,
-    })
+    };
+    write(&text)
 }
 
 /// Prints a list in the selected format. In JSON and YAML, the list is the member `items`.
@@ -75,13 +85,17 @@ pub(crate) fn print_list<T: Serialize>(
     items: &[T],
     table: impl FnOnce(&[T]) -> String,
 ) -> Result<(), Failure> {
-    print(
-        format,
-        &Items {
-            items: items.iter().collect(),
-        },
-        |_| table(items),
-    )
+    let list = Items {
+        items: items.iter().collect(),
+    };
+    print(format, &list, |_| table(items))
+}
+
+/// Formats a value as JSON that is safe for a terminal.
+fn json<T: Serialize>(value: &T) -> Result<String, Failure> {
+    let text = serde_json::to_string_pretty(value)
+        .map_err(|error| Failure::refused(format!("not JSON: {error}")))?;
+    Ok(escape(&text) + "\n")
 }
 
 /// Formats a value as YAML.
@@ -94,12 +108,18 @@ pub(crate) fn yaml<T: Serialize>(value: &T) -> Result<String, Failure> {
 pub(crate) fn escape(json: &str) -> String {
     let mut escaped = String::with_capacity(json.len());
     for character in json.chars() {
-        match character > '~' && affects_terminal(character) {
-            true => escaped.push_str(&format!("\\u{:04x}", u32::from(character))),
-            false => escaped.push(character),
+        if character > '~' && affects_terminal(character) {
+            escaped.push_str(&format!("\\u{:04x}", u32::from(character)));
+        } else {
+            escaped.push(character);
         }
     }
     escaped
+}
+
+/// Returns the subcommand name for a kind, for example `tcp-route`.
+pub(crate) fn command_name(kind: Kind) -> String {
+    kind.singular().replace('_', "-")
 }
 
 #[cfg(test)]

@@ -77,8 +77,6 @@ pub(crate) fn wrap(text: &str, width: usize) -> Vec<String> {
 /// Sanitizes a text and wraps it into lines of at most `width` characters. The first line begins
 /// with `indent`, and the others with four spaces.
 pub(crate) fn paragraph(indent: &str, text: &str, width: usize) -> String {
-    format!(
-        "{indent}{}\n",
-        wrap(&sanitize(text), width.saturating_sub(4)).join("\n    ")
-    )
+    let lines = wrap(&sanitize(text), width.saturating_sub(4));
+    format!("{indent}{}\n", lines.join("\n    "))
 }

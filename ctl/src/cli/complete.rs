@@ -11,9 +11,12 @@ use clap_complete::{
     engine::{ArgValueCompleter, CompletionCandidate},
     env::Shells,
 };
-use model::{Kind, api::ListObjects};
+use model::{
+    Kind,
+    api::{ListObjects, Object},
+};
 
-use crate::{cli::Cli, client::Client, command::object::command_name, failure::Failure};
+use crate::{cli::Cli, client::Client, failure::Failure, output::command_name};
 
 /// The environment variable that marks a call from a completion script.
 const VARIABLE: &str = "GWCTL_COMPLETE";
@@ -34,31 +37,31 @@ pub(crate) fn complete_if_requested() {
 /// Returns the completion script for this shell.
 pub(crate) fn script(shell: clap_complete::Shell) -> Result<String, Failure> {
     let shell = shell.to_string();
+    let shells = Shells::builtins();
+    let completer = shells
+        .completer(&shell)
+        .ok_or_else(|| Failure::usage(format!("there is no completion for {shell}")))?;
+
     let mut script = Vec::new();
-    match Shells::builtins().completer(&shell) {
-        Some(completer) => completer
-            .write_registration(VARIABLE, "gwctl", "gwctl", "gwctl", &mut script)
-            .map_err(|error| Failure::refused(error.to_string()))?,
-        None => {
-            return Err(Failure::usage(format!(
-                "there is no completion for {shell}"
-            )));
-        }
-    }
+    completer
+        .write_registration(VARIABLE, "gwctl", "gwctl", "gwctl", &mut script)
+        .map_err(|error| Failure::refused(error.to_string()))?;
     Ok(String::from_utf8_lossy(&script).into_owned())
 }
 
 /// Adds completion to all arguments that are names of objects. `kind` is the kind of the enclosing
 /// command, for example routes for subcommands of `route`.
 fn add_name_completion(command: Command, kind: Option<Kind>) -> Command {
-    let kind = Kind::ALL
-        .into_iter()
-        .find(|kind| command_name(*kind) == command.get_name())
-        .or(kind);
+    let kind = match command.get_name() {
+        // `add` takes a new name, so existing names are not suggested.
+        "add" => None,
+        name => Kind::ALL
+            .into_iter()
+            .find(|kind| command_name(*kind) == name)
+            .or(kind),
+    };
 
-    // `add` takes a new name, so existing names are not suggested.
-    let kind = kind.filter(|_| command.get_name() != "add");
-    let named = move |argument: &str| match argument {
+    let kind_of_argument = move |argument: &str| match argument {
         "name" => kind,
         "upstream" => Some(Kind::Upstream),
         "policy" => Some(Kind::Policy),
@@ -67,12 +70,14 @@ fn add_name_completion(command: Command, kind: Option<Kind>) -> Command {
         _ => None,
     };
     command
-        .mut_args(|argument| match named(argument.get_id().as_str()) {
-            Some(kind) => argument.add(ArgValueCompleter::new(move |start: &OsStr| {
-                fetch_name_candidates(kind, start)
-            })),
-            None => argument,
-        })
+        .mut_args(
+            |argument| match kind_of_argument(argument.get_id().as_str()) {
+                Some(kind) => argument.add(ArgValueCompleter::new(move |start: &OsStr| {
+                    fetch_name_candidates(kind, start)
+                })),
+                None => argument,
+            },
+        )
         .mut_subcommands(|command| add_name_completion(command, kind))
 }
 
@@ -81,40 +86,44 @@ fn fetch_name_candidates(kind: Kind, start: &OsStr) -> Vec<CompletionCandidate> 
     let Some(start) = start.to_str() else {
         return Vec::new();
     };
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build();
-    let page = runtime.ok().and_then(|runtime| {
-        // Names are sorted, so all names with this prefix directly follow it.
-        let page = ListObjects {
-            limit: Some(NAMES_MAX),
-            after: Some(start.to_owned()),
-            ..ListObjects::new(kind)
-        };
-        let client = client().ok()?;
-        runtime.block_on(client.call(&page)).ok()
-    });
-    let names = page
+    fetch_objects_after(kind, start)
+        .unwrap_or_default()
         .into_iter()
-        .flat_map(|page| page.items)
-        .map(|item| item.name.to_string());
-    names
+        .map(|object| object.name.to_string())
         .take_while(|name| name.starts_with(start))
         .map(CompletionCandidate::new)
         .collect()
 }
 
+/// Fetches one page of objects. Names are sorted, so all names with this prefix directly follow it.
+fn fetch_objects_after(kind: Kind, prefix: &str) -> Option<Vec<Object>> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .ok()?;
+    let client = client().ok()?;
+
+    let list = ListObjects {
+        limit: Some(NAMES_MAX),
+        after: Some(prefix.to_owned()),
+        ..ListObjects::new(kind)
+    };
+    let page = runtime.block_on(client.call(&list)).ok()?;
+    Some(page.items)
+}
+
 /// Returns a client for the cluster that the incomplete command line selects.
 fn client() -> Result<Client, Failure> {
     let words: Vec<String> = std::env::args().collect();
-    let pairs = words
-        .windows(2)
-        .filter(|pair| CLUSTER_OPTIONS.contains(&pair[0].as_str()))
-        .flatten();
-    let line = ["gwctl", "version"]
-        .map(str::to_owned)
-        .into_iter()
-        .chain(pairs.cloned());
+
+    // The line can't be parsed yet, so copy its options to a command that needs no arguments.
+    let mut line = vec!["gwctl".to_owned(), "version".to_owned()];
+    for pair in words.windows(2) {
+        if CLUSTER_OPTIONS.contains(&pair[0].as_str()) {
+            line.extend_from_slice(pair);
+        }
+    }
+
     let cli = Cli::from_line(line).map_err(|error| Failure::usage(error.to_string()))?;
     let mut global = cli.global;
     global.timeout = TIMEOUT;

@@ -8,7 +8,7 @@ use clap::{
 };
 use model::Kind;
 
-use crate::{command::schema::guide, text::wrap};
+use crate::{output::guide, text::wrap};
 
 /// The headings of the help, each with its commands. All other commands follow at the end.
 const GROUPS: [(&str, &str); 5] = [
@@ -63,13 +63,15 @@ pub(super) fn with_groups(root: Command) -> Command {
         .collect();
     let mut groups = String::new();
     for (heading, names) in GROUPS {
-        let commands = names.split(' ').filter_map(|name| {
-            let position = rest.iter().position(|command| command.get_name() == name)?;
-            Some(rest.remove(position))
-        });
-        groups.push_str(&format_group(heading, commands));
+        let mut commands = Vec::new();
+        for name in names.split(' ') {
+            if let Some(position) = rest.iter().position(|command| command.get_name() == name) {
+                commands.push(rest.remove(position));
+            }
+        }
+        groups.push_str(&format_group(heading, &commands));
     }
-    groups.push_str(&format_group("Other", rest.into_iter()));
+    groups.push_str(&format_group("Other", &rest));
 
     let head = "{before-help}{about-with-newline}\n{usage-heading} {usage}";
     root.help_template(format!(
@@ -80,32 +82,37 @@ pub(super) fn with_groups(root: Command) -> Command {
 /// Adds the types to the help of `add` and `set` of policies and sinks, or only the `chosen` type.
 /// This parses the config's schema, so call it only if the help may be shown.
 pub(super) fn with_types(mut root: Command, chosen: Option<&str>) -> Command {
-    for (kind, verb) in [Kind::Policy, Kind::Sink]
-        .into_iter()
-        .flat_map(|kind| [(kind, "add"), (kind, "set")])
-    {
-        let extend =
-            |command: Command| match chosen.and_then(|name| guide::describe_type(kind, name)) {
-                // Unlike sinks, policies have no options for their fields.
-                Some(text) if kind == Kind::Policy => {
-                    command.override_help(format!("{text}\n{POLICY_FOOTER}"))
-                }
-                text => {
-                    let own = command
-                        .get_before_help()
-                        .map(|own| format!("{own}\n\n"))
-                        .unwrap_or_default();
-                    command.before_help(format!(
-                        "{own}{}",
-                        text.unwrap_or_else(|| guide::list_types(kind))
-                    ))
-                }
-            };
-        root = root.mut_subcommand(kind.singular(), |parent| {
-            parent.mut_subcommand(verb, extend)
-        });
+    for kind in [Kind::Policy, Kind::Sink] {
+        for verb in ["add", "set"] {
+            root = root.mut_subcommand(kind.singular(), |parent| {
+                parent.mut_subcommand(verb, |command| add_type_help(command, kind, chosen))
+            });
+        }
     }
     root
+}
+
+fn add_type_help(command: Command, kind: Kind, chosen: Option<&str>) -> Command {
+    let text = match chosen.and_then(|name| guide::describe_type(kind, name)) {
+        // Unlike sinks, policies have no options for their fields.
+        Some(text) if kind == Kind::Policy => {
+            return command.override_help(format!("{text}\n{POLICY_FOOTER}"));
+        }
+        Some(text) => text,
+        None => guide::list_types(kind),
+    };
+    let before_help = match command.get_before_help() {
+        Some(examples) => format!("{examples}\n\n{text}"),
+        None => text,
+    };
+    command.before_help(before_help)
+}
+
+/// True if clap may show the help for this command line.
+pub(super) fn is_requested(words: &[OsString]) -> bool {
+    words
+        .iter()
+        .any(|word| matches!(word.to_str(), Some("-h" | "--help" | "help")))
 }
 
 /// Returns the value of `--type`. clap stops at `--help`, and returns no values.
@@ -129,7 +136,7 @@ pub(super) fn with_aliases(parent: Command) -> Command {
     })
 }
 
-fn format_group<'c>(heading: &str, commands: impl Iterator<Item = &'c Command>) -> String {
+fn format_group(heading: &str, commands: &[&Command]) -> String {
     let mut text = format!("{heading} commands:\n");
     for command in commands {
         let about = command
@@ -155,38 +162,36 @@ pub(super) fn suggest(root: &Command, words: &[OsString], mut error: Error) -> E
         return error;
     };
 
-    let mut before = words
+    let follows_a_command = words
         .iter()
         .skip(1)
-        .take_while(|word| word.to_str() != Some(unknown.as_str()));
-    if before.any(|word| root.find_subcommand(word).is_some()) {
+        .take_while(|word| word.to_str() != Some(unknown.as_str()))
+        .any(|word| root.find_subcommand(word).is_some());
+    if follows_a_command {
         return error;
     }
 
-    let meant: Vec<String> = match SYNONYMS
-        .iter()
-        .find(|(known, _)| known.split(' ').any(|one| one == unknown))
-    {
-        Some((_, commands)) => commands
-            .iter()
-            .map(|command| (*command).to_owned())
-            .collect(),
-        None => {
-            let parents = root
-                .get_subcommands()
-                .filter(|parent| parent.find_subcommand(&unknown).is_some());
-            parents
-                .map(|parent| format!("{} {unknown}", parent.get_name()))
-                .collect()
-        }
-    };
-    if !meant.is_empty() {
+    let suggestions = related_commands(root, &unknown);
+    if !suggestions.is_empty() {
         error.insert(
             ContextKind::SuggestedSubcommand,
-            ContextValue::Strings(meant),
+            ContextValue::Strings(suggestions),
         );
     }
     error
+}
+
+/// Returns the synonyms of a word, or else the subcommands with this name.
+fn related_commands(root: &Command, word: &str) -> Vec<String> {
+    for (synonyms, commands) in SYNONYMS {
+        if synonyms.split(' ').any(|synonym| synonym == word) {
+            return commands.iter().copied().map(str::to_owned).collect();
+        }
+    }
+    root.get_subcommands()
+        .filter(|parent| parent.find_subcommand(word).is_some())
+        .map(|parent| format!("{} {word}", parent.get_name()))
+        .collect()
 }
 
 /// Suggests `--set` for an unknown option of a command that changes an object. A similar global
@@ -195,15 +200,16 @@ fn suggest_field(root: &Command, words: &[OsString], mut error: Error) -> Error 
     let command = words.iter().fold(root, |command, word| {
         command.find_subcommand(word).unwrap_or(command)
     });
-    let has = |option: &str| {
+    let has_option = |option: &str| {
         command
             .get_arguments()
-            .any(|own| own.get_long() == option.strip_prefix("--"))
+            .any(|argument| argument.get_long() == option.strip_prefix("--"))
     };
-    let is_own = error
+    let suggests_own_option = error
         .get(ContextKind::SuggestedArg)
-        .is_some_and(|similar| has(&similar.to_string()));
-    if has("--set") && !is_own {
+        .is_some_and(|similar| has_option(&similar.to_string()));
+
+    if has_option("--set") && !suggests_own_option {
         error.remove(ContextKind::SuggestedArg);
         // The usage line repeats the similar option.
         error.remove(ContextKind::Usage);

@@ -34,8 +34,8 @@ impl Addresses {
     /// Records that a node responded at this address. Further requests try this address first.
     pub(super) fn record_success(&self, address: &str) {
         let mut state = self.state.borrow_mut();
-        if let Some(at) = state.order.iter().position(|known| known == address) {
-            state.order[..=at].rotate_right(1);
+        if let Some(position) = state.order.iter().position(|known| known == address) {
+            state.order[..=position].rotate_right(1);
         }
     }
 
@@ -56,15 +56,17 @@ impl Addresses {
     /// Moves the first address to the end, so that the next request goes to another node.
     pub(crate) fn rotate(&self) {
         let mut state = self.state.borrow_mut();
-        let first = state.order.len().min(1);
-        state.order.rotate_left(first);
+        if !state.order.is_empty() {
+            state.order.rotate_left(1);
+        }
     }
 
     /// Removes the address that responded most recently. Returns false if it is the only one.
     pub(crate) fn skip_current(&self) -> bool {
-        self.order()
-            .first()
-            .is_some_and(|current| self.skip(current))
+        match self.order().first() {
+            Some(current) => self.skip(current),
+            None => false,
+        }
     }
 
     /// Removes this address. Returns false, and keeps the address, if there is no other.
@@ -85,22 +87,22 @@ impl Addresses {
     /// because they may belong to a tunnel or load balancer.
     pub(crate) fn updated(&self, known: &[String], status: &ClusterStatus) -> Vec<String> {
         let state = self.state.borrow();
-        let members = || {
-            status
-                .members
-                .iter()
-                .map(|member| &member.admin)
-                .filter(|admin| !admin.is_empty())
-        };
+        let members: Vec<&String> = status
+            .members
+            .iter()
+            .map(|member| &member.admin)
+            .filter(|admin| !admin.is_empty())
+            .collect();
         let first = state
             .order
             .first()
             .filter(|address| known.contains(address) && !state.lost.contains(address));
         let kept = known
             .iter()
-            .filter(|known| !state.lost.contains(known) || members().any(|admin| admin == *known));
+            .filter(|address| !state.lost.contains(address) || members.contains(address));
+
         let mut addresses: Vec<String> = Vec::new();
-        for address in first.into_iter().chain(kept).chain(members()) {
+        for address in first.into_iter().chain(kept).chain(members.iter().copied()) {
             if !addresses.contains(address) {
                 addresses.push(address.clone());
             }

@@ -16,6 +16,12 @@ pub(crate) struct RawCall {
     pub(crate) body: Bytes,
 }
 
+impl RawCall {
+    pub(super) fn is_write(&self) -> bool {
+        self.method != Method::GET
+    }
+}
+
 /// A request for an operation that responds with a `T`.
 #[derive(Debug, Clone)]
 pub(crate) struct Call<T> {
@@ -37,10 +43,11 @@ impl<T> Call<T> {
         } = O::declaration();
         let path = api::request_target(operation, common);
         let body = body.write();
-        let headers = body
-            .iter()
-            .map(|_| (header::CONTENT_TYPE, "application/json".to_owned()))
-            .collect();
+        let mut headers = Vec::new();
+        if body.is_some() {
+            headers.push((header::CONTENT_TYPE, "application/json".to_owned()));
+        }
+
         Self {
             raw: RawCall {
                 method,
@@ -55,9 +62,10 @@ impl<T> Call<T> {
 
     /// Makes the request conditional on the revision of the config or object (`If-Match`).
     pub(crate) fn if_match(mut self, revision: Option<u64>) -> Self {
-        self.raw
-            .headers
-            .extend(revision.map(|revision| (header::IF_MATCH, format!("\"{revision}\""))));
+        if let Some(revision) = revision {
+            let etag = format!("\"{revision}\"");
+            self.raw.headers.push((header::IF_MATCH, etag));
+        }
         self
     }
 

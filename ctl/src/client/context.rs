@@ -26,26 +26,26 @@ pub(crate) fn select<'c>(
     contexts: &'c Contexts,
     name: Option<&str>,
 ) -> Result<(&'c str, &'c Context), Failure> {
-    let name = name.or(contexts.current.as_deref()).ok_or_else(|| {
-        let first = match local::is_socket_denied() {
-            true => "run gwctl with `sudo` to use the node on this machine",
-            false => {
-                "for a node on this machine, such as `gwnode serve`, use `gwctl --socket \
-                 DATA/admin.sock`"
-            }
-        };
-        Failure::usage("no context is selected").hint(format!(
-            "{first}; `gwctl context use NAME` selects a context; or set PHALANX_ADDRESS, \
-             PHALANX_TOKEN and PHALANX_CA"
-        ))
-    })?;
-    let found = contexts.contexts.get_key_value(name);
-    found
-        .map(|(name, context)| (name.as_str(), context))
-        .ok_or_else(|| {
-            Failure::not_found(format!("there is no context {name:?}"))
-                .hint("`gwctl context list` shows them")
-        })
+    let Some(name) = name.or(contexts.current.as_deref()) else {
+        return Err(no_context_selected());
+    };
+    let Some((name, context)) = contexts.contexts.get_key_value(name) else {
+        return Err(Failure::not_found(format!("there is no context {name:?}"))
+            .hint("`gwctl context list` shows them"));
+    };
+    Ok((name.as_str(), context))
+}
+
+fn no_context_selected() -> Failure {
+    let local_hint = if local::is_socket_denied() {
+        "run gwctl with `sudo` to use the node on this machine"
+    } else {
+        "for a node on this machine, such as `gwnode serve`, use `gwctl --socket DATA/admin.sock`"
+    };
+    Failure::usage("no context is selected").hint(format!(
+        "{local_hint}; `gwctl context use NAME` selects a context; or set PHALANX_ADDRESS, \
+         PHALANX_TOKEN and PHALANX_CA"
+    ))
 }
 
 #[cfg(test)]

@@ -3,17 +3,17 @@
 use http::Method;
 use model::Kind;
 
-use crate::failure::Failure;
+use crate::{failure::Failure, output::command_name};
 
 /// The message for an address that does not serve the admin API.
 pub(super) const NO_ADMIN_PORT: &str = "this is not an admin port; the default admin port is 9000";
 
 /// Returns the reason why a TLS connection failed.
 pub(super) fn connection_error(error: &std::io::Error) -> String {
-    match error
+    let tls_error = error
         .get_ref()
-        .and_then(|inner| inner.downcast_ref::<rustls::Error>())
-    {
+        .and_then(|inner| inner.downcast_ref::<rustls::Error>());
+    match tls_error {
         Some(rustls::Error::InvalidMessage(_) | rustls::Error::AlertReceived(_)) => {
             NO_ADMIN_PORT.to_owned()
         }
@@ -23,12 +23,7 @@ pub(super) fn connection_error(error: &std::io::Error) -> String {
 
 /// Adds a hint to an error response. `is_local` is true if the request used the local socket.
 pub(super) fn refused(failure: Failure, method: &Method, path: &str, is_local: bool) -> Failure {
-    let object = path
-        .strip_prefix("/v1/")
-        .and_then(|path| path.split_once('/'));
-    let kind =
-        object.and_then(|(plural, _)| Kind::ALL.into_iter().find(|kind| kind.plural() == plural));
-    match (&*failure.code, kind) {
+    match (failure.code.as_str(), object_kind(path)) {
         ("no_quorum", _) => failure.hint(
             "a majority of the voters must be running: `gwctl cluster status` shows the others",
         ),
@@ -44,7 +39,7 @@ pub(super) fn refused(failure: Failure, method: &Method, path: &str, is_local: b
         // command.
         ("not_found", Some(kind)) if !failure.text.contains("`gwctl ") => failure.hint(format!(
             "`gwctl {} list` shows the existing objects",
-            kind.singular().replace('_', "-")
+            command_name(kind)
         )),
         ("unknown_outcome" | "timeout", _) if method != Method::GET => failure.hint(
             "the change may have been made: check the current state before you repeat the command",
@@ -53,37 +48,44 @@ pub(super) fn refused(failure: Failure, method: &Method, path: &str, is_local: b
     }
 }
 
+/// Returns the kind of the object that a path such as `/v1/routes/orders` refers to.
+fn object_kind(path: &str) -> Option<Kind> {
+    let (plural, _) = path.strip_prefix("/v1/")?.split_once('/')?;
+    Kind::ALL.into_iter().find(|kind| kind.plural() == plural)
+}
+
 /// Returns the error for a request that reached no node, with the reasons for each address.
 pub(super) fn unreachable(reasons: &[String], is_local: bool) -> Failure {
     let failure = Failure::unavailable("no node can be reached");
-    let says = |words: &[&str]| {
+    let mentions = |words: &[&str]| {
         reasons
             .iter()
             .any(|reason| words.iter().any(|word| reason.contains(word)))
     };
+
+    if is_local && mentions(&["Permission denied"]) {
+        return failure.hint("run gwctl with sudo, or as the user that runs gwnode");
+    }
     if is_local {
-        return failure.hint(match says(&["Permission denied"]) {
-            true => "run gwctl with sudo, or as the user that runs gwnode",
-            false => "is gwnode running on this machine? If so, set --data or --socket",
-        });
+        return failure.hint("is gwnode running on this machine? If so, set --data or --socket");
     }
 
     // The new CA of a cluster has the same name as the old one, so only the signature differs.
-    if says(&["UnknownIssuer", "BadSignature"]) {
+    if mentions(&["UnknownIssuer", "BadSignature"]) {
         return failure.hint(
             "the certificate was issued by an untrusted CA. Is this the admin port of a node? If \
              the cluster's CA was replaced or restored: gwctl context trust FILE. To create FILE, \
              run on a node: gwctl --socket DIR/admin.sock cluster ca > FILE",
         );
     }
-    if says(&["not valid for name"]) {
+    if mentions(&["not valid for name"]) {
         return failure.hint(
             "use an address that the node advertises, or set this name in its admin_advertise",
         );
     }
 
     // These messages already explain what to change.
-    if says(&[NO_ADMIN_PORT, "certificate"]) {
+    if mentions(&[NO_ADMIN_PORT, "certificate"]) {
         return failure;
     }
     failure.hint("is gwnode running there? To use another address: --address HOST:PORT")

@@ -20,12 +20,10 @@ impl Client {
         if format != Format::Table {
             return Legend::default();
         }
-        Legend(
-            Box::pin(self.call(&ListReasons {}))
-                .await
-                .map(|list| list.items)
-                .unwrap_or_default(),
-        )
+        match Box::pin(self.call(&ListReasons {})).await {
+            Ok(reasons) => Legend(reasons.items),
+            Err(_) => Legend::default(),
+        }
     }
 }
 
@@ -34,20 +32,12 @@ impl Legend {
     pub(crate) fn explain(&mut self, reasons: impl IntoIterator<Item: AsRef<str>>) -> String {
         let mut text = String::new();
         for reason in reasons {
-            let Some(at) = self
-                .0
-                .iter()
-                .position(|help| help.reason == reason.as_ref())
-            else {
+            let reason = reason.as_ref();
+            let Some(position) = self.0.iter().position(|help| help.reason == reason) else {
                 continue;
             };
 
-            let ReasonHelp {
-                reason,
-                meaning,
-                next,
-                ..
-            } = self.0.swap_remove(at);
+            let ReasonHelp { meaning, next, .. } = self.0.swap_remove(position);
             text.push('\n');
             text += &paragraph("", &format!("{reason}: {meaning}"), line_width());
             text += &paragraph("    ", &format!("Next: {next}"), line_width());

@@ -20,14 +20,13 @@ fn from_environment() -> Option<PathBuf> {
 
 /// Returns the most likely data directory of the node on this machine.
 pub(crate) fn data() -> PathBuf {
-    let exists = |folder: &&str| Path::new(folder).exists();
-    from_environment().unwrap_or_else(|| {
-        [DEFAULT_DATA_DIR, SERVICE_DIR]
-            .into_iter()
-            .find(exists)
-            .unwrap_or(DEFAULT_DATA_DIR)
-            .into()
-    })
+    if let Some(directory) = from_environment() {
+        return directory;
+    }
+    if !Path::new(DEFAULT_DATA_DIR).exists() && Path::new(SERVICE_DIR).exists() {
+        return SERVICE_DIR.into();
+    }
+    DEFAULT_DATA_DIR.into()
 }
 
 /// Returns the path of the admin socket of a node that runs as a service or in a container.

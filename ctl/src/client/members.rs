@@ -20,22 +20,21 @@ async fn try_update_contexts(client: &Client, status: &ClusterStatus) -> Result<
     if status.removed {
         return Ok(());
     }
+
     let ca = trusted_ca(client).await?;
     let path = path()?;
     let mut contexts = Contexts::load(&path)?;
     let before = contexts.clone();
-    for context in contexts
-        .contexts
-        .values_mut()
-        .filter(|context| is_same_ca(&context.ca, &ca))
-    {
-        context.addresses = client.addresses.updated(&context.addresses, status);
+    for context in contexts.contexts.values_mut() {
+        if is_same_ca(&context.ca, &ca) {
+            context.addresses = client.addresses.updated(&context.addresses, status);
+        }
     }
-    if contexts == before {
-        Ok(())
-    } else {
-        Ok(contexts.save(&path)?)
+
+    if contexts != before {
+        contexts.save(&path)?;
     }
+    Ok(())
 }
 
 /// Returns the CA that selects the contexts to update. Over the network, this is the CA that the
@@ -53,8 +52,11 @@ pub(crate) async fn ca(client: &Client) -> Result<String, Failure> {
 }
 
 /// True if both PEM strings contain the same certificates, ignoring line breaks.
-pub(crate) fn is_same_ca(one: &str, other: &str) -> bool {
-    let certificates =
+pub(crate) fn is_same_ca(left: &str, right: &str) -> bool {
+    let parse =
         |pem: &str| CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>();
-    matches!((certificates(one), certificates(other)), (Ok(one), Ok(other)) if one == other && !one.is_empty())
+    match (parse(left), parse(right)) {
+        (Ok(left), Ok(right)) => left == right && !left.is_empty(),
+        _ => false,
+    }
 }

@@ -59,14 +59,12 @@ impl<'n> FromIterator<(NodeId, &'n str)> for NodeNames {
 
 impl NodeNames {
     /// Adds the names of former members.
-    pub(crate) fn with_former(self, former: &[FormerNode]) -> Self {
-        Self {
-            former: former
-                .iter()
-                .map(|node| (node.id, sanitize(&node.name)))
-                .collect(),
-            ..self
-        }
+    pub(crate) fn with_former(mut self, former: &[FormerNode]) -> Self {
+        self.former = former
+            .iter()
+            .map(|node| (node.id, sanitize(&node.name)))
+            .collect();
+        self
     }
 
     /// Returns the name of a node, or its id if the name is unknown. An ambiguous name and the name
@@ -75,10 +73,10 @@ impl NodeNames {
         match self.names.get(&id) {
             Some(name) if self.matching(name).len() > 1 => format!("{name}#{id}"),
             Some(name) => name.clone(),
-            None => self
-                .former
-                .get(&id)
-                .map_or_else(|| id.to_string(), |name| format!("{name}#{id}")),
+            None => match self.former.get(&id) {
+                Some(name) => format!("{name}#{id}"),
+                None => id.to_string(),
+            },
         }
     }
 
@@ -105,31 +103,32 @@ impl NodeNames {
 
     /// Returns the node with this name or id. A former member needs its id, or `NAME#ID`.
     pub(crate) fn id(&self, text: &str) -> Result<NodeId, Failure> {
-        let number = text.rsplit_once('#').map_or(text, |(_, number)| number);
-        match (
-            &self.matching(text)[..],
-            number.parse::<u64>(),
-            &self.failure,
-        ) {
-            ([id], ..) => Ok(*id),
-            ([], Ok(id), _) if !self.names.contains_key(&NodeId(id)) => Ok(NodeId(id)),
-            ([], _, Some(failure)) => Err(failure.clone()),
-            ([], ..) => {
-                let known = self.names.values().map(String::as_str);
-                Err(Failure::not_found(unknown_name("node", text, known))
-                    .hint("`gwctl cluster members` shows the nodes"))
-            }
-            (several, ..) => {
-                let choices = join(
-                    several.iter().map(|id| format!("{}#{id}", self.names[id])),
-                    ", ",
-                );
-                Err(
-                    Failure::usage(format!("{text} matches {} nodes", several.len()))
-                        .hint(format!("use one of these: {choices}")),
-                )
+        match self.matching(text).as_slice() {
+            [id] => Ok(*id),
+            [] => self.unlisted_id(text),
+            several => {
+                let choices = several.iter().map(|id| format!("{}#{id}", self.names[id]));
+                let hint = format!("use one of these: {}", join(choices, ", "));
+                Err(Failure::usage(format!("{text} matches {} nodes", several.len())).hint(hint))
             }
         }
+    }
+
+    /// Parses `ID` or `NAME#ID` of a node that is not among the known members.
+    fn unlisted_id(&self, text: &str) -> Result<NodeId, Failure> {
+        let number = text.rsplit_once('#').map_or(text, |(_, number)| number);
+        if let Ok(id) = number.parse::<u64>().map(NodeId)
+            && !self.names.contains_key(&id)
+        {
+            return Ok(id);
+        }
+        if let Some(failure) = &self.failure {
+            return Err(failure.clone());
+        }
+
+        let names = self.names.values().map(String::as_str);
+        Err(Failure::not_found(unknown_name("node", text, names))
+            .hint("`gwctl cluster members` shows the nodes"))
     }
 
     /// Returns the members that have `text` as their name, their id or `NAME#ID`.

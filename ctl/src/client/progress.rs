@@ -65,28 +65,33 @@ impl Client {
     /// Counts the node's work on a large change as progress. So do transfers between nodes, because
     /// a change is only committed once it has reached a majority. Never returns.
     pub(super) async fn watch_status(&self, address: &str, progress: &Progress) {
-        let mut known = Vec::new();
+        let mut last_transfers = Vec::new();
         loop {
             sleep(STATUS_INTERVAL).await;
             let Some(status) = self.fetch_status(address).await else {
                 continue;
             };
+
             let transfers: Vec<_> = status
                 .members
                 .iter()
                 .filter_map(|member| member.transfer)
                 .collect();
-            if status.is_busy || (!transfers.is_empty() && transfers != known) {
+            if status.is_busy || (!transfers.is_empty() && transfers != last_transfers) {
                 progress.record();
-                known = transfers;
+                last_transfers = transfers;
             }
         }
     }
 
     async fn fetch_status(&self, address: &str) -> Option<ClusterStatus> {
         let call = Call::new(&GetCluster {}, &NoBody, &CommonParameters::default()).raw;
-        let response = self.attempt(address, &call, &Progress::new()).await.ok()?;
-        serde_json::from_slice(&read_body(response).await.ok()?).ok()
+        let response = self
+            .connect_and_send(address, &call, &Progress::new())
+            .await
+            .ok()?;
+        let body = read_body(response).await.ok()?;
+        serde_json::from_slice(&body).ok()
     }
 }
 

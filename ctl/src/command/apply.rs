@@ -6,11 +6,11 @@ use model_files::MergedDocument;
 
 use crate::{
     client::{Call, Client},
-    command::{Confirm, Wait, changes::report_plan},
+    command::write::{Confirm, Wait},
     failure::Failure,
     global::Global,
     input::{self, Origins, ValueOptions},
-    output,
+    output::{self, changes::report_plan},
     text::sanitize,
 };
 
@@ -29,19 +29,15 @@ struct Document {
 }
 
 impl Document {
-    fn request(&self, dry_run: bool) -> Result<(ApplyRequest, Origins), Failure> {
-        let MergedDocument {
-            json: document,
-            origins,
-        } = input::document(&self.file, &self.values)?;
-        Ok((
-            ApplyRequest {
-                document: document.unwrap_or_default(),
-                prune: self.prune,
-                dry_run,
-            },
-            origins,
-        ))
+    /// Reads the files. The origins map each part of the document to its file and line.
+    fn request(&self) -> Result<(ApplyRequest, Origins), Failure> {
+        let MergedDocument { json, origins } = input::document(&self.file, &self.values)?;
+        let request = ApplyRequest {
+            document: json.unwrap_or_default(),
+            prune: self.prune,
+            dry_run: false,
+        };
+        Ok((request, origins))
     }
 }
 
@@ -83,18 +79,17 @@ pub(crate) struct Apply {
 impl Apply {
     /// Runs the command.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
-        let (request, origins) = self.document.request(self.dry_run)?;
-        let call = Call::new(
-            &api::Apply {},
-            &request,
-            &self.confirm.parameters(&self.wait, global),
-        );
+        let (mut request, origins) = self.document.request()?;
+        request.dry_run = self.dry_run;
+        let parameters = self.confirm.parameters(&self.wait, global);
+        let call = Call::new(&api::Apply {}, &request, &parameters).if_match(self.base);
+
         let applied = announced_client(global)?
-            .send(call.if_match(self.base))
-            .await;
-        let applied = applied.map_err(|failure| failure.locate(&origins))?;
+            .send(call)
+            .await
+            .map_err(|failure| failure.locate(&origins))?;
         if self.dry_run {
-            report_plan(global, &applied)
+            report_plan(global.output, &applied)
         } else {
             self.confirm.report(global, &applied).await
         }
@@ -114,13 +109,15 @@ pub(crate) struct Plan {
 impl Plan {
     /// Shows all objects that would change, with their changed fields.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
-        let (request, origins) = self.document.request(true)?;
-        let applied = announced_client(global)?
+        let (mut request, origins) = self.document.request()?;
+        request.dry_run = true;
+        let planned = announced_client(global)?
             .call_with(&api::Apply {}, &request)
-            .await;
-        let applied = applied.map_err(|failure| failure.locate(&origins))?;
-        report_plan(global, &applied)?;
-        if self.exit_code && !applied.steps.is_empty() {
+            .await
+            .map_err(|failure| failure.locate(&origins))?;
+
+        report_plan(global.output, &planned)?;
+        if self.exit_code && !planned.steps.is_empty() {
             Err(Failure::found())
         } else {
             Ok(())

@@ -9,12 +9,13 @@ use model::{
 
 use crate::{
     client::NodeNames,
-    command::history::{Range, format_time, objects},
+    command::history::{Range, objects},
     failure::Failure,
     global::Global,
     output::{
         self,
         table::{Columns, optional},
+        time::format_time,
     },
 };
 
@@ -41,6 +42,7 @@ impl Audit {
                     + &self.range.limit_note(report.items.len())
             });
         }
+
         let report = client.call(&ListAuditEvents { filter }).await?;
         output::print(global.output, &report, |report| {
             describe(report, Timestamp::now().as_millis())

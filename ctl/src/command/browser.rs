@@ -9,7 +9,10 @@ use http::{Request, Response, StatusCode};
 use http_body_util::Full;
 use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use tokio::{net::TcpListener, task::LocalSet};
+use tokio::{
+    net::{TcpListener, TcpStream},
+    task::LocalSet,
+};
 
 use crate::failure::Failure;
 
@@ -43,11 +46,10 @@ pub(super) async fn serve(
             continue;
         };
 
-        let refusal = refusal.filter(|_| {
-            !stream
-                .local_addr()
-                .is_ok_and(|own| owner::is_same_user(own, client))
-        });
+        let refusal = match refusal {
+            Some(text) if !is_from_same_user(&stream, client) => Some(text),
+            _ => None,
+        };
         let handle = handle.clone();
         tasks.spawn_local(async move {
             let service = service_fn(move |request: Request<Incoming>| {
@@ -66,25 +68,29 @@ pub(super) async fn serve(
     }
 }
 
+fn is_from_same_user(stream: &TcpStream, client: SocketAddr) -> bool {
+    stream
+        .local_addr()
+        .is_ok_and(|server| owner::is_same_user(server, client))
+}
+
 /// Opens the address in the browser of this desktop. Returns false if there is none.
 pub(super) fn open(address: &str) -> bool {
     let program = if cfg!(target_os = "macos") {
         "open"
-    } else {
+    } else if std::env::var_os("DISPLAY").is_some() || std::env::var_os("WAYLAND_DISPLAY").is_some()
+    {
         "xdg-open"
+    } else {
+        return false;
     };
-    let has_desktop = cfg!(target_os = "macos")
-        || ["DISPLAY", "WAYLAND_DISPLAY"]
-            .iter()
-            .any(|name| std::env::var_os(name).is_some());
-    has_desktop
-        && std::process::Command::new(program)
-            .arg(address)
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()
-            .is_ok()
+    std::process::Command::new(program)
+        .arg(address)
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .spawn()
+        .is_ok()
 }
 
 /// Returns a response with one line of text.

@@ -10,13 +10,17 @@ use model::{
 };
 
 use crate::{
-    client::{Call, NodeNames},
-    command::{Wait, check_lagging, token::format_span},
-    failure::Failure,
+    client::{Call, Client, NodeNames},
+    command::write::Wait,
+    failure::{Failure, check_lagging},
     global::Global,
-    output::{self, table::Table},
+    output::{self, table::Table, time::format_span},
     text::sanitize,
 };
+
+/// The outcomes of requests whose response body came from the cache.
+const SERVED_FROM_CACHE: [&str; 4] = ["hit", "stale", "joined", "revalidated"];
+const MEBIBYTE: u64 = 1 << 20;
 
 /// Commands for cached responses.
 #[derive(Debug, Subcommand)]
@@ -29,7 +33,7 @@ Examples:
   gwctl cache purge --prefix https://api.example/products/ --soft")]
     Purge {
         #[command(flatten)]
-        names: PurgeSelection,
+        selection: PurgeSelection,
         /// Serve the stale responses while they are revalidated.
         #[arg(long)]
         soft: bool,
@@ -68,46 +72,77 @@ impl Command {
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
         let client = global.client()?;
         match self {
-            Self::Purge { names, soft, wait } => {
-                let PurgeSelection {
-                    tag: tags,
-                    url: urls,
-                    prefix: prefixes,
-                    route: routes,
-                } = names;
+            Self::Purge {
+                selection,
+                soft,
+                wait,
+            } => {
                 let request = PurgeRequest {
-                    tags,
-                    urls,
-                    prefixes,
-                    routes,
+                    tags: selection.tag,
+                    urls: selection.url,
+                    prefixes: selection.prefix,
+                    routes: selection.route,
                     soft,
                 };
-                let purged = client
-                    .send(Call::new(
-                        &PurgeCache {},
-                        &request,
-                        &wait.parameters(global),
-                    ))
-                    .await?;
-                output::print(global.output, &purged, |_| "purged\n".to_owned())?;
-                check_lagging(&purged.lagging)
+                purge(global, &client, &request, &wait).await
             }
-            Self::Explain { url } => {
-                let found = client.call(&GetStoredPages { url }).await?;
-                let names = client.node_names().await;
-                output::print(global.output, &found, |found| describe(found, &names))
-            }
-            Self::Stats => {
-                let report = client.call(&GetCacheReport { policy: None }).await?;
-                let names = client.node_names().await;
-                output::print(global.output, &report, |report| summary(report, &names))
-            }
+            Self::Explain { url } => explain(global, &client, url).await,
+            Self::Stats => show_stats(global, &client).await,
         }
     }
 }
 
+async fn purge(
+    global: &Global,
+    client: &Client,
+    request: &PurgeRequest,
+    wait: &Wait,
+) -> Result<(), Failure> {
+    let call = Call::new(&PurgeCache {}, request, &wait.parameters(global));
+    let purged = client.send(call).await?;
+    output::print(global.output, &purged, |_| "purged\n".to_owned())?;
+    check_lagging(&purged.lagging)
+}
+
+async fn explain(global: &Global, client: &Client, url: String) -> Result<(), Failure> {
+    let stored = client.call(&GetStoredPages { url }).await?;
+    let names = client.node_names().await;
+    output::print(global.output, &stored, |stored| {
+        format_pages(stored, &names)
+    })
+}
+
+async fn show_stats(global: &Global, client: &Client) -> Result<(), Failure> {
+    let report = client.call(&GetCacheReport { policy: None }).await?;
+    let names = client.node_names().await;
+    output::print(global.output, &report, |report| {
+        format_stats(report, &names)
+    })
+}
+
 /// Formats the cached responses as a table, and explains why others are not cached.
-fn describe(found: &StoredPages, names: &NodeNames) -> String {
+fn format_pages(stored: &StoredPages, names: &NodeNames) -> String {
+    let mut text = format_variants(stored, names);
+    text += &format_omissions(stored, names);
+    text += &names.silent_lines(&stored.silent);
+    text
+}
+
+/// Formats a table with a row for each stored response, or nothing if there is none.
+fn format_variants(stored: &StoredPages, names: &NodeNames) -> String {
+    let mut rows = Vec::new();
+    for (id, pages) in &stored.nodes {
+        let node = names.name(*id);
+        for page in pages {
+            for variant in &page.variants {
+                rows.push(variant_row(&node, page, variant));
+            }
+        }
+    }
+    if rows.is_empty() {
+        return String::new();
+    }
+
     let mut table = Table::new(&[
         "NODE",
         "URL",
@@ -121,72 +156,72 @@ fn describe(found: &StoredPages, names: &NodeNames) -> String {
         "TAGS",
     ])
     .with_optional(&["VARIES BY", "PUBLIC", "BYTES", "TAGS", "ROUTE"]);
-    let mut rows = 0;
-    let mut missing = String::new();
-    let mut empty = Vec::new();
-    for (id, pages) in &found.nodes {
-        let node = names.name(*id);
-        for page in pages {
-            for variant in &page.variants {
-                rows += 1;
-                table.row(row(&node, page, variant));
-            }
-            if let Some(reason) = &page.not_stored {
-                let url = sanitize(&page.url);
-                let why = sanitize(&reason.why);
-                missing.push_str(&format!("node {node}: {url} is not stored: {why}\n"));
-            }
-        }
-        if pages.is_empty() {
-            empty.push(node);
-        } else if pages.len() >= STORED_PAGES_MAX {
-            missing.push_str(&format!(
-                "node {node}: only the {STORED_PAGES_MAX} shortest URLs are shown\n"
-            ));
-        }
+    for row in rows {
+        table.row(row);
     }
-
-    if !empty.is_empty() {
-        missing.push_str(&format!(
-            "nothing is stored on node {}: no request has reached the cache lately, or the page \
-             was removed\n",
-            empty.join(", ")
-        ));
-    }
-    missing.push_str(&names.silent_lines(&found.silent));
-    if rows > 0 {
-        table.text() + &missing
-    } else {
-        missing
-    }
+    table.text()
 }
 
-fn row(node: &str, page: &StoredPage, variant: &StoredVariant) -> [String; 10] {
-    let fresh = match variant.fresh_for_s {
-        _ if variant.is_purged => "purged".to_owned(),
-        left_s @ 1.. => format!(
-            "{} ({})",
-            format_span(left_s.unsigned_abs()),
-            variant.decided_by
-        ),
-        _ => "stale".to_owned(),
-    };
+fn variant_row(node: &str, page: &StoredPage, variant: &StoredVariant) -> [String; 10] {
+    let public = if variant.is_public { "yes" } else { "no" };
     [
         node.to_owned(),
         page.url.clone(),
         page.route.clone(),
         variant.status.to_string(),
         format_span(variant.age_s.into()),
-        fresh,
-        if variant.is_public { "yes" } else { "no" }.to_owned(),
+        format_freshness(variant),
+        public.to_owned(),
         variant.bytes.to_string(),
         variant.vary.join(", "),
         variant.tags.join(", "),
     ]
 }
 
+/// Says how long a response stays fresh, and which rule has set its lifetime.
+fn format_freshness(variant: &StoredVariant) -> String {
+    if variant.is_purged {
+        return "purged".to_owned();
+    }
+    if variant.fresh_for_s <= 0 {
+        return "stale".to_owned();
+    }
+    let remaining = format_span(variant.fresh_for_s.unsigned_abs());
+    format!("{remaining} ({})", variant.decided_by)
+}
+
+/// Explains why pages or whole nodes are missing from the table.
+fn format_omissions(stored: &StoredPages, names: &NodeNames) -> String {
+    let mut text = String::new();
+    let mut empty_nodes = Vec::new();
+    for (id, pages) in &stored.nodes {
+        let node = names.name(*id);
+        for page in pages {
+            if let Some(not_stored) = &page.not_stored {
+                let url = sanitize(&page.url);
+                let reason = sanitize(&not_stored.why);
+                text += &format!("node {node}: {url} is not stored: {reason}\n");
+            }
+        }
+        if pages.is_empty() {
+            empty_nodes.push(node);
+        } else if pages.len() >= STORED_PAGES_MAX {
+            text += &format!("node {node}: only the {STORED_PAGES_MAX} shortest URLs are shown\n");
+        }
+    }
+
+    if !empty_nodes.is_empty() {
+        text += &format!(
+            "nothing is stored on node {}: no request has reached the cache lately, or the page \
+             was removed\n",
+            empty_nodes.join(", ")
+        );
+    }
+    text
+}
+
 /// Formats the usage of all caches as a table.
-fn summary(report: &CacheReport, names: &NodeNames) -> String {
+fn format_stats(report: &CacheReport, names: &NodeNames) -> String {
     let mut table = Table::new(&[
         "NODE",
         "REQUESTS",
@@ -195,35 +230,34 @@ fn summary(report: &CacheReport, names: &NodeNames) -> String {
         "PAGES",
         "REMOVED FOR SPACE",
     ]);
-    for (node, usage) in &report.nodes {
-        let CacheUsage {
-            bytes,
-            bytes_max,
-            pages,
-            evictions,
-            requests,
-        } = usage;
-        let all: u64 = requests.values().sum();
-        let saved: u64 = ["hit", "stale", "joined", "revalidated"]
-            .iter()
-            .filter_map(|one| requests.get(*one))
-            .sum();
-        let share = if all == 0 {
-            String::new()
-        } else {
-            format!("{:.1} %", saved as f64 * 100.0 / all as f64)
-        };
-        let mebibytes = |bytes: &u64| bytes.div_ceil(1 << 20);
-        table.row([
-            names.name(*node),
-            all.to_string(),
-            share,
-            format!("{} of {} MiB", mebibytes(bytes), mebibytes(bytes_max)),
-            pages.to_string(),
-            evictions.to_string(),
-        ]);
+    for (id, usage) in &report.nodes {
+        table.row(usage_row(names.name(*id), usage));
     }
     table.text() + &names.silent_lines(&report.silent)
+}
+
+fn usage_row(node: String, usage: &CacheUsage) -> [String; 6] {
+    let requests: u64 = usage.requests.values().sum();
+    let hits: u64 = SERVED_FROM_CACHE
+        .into_iter()
+        .filter_map(|outcome| usage.requests.get(outcome))
+        .sum();
+    let hit_ratio = if requests == 0 {
+        String::new()
+    } else {
+        format!("{:.1} %", hits as f64 * 100.0 / requests as f64)
+    };
+
+    let used = usage.bytes.div_ceil(MEBIBYTE);
+    let capacity = usage.bytes_max.div_ceil(MEBIBYTE);
+    [
+        node,
+        requests.to_string(),
+        hit_ratio,
+        format!("{used} of {capacity} MiB"),
+        usage.pages.to_string(),
+        usage.evictions.to_string(),
+    ]
 }
 
 #[cfg(test)]
@@ -275,7 +309,7 @@ mod tests {
             (NodeId(3), vec![]),
         ]
         .into();
-        let text = describe(
+        let text = format_pages(
             &StoredPages {
                 nodes,
                 silent: vec![NodeId(4)],
@@ -312,7 +346,7 @@ mod tests {
             requests: requests.into(),
         };
         let names = NodeNames::from_iter([(NodeId(1), "gw-1")]);
-        let text = summary(
+        let text = format_stats(
             &CacheReport {
                 nodes: [(NodeId(1), usage)].into(),
                 silent: Vec::new(),

@@ -6,10 +6,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use base::{clock, secret::Form};
+use base::{clock::Timestamp, secret::Form};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use clap::{Args, Subcommand};
-use jiff::Timestamp;
 use model::{
     Kind, Name,
     api::{CommonParameters, Consistency, GetRenewal, NoBody, Object, RenewCertificate},
@@ -19,17 +18,14 @@ use serde_json::{Value, json};
 
 use crate::{
     client::Call,
-    command::{
-        object::{Spec, Verbs, list},
-        read, secret,
-        token::format_span,
-    },
+    command::object::{Spec, Verbs, list},
     failure::Failure,
     global::Global,
-    input::field,
+    input::{field, read, secret},
     output::{
         self,
         table::{Columns, join_strings, optional},
+        time::{format_date, format_span},
     },
     text::sanitize,
 };
@@ -39,6 +35,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A certificate is marked if it has fewer days left than this.
 const WARNING_DAYS: u64 = 14;
+const SECONDS_PER_DAY: u64 = 86_400;
 
 /// Commands for certificates.
 #[derive(Debug, Subcommand)]
@@ -72,7 +69,7 @@ impl Command {
                 let mut items = list(&global.client()?, Kind::Certificate).await?;
                 items.sort_by_key(|item| expiry_s(&item.spec));
                 output::print_list(global.output, &items, |items| {
-                    format_expiries(items, clock::Timestamp::now().as_secs())
+                    format_expiries(items, Timestamp::now().as_secs())
                 })
             }
         }
@@ -81,19 +78,15 @@ impl Command {
 
 /// Formats the days that each certificate has left, and marks certificates that expire soon.
 fn format_expiries(items: &[Object], now_s: u64) -> String {
-    let end_s = |item: &Object| expiry_s(&item.spec);
-    let days_left = |item: &Object| end_s(item).map(|end_s| end_s.saturating_sub(now_s) / 86_400);
     Columns::new(items)
         .column("NAME", |item| &item.name)
-        .column("EXPIRES", |item| optional(end_s(item).map(format_date)))
-        .column("DAYS LEFT", |item| optional(days_left(item)))
-        .column("STATE", |item| match days_left(item) {
-            _ if is_placeholder(&item.spec) => "NOT ISSUED YET",
-            _ if end_s(item).is_some_and(|end_s| end_s <= now_s) => "EXPIRED",
-            Some(..WARNING_DAYS) => "EXPIRES SOON",
-            Some(_) => "valid",
-            None => "",
+        .column("EXPIRES", |item| {
+            optional(expiry_s(&item.spec).map(format_date))
         })
+        .column("DAYS LEFT", |item| {
+            optional(expiry_s(&item.spec).map(|end_s| days_left(end_s, now_s)))
+        })
+        .column("STATE", |item| describe_state(&item.spec, now_s))
         .column("RENEWAL", |item| {
             if item.spec["acme"].is_null() {
                 "manual"
@@ -106,6 +99,20 @@ fn format_expiries(items: &[Object], now_s: u64) -> String {
         .text()
 }
 
+fn days_left(end_s: u64, now_s: u64) -> u64 {
+    end_s.saturating_sub(now_s) / SECONDS_PER_DAY
+}
+
+fn describe_state(spec: &Value, now_s: u64) -> &'static str {
+    match expiry_s(spec) {
+        Some(end_s) if end_s <= now_s => "EXPIRED",
+        Some(end_s) if days_left(end_s, now_s) < WARNING_DAYS => "EXPIRES SOON",
+        Some(_) => "valid",
+        None if is_placeholder(spec) => "NOT ISSUED YET",
+        None => "",
+    }
+}
+
 /// True if the ACME authority has not issued the certificate yet, so the nodes serve a placeholder.
 fn is_placeholder(spec: &Value) -> bool {
     !spec["acme"].is_null() && spec["leaf"]["subject"] == "CN=not issued yet"
@@ -113,46 +120,43 @@ fn is_placeholder(spec: &Value) -> bool {
 
 /// Returns when an issued certificate expires, in seconds since the Unix epoch.
 fn expiry_s(spec: &Value) -> Option<u64> {
-    spec["leaf"]["not_after_s"]
-        .as_u64()
-        .filter(|_| !is_placeholder(spec))
+    if is_placeholder(spec) {
+        return None;
+    }
+    spec["leaf"]["not_after_s"].as_u64()
 }
 
 fn format_hosts(spec: &Value) -> String {
-    join_strings(if spec["hosts"].is_null() {
-        &spec["leaf"]["hosts"]
-    } else {
-        &spec["hosts"]
-    })
+    match &spec["hosts"] {
+        Value::Null => join_strings(&spec["leaf"]["hosts"]),
+        hosts => join_strings(hosts),
+    }
 }
 
 /// Requests an order, and waits up to `--timeout` for the new certificate.
 async fn renew(global: &Global, name: Name, message: Option<String>) -> Result<(), Failure> {
     let client = global.client()?;
-    let begun = Instant::now();
+    let started = Instant::now();
     let common = CommonParameters {
         message,
         ..CommonParameters::default()
     };
-    let mut status = client
-        .send(Call::new(
-            &RenewCertificate { name: name.clone() },
-            &NoBody,
-            &common,
-        ))
-        .await?;
-    let old = status.fingerprint.clone();
-    let newest = CommonParameters {
+    let call = Call::new(&RenewCertificate { name: name.clone() }, &NoBody, &common);
+    let mut status = client.send(call).await?;
+
+    let old_fingerprint = status.fingerprint.clone();
+    let linearizable = CommonParameters {
         consistency: Some(Consistency::Linearizable),
         ..CommonParameters::default()
     };
-    while status.fingerprint == old {
+
+    while status.fingerprint == old_fingerprint {
         let reason = status
             .error
             .as_deref()
             .map(|error| format!(": {}", sanitize(error)))
             .unwrap_or_default();
-        let left = global.timeout.saturating_sub(begun.elapsed());
+        let left = global.timeout.saturating_sub(started.elapsed());
         if status.wait_s > left.as_secs() {
             return Err(Failure::unknown(format!(
                 "certificate {name} is not renewed yet{reason}. The authority has asked for a \
@@ -166,29 +170,15 @@ async fn renew(global: &Global, name: Name, message: Option<String>) -> Result<(
                  `gwctl doctor`"
             )));
         }
+
         tokio::time::sleep(POLL_INTERVAL).await;
-        status = client
-            .send(Call::new(
-                &GetRenewal { name: name.clone() },
-                &NoBody,
-                &newest,
-            ))
-            .await?;
+        let call = Call::new(&GetRenewal { name: name.clone() }, &NoBody, &linearizable);
+        status = client.send(call).await?;
     }
 
     output::print(global.output, &status, |_| {
         format!("Certificate {name} was renewed, with a new key.\n")
     })
-}
-
-/// Formats the date (UTC) of a time in seconds since the Unix epoch, for example `2026-11-28`.
-pub(crate) fn format_date(seconds: u64) -> String {
-    let time = i64::try_from(seconds)
-        .ok()
-        .and_then(|seconds| Timestamp::from_second(seconds).ok());
-    time.unwrap_or(Timestamp::MAX)
-        .strftime("%Y-%m-%d")
-        .to_string()
 }
 
 /// The options for a certificate.
@@ -254,6 +244,48 @@ pub(crate) struct CertificateSpec {
     no_client_crl: bool,
 }
 
+impl CertificateSpec {
+    /// Applies the options for client certificates (mTLS).
+    fn change_client(&self, spec: &mut Value) -> Result<(), Failure> {
+        if let Some(file) = &self.client_ca {
+            field::put(spec, &["client", "ca"], read(file)?.into());
+        }
+        if let Some(file) = &self.client_crl {
+            field::put(spec, &["client", "crl"], read_crl(file)?.into());
+        }
+        if self.no_client_crl && spec["client"].is_object() {
+            // A missing field would keep the stored lists.
+            field::put(spec, &["client", "crl"], json!(""));
+        }
+        Ok(())
+    }
+
+    fn change_acme(&self, spec: &mut Value) -> Result<(), Failure> {
+        if self.acme && spec["acme"].is_null() {
+            field::put(spec, &["acme"], json!({}));
+        }
+        field::put_option(spec, &["acme", "directory"], &self.acme_directory);
+        field::put_option(spec, &["acme", "contact"], &self.acme_contact);
+        if let Some(file) = &self.acme_ca {
+            field::put(spec, &["acme", "ca"], read(file)?.into());
+        }
+        if let Some(id) = &self.acme_eab_id {
+            let account = json!({"key_id": id, "secret": self.acme_eab_secret});
+            field::put(spec, &["acme", "external_account"], account);
+        }
+
+        if self.acme_dns_server.is_some() || self.acme_dns_webhook.is_some() {
+            // The fields of the previous provider must not stay.
+            field::put(spec, &["acme", "dns"], json!({}));
+        }
+        field::put_option(spec, &["acme", "dns", "server"], &self.acme_dns_server);
+        field::put_option(spec, &["acme", "dns", "key"], &self.acme_dns_key);
+        field::put_option(spec, &["acme", "dns", "webhook"], &self.acme_dns_webhook);
+        field::put_option(spec, &["acme", "dns", "secret"], &self.acme_dns_secret);
+        Ok(())
+    }
+}
+
 /// Reads revocation lists from a file, or PEM from standard input for `-`. Returns them as PEM.
 fn read_crl(file: &str) -> Result<String, Failure> {
     let invalid = |reason: String| Failure::usage(format!("{file}: {reason}"));
@@ -262,15 +294,18 @@ fn read_crl(file: &str) -> Result<String, Failure> {
         bytes = read(file)?.into_bytes();
     } else {
         let limit = CRL_FILE_BYTES_MAX as u64 + 1;
-        let copied = File::open(file).and_then(|opened| opened.take(limit).read_to_end(&mut bytes));
-        copied.map_err(|error| invalid(error.to_string()))?;
+        File::open(file)
+            .and_then(|opened| opened.take(limit).read_to_end(&mut bytes))
+            .map_err(|error| invalid(error.to_string()))?;
     }
+
     if bytes.len() > CRL_FILE_BYTES_MAX {
         return Err(invalid(format!(
             "revocation lists may have at most {} MiB",
             CRL_FILE_BYTES_MAX >> 20
         )));
     }
+
     match str::from_utf8(&bytes) {
         // A failed download must not remove the lists.
         Ok("") => Err(invalid(
@@ -320,55 +355,20 @@ Examples:
     const OPTIONAL_COLUMNS: &'static [&'static str] = &["SUBJECT"];
 
     fn change(&self, _name: &str, spec: &mut Value) -> Result<(), Failure> {
-        if self.chain.is_some() {
+        if let Some(file) = &self.chain {
             // Otherwise the next ACME renewal would overwrite this certificate.
             field::drop_field(spec, "acme");
+            field::put(spec, &["chain"], read(file)?.into());
         }
-
-        let begins_acme = self.acme && spec["acme"].is_null();
-        let pem = |file: &Option<String>| file.as_deref().map(read).transpose();
-        field::put_option(spec, &["chain"], pem(&self.chain)?);
-        field::put_option(
-            spec,
-            &["key"],
-            self.key
-                .as_deref()
-                .map(|file| secret(file, Form::Text))
-                .transpose()?,
-        );
+        if let Some(file) = &self.key {
+            field::put(spec, &["key"], secret(file, Form::Text)?.into());
+        }
 
         field::put_option(spec, &["hosts"], &self.host);
         field::put_option(spec, &["default"], self.default);
         field::put_option(spec, &["min_version"], &self.min_version);
-        field::put_option(spec, &["client", "ca"], pem(&self.client_ca)?);
-        field::put_option(
-            spec,
-            &["client", "crl"],
-            self.client_crl.as_deref().map(read_crl).transpose()?,
-        );
-        if self.no_client_crl && spec["client"].is_object() {
-            field::put(spec, &["client", "crl"], json!(""));
-        }
-        field::put_option(spec, &["acme"], begins_acme.then(|| json!({})));
-        field::put_option(spec, &["acme", "directory"], &self.acme_directory);
-        field::put_option(spec, &["acme", "contact"], &self.acme_contact);
-        field::put_option(spec, &["acme", "ca"], pem(&self.acme_ca)?);
-
-        let account = |id| json!({"key_id": id, "secret": self.acme_eab_secret});
-        field::put_option(
-            spec,
-            &["acme", "external_account"],
-            self.acme_eab_id.as_ref().map(account),
-        );
-        if self.acme_dns_server.is_some() || self.acme_dns_webhook.is_some() {
-            // The fields of the previous provider must not stay.
-            field::put(spec, &["acme", "dns"], json!({}));
-        }
-        field::put_option(spec, &["acme", "dns", "server"], &self.acme_dns_server);
-        field::put_option(spec, &["acme", "dns", "key"], &self.acme_dns_key);
-        field::put_option(spec, &["acme", "dns", "webhook"], &self.acme_dns_webhook);
-        field::put_option(spec, &["acme", "dns", "secret"], &self.acme_dns_secret);
-        Ok(())
+        self.change_client(spec)?;
+        self.change_acme(spec)
     }
 
     fn is_whole(&self) -> bool {
@@ -376,24 +376,21 @@ Examples:
     }
 
     fn check(spec: &Value) -> Result<(), Failure> {
-        match spec["acme"].is_null() && (spec["chain"].is_null() || spec["key"].is_null()) {
-            true => Err(Failure::usage(
+        if spec["acme"].is_null() && (spec["chain"].is_null() || spec["key"].is_null()) {
+            return Err(Failure::usage(
                 "a new certificate needs --chain and --key, or --acme and --host",
-            )),
-            false => Ok(()),
+            ));
         }
+        Ok(())
     }
 
     fn cells(spec: &Value) -> Vec<String> {
         let leaf = &spec["leaf"];
+        let default = if spec["default"] == true { "yes" } else { "" };
         vec![
             format_hosts(spec),
             expiry_s(spec).map(format_date).unwrap_or_default(),
-            if spec["default"] == true {
-                "yes".to_owned()
-            } else {
-                String::new()
-            },
+            default.to_owned(),
             leaf["subject"].as_str().unwrap_or_default().to_owned(),
             format_crls(spec),
         ]

@@ -18,10 +18,11 @@ use model::api::{
 use self::backup::Backup;
 use crate::{
     client::{Client, local, members},
-    command::{object::parse_name, rollout::ClusterGuard, token},
+    command::rollout::ClusterGuard,
     failure::Failure,
     global::Global,
-    output,
+    input::parse_name,
+    output::{self, time::format_expiry},
     text::{sanitize, sanitize_lines},
 };
 
@@ -100,25 +101,22 @@ pub(crate) struct Local {
 }
 
 impl Local {
-    fn folder(&self) -> PathBuf {
+    fn data_dir(&self) -> PathBuf {
         self.data.clone().unwrap_or_else(local::data)
     }
 
     fn client(&self, global: &Global) -> Client {
-        let socket = global
-            .socket
-            .clone()
-            .unwrap_or_else(|| self.folder().join("admin.sock"));
+        let socket = match &global.socket {
+            Some(socket) => socket.clone(),
+            None => self.data_dir().join("admin.sock"),
+        };
         Client::socket(socket, global.timeout)
     }
 
-    /// Returns the absolute path of the data directory.
-    fn data(&self) -> String {
-        let folder = self.folder();
-        std::path::absolute(&folder)
-            .unwrap_or(folder)
-            .display()
-            .to_string()
+    fn absolute_data_dir(&self) -> String {
+        let path = self.data_dir();
+        let absolute = std::path::absolute(&path).unwrap_or(path);
+        absolute.display().to_string()
     }
 }
 
@@ -157,60 +155,62 @@ impl Command {
             Self::Backup(backup) => backup.run(global).await,
             Self::Leave(local) => removal::leave(&local.client(global)).await,
             Self::Reconnect { addresses, local } => {
-                let client = local.client(global);
-                let request = ReconnectRequest { addresses };
-                let ReconnectResult { reached } = client.call_with(&Reconnect {}, &request).await?;
-                if reached.is_empty() {
-                    let hint = "check that these are addresses of peer ports (7000 by default)";
-                    return Err(Failure::unavailable("no other member responds").hint(hint));
-                }
-                let names = client.node_names().await;
-                output::write(&format!(
-                    "These members responded: {}. The others will receive the new addresses \
-                     automatically.\n",
-                    names.list(&reached)
-                ))
+                reconnect(&local.client(global), addresses).await
             }
             Self::Remove { node } => removal::remove(global, &node).await,
-            Self::Freeze { reason } => {
-                global
-                    .client()?
-                    .call_with(&FreezeConfig {}, &FreezeRequest { reason })
-                    .await?;
-                output::write(
-                    "The config is frozen. To allow changes again: gwctl cluster unfreeze\n",
-                )
-            }
-            Self::Unfreeze => {
-                global.client()?.call(&UnfreezeConfig {}).await?;
-                output::write("The config can be changed.\n")
-            }
+            Self::Freeze { reason } => freeze(&global.client()?, reason).await,
+            Self::Unfreeze => unfreeze(&global.client()?).await,
             Self::Guard(guard) => guard.run(global).await,
             Self::RotateSecrets => rotate_secrets::run(global).await,
-            Self::Transfer { to } => {
-                let client = global.client()?;
-                let names = client.node_names().await;
-                let request = TransferRequest {
-                    to: to.map(|to| names.id(&to)).transpose()?,
-                };
-                let leader = client
-                    .call_with(&TransferLeadership {}, &request)
-                    .await?
-                    .leader;
-                output::write(&format!(
-                    "The leadership was transferred to {}.\n",
-                    names.name(leader)
-                ))
-            }
-            Self::Ca => {
-                let ca = members::ca(&global.client()?).await?;
-                output::print(global.output, &CaCertificate { pem: ca }, |ca| {
-                    sanitize_lines(&ca.pem)
-                })
-            }
+            Self::Transfer { to } => transfer_leadership(&global.client()?, to).await,
+            Self::Ca => print_ca(global).await,
             Self::Token(command) => command.run(global).await,
         }
     }
+}
+
+async fn reconnect(client: &Client, addresses: Vec<String>) -> Result<(), Failure> {
+    let request = ReconnectRequest { addresses };
+    let ReconnectResult { reached } = client.call_with(&Reconnect {}, &request).await?;
+    if reached.is_empty() {
+        let hint = "check that these are addresses of peer ports (7000 by default)";
+        return Err(Failure::unavailable("no other member responds").hint(hint));
+    }
+
+    let names = client.node_names().await;
+    output::write(&format!(
+        "These members responded: {}. The others will receive the new addresses automatically.\n",
+        names.list(&reached)
+    ))
+}
+
+async fn freeze(client: &Client, reason: String) -> Result<(), Failure> {
+    let request = FreezeRequest { reason };
+    client.call_with(&FreezeConfig {}, &request).await?;
+    output::write("The config is frozen. To allow changes again: gwctl cluster unfreeze\n")
+}
+
+async fn unfreeze(client: &Client) -> Result<(), Failure> {
+    client.call(&UnfreezeConfig {}).await?;
+    output::write("The config can be changed.\n")
+}
+
+async fn transfer_leadership(client: &Client, to: Option<String>) -> Result<(), Failure> {
+    let names = client.node_names().await;
+    let request = TransferRequest {
+        to: to.map(|to| names.id(&to)).transpose()?,
+    };
+    let transferred = client.call_with(&TransferLeadership {}, &request).await?;
+
+    let leader = names.name(transferred.leader);
+    output::write(&format!("The leadership was transferred to {leader}.\n"))
+}
+
+async fn print_ca(global: &Global) -> Result<(), Failure> {
+    let ca = CaCertificate {
+        pem: members::ca(&global.client()?).await?,
+    };
+    output::print(global.output, &ca, |ca| sanitize_lines(&ca.pem))
 }
 
 impl TokenCommand {
@@ -218,30 +218,28 @@ impl TokenCommand {
         let client = global.client()?;
         match self {
             Self::Create { ttl, uses } => {
-                let made = client
-                    .call_with(&CreateJoinToken {}, &JoinTokenRequest { ttl, uses })
-                    .await?;
-                output::print(global.output, &made, |made| {
+                let request = JoinTokenRequest { ttl, uses };
+                let created = client.call_with(&CreateJoinToken {}, &request).await?;
+                output::print(global.output, &created, |created| {
                     format!(
                         "id:      {}\nexpires: {}\n\n{}",
-                        sanitize(&made.id),
-                        token::format_expiry(made.expires_at_ms),
-                        form::join_command(&made.address, &made.token, &made.data),
+                        sanitize(&created.id),
+                        format_expiry(created.expires_at_ms),
+                        form::join_command(&created.address, &created.token, &created.data),
                     )
                 })
             }
             Self::List => {
                 let tokens = client.call(&ListJoinTokens {}).await?;
                 output::print(global.output, &tokens, |tokens| {
-                    token::format_table(&tokens.items)
+                    output::tokens::format_table(&tokens.items)
                 })
             }
             Self::Delete { id } => {
-                client
-                    .call(&DeleteJoinToken {
-                        id: parse_name(&id)?.to_string(),
-                    })
-                    .await?;
+                let delete = DeleteJoinToken {
+                    id: parse_name(&id)?.to_string(),
+                };
+                client.call(&delete).await?;
                 output::write(&format!("The join token {id} was deleted.\n"))
             }
         }

@@ -11,9 +11,9 @@ use crate::{
         self,
         context::{Contexts, line, path, select},
     },
-    command::{read, secret},
     failure::Failure,
     global::Global,
+    input::{read, secret},
     output::{self, table::Table},
     text::sanitize,
 };
@@ -82,7 +82,8 @@ impl Command {
                     );
                 }
 
-                let context = line::check(global.describe(|| line::decode(&read_pasted_line()?))?)?;
+                let context =
+                    line::check(global.build_context(|| line::decode(&read_pasted_line()?))?)?;
                 contexts.contexts.insert(name.clone(), context);
                 let current = contexts.current.get_or_insert_with(|| name.clone()).clone();
                 contexts.save(&path)?;

@@ -8,13 +8,14 @@ use model::{
 };
 
 use crate::{
-    command::{
-        history::age,
-        traffic::format::{share, time},
-    },
     failure::Failure,
     global::Global,
-    output::{self, fit::line_width},
+    output::{
+        self,
+        fit::line_width,
+        number::share,
+        time::{age, local_time},
+    },
     text::{join, paragraph},
 };
 
@@ -66,8 +67,8 @@ impl Doctor {
 /// Formats a problem as one sentence, with its start or its end.
 pub(super) fn headline(found: &FoundProblem, width: usize) -> String {
     let when = match found.ended_ms {
-        Some(ended_ms) => format!("recovered at {}", time(ended_ms / 1_000)),
-        None => format!("since {}", time(found.since_ms / 1_000)),
+        Some(ended_ms) => format!("recovered at {}", local_time(ended_ms / 1_000)),
+        None => format!("since {}", local_time(found.since_ms / 1_000)),
     };
     paragraph("", &format!("{} ({when})", found.what), width)
 }

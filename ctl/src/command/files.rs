@@ -13,13 +13,12 @@ use serde_json::Value;
 use crate::{
     client::Call,
     command::{
-        Wait,
-        changes::report,
-        object::{delete, list, parse_name},
-        read,
+        object::{delete, list},
+        write::{Wait, report},
     },
     failure::Failure,
     global::Global,
+    input::{parse_name, read},
     output::{
         self,
         table::{Table, join_items},
@@ -172,7 +171,7 @@ fn table(items: &[Object]) -> String {
 impl Delete {
     /// Deletes a set that no policy refers to.
     pub(crate) async fn run(self, global: &Global, kind: Kind) -> Result<(), Failure> {
-        delete(global, &global.client()?, (kind, &self.name), &self.wait).await
+        delete(global, &global.client()?, kind, &self.name, &self.wait).await
     }
 }
 

@@ -15,13 +15,14 @@ use model::{
 };
 
 use crate::{
-    command::{changes, rollout, token::format_span, traffic::format::time},
+    command::rollout,
     failure::Failure,
     global::Global,
     output::{
-        self,
+        self, changes,
         fit::line_width,
         table::{Columns, optional},
+        time::format_time,
     },
     text::{paragraph, sanitize},
 };
@@ -158,20 +159,6 @@ impl Diff {
         };
         let diff = global.client()?.call(&diff).await?;
         output::print(global.output, &diff, describe_diff)
-    }
-}
-
-/// Formats the time since an event, for example `5m ago`.
-pub(crate) fn age(at_ms: u64, now_ms: u64) -> String {
-    format!("{} ago", format_span(now_ms.saturating_sub(at_ms) / 1_000))
-}
-
-/// Formats the time of an event: its age in the first hour, and the local time after that.
-pub(crate) fn format_time(at_ms: u64, now_ms: u64) -> String {
-    if now_ms.saturating_sub(at_ms) < 3_600_000 {
-        age(at_ms, now_ms)
-    } else {
-        time(at_ms / 1_000)
     }
 }
 

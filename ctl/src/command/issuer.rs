@@ -9,14 +9,13 @@ use model::{
 use crate::{
     client::Call,
     command::{
-        Wait,
-        certificate::format_date,
-        changes::report,
-        object::{list, parse_name},
+        object::list,
+        write::{Wait, report},
     },
     failure::Failure,
     global::Global,
-    output::{self, table::Table},
+    input::parse_name,
+    output::{self, table::Table, time::format_date},
 };
 
 /// Commands for token issuers.

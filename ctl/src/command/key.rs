@@ -12,19 +12,16 @@ use model::{
 use crate::{
     client::{Call, Client},
     command::{
-        Wait,
-        certificate::format_date,
-        check_lagging,
-        object::{delete, list, list_with, parse_name},
-        read,
-        token::{format_expiry, format_span},
+        object::{Listing, delete, list, list_with},
+        write::Wait,
     },
-    failure::Failure,
+    failure::{Failure, check_lagging},
     global::Global,
-    input::clean_secret,
+    input::{clean_secret, parse_name, read},
     output::{
         self,
         table::{Columns, optional},
+        time::{format_date, format_expiry, format_span},
     },
     text::sanitize,
 };
@@ -176,7 +173,7 @@ impl Command {
             }
             Self::Delete {
                 id: Some(id), wait, ..
-            } => delete(global, &client, (Kind::Key, &id), &wait).await,
+            } => delete(global, &client, Kind::Key, &id, &wait).await,
             Self::Delete { consumer, wait, .. } => {
                 // With a mistyped name, a leaked key would stay valid.
                 if let Some(name) = consumer.clone() {
@@ -197,7 +194,7 @@ impl Command {
                     .filter(belongs_to_consumer)
                     .collect();
                 for key in &keys {
-                    delete(global, &client, (Kind::Key, key.name.as_str()), &wait).await?;
+                    delete(global, &client, Kind::Key, key.name.as_str(), &wait).await?;
                 }
                 output::write(&format!("{} keys were revoked.\n", keys.len()))
             }
@@ -206,7 +203,7 @@ impl Command {
                     last_use: Some(true),
                     ..ListObjects::new(Kind::Key)
                 };
-                let (items, silent) = list_with(&client, keys).await?;
+                let Listing { items, silent } = list_with(&client, keys).await?;
                 output::print_list(global.output, &items, |items| {
                     format_table(items, Timestamp::now().as_secs())
                 })?;

@@ -13,10 +13,10 @@ use crate::{
         context::{self, Context, Contexts, line},
         members::is_same_ca,
     },
-    command::{object::parse_name, secret, token::format_expiry},
     failure::Failure,
     global::Global,
-    output,
+    input::{parse_name, secret},
+    output::{self, time::format_expiry},
     text::sanitize,
 };
 

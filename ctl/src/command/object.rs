@@ -9,7 +9,7 @@ use std::{borrow::Cow, collections::BTreeSet};
 
 use clap::{Args, Subcommand};
 use model::{
-    Kind, Name, NodeId,
+    Kind, NodeId,
     api::{
         self, CommonParameters, Consistency, DeleteObject, GetObject, ListObjects, NoBody,
         WriteResult,
@@ -17,13 +17,14 @@ use model::{
 };
 use serde_json::Value;
 
+use self::put::{Mode, Put};
 use crate::{
     client::{Call, Client},
-    command::{Confirm, Wait, changes::report, object::put::Put},
+    command::write::{Confirm, Wait, report},
     failure::{Failure, NOT_FOUND},
     global::Global,
-    input::field,
-    output::{self, table::Table},
+    input::{field, parse_name},
+    output::{self, command_name, table::Table},
 };
 
 /// The command line options for a kind of object.
@@ -69,7 +70,8 @@ pub(crate) trait Spec: Args {
 
 /// The help text for options of `set`.
 const SET_HELP: &str = "\
-An option that can be repeated replaces the whole list: `--host a --host b` leaves only these two hosts.
+An option that can be repeated replaces the whole list: `--host a --host b` leaves only these \
+two hosts.
 To change single values of a list, use `--add hosts=c` and `--remove hosts=a`.
 Options of the form NAME=VALUE change only the entry NAME.";
 
@@ -118,30 +120,20 @@ impl<S: Spec> Verbs<S> {
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
         let client = global.client()?;
         match self {
-            Self::Add(put) => put.run(global, &client, true).await,
-            Self::Set(put) => put.run(global, &client, false).await,
+            Self::Add(put) => put.run(global, &client, Mode::Add).await,
+            Self::Set(put) => put.run(global, &client, Mode::Set).await,
             Self::Edit {
                 name,
                 wait,
                 confirm,
             } => edit::run(global, &client, S::KIND, &name, &wait, &confirm).await,
             Self::Get { name } => {
-                let object = client
-                    .call(&GetObject {
-                        kind: S::KIND,
-                        name: parse_name(&name)?,
-                    })
-                    .await?;
-                output::print(global.output, &object, |object| {
-                    let head = format!(
-                        "# {} {}, created at revision {}, last changed at revision {}\n",
-                        command_name(object.kind),
-                        object.name,
-                        object.created,
-                        object.changed
-                    );
-                    head + &output::yaml(&object.spec).unwrap_or_default()
-                })
+                let get = GetObject {
+                    kind: S::KIND,
+                    name: parse_name(&name)?,
+                };
+                let object = client.call(&get).await?;
+                output::print(global.output, &object, format_object)
             }
             Self::List(options) => options.run::<S>(global, &client).await,
             Self::Delete {
@@ -150,7 +142,7 @@ impl<S: Spec> Verbs<S> {
                 wait,
                 confirm,
             } => {
-                let call = delete_request((S::KIND, &name), &confirm.parameters(&wait, global))?;
+                let call = delete_request(S::KIND, &name, &confirm.parameters(&wait, global))?;
                 let applied = client.send(call.if_match(if_match)).await?;
                 confirm.report(global, &applied).await
             }
@@ -162,18 +154,19 @@ impl<S: Spec> Verbs<S> {
 pub(crate) async fn delete(
     global: &Global,
     client: &Client,
-    object: (Kind, &str),
+    kind: Kind,
+    name: &str,
     wait: &Wait,
 ) -> Result<(), Failure> {
-    let applied = client
-        .send(delete_request(object, &wait.parameters(global))?)
-        .await?;
+    let call = delete_request(kind, name, &wait.parameters(global))?;
+    let applied = client.send(call).await?;
     report(global, &applied).await
 }
 
 /// Returns the request that deletes an object.
 fn delete_request(
-    (kind, name): (Kind, &str),
+    kind: Kind,
+    name: &str,
     common: &CommonParameters,
 ) -> Result<Call<WriteResult>, Failure> {
     let delete = DeleteObject {
@@ -183,6 +176,18 @@ fn delete_request(
         dry_run: None,
     };
     Ok(Call::new(&delete, &NoBody, common))
+}
+
+/// Formats an object as YAML, below a comment with its revisions.
+fn format_object(object: &api::Object) -> String {
+    let comment = format!(
+        "# {} {}, created at revision {}, last changed at revision {}\n",
+        command_name(object.kind),
+        object.name,
+        object.created,
+        object.changed
+    );
+    comment + &output::yaml(&object.spec).unwrap_or_default()
 }
 
 /// Formats the objects as a table.
@@ -199,43 +204,37 @@ pub(crate) fn table<S: Spec>(items: &[api::Object]) -> String {
 fn row<S: Spec>(item: &api::Object) -> Vec<String> {
     let mut spec = Cow::Borrowed(&item.spec);
     if !item.required_policies.is_empty() {
-        let own = item.spec["policies"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .cloned();
-        let note = |name| {
-            if item.partly_required.contains(name) {
+        let mut policies = spec["policies"].as_array().cloned().unwrap_or_default();
+        for name in &item.required_policies {
+            let note = if item.partly_required.contains(name) {
                 "partly required"
             } else {
                 "required"
-            }
-        };
-        let required = item
-            .required_policies
-            .iter()
-            .map(|name| Value::from(format!("{name} ({})", note(name))));
-        field::put(
-            spec.to_mut(),
-            &["policies"],
-            Value::Array(own.chain(required).collect()),
-        );
+            };
+            policies.push(Value::from(format!("{name} ({note})")));
+        }
+        field::put(spec.to_mut(), &["policies"], Value::Array(policies));
     }
-    std::iter::once(item.name.to_string())
-        .chain(S::cells(&spec))
-        .collect()
+
+    let mut cells = vec![item.name.to_string()];
+    cells.extend(S::cells(&spec));
+    cells
 }
 
 /// Fetches all objects of a kind.
 pub(crate) async fn list(client: &Client, kind: Kind) -> Result<Vec<api::Object>, Failure> {
-    Ok(list_with(client, ListObjects::new(kind)).await?.0)
+    Ok(list_with(client, ListObjects::new(kind)).await?.items)
 }
 
-/// Fetches all pages of a list. Also returns the nodes that did not respond.
-pub(crate) async fn list_with(
-    client: &Client,
-    mut list: ListObjects,
-) -> Result<(Vec<api::Object>, BTreeSet<NodeId>), Failure> {
+/// All pages of a list of objects.
+pub(crate) struct Listing {
+    pub(crate) items: Vec<api::Object>,
+    /// The nodes that did not respond.
+    pub(crate) silent: BTreeSet<NodeId>,
+}
+
+/// Fetches all pages of a list.
+pub(crate) async fn list_with(client: &Client, mut list: ListObjects) -> Result<Listing, Failure> {
     let mut items = Vec::new();
     let mut silent = BTreeSet::new();
     loop {
@@ -244,30 +243,26 @@ pub(crate) async fn list_with(
         silent.extend(page.silent);
         match page.next {
             Some(next) => list.after = Some(next.to_string()),
-            None => return Ok((items, silent)),
+            None => return Ok(Listing { items, silent }),
         }
     }
 }
 
-/// Fetches the latest version of an object that is to be changed. If it does not exist, the error
+/// Fetches the latest version of an object before a change. If it does not exist, the error
 /// suggests a similar name.
 async fn fetch_existing(client: &Client, kind: Kind, name: &str) -> Result<api::Object, Failure> {
     let get = GetObject {
         kind,
         name: parse_name(name)?,
     };
-    client
-        .send(Call::new(&get, &NoBody, &linearizable()))
-        .await
-        .map_err(|failure| match failure.exit {
-            NOT_FOUND if kind.is_in_documents() || kind == Kind::Certificate => {
-                failure.hint(format!(
-                    "`gwctl {} add {name}` creates a new one",
-                    command_name(kind)
-                ))
-            }
-            _ => failure,
-        })
+    let has_add_command = kind.is_in_documents() || kind == Kind::Certificate;
+    match client.send(Call::new(&get, &NoBody, &linearizable())).await {
+        Err(failure) if failure.exit == NOT_FOUND && has_add_command => {
+            let command = command_name(kind);
+            Err(failure.hint(format!("`gwctl {command} add {name}` creates a new one")))
+        }
+        result => result,
+    }
 }
 
 /// Fetches the latest version of an object. Returns `None` if it does not exist.
@@ -289,14 +284,4 @@ fn linearizable() -> CommonParameters {
         consistency: Some(Consistency::Linearizable),
         ..CommonParameters::default()
     }
-}
-
-/// Returns the subcommand name for a kind, for example `tcp-route`.
-pub(crate) fn command_name(kind: Kind) -> String {
-    kind.singular().replace('_', "-")
-}
-
-/// Parses the name of an object. An invalid name is a usage error.
-pub(crate) fn parse_name(name: &str) -> Result<Name, Failure> {
-    Name::new(name).map_err(|error| Failure::usage(error.to_string()))
 }

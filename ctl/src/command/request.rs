@@ -12,10 +12,9 @@ use model::{
 };
 
 use crate::{
-    command::{token::format_span, traffic::format::duration},
     failure::Failure,
     global::Global,
-    output::{self, table::Table},
+    output::{self, number::duration, table::Table, time::format_span},
     text::{join, sanitize},
 };
 

@@ -10,14 +10,12 @@ use model::{
 use crate::{
     client::Call,
     command::{
-        Wait,
-        certificate::format_date,
-        check_lagging,
         object::{delete, list},
+        write::Wait,
     },
-    failure::Failure,
+    failure::{Failure, check_lagging},
     global::Global,
-    output::{self, table::Table},
+    output::{self, table::Table, time::format_date},
 };
 
 /// Commands for revocations.
@@ -122,7 +120,7 @@ impl Command {
                 output::print_list(global.output, &items, table)
             }
             Self::Delete { id, wait } => {
-                delete(global, &client, (Kind::Revocation, &id), &wait).await
+                delete(global, &client, Kind::Revocation, &id, &wait).await
             }
         }
     }

@@ -1,18 +1,13 @@
 //! `gwctl schema`: API schemas, and the JSON Schema of the config.
 
-pub(crate) mod guide;
-mod shape;
-
 use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand};
 use model::Kind;
 
-pub(crate) use self::shape::Shape;
-use crate::{command::files, failure::Failure, global::Global, output};
-
-/// Generated from the config types by `cargo xtask generate`.
-const CONFIG: &str = include_str!("../../config.schema.json");
+use crate::{
+    command::files, failure::Failure, global::Global, input::shape::CONFIG_SCHEMA, output,
+};
 
 /// Commands for schemas.
 #[derive(Debug, Subcommand)]
@@ -54,18 +49,12 @@ impl Command {
                 set,
                 skip_unsupported,
             }) => {
-                files::store(
-                    global,
-                    Kind::Schema,
-                    &set,
-                    collect_files(&set.files)?,
-                    skip_unsupported,
-                )
-                .await
+                let contents = collect_files(&set.files)?;
+                files::store(global, Kind::Schema, &set, contents, skip_unsupported).await
             }
             Self::List => files::show_all(global, Kind::Schema).await,
             Self::Delete(delete) => delete.run(global, Kind::Schema).await,
-            Self::Config => output::write(CONFIG),
+            Self::Config => output::write(CONFIG_SCHEMA),
         }
     }
 }

@@ -13,13 +13,12 @@ use serde_json::json;
 use crate::{
     client::Call,
     command::{
-        Wait,
-        changes::report,
-        object::{delete, list, parse_name},
-        secret,
+        object::{delete, list},
+        write::{Wait, report},
     },
     failure::Failure,
     global::Global,
+    input::{parse_name, secret},
     output::{self, table::Columns},
 };
 
@@ -78,7 +77,7 @@ impl Command {
                 })
             }
             Self::Delete { name, wait } => {
-                delete(global, &client, (Kind::Secret, &name), &wait).await
+                delete(global, &client, Kind::Secret, &name, &wait).await
             }
         }
     }

@@ -1,30 +1,26 @@
 //! `gwctl token`: manages tokens for the admin API.
 
-use base::clock::Timestamp;
+use std::net::IpAddr;
+
 use clap::{Subcommand, ValueEnum};
 use model::{
     Name,
-    api::{
-        AdminTokenRequest, CreateAdminToken, DeleteAdminToken, ListAdminTokens, NewAdminToken,
-        TokenInfo,
-    },
+    api::{AdminTokenRequest, CreateAdminToken, DeleteAdminToken, ListAdminTokens, NewAdminToken},
     cluster::Role,
 };
 use serde::Serialize;
 
 use crate::{
     client::{
-        self,
+        self, Client,
         context::{Context, line},
         members,
     },
-    command::{cluster::status, object::parse_name},
+    command::cluster::status,
     failure::Failure,
     global::Global,
-    output::{
-        self,
-        table::{Columns, optional},
-    },
+    input::parse_name,
+    output,
     text::sanitize,
 };
 
@@ -41,6 +37,17 @@ pub(crate) enum RoleName {
     Admin,
 }
 
+impl From<RoleName> for Role {
+    fn from(name: RoleName) -> Self {
+        match name {
+            RoleName::Registrar => Self::Registrar,
+            RoleName::Viewer => Self::Viewer,
+            RoleName::Operator => Self::Operator,
+            RoleName::Admin => Self::Admin,
+        }
+    }
+}
+
 /// A new token, with an encoded context for setting up gwctl on another machine.
 #[derive(Debug, Serialize)]
 struct TokenWithContext {
@@ -50,24 +57,16 @@ struct TokenWithContext {
     context: String,
 }
 
-fn text(made: &TokenWithContext, addresses: &[String]) -> String {
+fn format_new_token(created: &TokenWithContext, addresses: &[String]) -> String {
     let mut text = format!(
         "id:    {}\ntoken: {}\nThe token is only shown once. To use it with gwctl on another \
          machine, run there:\n\n\
          echo {} | gwctl context add\n",
-        sanitize(&made.id),
-        sanitize(&made.token),
-        sanitize(&made.context),
+        sanitize(&created.id),
+        sanitize(&created.token),
+        sanitize(&created.context),
     );
-    let is_local = |address: &String| {
-        client::host(address).is_some_and(|host| {
-            host == "localhost"
-                || host
-                    .parse::<std::net::IpAddr>()
-                    .is_ok_and(|ip| ip.is_loopback())
-        })
-    };
-    if addresses.iter().all(is_local) {
+    if addresses.iter().all(|address| is_loopback(address)) {
         text.push_str(&format!(
             "\nThis works only on this machine: the nodes serve the admin API at {}. To change \
              that, start them with --admin ADDRESS:9000.\n",
@@ -75,6 +74,13 @@ fn text(made: &TokenWithContext, addresses: &[String]) -> String {
         ));
     }
     text
+}
+
+fn is_loopback(address: &str) -> bool {
+    let Some(host) = client::host(address) else {
+        return false;
+    };
+    host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
 /// Commands for admin tokens.
@@ -117,92 +123,50 @@ impl Command {
                 label,
                 ttl,
             } => {
-                let role = match role {
-                    RoleName::Registrar => Role::Registrar,
-                    RoleName::Viewer => Role::Viewer,
-                    RoleName::Operator => Role::Operator,
-                    RoleName::Admin => Role::Admin,
-                };
-
-                // Fetch this before the token is created: if a later request failed, the new token
-                // could not be shown.
-                let status = status::fetch(&client).await?;
-                let addresses = client.addresses.updated(&client.addresses.order(), &status);
-                let ca = members::ca(&client).await?;
                 let request = AdminTokenRequest {
-                    role,
+                    role: role.into(),
                     upstream,
                     label,
                     ttl,
                 };
-                let NewAdminToken { id, token } =
-                    client.call_with(&CreateAdminToken {}, &request).await?;
-                let line = line::encode(&Context {
-                    addresses: addresses.clone(),
-                    token: token.clone(),
-                    ca,
-                })?;
-                let made = TokenWithContext {
-                    id,
-                    token,
-                    context: line,
-                };
-                output::print(global.output, &made, |made| text(made, &addresses))
+                create(global, &client, &request).await
             }
             Self::List => {
                 let tokens = client.call(&ListAdminTokens {}).await?;
-                output::print(global.output, &tokens, |tokens| format_table(&tokens.items))
+                output::print(global.output, &tokens, |tokens| {
+                    output::tokens::format_table(&tokens.items)
+                })
             }
             Self::Delete { id } => {
-                client
-                    .call(&DeleteAdminToken {
-                        id: parse_name(&id)?.to_string(),
-                    })
-                    .await?;
+                let delete = DeleteAdminToken {
+                    id: parse_name(&id)?.to_string(),
+                };
+                client.call(&delete).await?;
                 output::write(&format!("The admin token {id} was deleted.\n"))
             }
         }
     }
 }
 
-/// Formats the tokens as a table.
-pub(crate) fn format_table(tokens: &[TokenInfo]) -> String {
-    Columns::new(tokens)
-        .column("ID", |token| &token.id)
-        .column("ROLE", |token| optional(format_role(token)))
-        .column("LABEL", |token| &token.label)
-        .column("USES LEFT", |token| optional(token.uses_left))
-        .column("EXPIRES", |token| {
-            optional(token.expires_at_ms.map(format_expiry))
-        })
-        .text()
-}
+async fn create(
+    global: &Global,
+    client: &Client,
+    request: &AdminTokenRequest,
+) -> Result<(), Failure> {
+    // Fetch this before the token is created: if a later request failed, the new token could not
+    // be shown.
+    let status = status::fetch(client).await?;
+    let addresses = client.addresses.updated(&client.addresses.order(), &status);
+    let ca = members::ca(client).await?;
 
-/// Formats the role, for example `viewer` or `registrar (jobs)`.
-fn format_role(token: &TokenInfo) -> Option<String> {
-    let upstream = token
-        .upstream
-        .as_ref()
-        .map(|name| format!(" ({name})"))
-        .unwrap_or_default();
-    Some(format!("{:?}", token.role?).to_lowercase() + &upstream)
-}
-
-/// Formats the time until `at_ms` (milliseconds since the Unix epoch), for example `in 5m`.
-pub(crate) fn format_expiry(at_ms: u64) -> String {
-    let left_ms = at_ms.saturating_sub(Timestamp::now().as_millis());
-    match left_ms.div_ceil(1_000) {
-        0 => "expired".into(),
-        left_s => format!("in {}", format_span(left_s)),
-    }
-}
-
-/// Formats a duration in seconds in its largest sensible unit, for example `5m`.
-pub(crate) fn format_span(seconds: u64) -> String {
-    match seconds {
-        0..=119 => format!("{seconds}s"),
-        120..=7199 => format!("{}m", seconds / 60),
-        7200..=172_799 => format!("{}h", seconds / 3600),
-        _ => format!("{}d", seconds / 86_400),
-    }
+    let NewAdminToken { id, token } = client.call_with(&CreateAdminToken {}, request).await?;
+    let context = line::encode(&Context {
+        addresses: addresses.clone(),
+        token: token.clone(),
+        ca,
+    })?;
+    let created = TokenWithContext { id, token, context };
+    output::print(global.output, &created, |created| {
+        format_new_token(created, &addresses)
+    })
 }

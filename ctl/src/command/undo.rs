@@ -1,7 +1,5 @@
 //! `gwctl revert`, `gwctl rollback` and `gwctl confirm`.
 
-use std::io::{BufRead, IsTerminal};
-
 use clap::Args;
 use model::{
     Revision,
@@ -10,13 +8,13 @@ use model::{
 
 use crate::{
     client::Call,
-    command::{
-        Confirm, Wait,
-        changes::{describe_loss, report_plan},
-    },
+    command::write::{Confirm, Wait},
     failure::Failure,
     global::Global,
-    output::{self, Format},
+    output::{
+        self,
+        changes::{ask_for_confirmation, report_plan},
+    },
 };
 
 /// The options of `gwctl revert` and `gwctl rollback`.
@@ -54,45 +52,23 @@ impl Undo {
         let revision = Revision(self.revision);
         let common = self.confirm.parameters(&self.wait, global);
         let call = |dry_run| Call::new(&operation, &UndoRequest { revision, dry_run }, &common);
+
         let mut base = None;
         if !self.yes {
             let planned = client.send(call(true)).await?;
             if planned.counts.total() == 0 {
-                return report_plan(global, &planned);
+                return report_plan(global.output, &planned);
             }
-            if !ask_for_confirmation(global, &planned, verb)? {
+            if !ask_for_confirmation(global.output, &planned, verb)? {
                 return output::write("Nothing was changed.\n");
             }
             // Pin the revision, so that only the confirmed changes are applied.
             base = Some(planned.revision.0);
         }
+
         let applied = client.send(call(false).if_match(base)).await?;
         self.confirm.report(global, &applied).await
     }
-}
-
-/// Shows the planned changes and prompts for confirmation.
-pub(super) fn ask_for_confirmation(
-    global: &Global,
-    planned: &WriteResult,
-    verb: &str,
-) -> Result<bool, Failure> {
-    if global.output != Format::Table || !std::io::stdin().is_terminal() {
-        let failure =
-            Failure::usage("can't ask for confirmation without a terminal; nothing was changed");
-        let lines = planned.unprotected.iter().map(describe_loss).collect();
-        return Err(Failure { lines, ..failure }.hint("add --yes"));
-    }
-    report_plan(global, planned)?;
-    output::write(&format!("{verb}? [y/N] "))?;
-    let mut answer = String::new();
-    let read = std::io::stdin().lock().read_line(&mut answer);
-    read.map_err(|error| Failure::usage(format!("the answer can't be read: {error}")))?;
-    Ok(is_yes(&answer))
-}
-
-fn is_yes(answer: &str) -> bool {
-    matches!(answer.trim().to_lowercase().as_str(), "y" | "yes")
 }
 
 /// The options of `gwctl confirm`.
@@ -115,16 +91,5 @@ impl ConfirmChange {
         output::print(global.output, &confirmed, |confirmed| {
             format!("Revision {} stays\n", confirmed.revision)
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_yes_means_yes() {
-        assert!(is_yes("y\n") && is_yes(" YES "));
-        assert!(!is_yes("") && !is_yes("n\n") && !is_yes("yess"));
     }
 }

@@ -12,13 +12,10 @@ use self::{
     register::{Host, Register},
 };
 use crate::{
-    command::{
-        object::{Spec, Verbs},
-        read,
-    },
+    command::object::{Spec, Verbs},
     failure::Failure,
     global::Global,
-    input::field,
+    input::{field, read},
     output::table::join_items,
 };
 

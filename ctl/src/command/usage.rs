@@ -14,13 +14,13 @@ use crate::{
     command::{
         limits::{format_amount, format_nodes},
         reset,
-        token::format_expiry,
     },
     failure::Failure,
     global::Global,
     output::{
         self, Format, csv,
         table::{Columns, omitted_rows, optional},
+        time::format_expiry,
     },
 };
 

@@ -14,10 +14,9 @@ use model::{
 
 use crate::{
     client::NodeNames,
-    command::token::format_span,
     failure::Failure,
     global::Global,
-    output::{self, table::Table},
+    output::{self, table::Table, time::format_span},
     text::sanitize,
 };
 

@@ -26,23 +26,21 @@ pub(crate) fn decode(line: &str) -> Result<Context, Failure> {
              --token-file FILE",
         )
     })?;
-    let json = URL_SAFE_NO_PAD.decode(encoded).ok();
-    let context: Option<Context> = json.and_then(|json| serde_json::from_slice(&json).ok());
-    check(context.ok_or_else(|| {
-        Failure::usage("the line is incomplete or mistyped").hint("copy it again")
-    })?)
+
+    let damaged = || Failure::usage("the line is incomplete or mistyped").hint("copy it again");
+    let json = URL_SAFE_NO_PAD.decode(encoded).map_err(|_| damaged())?;
+    let context = serde_json::from_slice(&json).map_err(|_| damaged())?;
+    check(context)
 }
 
 /// Fails if the addresses or the CA certificate are invalid.
 pub(crate) fn check(context: Context) -> Result<Context, Failure> {
-    if let Some(wrong) = context
-        .addresses
-        .iter()
-        .find(|address| client::host(address).is_none())
-    {
-        return Err(Failure::usage(format!(
-            "{wrong:?} is not an address: write HOST:PORT, as 10.0.0.1:9000"
-        )));
+    for address in &context.addresses {
+        if client::host(address).is_none() {
+            return Err(Failure::usage(format!(
+                "{address:?} is not an address: write HOST:PORT, as 10.0.0.1:9000"
+            )));
+        }
     }
     client::roots(&context.ca)?;
     Ok(context)

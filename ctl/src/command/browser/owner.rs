@@ -15,22 +15,19 @@ pub(super) fn is_same_user(server: SocketAddr, client: SocketAddr) -> bool {
 }
 
 fn is_same_user_in(table: &str, server: SocketAddr, client: SocketAddr) -> bool {
-    let server = format(server);
-    let client = format(client);
+    let server = format_address(server);
+    let client = format_address(client);
     let listener = find_socket_owner(table, &server, "00000000:0000");
     find_socket_owner(table, &client, &server)
         .is_some_and(|user| user == ROOT || Some(user) == listener)
 }
 
 /// Formats an address as the kernel's socket table does (proc_net(5)).
-fn format(address: SocketAddr) -> String {
+fn format_address(address: SocketAddr) -> String {
     match address {
         SocketAddr::V4(address) => {
-            format!(
-                "{:08X}:{:04X}",
-                u32::from_ne_bytes(address.ip().octets()),
-                address.port()
-            )
+            let ip = u32::from_ne_bytes(address.ip().octets());
+            format!("{ip:08X}:{:04X}", address.port())
         }
         SocketAddr::V6(_) => String::new(),
     }
@@ -38,17 +35,17 @@ fn format(address: SocketAddr) -> String {
 
 /// Returns the user id that owns the socket with these addresses.
 fn find_socket_owner<'t>(table: &'t str, local: &str, remote: &str) -> Option<&'t str> {
-    table.lines().find_map(
-        |line| match line.split_whitespace().collect::<Vec<_>>()[..] {
-            // Skip closed sockets: they have no inode, and are listed as owned by root.
-            [_, from, to, _, _, _, _, user, _, inode, ..]
-                if from == local && to == remote && inode != "0" =>
-            {
-                Some(user)
-            }
-            _ => None,
-        },
-    )
+    for line in table.lines() {
+        let columns: Vec<&str> = line.split_whitespace().collect();
+        let [_, from, to, _, _, _, _, user, _, inode, ..] = columns[..] else {
+            continue;
+        };
+        // Skip closed sockets: they have no inode, and are listed as owned by root.
+        if from == local && to == remote && inode != "0" {
+            return Some(user);
+        }
+    }
+    None
 }
 
 #[cfg(test)]
@@ -63,12 +60,12 @@ mod tests {
         let row = |local: u16, remote: &str, user: u32, inode: u32| {
             format!(
                 "0: {} {remote} 01 0:0 0:0 0 {user} 0 {inode} 1\n",
-                format(address(local))
+                format_address(address(local))
             )
         };
         let mut table = row(80, "00000000:0000", 1000, 7);
         for (port, user, inode) in [(1, 1000, 8), (2, 0, 9), (3, 1001, 10), (4, 0, 0)] {
-            table.push_str(&row(port, &format(address(80)), user, inode));
+            table.push_str(&row(port, &format_address(address(80)), user, inode));
         }
         let found = [1, 2, 3, 4, 5].map(|port| is_same_user_in(&table, address(80), address(port)));
         assert_eq!(found, [true, true, false, false, false]);

@@ -9,10 +9,11 @@ use std::{
 };
 
 use clap::Args;
+use http::HeaderMap;
 use model::{api::GetBackup, secrets::StoredSecrets};
 
 use self::{encryption::Encryption, writer::Output};
-use crate::{failure::Failure, global::Global, output, text::sanitize};
+use crate::{client::Download, failure::Failure, global::Global, output, text::sanitize};
 
 /// The options of the command.
 #[derive(Debug, Args)]
@@ -30,81 +31,78 @@ pub(crate) struct Backup {
 impl Backup {
     /// Writes the backup. The file gets its final name when it is complete.
     pub(super) async fn run(self, global: &Global) -> Result<(), Failure> {
-        let file = self.file.display();
-        let failed = |error: std::io::Error| Failure::refused(format!("{file}: {error}"));
-        let is_stdout = self.file == Path::new("-");
-        if is_stdout && std::io::stdout().is_terminal() {
-            return Err(Failure::usage(
-                "a backup is a binary file and cannot be shown on a terminal",
-            )
-            .hint(
-                "redirect the output to a file or a pipe, as in `gwctl cluster backup - | ssh …`",
-            ));
-        }
-
-        if !is_stdout && self.file.exists() {
-            return Err(
-                Failure::usage(format!("{file} already exists")).hint("choose another name")
-            );
-        }
+        self.check_destination()?;
 
         // Deriving a key from a passphrase takes a second. Do this before the download, so that the
         // node does not have to wait.
         let encryptor = self.encryption.encryptor()?;
-        let encrypted = encryptor.is_some();
-        let backup = GetBackup {
-            stale: Some(self.stale),
-        };
-        let mut backup =
-            global
-                .client()?
-                .download(&backup)
-                .await
-                .map_err(|failure| match &*failure.code {
-                    "no_quorum" => failure.hint(
-                        "--stale backs up the state of this node, which may lack recent changes",
-                    ),
-                    _ => failure,
-                })?;
-        let secrets = backup
-            .headers()
-            .get("x-phalanx-secrets")
-            .map(|secrets| secrets.as_bytes());
-        let secrets: Vec<StoredSecrets> = secrets
-            .and_then(|secrets| serde_json::from_slice(secrets).ok())
-            .unwrap_or_default();
-        let count =
-            |name: &str| -> Option<u64> { backup.headers().get(name)?.to_str().ok()?.parse().ok() };
-        let traffic = describe_traffic(count("x-phalanx-traffic-days"), count("x-phalanx-silent"));
+        let is_encrypted = encryptor.is_some();
+        let mut download = self.start_download(global).await?;
 
-        let mut to = Output::create(&self.file, encryptor).map_err(failed)?;
-        while let Some(part) = backup.next().await? {
-            to.write_all(&part).map_err(failed)?;
+        let file = self.file.display();
+        let failed = |error: std::io::Error| Failure::refused(format!("{file}: {error}"));
+        let mut writer = Output::create(&self.file, encryptor).map_err(failed)?;
+        while let Some(chunk) = download.next().await? {
+            writer.write_all(&chunk).map_err(failed)?;
         }
+        let bytes = writer.finish(&self.file).map_err(failed)?;
 
-        let bytes = to.finish(&self.file).map_err(failed)?;
-        match is_stdout {
-            true => {
-                output::note((summary("backup", bytes, encrypted, &secrets) + &traffic).trim_end())
-            }
-            false => {
-                let check = format!(
-                    "To check the file: gwnode restore --check {file}{}\n",
-                    self.encryption.restore_option()
-                );
-                output::write(
-                    &(summary(&file.to_string(), bytes, encrypted, &secrets) + &traffic + &check),
-                )?;
-            }
+        let secrets = describe_secrets(download.headers(), is_encrypted);
+        let traffic = describe_traffic(download.headers());
+        let summary = format!("{bytes} bytes, {secrets}{traffic}");
+        if self.is_stdout() {
+            output::note(&format!("backup: {}", summary.trim_end()));
+            return Ok(());
+        }
+        output::write(&format!(
+            "{file}: {summary}To check the file: gwnode restore --check {file}{}\n",
+            self.encryption.restore_option()
+        ))
+    }
+
+    fn is_stdout(&self) -> bool {
+        self.file == Path::new("-")
+    }
+
+    fn check_destination(&self) -> Result<(), Failure> {
+        if self.is_stdout() && std::io::stdout().is_terminal() {
+            let text = "a backup is a binary file and cannot be shown on a terminal";
+            let hint =
+                "redirect the output to a file or a pipe, as in `gwctl cluster backup - | ssh …`";
+            return Err(Failure::usage(text).hint(hint));
+        }
+        if !self.is_stdout() && self.file.exists() {
+            let text = format!("{} already exists", self.file.display());
+            return Err(Failure::usage(text).hint("choose another name"));
         }
         Ok(())
     }
+
+    async fn start_download(&self, global: &Global) -> Result<Download, Failure> {
+        let request = GetBackup {
+            stale: Some(self.stale),
+        };
+        match global.client()?.download(&request).await {
+            Err(failure) if failure.code == "no_quorum" => {
+                let hint = "--stale backs up the state of this node, which may lack recent changes";
+                Err(failure.hint(hint))
+            }
+            result => result,
+        }
+    }
 }
 
-/// Describes the traffic statistics in a backup. `silent` members have not sent theirs.
-fn describe_traffic(days: Option<u64>, silent: Option<u64>) -> String {
-    let mut text = format!("Days of traffic statistics: {}\n", days.unwrap_or_default());
-    if let Some(silent @ 1..) = silent {
+fn number_header(headers: &HeaderMap, name: &str) -> Option<u64> {
+    headers.get(name)?.to_str().ok()?.parse().ok()
+}
+
+/// Describes the traffic statistics in a backup, from the headers of its response.
+fn describe_traffic(headers: &HeaderMap) -> String {
+    let days = number_header(headers, "x-phalanx-traffic-days").unwrap_or_default();
+    let silent = number_header(headers, "x-phalanx-silent").unwrap_or_default();
+
+    let mut text = format!("Days of traffic statistics: {days}\n");
+    if silent > 0 {
         text.push_str(&format!(
             "Nodes that did not answer: {silent}. Their newest requests may be missing.\n"
         ));
@@ -112,23 +110,25 @@ fn describe_traffic(days: Option<u64>, silent: Option<u64>) -> String {
     text
 }
 
-fn summary(file: &str, bytes: u64, encrypted: bool, secrets: &[StoredSecrets]) -> String {
-    let mut text = match encrypted {
-        true => format!("{file}: {bytes} bytes, encrypted. It contains these secrets:\n"),
-        false => {
-            format!(
-                "{file}: {bytes} bytes, NOT encrypted. Anyone who can read it knows these \
-                 secrets:\n"
-            )
-        }
+/// Says whether a backup is encrypted, and lists its secrets.
+fn describe_secrets(headers: &HeaderMap, is_encrypted: bool) -> String {
+    let secrets: Vec<StoredSecrets> = headers
+        .get("x-phalanx-secrets")
+        .and_then(|json| serde_json::from_slice(json.as_bytes()).ok())
+        .unwrap_or_default();
+
+    let mut text = if is_encrypted {
+        "encrypted. It contains these secrets:\n".to_owned()
+    } else {
+        "NOT encrypted. Anyone who can read it knows these secrets:\n".to_owned()
     };
-    for secrets in secrets {
-        text.push_str(&format!("  {}\n", sanitize(&secrets.to_string())));
+    for group in &secrets {
+        text.push_str(&format!("  {}\n", sanitize(&group.to_string())));
     }
     if secrets.is_empty() {
         text.push_str("  the CA key and all other secrets of the cluster\n");
     }
-    if !encrypted {
+    if !is_encrypted {
         text.push_str(
             "To encrypt a backup, use --encrypt-to PUBLIC-KEY or --passphrase-file FILE.\n",
         );

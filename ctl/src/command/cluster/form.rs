@@ -4,12 +4,17 @@ use std::time::Duration;
 
 use base::secret::Form;
 use clap::Args;
-use model::api::{GetCluster, InitCluster, InitRequest, JoinCluster, JoinRequest};
+use model::{
+    NodeId,
+    api::{
+        ClusterStatus, GetCluster, InitCluster, InitRequest, JoinCluster, JoinRequest, JoinResult,
+    },
+};
 
 use super::{Local, status};
 use crate::{
     client::{
-        NodeNames,
+        Client, NodeNames,
         context::{Context, Contexts, path},
         members,
     },
@@ -19,6 +24,11 @@ use crate::{
     output,
     text::sanitize,
 };
+
+/// How often `join` checks whether the node has caught up.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The name of the context that `init` stores, unless this name is taken.
+const DEFAULT_CONTEXT: &str = "default";
 
 /// Forms a cluster with the node on this machine.
 #[derive(Debug, Args)]
@@ -61,10 +71,11 @@ pub(crate) struct Join {
 /// not appear in the process list. If gwctl runs under sudo, the command uses sudo too.
 pub(super) fn join_command(address: &str, token: &str, data: &str) -> String {
     let is_under_sudo = std::env::var_os("SUDO_USER").is_some_and(|user| !user.is_empty());
-    let (user, sudo) = if is_under_sudo {
-        ("", "sudo ")
+    let sudo = if is_under_sudo { "sudo " } else { "" };
+    let user = if is_under_sudo {
+        ""
     } else {
-        (" as the same user", "")
+        " as the same user"
     };
     format!(
         "On a new machine, start gwnode, and then run{user}:\n\n\
@@ -93,6 +104,7 @@ impl Init {
         // admin token could be lost.
         let path = path()?;
         Contexts::load(&path)?;
+
         let request = InitRequest {
             advertise: self.advertise,
         };
@@ -101,14 +113,11 @@ impl Init {
 
         // Load the file again, because other commands may have changed it in the meantime.
         let mut contexts = Contexts::load(&path)?;
-        let name = global.context.clone().unwrap_or_else(|| {
-            let wanted = "default".to_owned();
-            if contexts.contexts.contains_key(&wanted) {
-                formed.cluster_id.clone()
-            } else {
-                wanted
-            }
-        });
+        let name = match &global.context {
+            Some(name) => name.clone(),
+            None if contexts.contexts.contains_key(DEFAULT_CONTEXT) => formed.cluster_id.clone(),
+            None => DEFAULT_CONTEXT.to_owned(),
+        };
         let context = Context {
             addresses: vec![formed.admin.clone()],
             token: formed.admin_token.clone(),
@@ -118,10 +127,12 @@ impl Init {
         contexts.current = Some(name.clone());
 
         // A container may have no home directory. There, gwctl uses the socket.
-        let name = contexts
-            .save(&path)
-            .map_or_else(|error| format!("not saved: {error}"), |()| name);
-        let data = self.local.data();
+        let saved_as = match contexts.save(&path) {
+            Ok(()) => name,
+            Err(error) => format!("not saved: {error}"),
+        };
+
+        let data = self.local.absolute_data_dir();
         let names = client.node_names().await;
         output::print(global.output, &formed, |formed| {
             format!(
@@ -130,7 +141,7 @@ impl Init {
                 sanitize(&formed.cluster_id),
                 names.name(formed.node_id),
                 sanitize(&formed.admin_token),
-                sanitize(&name),
+                sanitize(&saved_as),
                 join_command(&formed.join_address, &formed.join_token, &data),
             )
         })
@@ -141,67 +152,89 @@ impl Join {
     /// Joins the cluster and waits until the node is a voter or non-voter.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
         let client = self.local.client(global);
-        let token = match &self.token_file {
-            Some(file) => secret(file, Form::Token)?,
-            None => clean_secret(
-                "--token or PHALANX_JOIN_TOKEN",
-                self.token.unwrap_or_default(),
-                Form::Token,
-            )?,
-        };
+        let token = self.read_token()?;
         let request = JoinRequest {
             address: self.address,
             token,
             advertise: self.advertise,
         };
         let joined = client.call_with(&JoinCluster {}, &request).await?;
-        let wait = async {
-            let mut tick = tokio::time::interval(Duration::from_millis(250));
-            loop {
-                tick.tick().await;
-                // The node has just joined and may not respond yet, so errors are ignored until the
-                // deadline.
-                let Ok(status) = client.call(&GetCluster {}).await else {
-                    continue;
-                };
 
-                let id = status
-                    .node_id
-                    .filter(|_| joined.restarts)
-                    .unwrap_or(joined.node_id);
-                let must_restart = joined.restarts && id == joined.node_id;
-                if status.quorum
-                    && !must_restart
-                    && status
-                        .members
-                        .iter()
-                        .any(|m| m.id == id && m.role != "learner")
-                {
-                    return (status, id);
-                }
-            }
-        };
-        let (status, id) = tokio::time::timeout(self.within, wait).await.map_err(|_| {
-            if joined.restarts {
-                return Failure::unknown("the node has not come back in the restored cluster yet")
-                    .hint("start the node if it has exited, and read its log");
-            }
-            Failure::unknown("the node has joined, but has not caught up yet").hint(
-                "this continues in the background: `gwctl cluster status` shows the node as a \
-                 learner until then",
-            )
-        })?;
+        let (status, id) =
+            tokio::time::timeout(self.within, wait_until_caught_up(&client, &joined))
+                .await
+                .map_err(|_| not_caught_up(&joined))?;
         let status = status::settle(&client, status).await;
         members::update_contexts(&client, &status).await;
+
+        let name = NodeNames::from(&status).name(id);
+        let outcome = if joined.was_member {
+            "was already a member"
+        } else {
+            "joined"
+        };
         output::print(global.output, &status, |status| {
-            let result = match joined.was_member {
-                true => "was already a member",
-                false => "joined",
-            };
-            let name = NodeNames::from(status).name(id);
-            format!("Node {name} {result}.\n{}\n", status::summary(status))
+            format!("Node {name} {outcome}.\n{}\n", status::summary(status))
         })
     }
+
+    fn read_token(&self) -> Result<String, Failure> {
+        if let Some(file) = &self.token_file {
+            return secret(file, Form::Token);
+        }
+        let token = self.token.as_deref().unwrap_or_default();
+        clean_secret("--token or PHALANX_JOIN_TOKEN", token, Form::Token)
+    }
+}
+
+/// Polls the local node until it is a voter or non-voter in a cluster with a quorum. Returns the
+/// last status and the id of the node.
+async fn wait_until_caught_up(client: &Client, joined: &JoinResult) -> (ClusterStatus, NodeId) {
+    let mut interval = tokio::time::interval(POLL_INTERVAL);
+    loop {
+        interval.tick().await;
+
+        // The node has just joined and may not respond yet, so errors are ignored.
+        let Ok(status) = client.call(&GetCluster {}).await else {
+            continue;
+        };
+        if let Some(id) = final_node_id(joined, &status)
+            && status.quorum
+            && is_promoted(&status, id)
+        {
+            return (status, id);
+        }
+    }
+}
+
+/// Returns the id that the node has as a member. A node that joins a restored cluster restarts with
+/// a new id, so this is `None` until then.
+fn final_node_id(joined: &JoinResult, status: &ClusterStatus) -> Option<NodeId> {
+    if joined.restarts {
+        status.node_id.filter(|id| *id != joined.node_id)
+    } else {
+        Some(joined.node_id)
+    }
+}
+
+/// True if the node is a member, and no longer a learner.
+fn is_promoted(status: &ClusterStatus, id: NodeId) -> bool {
+    status
+        .members
+        .iter()
+        .any(|member| member.id == id && member.role != "learner")
+}
+
+/// Returns the error for a node that has joined, but was not ready before `--within` elapsed.
+fn not_caught_up(joined: &JoinResult) -> Failure {
+    if joined.restarts {
+        return Failure::unknown("the node has not come back in the restored cluster yet")
+            .hint("start the node if it has exited, and read its log");
+    }
+    Failure::unknown("the node has joined, but has not caught up yet").hint(
+        "this continues in the background: `gwctl cluster status` shows the node as a learner \
+         until then",
+    )
 }
 
 #[cfg(test)]

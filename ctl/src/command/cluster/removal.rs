@@ -24,11 +24,9 @@ pub(super) async fn remove(global: &Global, node: &str) -> Result<(), Failure> {
     let mut status = status::fetch_and_update_contexts(global).await?;
     let names = NodeNames::from(&status);
     let id = names.id(node)?;
-    let member = status
-        .members
-        .iter()
-        .position(|member| member.id == id)
-        .map(|at| status.members.remove(at));
+    let position = status.members.iter().position(|member| member.id == id);
+    let member = position.map(|position| status.members.remove(position));
+
     let client = global.client()?;
     let removal = RemoveMember { id };
     if let Some(member) = &member {
@@ -38,9 +36,10 @@ pub(super) async fn remove(global: &Global, node: &str) -> Result<(), Failure> {
     // If the node is no longer listed, this waits until its earlier removal is complete.
     client.call(&removal).await.map_err(explain_timeout)?;
     members::update_contexts(&client, &status).await;
+
     let address = member.as_ref().map_or("", |member| &member.admin);
     let is_confirmed =
-        client.is_local() || is_confirmed_by_second_node(&client, &removal, address).await?;
+        client.is_local() || confirm_at_second_node(&client, &removal, address).await?;
     if member.is_none() && !status.leaving.contains(&id) {
         let text = format!("no member has the id {id}: it was removed earlier, or never existed");
         return Err(Failure::not_found(text).hint("`gwctl cluster status` shows the members"));
@@ -54,15 +53,14 @@ pub(super) async fn remove(global: &Global, node: &str) -> Result<(), Failure> {
         text += "No second node has confirmed this. If the node was stolen, check the members on \
                  a node that you trust, with --socket.\n";
     }
-    output::write(
-        &(text + "If someone else may have a copy of its disk: gwctl cluster rotate-secrets\n"),
-    )
+    text += "If someone else may have a copy of its disk: gwctl cluster rotate-secrets\n";
+    output::write(&text)
 }
 
 /// Repeats the removal at other nodes until one succeeds, because the first response may have come
 /// from the stolen node. `removed` is the admin address of the removed node. Returns false if no
 /// other node is available.
-async fn is_confirmed_by_second_node(
+async fn confirm_at_second_node(
     client: &Client,
     removal: &RemoveMember,
     removed: &str,

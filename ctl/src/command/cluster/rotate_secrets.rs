@@ -10,7 +10,7 @@ use model::{
 use crate::{
     client::{
         NodeNames,
-        context::{Context, Contexts, path},
+        context::{Contexts, path},
         members,
     },
     failure::Failure,
@@ -29,17 +29,14 @@ pub(super) async fn run(global: &Global) -> Result<(), Failure> {
     // After the rotation, this client no longer trusts the nodes.
     let names = client.node_names().await;
     let rotated = client.call(&RotateSecrets {}).await?;
-    let mut updated = Vec::new();
-    let of_cluster = |context: &Context| members::is_same_ca(&context.ca, &old_ca);
-    for (name, context) in contexts
-        .contexts
-        .iter_mut()
-        .filter(|(_, context)| of_cluster(context))
-    {
-        context.ca.clone_from(&rotated.ca_certificate);
-        updated.push(name.clone());
-    }
 
+    let mut updated = Vec::new();
+    for (name, context) in &mut contexts.contexts {
+        if members::is_same_ca(&context.ca, &old_ca) {
+            context.ca.clone_from(&rotated.ca_certificate);
+            updated.push(name.clone());
+        }
+    }
     let saved = if updated.is_empty() {
         Ok(())
     } else {
@@ -49,12 +46,12 @@ pub(super) async fn run(global: &Global) -> Result<(), Failure> {
     // Print the result even if the file could not be written, because the new certificate is stored
     // nowhere else.
     output::print(global.output, &rotated, |rotated| {
-        text(rotated, &updated, &names)
+        format_result(rotated, &updated, &names)
     })?;
     Ok(saved?)
 }
 
-fn text(rotated: &RotateSecretsResult, contexts: &[String], names: &NodeNames) -> String {
+fn format_result(rotated: &RotateSecretsResult, contexts: &[String], names: &NodeNames) -> String {
     let mut text = "The cluster has a new CA, gossip key, pepper and secret of TLS session \
                     tickets.\n\
                     Join tokens, login sessions and the access tokens of token issuers are \
@@ -94,6 +91,12 @@ fn text(rotated: &RotateSecretsResult, contexts: &[String], names: &NodeNames) -
              ones. Check `gwctl audit`, and repeat this command.\n",
         );
     }
+    text + &format_remaining_tasks(rotated)
+}
+
+/// Lists the secrets that the user must rotate, and says how to distribute the new CA.
+fn format_remaining_tasks(rotated: &RotateSecretsResult) -> String {
+    let mut text = String::new();
     if !rotated.remaining.is_empty() {
         text.push_str(
             "\nIf someone may have a copy of a node's disk or of a backup, rotate these \
@@ -103,11 +106,11 @@ fn text(rotated: &RotateSecretsResult, contexts: &[String], names: &NodeNames) -
     for secrets in &rotated.remaining {
         let _ = writeln!(text, "  {}", sanitize(&secrets.to_string()));
     }
-    if rotated
+    let has_certificates = rotated
         .remaining
         .iter()
-        .any(|secrets| secrets.kind == CERTIFICATES)
-    {
+        .any(|secrets| secrets.kind == CERTIFICATES);
+    if has_certificates {
         text.push_str(
             "A certificate from an ACME authority gets a new key with: gwctl certificate renew \
              NAME\n",
@@ -136,7 +139,7 @@ mod tests {
             "remaining": [{"kind": "private keys of certificates", "count": 1, "names": ["shop"]}],
         }))
         .unwrap();
-        let text = text(
+        let text = format_result(
             &rotated,
             &["default".to_owned()],
             &NodeNames::from_iter([(model::NodeId(7), "gw-3")]),

@@ -9,12 +9,13 @@ use model::{
 
 use crate::{
     client::{Client, NodeNames, members},
-    command::{token::format_expiry, traffic::format::size},
     failure::{AUTH, Failure, USAGE},
     global::Global,
     output::{
         self,
+        number::size,
         table::{Columns, optional},
+        time::format_expiry,
     },
     text::sanitize,
 };

@@ -9,13 +9,14 @@ use model::{
 };
 use tempfile::TempPath;
 
-use super::{command_name, fetch_existing, parse_name};
+use super::fetch_existing;
 use crate::{
     client::{Call, Client},
-    command::{Confirm, Wait},
+    command::write::{Confirm, Wait},
     failure::{CONFLICT, Failure, TIMEOUT},
     global::Global,
-    input, output,
+    input::{self, parse_name},
+    output::{self, command_name},
 };
 
 /// `gwctl edit KIND NAME`, which is the same as `gwctl KIND edit NAME`.

@@ -10,7 +10,7 @@ use model::{
     suggest::unknown_name,
 };
 
-use super::{Spec, list_with};
+use super::{Listing, Spec, list_with};
 use crate::{
     client::Client,
     command::traffic::format::cell,
@@ -62,7 +62,7 @@ impl List {
             let omitted = page.total.saturating_sub(page.items.len());
             (page.items, omitted, page.silent.into_iter().collect())
         } else {
-            let (items, silent) = list_with(client, list).await?;
+            let Listing { items, silent } = list_with(client, list).await?;
             (items, 0, silent)
         };
         if items.is_empty() {

@@ -1,4 +1,7 @@
 //! `add` and `set`: create an object, or change some of its fields.
+//!
+//! gwctl reads the object, applies the options, and writes the result with a precondition. A
+//! concurrent change therefore causes a retry or an error, and is never overwritten unnoticed.
 
 use std::{collections::BTreeSet, path::Path};
 
@@ -6,28 +9,35 @@ use clap::Args;
 use model::{
     Kind, Name,
     api::{
-        Apply, ApplyRequest, ListObjects, NoBody, Object, ObjectSpec, PutObject, Unprotected,
+        Apply, ApplyRequest, CommonParameters, ListObjects, NoBody, Object, ObjectSpec, PutObject,
         WriteResult,
     },
 };
 use serde_json::{Value, json};
 
-use super::{Spec, command_name, fetch_existing, fetch_latest, linearizable, parse_name};
+use super::{Spec, fetch_existing, fetch_latest, linearizable};
 use crate::{
     client::{Call, Client},
-    command::{
-        Confirm, Wait,
-        schema::{Shape, guide},
-        undo::ask_for_confirmation,
-    },
+    command::write::{Confirm, Wait},
     failure::{CONFLICT, Failure, REFUSED},
     global::Global,
-    input::{self, Source, field},
-    output,
+    input::{self, Source, field, parse_name, shape::Shape},
+    output::{self, changes::ask_for_confirmation, command_name, guide},
 };
 
 /// The maximum number of attempts when concurrent changes conflict.
 const ATTEMPTS_MAX: usize = 5;
+/// The ends of the paths of fields that hold PEM text in any kind of object.
+const PEM_FIELDS: [&str; 3] = [".ca", ".chain", ".crl"];
+
+/// The command that writes the object.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Mode {
+    /// The object must not exist.
+    Add,
+    /// The object must exist, unless the options describe a whole object.
+    Set,
+}
 
 /// The options of `add` and `set`.
 #[derive(Debug, Args)]
@@ -72,6 +82,7 @@ struct Fields {
 }
 
 impl Fields {
+    /// Applies `--remove`, `--set` and `--add`, in this order.
     fn change<S: Spec>(&self, spec: &mut Value) -> Result<(), Failure> {
         for text in &self.remove {
             match field::pair(text) {
@@ -108,45 +119,108 @@ impl Fields {
 
     /// Adds a hint if a field was refused because it has the name of a file instead of its content.
     fn suggest_file(&self, failure: Failure) -> Failure {
-        let mut pairs = self
-            .set
-            .iter()
-            .chain(&self.add)
-            .filter_map(|text| text.split_once('='));
-        let forgotten = pairs.find(|&(path, value)| {
-            let is_one_word =
-                !value.is_empty() && !value.starts_with('@') && !value.contains([' ', '\n']);
-            let mut errors = failure.lines.iter().filter(|line| line.contains(path));
-            is_one_word
-                && errors.any(|line| line.contains("-----BEGIN") || Path::new(value).is_file())
-        });
-        match forgotten {
-            Some((path, file)) => failure.hint(format!(
-                "to read the value from a file, write {path}=@{file}"
-            )),
-            None => failure,
+        for option in self.set.iter().chain(&self.add) {
+            let Some((field, value)) = option.split_once('=') else {
+                continue;
+            };
+            let is_file_name = may_be_file_name(value)
+                && failure
+                    .violation_paths()
+                    .filter(|path| path.contains(field))
+                    .any(|path| holds_pem(path) || Path::new(value).is_file());
+            if is_file_name {
+                let hint = format!("to read the value from a file, write {field}=@{value}");
+                return failure.hint(hint);
+            }
+        }
+        failure
+    }
+}
+
+/// True for a single word without the `@` that reads a file.
+fn may_be_file_name(value: &str) -> bool {
+    !value.is_empty() && !value.starts_with('@') && !value.contains([' ', '\n'])
+}
+
+/// True if the field with this path, such as `upstreams.shop.tls.ca`, holds PEM text.
+fn holds_pem(path: &str) -> bool {
+    // In other kinds of objects, `key` is not a private key.
+    let is_private_key = path.starts_with("certificates.") && path.ends_with(".key");
+    is_private_key || PEM_FIELDS.iter().any(|field| path.ends_with(field))
+}
+
+/// The object that `--file` describes.
+struct ObjectFile {
+    source: Source,
+    spec: Value,
+    origin: Origin,
+}
+
+/// Where the content of an [`ObjectFile`] comes from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Origin {
+    /// The file has only the fields of an object.
+    Unknown,
+    /// `get` has printed the same object, which was last changed at this revision.
+    SameObject { revision: u64 },
+    /// `get` has printed an object with another name.
+    OtherObject,
+}
+
+impl ObjectFile {
+    /// Reads a file with the fields of an object, or with the output of `get` as YAML or JSON.
+    fn read(path: &str, kind: Kind, name: &str) -> Result<Self, Failure> {
+        let source = Source::read(path)?;
+        let value = source.parse()?;
+        let is_output_of_get = ["kind", "name", "spec"]
+            .into_iter()
+            .all(|field| value.get(field).is_some());
+        if !is_output_of_get {
+            return Ok(Self {
+                source,
+                spec: value,
+                origin: Origin::Unknown,
+            });
+        }
+
+        let refused = |reason: String| Failure::refused(format!("{}: {reason}", source.name));
+        let object: Object =
+            serde_json::from_value(value).map_err(|error| refused(error.to_string()))?;
+        if object.kind != kind {
+            let actual = command_name(object.kind);
+            let expected = command_name(kind);
+            return Err(refused(format!("this is a {actual}, not a {expected}")));
+        }
+
+        let origin = if object.name.as_str() == name {
+            Origin::SameObject {
+                revision: object.changed.0,
+            }
+        } else {
+            Origin::OtherObject
+        };
+        Ok(Self {
+            source,
+            spec: object.spec,
+            origin,
+        })
+    }
+
+    /// Returns the revision that the stored object must still have.
+    fn revision(&self) -> Option<u64> {
+        match self.origin {
+            Origin::SameObject { revision } => Some(revision),
+            Origin::Unknown | Origin::OtherObject => None,
         }
     }
 }
 
-/// The state of an object before the change.
-#[derive(Debug, Clone, Default)]
-struct PreviousObject {
-    spec: Option<Value>,
-    /// The revision that last changed the object, if known.
-    changed: Option<u64>,
-    /// True if the fields are from a file that names another object.
-    is_copy: bool,
-}
-
-impl From<Option<Object>> for PreviousObject {
-    fn from(object: Option<Object>) -> Self {
-        object.map_or_else(Self::default, |object| Self {
-            changed: Some(object.changed.0),
-            spec: Some(object.spec),
-            is_copy: false,
-        })
-    }
+/// The condition under which the cluster accepts a write of one object.
+enum Precondition {
+    /// The object does not exist.
+    Missing,
+    /// This revision was the last to change the object. `None` accepts any state.
+    Revision(Option<u64>),
 }
 
 /// A write request.
@@ -157,290 +231,303 @@ struct Write {
 }
 
 impl<S: Spec> Put<S> {
-    /// Applies the change. With `add`, fails if the object exists.
+    /// Writes the object, and prints the result.
     pub(super) async fn run(
         self,
         global: &Global,
         client: &Client,
-        add: bool,
+        mode: Mode,
     ) -> Result<(), Failure> {
         let name = parse_name(&self.name)?;
         let name = name.as_str();
-        let source = self.file.as_deref().map(Source::read).transpose()?;
-        let file = source
-            .as_ref()
-            .map(|source| from_file(source, S::KIND, name))
-            .transpose()?;
-        if !add && file.as_ref().is_some_and(|file| file.is_copy) {
-            // One of the two names is probably mistyped. Only `add` creates copies.
+        let file = match &self.file {
+            Some(path) => Some(ObjectFile::read(path, S::KIND, name)?),
+            None => None,
+        };
+        if mode == Mode::Set
+            && let Some(file) = &file
+            && file.origin == Origin::OtherObject
+        {
+            // Only `add` creates copies. If the object is missing, a name is probably mistyped.
             fetch_existing(client, S::KIND, name).await?;
         }
 
-        let with_upstream = self.spec.change_upstream(&mut json!({}))?;
-        if with_upstream && self.if_match.is_some() {
+        let changes_upstream = self.spec.change_upstream(&mut json!({}))?;
+        if changes_upstream && self.if_match.is_some() {
             return Err(Failure::usage("--if-match can't be combined with --to")
                 .hint("use --upstream NAME"));
         }
 
-        // Don't retry a change that is pinned to a revision, or that has consumed standard input
-        // (for example with `--chain -`).
-        let is_repeatable = || {
-            with_upstream
-                || !add && self.if_match.is_none() && file.is_none() && !input::is_stdin_read()
+        let writer = Writer {
+            options: &self,
+            global,
+            client,
+            mode,
+            name,
+            file,
+            changes_upstream,
         };
+        writer.write().await
+    }
+}
+
+/// One run of `add` or `set`, with the inputs that are the same for all attempts.
+struct Writer<'a, S: Spec> {
+    options: &'a Put<S>,
+    global: &'a Global,
+    client: &'a Client,
+    mode: Mode,
+    name: &'a str,
+    file: Option<ObjectFile>,
+    /// True if options such as `--to` also change the upstream with the name of the object.
+    changes_upstream: bool,
+}
+
+impl<S: Spec> Writer<'_, S> {
+    async fn write(&self) -> Result<(), Failure> {
         let mut attempts = 1;
         loop {
-            let Write { call, document } = match with_upstream {
-                true => {
-                    self.request_with_upstream(global, client, name, file.clone(), add)
-                        .await?
-                }
-                false => {
-                    self.request(global, client, name, file.clone(), add)
-                        .await?
-                }
+            let Write { call, document } = if self.changes_upstream {
+                self.prepare_with_upstream().await?
+            } else {
+                self.prepare_object().await?
             };
-            // A new route without a policy, such as for `/health`, is usual in scripts.
-            if !add && !Box::pin(self.is_accepted(global, client, &document)).await? {
-                return output::write("Nothing was changed.\n");
+
+            if self.checks_protection() {
+                let is_accepted = Box::pin(self.confirm_lost_protection(&document)).await?;
+                if !is_accepted {
+                    return output::write("Nothing was changed.\n");
+                }
             }
-            match client.send(call).await {
-                Err(failure)
-                    if failure.is_collision() && is_repeatable() && attempts < ATTEMPTS_MAX =>
-                {
+
+            match self.client.send(call).await {
+                Ok(applied) => return self.options.confirm.report(self.global, &applied).await,
+                Err(failure) if attempts < ATTEMPTS_MAX && self.may_retry(&failure) => {
                     attempts += 1
                 }
-                Err(failure) if failure.is_collision() && add && !with_upstream => {
-                    return Err(already_exists(S::KIND, name));
-                }
-                Err(failure) => {
-                    let mut failure = self.fields.suggest_file(failure);
-                    let Some(source) = &source else {
-                        let spec = &document[S::KIND.plural()][name];
-                        return Err(guide::explain_errors(S::KIND, name, spec, failure));
-                    };
-                    source.locate_object_errors(
-                        &format!("{}.{name}", S::KIND.plural()),
-                        &mut failure.lines,
-                    );
-                    return Err(failure);
-                }
-                Ok(applied) => return self.confirm.report(global, &applied).await,
+                Err(failure) => return Err(self.explain(failure, &document)),
             }
         }
     }
 
-    /// Asks the user if requests lose a protection that the options don't name. Returns false if
-    /// the user declines.
-    async fn is_accepted(
-        &self,
-        global: &Global,
-        client: &Client,
-        document: &Value,
-    ) -> Result<bool, Failure> {
-        let protects = matches!(S::KIND, Kind::Route | Kind::Policy | Kind::Requirement);
-        // With --one-node-first, no other node may compile the change, as a dry run would.
-        if self.yes || !protects || self.file.is_some() || self.confirm.one_node_first.is_some() {
-            return Ok(true);
-        }
+    /// Returns the request that changes only this object.
+    async fn prepare_object(&self) -> Result<Write, Failure> {
+        let (before, precondition) = self.starting_point().await?;
+        let spec = self.apply_options(before)?;
 
-        let request = ApplyRequest {
-            document: document.to_string(),
-            prune: false,
-            dry_run: true,
-        };
-        let is_intended =
-            |loss: &Unprotected| loss.policies.iter().all(|name| self.fields.disables(name));
-        match client
-            .send(Call::new(
-                &Apply {},
-                &request,
-                &self.wait.parameters(global),
-            ))
-            .await
-        {
-            Ok(planned) if planned.unprotected.iter().all(is_intended) => Ok(true),
-            Ok(planned) => ask_for_confirmation(global, &planned, "Remove this protection")
-                .map_err(|failure| {
-                    failure.hint(
-                        "to keep the values of a list, use --add FIELD=VALUE, as in --add \
-                         policies=NAME; otherwise add --yes",
-                    )
-                }),
-            // The write itself reports an invalid object or an open change.
-            Err(failure) if matches!(failure.exit, REFUSED | CONFLICT) => Ok(true),
-            Err(failure) => Err(failure),
-        }
-    }
-
-    /// Fetches the object. Options that change only a part need an existing object, so that a
-    /// mistyped name creates nothing.
-    async fn fetch(
-        &self,
-        client: &Client,
-        name: &str,
-        add: bool,
-    ) -> Result<Option<Object>, Failure> {
-        match add || self.file.is_some() || self.spec.is_whole() {
-            true => fetch_latest(client, S::KIND, name).await,
-            false => fetch_existing(client, S::KIND, name).await.map(Some),
-        }
-    }
-
-    /// Returns the fields of the object after the change.
-    fn changed(&self, name: &str, before: Option<&Value>) -> Result<Value, Failure> {
-        let mut spec = before.cloned().unwrap_or_else(|| json!({}));
-        self.spec.change(name, &mut spec)?;
-        self.fields.change::<S>(&mut spec)?;
-        if before.is_none() {
-            S::check(&spec)?;
-        }
-        Ok(spec)
-    }
-
-    /// Returns the request that changes only this object. It fails if the object has been changed
-    /// since it was fetched.
-    async fn request(
-        &self,
-        global: &Global,
-        client: &Client,
-        name: &str,
-        file: Option<PreviousObject>,
-        add: bool,
-    ) -> Result<Write, Failure> {
-        let is_whole = file.is_some();
-        let before = match file {
-            Some(file) => file,
-            None if add => PreviousObject::default(),
-            None => self.fetch(client, name, add).await?.into(),
-        };
-        if !is_whole && let (Some(wanted), Some(changed)) = (self.if_match, before.changed) {
-            check_unchanged_since(wanted, changed, S::KIND, name)?;
-        }
-
-        let spec = self.changed(name, before.spec.as_ref())?;
+        let name = self.name;
         let document = json!({"version": 1, S::KIND.plural(): {name: spec}});
         let put = PutObject {
             kind: S::KIND,
             name: parse_name(name)?,
         };
-        let call = Call::new(
-            &put,
-            &ObjectSpec(spec),
-            &self.confirm.parameters(&self.wait, global),
-        );
-        let call = match self.if_match.or(before.changed) {
-            _ if add => call.if_missing(),
-            None if !is_whole => call.if_missing(),
-            revision => call.if_match(revision),
+        let call = Call::new(&put, &ObjectSpec(spec), &self.parameters());
+        let call = match precondition {
+            Precondition::Missing => call.if_missing(),
+            Precondition::Revision(revision) => call.if_match(revision),
         };
         Ok(Write { call, document })
     }
 
-    /// Returns the request that changes this object and the upstream of the same name together. It
-    /// fails if the configuration has been changed since the objects were fetched.
-    async fn request_with_upstream(
-        &self,
-        global: &Global,
-        client: &Client,
-        name: &str,
-        file: Option<PreviousObject>,
-        add: bool,
-    ) -> Result<Write, Failure> {
-        // Fetch the revision first. If it is still current when the document is applied, both
-        // objects are unchanged.
-        let list = ListObjects {
-            limit: Some(1),
-            ..ListObjects::new(S::KIND)
-        };
-        let base = client
-            .send(Call::new(&list, &NoBody, &linearizable()))
-            .await?
-            .revision;
-        let object = self.fetch(client, name, add).await?;
-        let upstream = fetch_latest(client, Kind::Upstream, name).await?;
-        for (kind, there) in [(S::KIND, &object), (Kind::Upstream, &upstream)] {
-            if add && there.is_some() {
-                return Err(already_exists(kind, name));
-            }
+    /// Returns the fields to which the options apply, and the precondition for writing them.
+    async fn starting_point(&self) -> Result<(Option<Value>, Precondition), Failure> {
+        let if_match = self.options.if_match;
+        if self.mode == Mode::Add {
+            let spec = self.file.as_ref().map(|file| file.spec.clone());
+            return Ok((spec, Precondition::Missing));
         }
-        if let (Some(wanted), Some(object)) = (file.as_ref().and_then(|file| file.changed), &object)
-        {
-            check_unchanged_since(wanted, object.changed.0, S::KIND, name)?;
+        if let Some(file) = &self.file {
+            let revision = if_match.or(file.revision());
+            return Ok((Some(file.spec.clone()), Precondition::Revision(revision)));
         }
 
-        let spec = self.changed(name, file.unwrap_or_else(|| object.into()).spec.as_ref())?;
-        let mut pool = upstream.map_or_else(|| json!({}), |upstream| upstream.spec);
-        self.spec.change_upstream(&mut pool)?;
+        match self.fetch().await? {
+            Some(object) => {
+                self.check_revision(&object, if_match)?;
+                let revision = Some(object.changed.0);
+                Ok((Some(object.spec), Precondition::Revision(revision)))
+            }
+            None if if_match.is_some() => Ok((None, Precondition::Revision(if_match))),
+            None => Ok((None, Precondition::Missing)),
+        }
+    }
+
+    /// Returns the request that changes this object and the upstream of the same name together.
+    async fn prepare_with_upstream(&self) -> Result<Write, Failure> {
+        let name = self.name;
+
+        // Fetch the revision first. If it is still current when the document is applied, both
+        // objects are unchanged.
+        let revision = self.fetch_config_revision().await?;
+        let object = self.fetch().await?;
+        let upstream = fetch_latest(self.client, Kind::Upstream, name).await?;
+
+        if self.mode == Mode::Add && object.is_some() {
+            return Err(already_exists(S::KIND, name));
+        }
+        if self.mode == Mode::Add && upstream.is_some() {
+            return Err(already_exists(Kind::Upstream, name));
+        }
+        if let Some(file) = &self.file
+            && let Some(object) = &object
+        {
+            self.check_revision(object, file.revision())?;
+        }
+
+        let before = match &self.file {
+            Some(file) => Some(file.spec.clone()),
+            None => object.map(|object| object.spec),
+        };
+        let spec = self.apply_options(before)?;
+        let mut upstream = upstream.map_or(json!({}), |upstream| upstream.spec);
+        self.options.spec.change_upstream(&mut upstream)?;
+
         let document =
-            json!({"version": 1, "upstreams": {name: pool}, S::KIND.plural(): {name: spec}});
+            json!({"version": 1, "upstreams": {name: upstream}, S::KIND.plural(): {name: spec}});
         let request = ApplyRequest {
             document: document.to_string(),
             prune: false,
             dry_run: false,
         };
-        let call = Call::new(
-            &Apply {},
-            &request,
-            &self.confirm.parameters(&self.wait, global),
-        );
-        Ok(Write {
-            call: call.if_match(Some(base.0)),
-            document,
-        })
+        let call = Call::new(&Apply {}, &request, &self.parameters()).if_match(Some(revision));
+        Ok(Write { call, document })
+    }
+
+    /// Fetches the revision of the whole config, which each page of a list has.
+    async fn fetch_config_revision(&self) -> Result<u64, Failure> {
+        let list = ListObjects {
+            limit: Some(1),
+            ..ListObjects::new(S::KIND)
+        };
+        let call = Call::new(&list, &NoBody, &linearizable());
+        let page = self.client.send(call).await?;
+        Ok(page.revision.0)
+    }
+
+    /// Fetches the object. Options that change only a part need an existing object, so that a
+    /// mistyped name creates nothing.
+    async fn fetch(&self) -> Result<Option<Object>, Failure> {
+        if self.mode == Mode::Add || self.file.is_some() || self.options.spec.is_whole() {
+            return fetch_latest(self.client, S::KIND, self.name).await;
+        }
+        let object = fetch_existing(self.client, S::KIND, self.name).await?;
+        Ok(Some(object))
+    }
+
+    /// Fails if the object was last changed at another revision than `expected`.
+    fn check_revision(&self, object: &Object, expected: Option<u64>) -> Result<(), Failure> {
+        let actual = object.changed.0;
+        if let Some(expected) = expected
+            && expected != actual
+        {
+            let text = format!(
+                "{} {} was last changed at revision {actual}, not {expected}",
+                command_name(S::KIND),
+                self.name
+            );
+            return Err(
+                Failure::conflict(text).hint("fetch the object again and repeat your change")
+            );
+        }
+        Ok(())
+    }
+
+    /// Returns the fields of the object after the change.
+    fn apply_options(&self, before: Option<Value>) -> Result<Value, Failure> {
+        let is_new = before.is_none();
+        let mut spec = before.unwrap_or_else(|| json!({}));
+        self.options.spec.change(self.name, &mut spec)?;
+        self.options.fields.change::<S>(&mut spec)?;
+        if is_new {
+            S::check(&spec)?;
+        }
+        Ok(spec)
+    }
+
+    fn parameters(&self) -> CommonParameters {
+        let Put { confirm, wait, .. } = self.options;
+        confirm.parameters(wait, self.global)
+    }
+
+    /// True if a dry run must show first whether requests lose a protection.
+    fn checks_protection(&self) -> bool {
+        // A new route without a policy, such as for `/health`, is usual in scripts.
+        if self.mode == Mode::Add || self.options.yes || self.file.is_some() {
+            return false;
+        }
+        // No other node may compile the change, as a dry run would.
+        if self.options.confirm.is_one_node_first() {
+            return false;
+        }
+        matches!(S::KIND, Kind::Route | Kind::Policy | Kind::Requirement)
+    }
+
+    /// Asks the user if requests lose a protection that the options don't name. Returns false if
+    /// the user declines.
+    async fn confirm_lost_protection(&self, document: &Value) -> Result<bool, Failure> {
+        let request = ApplyRequest {
+            document: document.to_string(),
+            prune: false,
+            dry_run: true,
+        };
+        let parameters = self.options.wait.parameters(self.global);
+        let call = Call::new(&Apply {}, &request, &parameters);
+        let planned = match self.client.send(call).await {
+            Ok(planned) => planned,
+            // The write itself reports an invalid object or an open change.
+            Err(failure) if matches!(failure.exit, REFUSED | CONFLICT) => return Ok(true),
+            Err(failure) => return Err(failure),
+        };
+
+        let is_intended = planned
+            .unprotected
+            .iter()
+            .flat_map(|loss| &loss.policies)
+            .all(|policy| self.options.fields.disables(policy));
+        if is_intended {
+            return Ok(true);
+        }
+
+        let hint = "to keep the values of a list, use --add FIELD=VALUE, as in --add \
+                    policies=NAME; otherwise add --yes";
+        ask_for_confirmation(self.global.output, &planned, "Remove this protection")
+            .map_err(|failure| failure.hint(hint))
+    }
+
+    fn may_retry(&self, failure: &Failure) -> bool {
+        if !failure.is_collision() {
+            return false;
+        }
+        // The precondition covers the whole config, so an unrelated change may have collided.
+        if self.changes_upstream {
+            return true;
+        }
+        // Standard input, as in `--chain -`, can't be read a second time.
+        let is_pinned = self.options.if_match.is_some() || self.file.is_some();
+        self.mode == Mode::Set && !is_pinned && !input::is_stdin_read()
+    }
+
+    /// Relates the error of a write to the options or the file that the user has given.
+    fn explain(&self, failure: Failure, document: &Value) -> Failure {
+        if failure.is_collision() && self.mode == Mode::Add && !self.changes_upstream {
+            return already_exists(S::KIND, self.name);
+        }
+
+        let mut failure = self.options.fields.suggest_file(failure);
+        if let Some(file) = &self.file {
+            let path = format!("{}.{}", S::KIND.plural(), self.name);
+            file.source.locate_object_errors(&path, &mut failure.lines);
+            return failure;
+        }
+        let spec = &document[S::KIND.plural()][self.name];
+        guide::explain_errors(S::KIND, self.name, spec, failure)
     }
 }
 
 fn already_exists(kind: Kind, name: &str) -> Failure {
-    Failure::conflict(format!("{} {name} already exists", command_name(kind))).hint(format!(
-        "`gwctl {} set {name}` changes it",
-        command_name(kind)
-    ))
-}
-
-/// Fails if the object was last changed at another revision than `wanted`.
-fn check_unchanged_since(wanted: u64, changed: u64, kind: Kind, name: &str) -> Result<(), Failure> {
-    if wanted == changed {
-        return Ok(());
-    }
-    let text = format!(
-        "{} {name} was last changed at revision {changed}, not {wanted}",
-        command_name(kind)
-    );
-    Err(Failure::conflict(text).hint("fetch the object again and repeat your change"))
-}
-
-/// Reads an object from a file. The file contains either only its fields, or the output of `get -o
-/// yaml` or `get -o json`.
-fn from_file(source: &Source, kind: Kind, name: &str) -> Result<PreviousObject, Failure> {
-    let refused = |what: String| Failure::refused(format!("{}: {what}", source.name));
-    let value = source.parse()?;
-    if !["kind", "name", "spec"]
-        .into_iter()
-        .all(|field| value.get(field).is_some())
-    {
-        return Ok(PreviousObject {
-            spec: Some(value),
-            changed: None,
-            is_copy: false,
-        });
-    }
-
-    let object: Object =
-        serde_json::from_value(value).map_err(|error| refused(error.to_string()))?;
-    if object.kind != kind {
-        let found = command_name(object.kind);
-        let wanted = command_name(kind);
-        return Err(refused(format!("this is a {found}, not a {wanted}")));
-    }
-
-    // A revision from the file only applies if the file describes the same object.
-    let changed = (object.name.as_str() == name).then_some(object.changed.0);
-    Ok(PreviousObject {
-        spec: Some(object.spec),
-        changed,
-        is_copy: changed.is_none(),
-    })
+    let command = command_name(kind);
+    Failure::conflict(format!("{command} {name} already exists"))
+        .hint(format!("`gwctl {command} set {name}` changes it"))
 }
 
 #[cfg(test)]

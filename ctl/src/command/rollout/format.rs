@@ -8,9 +8,9 @@ use model::{
 };
 
 use crate::{
-    command::traffic::format::{count, part},
     output::{
         fit::line_width,
+        number::{count, part},
         table::{Columns, Table, join_items, optional},
     },
     text::{paragraph, sanitize},

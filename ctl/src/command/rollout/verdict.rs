@@ -18,10 +18,9 @@ use serde::Serialize;
 use super::format;
 use crate::{
     client::{Call, Client},
-    command::{changes, check_lagging},
-    failure::{Failure, TIMEOUT, UNAVAILABLE},
+    failure::{Failure, TIMEOUT, UNAVAILABLE, check_lagging},
     global::Global,
-    output::{self, Format, fit},
+    output::{self, Format, changes, fit},
     text::{sanitize, shorten},
 };
 
@@ -30,7 +29,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const POLL_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long a node may wait for a majority during a poll.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
-/// While the guard runs, one of this many polls reads the change, which can be large.
+/// While the guard runs, only every n-th poll reads the change, which can be large.
 const POLLS_PER_READ: u64 = 10;
 /// The wait ends after this many polls in a row that were refused, or found no trace of the guard.
 const MISSES_MAX: usize = 60;
@@ -63,7 +62,7 @@ pub(crate) async fn report(
 ) -> Result<(), Failure> {
     let is_text = global.output == Format::Table;
     if is_text {
-        changes::print_result(global, applied)?;
+        changes::print_result(global.output, applied)?;
     } else {
         output::warn(&applied.warnings);
     }
@@ -124,12 +123,12 @@ async fn wait(global: &Global, revision: Revision) -> Result<GuardReport, Failur
             Ok(GuardState::Ended(report)) => return Ok(report),
             Ok(GuardState::Running(change)) => {
                 misses = 0;
-                let describe = if progress.is_terminal {
-                    format::progress
+                let line = if progress.is_terminal {
+                    format::progress(&change)
                 } else {
-                    format::phase
+                    format::phase(&change)
                 };
-                progress.show(describe(&change));
+                progress.show(line);
             }
             Err(failure) => {
                 if is_outage(&failure) {
@@ -167,11 +166,8 @@ async fn poll(client: &Client, revision: Revision, must_read: bool) -> Result<Gu
             wait: Some(WaitFor::All),
             ..CommonParameters::default()
         };
-        if let Some(report) = client
-            .send(Call::new(&GetChange { revision }, &NoBody, &common))
-            .await?
-            .guard
-        {
+        let call = Call::new(&GetChange { revision }, &NoBody, &common);
+        if let Some(report) = client.send(call).await?.guard {
             return Ok(GuardState::Ended(report));
         }
     }
@@ -192,10 +188,8 @@ struct ProgressLine {
 impl ProgressLine {
     fn show(&mut self, line: String) {
         if self.is_terminal {
-            redraw(&shorten(
-                &line,
-                fit::terminal_width().unwrap_or(DEFAULT_WIDTH) - 1,
-            ));
+            let width = fit::terminal_width().unwrap_or(DEFAULT_WIDTH);
+            redraw(&shorten(&line, width - 1));
         } else if self.shown != line {
             output::note(&line);
             self.shown = line;

@@ -16,8 +16,11 @@ use super::{
     state::{Sort, State, TREND_LENGTH},
 };
 use crate::{
-    command::traffic::format::{count, duration, share},
-    output::{fit::line_width, table::Table},
+    output::{
+        fit::line_width,
+        number::{count, duration, share},
+        table::Table,
+    },
     text::{paragraph, sanitize, sanitize_lines, shorten, shorten_cell, wrap},
 };
 

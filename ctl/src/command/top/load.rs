@@ -15,8 +15,9 @@ use serde::Serialize;
 
 use crate::{
     client::{Client, NodeNames},
-    command::{history::describe_change, object::parse_name},
+    command::history::describe_change,
     failure::Failure,
+    input::parse_name,
     output,
 };
 

@@ -1,7 +1,6 @@
 //! Formats the reports of `gwctl traffic` as text.
 
-use base::clock;
-use jiff::{Timestamp, tz::TimeZone};
+use base::clock::Timestamp;
 use model::{
     NodeId,
     api::{
@@ -12,75 +11,12 @@ use model::{
 
 use crate::{
     client::NodeNames,
-    command::token::format_span,
-    output::table::{Table, omitted_rows},
+    output::{
+        number::{count, duration, part, size},
+        table::{Table, omitted_rows},
+        time::{format_span, local_time},
+    },
 };
-
-/// Formats a number with thousands separators.
-pub(crate) fn count(number: u64) -> String {
-    let digits = number.to_string();
-    let mut text = String::new();
-    for (at, digit) in digits.char_indices() {
-        if at > 0 && (digits.len() - at).is_multiple_of(3) {
-            text.push(',');
-        }
-        text.push(digit);
-    }
-    text
-}
-
-/// Formats a fraction from 0 to 1 as a percentage.
-pub(crate) fn share(share: f64) -> String {
-    format!("{:.1} %", share * 100.0)
-}
-
-/// Formats `part` as a percentage of `all`. Returns nothing if `all` is 0.
-pub(crate) fn part(part: u64, all: u64) -> String {
-    if all == 0 {
-        String::new()
-    } else {
-        share(part as f64 / all as f64)
-    }
-}
-
-/// Formats a duration in milliseconds with two or three digits.
-pub(crate) fn duration(ms: f64) -> String {
-    match ms {
-        ..10.0 => format!("{ms:.1} ms"),
-        10.0..1_000.0 => format!("{ms:.0} ms"),
-        _ => format!("{:.1} s", ms / 1_000.0),
-    }
-}
-
-/// Formats a number of bytes with one decimal.
-pub(crate) fn size(bytes: u64) -> String {
-    let units = [
-        (1_u64 << 40, "TiB"),
-        (1 << 30, "GiB"),
-        (1 << 20, "MiB"),
-        (1 << 10, "KiB"),
-    ];
-    match units.iter().find(|(unit, _)| bytes >= *unit) {
-        Some((unit, name)) => format!("{:.1} {name}", bytes as f64 / *unit as f64),
-        None => format!("{bytes} B"),
-    }
-}
-
-/// Formats a local time. Omits the date if it is today.
-pub(crate) fn time(at_s: u64) -> String {
-    let at = i64::try_from(at_s)
-        .ok()
-        .and_then(|at| Timestamp::from_second(at).ok());
-    let Some(at) = at else { return String::new() };
-    let at = at.to_zoned(TimeZone::system());
-    let now = Timestamp::now().to_zoned(TimeZone::system());
-    let pattern = if at.date() == now.date() {
-        "%H:%M"
-    } else {
-        "%Y-%m-%d %H:%M"
-    };
-    at.strftime(pattern).to_string()
-}
 
 fn format_silent_nodes(nodes: &[NodeId], names: &NodeNames) -> String {
     let line = |id: &NodeId| {
@@ -105,6 +41,30 @@ pub(super) fn omissions(report: &TrafficReport, names: &NodeNames) -> String {
 
 /// Formats the report: a summary line, the lines of `problems`, and a table with the rows.
 pub(super) fn report(report: &TrafficReport, names: &NodeNames, problems: &str) -> String {
+    let mut text = summary(report) + problems;
+    if !report.rows.is_empty() {
+        text.push('\n');
+        text.push_str(&table(report));
+    } else if report.by == "path" && report.total.requests > 0 {
+        text.push_str("No request without a route was found\n");
+    } else if report.by.starts_with("reason") && report.total.requests > 0 {
+        text.push_str("No request has failed\n");
+    }
+    text + &omissions(report, names)
+}
+
+/// Formats the requests per second. Only low rates have a decimal.
+fn format_rate(requests: u64, seconds: u64) -> String {
+    let rate = requests as f64 / seconds as f64;
+    if rate >= 10.0 {
+        count((requests + seconds / 2) / seconds)
+    } else {
+        format!("{rate:.1}")
+    }
+}
+
+/// Formats the totals and the period of a report as one line.
+fn summary(report: &TrafficReport) -> String {
     let TrafficReport {
         from_s,
         to_s,
@@ -113,17 +73,13 @@ pub(super) fn report(report: &TrafficReport, names: &NodeNames, problems: &str) 
         ..
     } = report;
     let seconds = to_s.saturating_sub(*from_s).max(1);
-    let rate = total.requests as f64 / seconds as f64;
-    let rate = if rate >= 10.0 {
-        count((total.requests + seconds / 2) / seconds)
-    } else {
-        format!("{rate:.1}")
-    };
+    let rate = format_rate(total.requests, seconds);
     let noun = if total.requests == 1 {
         "request"
     } else {
         "requests"
     };
+
     let mut text = format!("{} {noun} ({rate}/s)", count(total.requests));
     if total.requests > 0 {
         text.push_str(&format!(", {} errors", part(total.errors, total.requests)));
@@ -135,25 +91,13 @@ pub(super) fn report(report: &TrafficReport, names: &NodeNames, problems: &str) 
         text.push_str(&format!(", cost {}", count(total.cost)));
     }
 
-    let time = match clock::Timestamp::now().as_secs().saturating_sub(*to_s) {
+    let period = match Timestamp::now().as_secs().saturating_sub(*to_s) {
         0..=60 => format!("last {}", format_span(seconds)),
-        _ => format!("{} to {}", time(*from_s), time(*to_s)),
+        _ => format!("{} to {}", local_time(*from_s), local_time(*to_s)),
     };
-    text.push_str(&format!(
-        " ({time}, {} of {} nodes)\n",
-        nodes.len(),
-        nodes.len() + report.silent.len()
-    ));
-    text.push_str(problems);
-    if !report.rows.is_empty() {
-        text.push('\n');
-        text.push_str(&table(report));
-    } else if report.by == "path" && total.requests > 0 {
-        text.push_str("No request without a route was found\n");
-    } else if report.by.starts_with("reason") && total.requests > 0 {
-        text.push_str("No request has failed\n");
-    }
-    text + &omissions(report, names)
+    let responded = nodes.len();
+    let queried = responded + report.silent.len();
+    format!("{text} ({period}, {responded} of {queried} nodes)\n")
 }
 
 /// Returns the headings of the key columns.
@@ -176,7 +120,7 @@ pub(super) fn columns(report: &TrafficReport) -> Vec<&'static str> {
         _ if report.rows.iter().all(|row| row.bytes.is_none()) => {
             vec!["REQUESTS", "4XX", "ERRORS", "P50", "P95", "P99"]
         }
-        // Per-consumer rows, including those of `--consumer`, have averages instead of quantiles.
+        // Per-consumer rows, also with `--consumer`, have averages instead of quantiles.
         _ if report.rows.iter().any(|row| row.average_ms.is_some()) => {
             vec![
                 "REQUESTS", "REFUSED", "4XX", "ERRORS", "AVERAGE", "BYTES", "LAST",
@@ -194,11 +138,11 @@ pub(super) fn columns(report: &TrafficReport) -> Vec<&'static str> {
         ],
     };
     if report.rows.iter().any(|row| row.cost > 0) {
-        let at = columns
+        let position = columns
             .iter()
             .position(|column| *column == "BYTES")
             .unwrap_or(columns.len());
-        columns.insert(at, "COST");
+        columns.insert(position, "COST");
     }
     columns
 }
@@ -212,13 +156,15 @@ fn table(report: &TrafficReport) -> String {
         .map(String::as_str)
         .chain(columns.iter().copied())
         .collect();
-    let numbers = keys.len()..head.len() - usize::from(columns.contains(&"BUSIEST CONSUMER"));
-    let mut table = Table::new(&head).with_numbers(numbers).with_optional(&[
-        "P95",
-        "BYTES",
-        "P50",
-        "BUSIEST CONSUMER",
-    ]);
+    let mut numbers = keys.len()..head.len();
+    if columns.contains(&"BUSIEST CONSUMER") {
+        numbers.end -= 1;
+    }
+    let optional = &["P95", "BYTES", "P50", "BUSIEST CONSUMER"];
+    let mut table = Table::new(&head)
+        .with_numbers(numbers)
+        .with_optional(optional);
+
     for row in &report.rows {
         let cells = columns.iter().map(|column| match *column {
             "SHARE" => part(row.requests, report.total.requests),
@@ -229,33 +175,26 @@ fn table(report: &TrafficReport) -> String {
     table.text()
 }
 
+/// Formats the cell below the heading `column`. It is empty if the row has no such value.
 pub(crate) fn cell(row: &TrafficRow, column: &str) -> String {
-    let quantile =
-        |pick: fn(&model::api::Quantiles) -> f64| row.ms.as_ref().map(pick).map(duration);
-    let of_all = |number: Option<u64>| number.map(|number| part(number, row.requests));
     let cell = match column {
         "REQUESTS" | "REQUESTS (APPROXIMATE)" => Some(count(row.requests)),
         "REFUSED" => row.refused.map(count),
-        "4XX" => of_all(row.client_errors),
-        "ERRORS" => of_all(row.errors),
-        "P50" => quantile(|ms| ms.p50),
-        "P95" => quantile(|ms| ms.p95),
-        "P99" => quantile(|ms| ms.p99),
+        "4XX" => row.client_errors.map(|errors| part(errors, row.requests)),
+        "ERRORS" => row.errors.map(|errors| part(errors, row.requests)),
+        "P50" => row.ms.map(|ms| duration(ms.p50)),
+        "P95" => row.ms.map(|ms| duration(ms.p95)),
+        "P99" => row.ms.map(|ms| duration(ms.p99)),
         "AVERAGE" => row.average_ms.map(duration),
         "COST" => Some(count(row.cost)),
         "BYTES" => row.bytes.map(size),
         "LAST" => row.last_s.map(|last_s| {
-            format!(
-                "{} ago",
-                format_span(clock::Timestamp::now().as_secs().saturating_sub(last_s))
-            )
+            let age_s = Timestamp::now().as_secs().saturating_sub(last_s);
+            format!("{} ago", format_span(age_s))
         }),
         _ => row.busiest.as_ref().map(|busiest| {
-            format!(
-                "{} ({})",
-                busiest.consumer,
-                part(busiest.requests, row.requests)
-            )
+            let share = part(busiest.requests, row.requests);
+            format!("{} ({share})", busiest.consumer)
         }),
     };
     cell.unwrap_or_default()
@@ -269,7 +208,10 @@ pub(super) fn comparison(compared: &TrafficComparison, names: &NodeNames) -> Str
         routes,
         ..
     } = compared;
-    let mut text = format!("revision {revision}, installed at {}: ", time(*installed_s));
+    let mut text = format!(
+        "revision {revision}, installed at {}: ",
+        local_time(*installed_s)
+    );
     match routes.iter().filter(|route| route.worse.is_some()).count() {
         0 if routes.iter().all(|route| route.before.requests == 0) => {
             text.push_str("there were no requests before it to compare with\n");
@@ -288,13 +230,12 @@ pub(super) fn comparison(compared: &TrafficComparison, names: &NodeNames) -> Str
             "WORSE",
         ];
         let mut table = Table::new(&head).with_numbers(1..9);
-        routes
-            .iter()
-            .for_each(|route| table.row(compared_row(route)));
-        text = text
-            + "\n"
-            + &table.text()
-            + "Each pair of columns has up to 10 minutes before and after the revision.\n";
+        for route in routes {
+            table.row(compared_row(route));
+        }
+        text.push('\n');
+        text.push_str(&table.text());
+        text.push_str("Each pair of columns has up to 10 minutes before and after the revision.\n");
     }
     text + &format_silent_nodes(&compared.silent, names)
 }
@@ -335,21 +276,18 @@ pub(super) fn unused(unused: &UnusedRoutes, period_s: u64, names: &NodeNames) ->
         1 => "1 route was not used".to_owned(),
         routes => format!("{routes} routes were not used"),
     };
-    text.push_str(&format!(" since {}\n", time(unused.from_s)));
+    text.push_str(&format!(" since {}\n", local_time(unused.from_s)));
 
-    let known_s = clock::Timestamp::now()
-        .as_secs()
-        .saturating_sub(unused.from_s);
-    if known_s < period_s - period_s / 10 {
+    let covered_s = Timestamp::now().as_secs().saturating_sub(unused.from_s);
+    if covered_s < period_s - period_s / 10 {
         text.push_str(&format!(
             "Warning: the nodes have statistics for only {}\n",
-            format_span(known_s)
+            format_span(covered_s)
         ));
     }
-    unused
-        .routes
-        .iter()
-        .for_each(|route| text.push_str(&format!("{route}\n")));
+    for route in &unused.routes {
+        text.push_str(&format!("{route}\n"));
+    }
     text + &format_silent_nodes(&unused.silent, names)
 }
 
@@ -373,8 +311,8 @@ mod tests {
             p99: 18.3,
         });
         TrafficReport {
-            from_s: clock::Timestamp::now().as_secs() - 300,
-            to_s: clock::Timestamp::now().as_secs(),
+            from_s: Timestamp::now().as_secs() - 300,
+            to_s: Timestamp::now().as_secs(),
             total: TrafficTotal {
                 requests: 372_000,
                 client_errors: 3,
@@ -455,7 +393,7 @@ mod tests {
         }];
         let compared = TrafficComparison {
             revision: Revision(42),
-            installed_s: clock::Timestamp::now().as_secs(),
+            installed_s: Timestamp::now().as_secs(),
             routes,
             silent: Vec::new(),
         };
@@ -493,7 +431,7 @@ mod tests {
         assert!(compared(0, 9).contains("no requests before it"));
 
         let routes = UnusedRoutes {
-            from_s: clock::Timestamp::now().as_secs() - 3_600,
+            from_s: Timestamp::now().as_secs() - 3_600,
             routes: Vec::new(),
             silent: Vec::new(),
         };

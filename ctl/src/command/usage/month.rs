@@ -11,10 +11,9 @@ use model::{
 
 use crate::{
     client::{Client, NodeNames},
-    command::traffic::format::count,
     failure::Failure,
     global::Global,
-    output::{self, Format, csv, table::Table},
+    output::{self, Format, csv, number::count, table::Table},
 };
 
 /// A calendar month in UTC, because the nodes store the statistics of days in UTC.

@@ -481,6 +481,22 @@ fn no_crate_has_a_circle_between_its_top_level_modules() {
 }
 
 #[test]
+fn the_commands_of_gwctl_have_no_circle() {
+    let sources = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../ctl/src"));
+    let imports = imports::find_within("command", sources);
+    assert!(!imports.is_empty());
+
+    let circles: Vec<String> = imports::in_circles(&imports)
+        .iter()
+        .map(ToString::to_string)
+        .collect();
+    assert!(
+        circles.is_empty(),
+        "move shared items to `output` or `input`: {circles:#?}"
+    );
+}
+
+#[test]
 fn a_circle_is_found_through_any_kind_of_path() {
     let circle = |code: &str| {
         let source = format!(

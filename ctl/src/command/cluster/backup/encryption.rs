@@ -27,24 +27,20 @@ impl Encryption {
     /// Returns the encryptor for the backup, or `None` if no option is given.
     pub(super) fn encryptor(&self) -> Result<Option<Encryptor>, Failure> {
         if let Some(file) = &self.passphrase_file {
-            let mut recipient =
-                age::scrypt::Recipient::new(SecretString::from(secret(file, Form::Passphrase)?));
-            recipient.set_work_factor(WORK_FACTOR);
-            let encryptor =
-                Encryptor::with_recipients(std::iter::once(&recipient as &dyn Recipient));
-            return encryptor
-                .map(Some)
-                .map_err(|error| explain(Error::Refused(error.to_string())));
+            return passphrase_encryptor(file).map(Some);
         }
-
         if self.encrypt_to.is_empty() {
             return Ok(None);
         }
-        let keys: Result<Vec<PublicKey>, Error> =
-            self.encrypt_to.iter().map(|key| key.parse()).collect();
-        keys.and_then(|keys| backup_keys::encryptor(&keys))
-            .map(Some)
-            .map_err(explain)
+
+        let keys = self
+            .encrypt_to
+            .iter()
+            .map(|key| key.parse())
+            .collect::<Result<Vec<PublicKey>, Error>>()
+            .map_err(explain)?;
+        let encryptor = backup_keys::encryptor(&keys).map_err(explain)?;
+        Ok(Some(encryptor))
     }
 
     /// Returns the `gwnode restore` option that decrypts the backup, with a leading space.
@@ -55,6 +51,14 @@ impl Encryption {
             None => " --identity PRIVATE-KEY-FILE".to_owned(),
         }
     }
+}
+
+fn passphrase_encryptor(file: &str) -> Result<Encryptor, Failure> {
+    let passphrase = SecretString::from(secret(file, Form::Passphrase)?);
+    let mut recipient = age::scrypt::Recipient::new(passphrase);
+    recipient.set_work_factor(WORK_FACTOR);
+    Encryptor::with_recipients(std::iter::once(&recipient as &dyn Recipient))
+        .map_err(|error| explain(Error::Refused(error.to_string())))
 }
 
 fn explain(error: Error) -> Failure {

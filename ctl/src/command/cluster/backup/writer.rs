@@ -26,15 +26,17 @@ impl Output {
     /// Starts a backup on standard output if `file` is `-`, otherwise in a temporary file next to
     /// `file`.
     pub(super) fn create(file: &Path, encryptor: Option<Encryptor>) -> io::Result<Self> {
-        let create = || {
-            tempfile::Builder::new()
-                .prefix(".backup-")
-                .tempfile_in(parent_dir(file))
-        };
-        let destination = Destination {
-            file: (file != Path::new("-")).then(create).transpose()?,
+        let mut destination = Destination {
+            file: None,
             bytes: 0,
         };
+        if file != Path::new("-") {
+            let temporary = tempfile::Builder::new()
+                .prefix(".backup-")
+                .tempfile_in(parent_dir(file))?;
+            destination.file = Some(temporary);
+        }
+
         match encryptor {
             Some(encryptor) => encryptor.wrap_output(destination).map(Self::Encrypted),
             None => Ok(Self::Plain(destination)),
@@ -69,18 +71,19 @@ impl Output {
 
 impl Write for Destination {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let written = self
-            .file
-            .as_mut()
-            .map_or_else(|| io::stdout().write(bytes), |file| file.write(bytes))?;
+        let written = match &mut self.file {
+            Some(file) => file.write(bytes)?,
+            None => io::stdout().write(bytes)?,
+        };
         self.bytes += written as u64;
         Ok(written)
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.file
-            .as_mut()
-            .map_or_else(|| io::stdout().flush(), Write::flush)
+        match &mut self.file {
+            Some(file) => file.flush(),
+            None => io::stdout().flush(),
+        }
     }
 }
 

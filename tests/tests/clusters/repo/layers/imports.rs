@@ -63,6 +63,31 @@ pub(super) fn find(root_source: &str, folder: &Path) -> BTreeSet<Import> {
     imports.collect()
 }
 
+/// Returns the imports between the submodules of `parent`, a top-level module in `folder`.
+pub(super) fn find_within(parent: &str, folder: &Path) -> BTreeSet<Import> {
+    let mut collector = Collector {
+        folder: folder.to_owned(),
+        ..Collector::default()
+    };
+    collector.visit_file(&syn::parse_file(&format!("mod {parent};")).unwrap());
+
+    let mut imports = BTreeSet::new();
+    for (module, path) in &collector.paths {
+        if let [_, from, ..] = module.as_slice()
+            && let [top_level, to, ..] = path.as_slice()
+            && top_level == parent
+            && from != to
+        {
+            imports.insert(Import {
+                from: from.clone(),
+                to: to.clone(),
+                description: format!("{} uses crate::{}", module.join("::"), path.join("::")),
+            });
+        }
+    }
+    imports
+}
+
 /// Returns the imports that are part of a circle. A glob import of the root could hide one.
 pub(super) fn in_circles(imports: &BTreeSet<Import>) -> Vec<&Import> {
     let edges: BTreeSet<(&str, &str)> = imports

@@ -3,9 +3,9 @@
 use model::Kind;
 use serde_json::{Map, Value, json};
 
-use super::Shape;
 use crate::{
     failure::Failure,
+    input::shape::Shape,
     output,
     text::{LINE_WIDTH, join, paragraph, shorten},
 };
@@ -44,13 +44,16 @@ pub(crate) fn list_types(kind: Kind) -> String {
 /// Describes a type: its purpose, the example of a policy, and its fields. Returns `None` for an
 /// unknown type.
 pub(crate) fn describe_type(kind: Kind, name: &str) -> Option<String> {
-    let (_, about) = types(kind).into_iter().find(|(known, _)| *known == name)?;
+    let (_, about) = types(kind)
+        .into_iter()
+        .find(|(candidate, _)| *candidate == name)?;
     let mut text = paragraph("", &format!("{name}: {about}"), LINE_WIDTH);
     if let Some(fields) = example(name) {
-        let yaml = output::yaml(&fields)
-            .ok()
-            .filter(|_| !fields.is_empty())
-            .unwrap_or_default();
+        let yaml = if fields.is_empty() {
+            String::new()
+        } else {
+            output::yaml(&fields).unwrap_or_default()
+        };
         text.push_str(&format!(
             "\nExample:\n  {}\n\nThe same in a file for `gwctl apply`:\n  version: 1\n  \
              policies:\n    my-{name}:\n      type: {name}\n{}",
@@ -58,6 +61,7 @@ pub(crate) fn describe_type(kind: Kind, name: &str) -> Option<String> {
             join(yaml.lines().map(|line| format!("      {line}\n")), ""),
         ));
     }
+
     let fields = describe_fields(&Shape::for_object(kind, &json!({"type": name})), "");
     Some(format!("{text}\nFields, for --set FIELD=VALUE:\n{fields}"))
 }
@@ -76,13 +80,11 @@ fn example(policy_type: &str) -> Option<Map<String, Value>> {
 /// Returns the command that creates a policy, followed by each of its options.
 fn command(policy_type: &str, fields: &Map<String, Value>) -> Vec<String> {
     let start = format!("gwctl policy add my-{policy_type} --type {policy_type}");
-    std::iter::once(start)
-        .chain(
-            fields
-                .iter()
-                .flat_map(|(name, value)| set_options(name, value)),
-        )
-        .collect()
+    let mut parts = vec![start];
+    for (name, value) in fields {
+        parts.extend(set_options(name, value));
+    }
+    parts
 }
 
 /// Returns the `--set` options for a value, quoted for a shell.
@@ -99,6 +101,7 @@ fn set_options(path: &str, value: &Value) -> Vec<String> {
         }
         other => one_line(other),
     };
+
     let is_plain = text
         .chars()
         .all(|char| char.is_ascii_alphanumeric() || "-_.,:/".contains(char));
@@ -112,60 +115,48 @@ fn set_options(path: &str, value: &Value) -> Vec<String> {
 
 /// Describes the fields of a map and their own fields. `prefix` is the path of the map with a dot.
 fn describe_fields(shape: &Shape, prefix: &str) -> String {
-    let mut text = String::new();
-    for name in shape
+    let names = shape
         .values("properties")
         .filter_map(Value::as_object)
-        .flat_map(Map::keys)
-    {
+        .flat_map(Map::keys);
+    let mut text = String::new();
+    for name in names {
         let field = shape.field(name);
         let Some(about) = field.values("description").next().map(one_line) else {
             continue;
         };
 
         let mut facts = vec![type_name(&field)];
-        facts.extend(
-            shape
-                .list("required")
-                .any(|required| required == name.as_str())
-                .then(|| "required".to_owned()),
-        );
-        facts.extend(
-            field
-                .values("default")
-                .next()
-                .map(|value| format!("default {}", one_line(value))),
-        );
-
-        // Some defaults are only in the description. That of `type` says which fields a type lacks.
-        let is_shown = |(index, sentence): &(usize, &str)| {
-            *index == 0 || name == "type" || sentence.contains("default")
-        };
-        let sentences = about
-            .split_inclusive(". ")
-            .enumerate()
-            .filter(is_shown)
-            .map(|(_, sentence)| sentence);
-        text.push_str(&paragraph(
-            "  ",
-            &format!("{prefix}{name} ({})", facts.join("; ")),
-            LINE_WIDTH,
-        ));
-        text.push_str(&paragraph(
-            "    ",
-            sentences.collect::<String>().trim_end(),
-            LINE_WIDTH,
-        ));
+        if shape.list("required").any(|entry| entry == name.as_str()) {
+            facts.push("required".to_owned());
+        }
+        if let Some(value) = field.values("default").next() {
+            facts.push(format!("default {}", one_line(value)));
+        }
+        let heading = format!("{prefix}{name} ({})", facts.join("; "));
+        text += &paragraph("  ", &heading, LINE_WIDTH);
+        text += &paragraph("    ", abridge(name, &about).trim_end(), LINE_WIDTH);
 
         // Deeper fields are rare, unless they are required.
         if prefix.is_empty() || field.list("required").next().is_some() {
             let is_map = field.values("properties").next().is_some();
-            let (inner, mark) = if is_map {
-                (field, "")
+            if is_map {
+                text += &describe_fields(&field, &format!("{prefix}{name}."));
             } else {
-                (field.items(), "[]")
-            };
-            text.push_str(&describe_fields(&inner, &format!("{prefix}{name}{mark}.")));
+                text += &describe_fields(&field.items(), &format!("{prefix}{name}[]."));
+            }
+        }
+    }
+    text
+}
+
+/// Keeps the first sentence of a field's description, and the sentences about defaults. The
+/// description of `type` stays whole, because it says which fields a type lacks.
+fn abridge(field: &str, description: &str) -> String {
+    let mut text = String::new();
+    for sentence in description.split_inclusive(". ") {
+        if text.is_empty() || field == "type" || sentence.contains("default") {
+            text.push_str(sentence);
         }
     }
     text
@@ -175,24 +166,25 @@ fn describe_fields(shape: &Shape, prefix: &str) -> String {
 fn type_name(shape: &Shape) -> String {
     let mut names: Vec<String> = shape.list("enum").map(one_line).collect();
     let has_words = !names.is_empty();
-    names.extend(
-        shape
-            .list("type")
-            .filter_map(|json_type| match json_type.as_str()? {
-                "string" => (!has_words).then(|| "text".to_owned()),
-                "array" => Some("list".to_owned()),
-                "object" => Some("map".to_owned()),
-                other => Some(other.to_owned()),
-            }),
-    );
+    for json_type in shape.list("type").filter_map(Value::as_str) {
+        let name = match json_type {
+            "string" if has_words => continue,
+            "string" => "text",
+            "array" => "list",
+            "object" => "map",
+            _ => json_type,
+        };
+        names.push(name.to_owned());
+    }
     names.join(" | ")
 }
 
 /// Returns a text without line breaks, and any other value as JSON.
 fn one_line(value: &Value) -> String {
-    value
-        .as_str()
-        .map_or_else(|| value.to_string(), |text| text.replace('\n', " "))
+    match value {
+        Value::String(text) => text.replace('\n', " "),
+        _ => value.to_string(),
+    }
 }
 
 /// Adds the example of its type as a hint to the errors of a policy that was made from options.

@@ -1,71 +1,85 @@
 //! Describes the changes of a write request.
 
+use std::io::IsTerminal;
+
 use model::{
     Name,
     api::{Counts, Reroute, Step, Unprotected, Verb, WriteResult},
 };
 
 use crate::{
-    command::{Confirm, object::command_name, traffic::format},
     failure::Failure,
-    global::Global,
-    output::{self, diff},
+    input,
+    output::{self, Format, command_name, diff, number},
     text::{join, sanitize},
 };
 
-/// Prints the changes of a write request that can't have a guard. Fails if some nodes did not
-/// install them in time.
-pub(crate) async fn report(global: &Global, applied: &WriteResult) -> Result<(), Failure> {
-    Confirm::default().report(global, applied).await
-}
-
 /// Prints the changes and the warnings of a write request.
-pub(super) fn print_result(global: &Global, applied: &WriteResult) -> Result<(), Failure> {
-    output::print(global.output, applied, format_result)?;
+pub(crate) fn print_result(format: Format, applied: &WriteResult) -> Result<(), Failure> {
+    output::print(format, applied, format_result)?;
     output::warn(&applied.warnings);
     Ok(())
 }
 
 /// Prints the result and the warnings of a dry run.
-pub(crate) fn report_plan(global: &Global, applied: &WriteResult) -> Result<(), Failure> {
-    output::print(global.output, applied, format_plan)?;
-    output::warn(&applied.warnings);
+pub(crate) fn report_plan(format: Format, planned: &WriteResult) -> Result<(), Failure> {
+    output::print(format, planned, format_plan)?;
+    output::warn(&planned.warnings);
     Ok(())
 }
 
-fn format_result(applied: &WriteResult) -> String {
-    let counts = applied.counts;
-    // Only updates list their fields. For created or deleted objects, they would be noise.
-    let steps = steps(&applied.steps, counts, |step| step.verb == Verb::Update)
-        + &format_unprotected("lose", &applied.unprotected);
-    let state = match applied.guarded {
-        true => format!("Revision {} is guarded", applied.revision),
-        false => format!("Done at revision {}", applied.revision),
-    };
-    match applied.changed {
-        true if counts.total() > 1 => {
-            format!("{steps}{state}: {}\n", format_counts(counts, "", "d"))
-        }
-        true => format!("{steps}{state}\n"),
-        false => format!("Nothing to change at revision {}\n", applied.revision),
+/// Shows the planned changes and prompts for confirmation. Returns true if the user agrees.
+pub(crate) fn ask_for_confirmation(
+    format: Format,
+    planned: &WriteResult,
+    verb: &str,
+) -> Result<bool, Failure> {
+    if format != Format::Table || !std::io::stdin().is_terminal() {
+        let failure =
+            Failure::usage("can't ask for confirmation without a terminal; nothing was changed");
+        let lines = planned.unprotected.iter().map(describe_loss).collect();
+        return Err(failure.with_lines(lines).hint("add --yes"));
     }
+
+    report_plan(format, planned)?;
+    output::write(&format!("{verb}? [y/N] "))?;
+    input::read_confirmation()
 }
 
-fn format_plan(applied: &WriteResult) -> String {
-    let counts = applied.counts;
-    match counts.total() {
-        0 => format!("Nothing to change at revision {}\n", applied.revision),
-        total => {
-            let words = format_counts(counts, "to ", "");
-            let steps = steps(&applied.steps, counts, |_| true);
-            let effects = format_unprotected("would lose", &applied.unprotected)
-                + &format_reroutes(&applied.reroutes);
-            format!(
-                "{steps}{effects}{total} to change at revision {}: {words}\n",
-                applied.revision
-            )
-        }
+fn format_result(applied: &WriteResult) -> String {
+    let revision = applied.revision;
+    if !applied.changed {
+        return format!("Nothing to change at revision {revision}\n");
     }
+
+    // Only updates list their fields. For created or deleted objects, they would be noise.
+    let is_update = |step: &Step| step.verb == Verb::Update;
+    let mut text = steps(&applied.steps, applied.counts, is_update);
+    text += &format_unprotected("lose", &applied.unprotected);
+
+    if applied.guarded {
+        text += &format!("Revision {revision} is guarded");
+    } else {
+        text += &format!("Done at revision {revision}");
+    }
+    if applied.counts.total() > 1 {
+        text += &format!(": {}", format_counts(applied.counts, Tense::Past));
+    }
+    text + "\n"
+}
+
+fn format_plan(planned: &WriteResult) -> String {
+    let revision = planned.revision;
+    let total = planned.counts.total();
+    if total == 0 {
+        return format!("Nothing to change at revision {revision}\n");
+    }
+
+    let steps = steps(&planned.steps, planned.counts, |_| true);
+    let unprotected = format_unprotected("would lose", &planned.unprotected);
+    let reroutes = format_reroutes(&planned.reroutes);
+    let counts = format_counts(planned.counts, Tense::Future);
+    format!("{steps}{unprotected}{reroutes}{total} to change at revision {revision}: {counts}\n")
 }
 
 /// Lists the requests that lose their protection. `verb` is the verb of the heading.
@@ -81,13 +95,13 @@ fn format_unprotected(verb: &str, unprotected: &[Unprotected]) -> String {
 }
 
 /// Says in one line which requests lose which policies.
-pub(super) fn describe_loss(loss: &Unprotected) -> String {
+fn describe_loss(loss: &Unprotected) -> String {
     match loss.examples.first() {
         // A share of 0 would read as harmless, but only means that there was no traffic.
         Some(request) if loss.share <= 0.0 => format!("{loss}: for example {}", sanitize(request)),
         _ => format!(
             "{loss}: {} of recent requests{}",
-            format::share(loss.share),
+            number::share(loss.share),
             format_example(&loss.examples)
         ),
     }
@@ -106,32 +120,18 @@ fn format_reroutes(reroutes: &[Reroute]) -> String {
     if reroutes.is_empty() {
         return String::new();
     }
-    let name = |route: &Option<Name>| {
-        route
-            .as_ref()
-            .map_or_else(|| "(no route)".to_owned(), Name::to_string)
-    };
+
     let mut text = "Recent requests that would get another route:\n".to_owned();
-    for Reroute {
-        from,
-        to,
-        share,
-        examples,
-        ..
-    } in reroutes
-    {
+    for reroute in reroutes {
+        let from = reroute.from.as_ref().map_or("(no route)", Name::as_str);
+        let to = reroute.to.as_ref().map_or("(no route)", Name::as_str);
+        text += &format!("  {from} -> {to}");
         // The share is 0 if the requests are older than the time that it covers.
-        let share = if *share > 0.0 {
-            format!(": {}", format::share(*share))
-        } else {
-            String::new()
-        };
-        let example = format_example(examples);
-        text.push_str(&format!(
-            "  {} -> {}{share}{example}\n",
-            name(from),
-            name(to)
-        ));
+        if reroute.share > 0.0 {
+            text += &format!(": {}", number::share(reroute.share));
+        }
+        text += &format_example(&reroute.examples);
+        text.push('\n');
     }
     text
 }
@@ -141,15 +141,10 @@ fn format_reroutes(reroutes: &[Reroute]) -> String {
 pub(crate) fn steps(steps: &[Step], all: Counts, has_fields: impl Fn(&Step) -> bool) -> String {
     let mut text = String::new();
     for step in steps {
-        text.push_str(&format!(
-            "{} {} {}\n",
-            step.verb,
-            command_name(step.kind),
-            step.name
-        ));
+        text += &format!("{} {} {}\n", step.verb, command_name(step.kind), step.name);
         if has_fields(step) {
             for change in diff::changes(step.before.as_ref(), step.after.as_ref()) {
-                text.push_str(&format!("  {}\n", change.line()));
+                text += &format!("  {}\n", change.line());
             }
         }
     }
@@ -161,27 +156,36 @@ pub(crate) fn steps(steps: &[Step], all: Counts, has_fields: impl Fn(&Step) -> b
         delete: all.delete - shown.delete,
     };
     if missing.total() > 0 {
-        let counts = format_counts(missing, "to ", "");
-        text.push_str(&format!(
-            "{} more are not shown: {counts}\n",
-            missing.total()
-        ));
+        let counts = format_counts(missing, Tense::Future);
+        text += &format!("{} more are not shown: {counts}\n", missing.total());
     }
     text
 }
 
-/// Formats the counts, such as `1 to create, 2 to delete`. `before` and `after` wrap each verb.
-fn format_counts(counts: Counts, before: &str, after: &str) -> String {
-    let parts = [
+#[derive(Clone, Copy)]
+enum Tense {
+    /// As in `1 created, 2 deleted`.
+    Past,
+    /// As in `1 to create, 2 to delete`.
+    Future,
+}
+
+/// Formats the counts that are not zero.
+fn format_counts(counts: Counts, tense: Tense) -> String {
+    let by_verb = [
         (counts.create, Verb::Create),
         (counts.update, Verb::Update),
         (counts.delete, Verb::Delete),
     ];
-    let parts = parts.into_iter().filter(|(count, _)| *count > 0);
-    join(
-        parts.map(|(count, verb)| format!("{count} {before}{verb}{after}")),
-        ", ",
-    )
+    let parts =
+        by_verb
+            .into_iter()
+            .filter(|(count, _)| *count > 0)
+            .map(|(count, verb)| match tense {
+                Tense::Past => format!("{count} {verb}d"),
+                Tense::Future => format!("{count} to {verb}"),
+            });
+    join(parts, ", ")
 }
 
 #[cfg(test)]

@@ -7,36 +7,37 @@ use serde_json::{Map, Value, json};
 
 use crate::input::field;
 
-static SCHEMA: LazyLock<Value> =
-    LazyLock::new(|| serde_json::from_str(super::CONFIG).unwrap_or_default());
+/// Generated from the config types by `cargo xtask generate`.
+pub(crate) const CONFIG_SCHEMA: &str = include_str!("../../config.schema.json");
 
-/// The schemas of a value: its own, followed by those it refers to and by its alternatives. Empty
-/// for a value that the schema does not describe.
+static SCHEMA: LazyLock<Value> =
+    LazyLock::new(|| serde_json::from_str(CONFIG_SCHEMA).unwrap_or_default());
+
+/// The schema of a value, followed by the referenced schemas and the alternatives. Empty for a
+/// value that the config's schema does not describe.
 pub(crate) struct Shape(Vec<&'static Value>);
 
 impl Shape {
     fn new(schemas: impl Iterator<Item = &'static Value>) -> Self {
-        Self(
-            schemas
-                .filter(|schema| schema.is_object())
-                .flat_map(expand)
-                .collect(),
-        )
+        let objects = schemas.filter(|schema| schema.is_object());
+        Self(objects.flat_map(expand).collect())
     }
 
     /// Returns the shape of an object. The fields of a policy depend on the `type` in `spec`.
     pub(crate) fn for_object(kind: Kind, spec: &Value) -> Self {
-        let any = Self::new(std::iter::once(
-            &SCHEMA["properties"][kind.plural()]["additionalProperties"],
-        ));
-        let case = any
+        let schema = &SCHEMA["properties"][kind.plural()]["additionalProperties"];
+        let general = Self::new(std::iter::once(schema));
+        let case = general
             .list("allOf")
             .find(|case| case["if"]["properties"]["type"]["const"] == spec["type"]);
-        case.map_or(any, |case| Self::new(std::iter::once(&case["then"])))
+        match case {
+            Some(case) => Self::new(std::iter::once(&case["then"])),
+            None => general,
+        }
     }
 
     /// Returns the values of a keyword in all schemas.
-    pub(super) fn values(&self, keyword: &'static str) -> impl Iterator<Item = &'static Value> {
+    pub(crate) fn values(&self, keyword: &'static str) -> impl Iterator<Item = &'static Value> {
         self.0
             .iter()
             .copied()
@@ -44,12 +45,12 @@ impl Shape {
     }
 
     /// Like [`Self::values`], but returns the items of the values that are lists.
-    pub(super) fn list(&self, keyword: &'static str) -> impl Iterator<Item = &'static Value> {
+    pub(crate) fn list(&self, keyword: &'static str) -> impl Iterator<Item = &'static Value> {
         self.values(keyword).flat_map(as_slice)
     }
 
     /// Returns the shape of a field, or of an entry of a map.
-    pub(super) fn field(&self, name: &str) -> Self {
+    pub(crate) fn field(&self, name: &str) -> Self {
         let named = self
             .values("properties")
             .filter_map(|fields| fields.get(name));
@@ -57,14 +58,11 @@ impl Shape {
             .values("patternProperties")
             .filter_map(Value::as_object)
             .flat_map(Map::values);
-        Self::new(
-            named
-                .chain(patterns)
-                .chain(self.values("additionalProperties")),
-        )
+        let additional = self.values("additionalProperties");
+        Self::new(named.chain(patterns).chain(additional))
     }
 
-    pub(super) fn items(&self) -> Self {
+    pub(crate) fn items(&self) -> Self {
         Self::new(self.values("items"))
     }
 
@@ -72,7 +70,7 @@ impl Shape {
         self.list("type").any(|allowed| allowed == json_type)
     }
 
-    /// True if an alternative has the type of the value, and has the value if it is an enum.
+    /// True if an alternative has the value's type. An enum must also list the value.
     fn accepts(&self, value: &Value) -> bool {
         let has_type = |allowed: &Value| match value {
             Value::Null => true,
@@ -99,12 +97,16 @@ impl Shape {
             *value = converted;
         }
         match value {
-            Value::Object(fields) => fields
-                .iter_mut()
-                .for_each(|(name, value)| self.field(name).coerce(name, value)),
-            Value::Array(items) => items
-                .iter_mut()
-                .for_each(|item| self.items().coerce(name, item)),
+            Value::Object(fields) => {
+                for (name, value) in fields {
+                    self.field(name).coerce(name, value);
+                }
+            }
+            Value::Array(items) => {
+                for item in items {
+                    self.items().coerce(name, item);
+                }
+            }
             _ => {}
         }
     }
@@ -121,9 +123,8 @@ impl Shape {
                 .ok()
                 .filter(|number: &Value| number.is_number() && self.accepts(number)),
             Value::Object(_) => None,
-            _ => self
-                .allows("string")
-                .then(|| Value::from(value.to_string())),
+            _ if self.allows("string") => Some(Value::from(value.to_string())),
+            _ => None,
         }
     }
 }
@@ -153,8 +154,10 @@ fn as_slice(value: &Value) -> &[Value] {
 /// Splits a text at commas. Returns `None` if a comma may be part of a value, as in `CN=a,O=b`.
 fn split_list(text: &str) -> Option<Value> {
     let is_ambiguous = text.contains(',') && text.contains([' ', '=', '(', '[', '{', '"', '\'']);
-    (!is_ambiguous && !text.split(',').any(str::is_empty))
-        .then(|| text.split(',').map(field::scalar).collect())
+    if is_ambiguous || text.split(',').any(str::is_empty) {
+        return None;
+    }
+    Some(text.split(',').map(field::scalar).collect())
 }
 
 #[cfg(test)]
