@@ -118,6 +118,7 @@ impl Counts {
         };
         let consumer = self.consumers.known(record.consumer);
         self.add_caller(route, consumer, &caller);
+
         if record.upstream != NONE_ID {
             let key = [self.route_key(route), self.keys.known(record.upstream)];
             let row = self.upstreams.row(key);
@@ -128,46 +129,42 @@ impl Counts {
         }
 
         if code != NONE_ID || tally.errors > 0 {
-            let key = [
-                self.route_key(route),
-                self.key_ids
-                    .codes
-                    .translate(code, &self.codes.list, &mut self.keys),
-                self.keys.known(record.policy),
-                self.key_ids
-                    .consumers
-                    .translate(consumer, &self.consumers.list, &mut self.keys),
-            ];
-            self.failures.row(key).tally.merge(&Tally {
-                requests: 1,
-                cost: tally.cost,
-                ..Tally::default()
-            });
+            self.count_failure(record, route, consumer, code);
         }
+    }
+
+    /// Counts a refused or failed request, whose route, consumer and code have these ids.
+    fn count_failure(&mut self, record: &Record, route: u32, consumer: u32, code: u32) {
+        let route = self.route_key(route);
+        let ByKind {
+            codes, consumers, ..
+        } = &mut self.key_ids;
+        let code = codes.translate(code, &self.codes.list, &mut self.keys);
+        let policy = self.keys.known(record.policy);
+        let consumer = consumers.translate(consumer, &self.consumers.list, &mut self.keys);
+
+        let row = self.failures.row([route, code, policy, consumer]);
+        row.tally.merge(&Tally {
+            requests: 1,
+            cost: record.cost,
+            ..Tally::default()
+        });
     }
 
     /// Adds other counts.
     pub fn merge(&mut self, other: &Self) {
-        let codes: Vec<u32> = other.codes.iter().map(|name| self.codes.id(name)).collect();
+        let codes = self.codes.ids(other.codes.iter());
         self.totals.merge(&other.totals, &codes);
         self.sampled.merge(&other.sampled);
-        let routes: Vec<u32> = other
-            .routes
-            .names
-            .iter()
-            .map(|name| self.routes.id(name))
-            .collect();
+
+        let routes = self.routes.names.ids(other.routes.names.iter());
         for (route, (_, stats)) in routes.iter().zip(other.routes.iter()) {
             if stats.tally.requests > 0 {
                 self.routes.row(*route).merge_with(stats, &codes);
             }
         }
 
-        let consumers: Vec<u32> = other
-            .consumers
-            .iter()
-            .map(|name| self.consumers.id(name))
-            .collect();
+        let consumers = self.consumers.ids(other.consumers.iter());
         for ((route, consumer), caller) in &other.callers {
             self.add_caller(
                 routes[*route as usize],
@@ -176,7 +173,7 @@ impl Counts {
             );
         }
 
-        let keys: Vec<u32> = other.keys.iter().map(|name| self.keys.id(name)).collect();
+        let keys = self.keys.ids(other.keys.iter());
         self.upstreams.merge(&other.upstreams, &keys);
         self.targets.merge(&other.targets, &keys);
         self.failures.merge(&other.failures, &keys);
@@ -190,7 +187,7 @@ impl Counts {
     pub(crate) fn add_caller(&mut self, route: u32, consumer: u32, caller: &Caller) {
         let mut key = (route, consumer);
         if self.callers.len() >= ROWS_MAX && !self.callers.contains_key(&key) {
-            key.1 = OTHERS_ID;
+            key = (route, OTHERS_ID);
         }
         self.callers.entry(key).or_default().merge(caller);
     }

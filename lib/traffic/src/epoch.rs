@@ -47,9 +47,9 @@ impl IdMap {
         let Some(name) = from.get(id) else {
             return NONE_ID;
         };
-        let at = id as usize;
-        self.0.resize(self.0.len().max(at + 1), Self::UNUSED);
-        self.0[at] = to.id(name);
-        self.0[at]
+        let index = id as usize;
+        self.0.resize(self.0.len().max(index + 1), Self::UNUSED);
+        self.0[index] = to.id(name);
+        self.0[index]
     }
 }

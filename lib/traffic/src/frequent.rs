@@ -67,26 +67,24 @@ impl Frequent {
     }
 
     fn merge(&mut self, other: &Self) {
-        other
-            .counts
-            .iter()
-            .for_each(|(name, requests)| self.add(name, *requests));
+        for (name, requests) in &other.counts {
+            self.add(name, *requests);
+        }
         self.add_others(other.others);
     }
 
     /// Lowers all counts equally, so that at most [`NAMES_AFTER_EVICTION`] stay above 0.
     fn evict_rare_names(&mut self) {
         let mut counts: Vec<u64> = self.counts.values().copied().collect();
-        let lowest = *counts
-            .select_nth_unstable_by_key(NAMES_AFTER_EVICTION, |count| Reverse(*count))
-            .1;
-        counts
-            .iter()
-            .for_each(|count| self.add_others(lowest.min(*count)));
-        self.counts.retain(|_, count| {
-            *count = count.saturating_sub(lowest);
-            *count > 0
-        });
+        let (_, &mut decrement, _) =
+            counts.select_nth_unstable_by_key(NAMES_AFTER_EVICTION, |count| Reverse(*count));
+
+        for count in self.counts.values_mut() {
+            let removed = decrement.min(*count);
+            *count -= removed;
+            self.others = self.others.saturating_add(removed);
+        }
+        self.counts.retain(|_, count| *count > 0);
     }
 
     /// Returns at most `max` names with their requests, the most frequent first, and the number of
@@ -99,6 +97,7 @@ impl Frequent {
             .map(|(name, count)| (&**name, *count))
             .collect();
         rows.sort_unstable_by_key(|(name, count)| (Reverse(*count), *name));
+
         let rest = rows.split_off(max.min(rows.len()));
         let others = rest
             .iter()
@@ -135,10 +134,9 @@ pub fn shape_segments(path: &str) -> impl Iterator<Item = &str> {
 fn is_id(segment: &str) -> bool {
     let digits = segment.bytes().filter(u8::is_ascii_digit).count();
     let is_plain = |byte: u8| byte.is_ascii_graphic() && !matches!(byte, b'%' | b'@' | b';');
-    segment.len() > WORD_BYTES_MAX
-        || digits >= 3
-        || (digits > 0 && digits == segment.len())
-        || !segment.bytes().all(is_plain)
+    let is_number = digits > 0 && digits == segment.len();
+    let is_token = segment.len() > WORD_BYTES_MAX || digits >= 3;
+    is_number || is_token || !segment.bytes().all(is_plain)
 }
 
 #[cfg(test)]

@@ -27,12 +27,12 @@ pub(crate) fn bucket(us: u64) -> usize {
     }
     let doublings = us.ilog2();
     // Between 1 and 2, multiplied by 2^63.
-    let rest = us << (63 - doublings);
-    let further = match rest {
+    let mantissa = us << (63 - doublings);
+    let steps = match mantissa {
         0x8000_0000_0000_0000 => 0,
-        rest => 1 + BOUNDS.iter().filter(|bound| **bound < rest).count(),
+        mantissa => 1 + BOUNDS.iter().filter(|bound| **bound < mantissa).count(),
     };
-    (doublings as usize * BUCKETS_PER_DOUBLING + further).min(BUCKETS - 1)
+    (doublings as usize * BUCKETS_PER_DOUBLING + steps).min(BUCKETS - 1)
 }
 
 /// Returns the geometric mean of a bucket's bounds, in microseconds. It is 4.4 % from each bound.
@@ -102,7 +102,7 @@ impl Histogram {
     /// Adds `count` durations to a bucket, which must be below [`BUCKETS`].
     #[inline]
     pub(crate) fn add(&mut self, bucket: usize, count: u64) {
-        // Each request comes here, and mostly finds its bucket.
+        // The fast path of each request: the bucket usually exists already.
         let index = bucket.wrapping_sub(self.first);
         match &mut self.counts {
             Buckets::Narrow { counts, sum }
@@ -129,12 +129,10 @@ impl Histogram {
     #[inline]
     pub(crate) fn merge_counts<T: Copy + Into<u64>>(&mut self, first: usize, counts: &[T]) {
         let is_used = |count: &T| Into::<u64>::into(*count) > 0;
-        let (Some(skipped), Some(last)) = (
-            counts.iter().position(is_used),
-            counts.iter().rposition(is_used),
-        ) else {
+        let Some(skipped) = counts.iter().position(is_used) else {
             return;
         };
+        let last = counts.iter().rposition(is_used).unwrap_or(skipped);
 
         let from = first + skipped;
         let length = last + 1 - skipped;
@@ -142,14 +140,11 @@ impl Histogram {
             .iter()
             .map(|count| Into::<u64>::into(*count));
         if let Buckets::Narrow { counts, sum } = &mut self.counts {
-            if let Ok(new_sum) =
-                u16::try_from(added.clone().fold(u64::from(*sum), u64::saturating_add))
-            {
+            let new_sum = added.clone().fold(u64::from(*sum), u64::saturating_add);
+            if let Ok(new_sum) = u16::try_from(new_sum) {
                 *sum = new_sum;
-                for (own, count) in cover(&mut self.first, counts, from, length)
-                    .iter_mut()
-                    .zip(added)
-                {
+                let buckets = cover(&mut self.first, counts, from, length);
+                for (own, count) in buckets.iter_mut().zip(added) {
                     *own += u16::try_from(count).unwrap_or_default();
                 }
                 return;
@@ -158,12 +153,10 @@ impl Histogram {
         }
 
         if let Buckets::Wide(counts) = &mut self.counts {
+            let buckets = cover(&mut self.first, counts, from, length);
             // Real counts never overflow, and this loop is several times faster without an overflow
             // check.
-            for (own, count) in cover(&mut self.first, counts, from, length)
-                .iter_mut()
-                .zip(added)
-            {
+            for (own, count) in buckets.iter_mut().zip(added) {
                 *own = own.wrapping_add(count);
             }
         }
@@ -211,11 +204,13 @@ impl Histogram {
             .div_ceil(100)
             .max(1);
         let mut seen = 0;
-        let reaches = |count: u64| {
+        for (index, count) in self.counts().enumerate() {
             seen += u128::from(count);
-            seen >= rank
-        };
-        self.counts().position(reaches).map(|at| self.first + at)
+            if seen >= rank {
+                return Some(self.first + index);
+            }
+        }
+        None
     }
 }
 

@@ -79,6 +79,11 @@ impl Names {
         }
     }
 
+    /// Returns the [id](Self::id) of each name.
+    pub(crate) fn ids<'n>(&mut self, names: impl Iterator<Item = &'n str>) -> Vec<u32> {
+        names.map(|name| self.id(name)).collect()
+    }
+
     /// Returns this id, or the id of [`NONE`] if it is unknown.
     pub(crate) fn known(&self, id: u32) -> u32 {
         if (id as usize) < self.ids.len() {
@@ -125,11 +130,11 @@ impl<T: Default> Table<T> {
 
     /// Returns the row with this id, or the row of [`NONE`] if the id is unknown.
     pub(crate) fn row(&mut self, id: u32) -> &mut T {
-        let at = self.names.known(id) as usize;
-        if at >= self.rows.len() {
-            self.rows.resize_with(at + 1, T::default);
+        let index = self.names.known(id) as usize;
+        if index >= self.rows.len() {
+            self.rows.resize_with(index + 1, T::default);
         }
-        &mut self.rows[at]
+        &mut self.rows[index]
     }
 
     pub(crate) fn find(&self, name: &str) -> Option<&T> {

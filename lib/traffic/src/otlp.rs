@@ -182,15 +182,18 @@ impl Attributes<'_> {
 /// resource attributes, and `scope` the name and version of the instrumentation scope.
 pub fn export(service: &[(&str, &str)], scope: (&str, &str), buffers: &[&[u8]]) -> Vec<u8> {
     let mut resource = Vec::new();
-    let mut scope_bytes = Vec::new();
     write_message(&mut resource, 1, |to| {
-        service
-            .iter()
-            .for_each(|(key, value)| Attributes { to, field: 1 }.text(key, value));
+        let mut attributes = Attributes { to, field: 1 };
+        for (key, value) in service {
+            attributes.text(key, value);
+        }
     });
+
+    let (name, version) = scope;
+    let mut scope_bytes = Vec::new();
     write_message(&mut scope_bytes, 1, |to| {
-        write_bytes(to, 1, scope.0.as_bytes());
-        write_bytes(to, 2, scope.1.as_bytes());
+        write_bytes(to, 1, name.as_bytes());
+        write_bytes(to, 2, version.as_bytes());
     });
 
     let scope_size = scope_bytes.len() + buffers.iter().map(|buffer| buffer.len()).sum::<usize>();
@@ -200,9 +203,9 @@ pub fn export(service: &[(&str, &str)], scope: (&str, &str), buffers: &[&[u8]]) 
     body.extend_from_slice(&resource);
     write_field_header(&mut body, 2, scope_size);
     body.extend_from_slice(&scope_bytes);
-    buffers
-        .iter()
-        .for_each(|buffer| body.extend_from_slice(buffer));
+    for buffer in buffers {
+        body.extend_from_slice(buffer);
+    }
     body
 }
 
@@ -250,12 +253,12 @@ fn write_varint(to: &mut Vec<u8>, number: u64) {
 /// Returns the encoded size of a length-delimited field with `size` bytes of content.
 #[inline]
 fn delimited_size(size: usize) -> usize {
-    1 + size
-        + if size < 0x80 {
-            1
-        } else {
-            prost::length_delimiter_len(size)
-        }
+    let length_size = if size < 0x80 {
+        1
+    } else {
+        prost::length_delimiter_len(size)
+    };
+    1 + length_size + size
 }
 
 /// Writes the tag and length of a length-delimited field.
@@ -273,17 +276,10 @@ fn write_bytes(to: &mut Vec<u8>, field: u8, content: &[u8]) {
 
 /// Writes a string field that consists of `words` joined with spaces.
 fn write_words(to: &mut Vec<u8>, field: u8, words: &[&str]) {
-    write_field_header(
-        to,
-        field,
-        words
-            .iter()
-            .map(|word| word.len() + 1)
-            .sum::<usize>()
-            .saturating_sub(1),
-    );
-    for (at, word) in words.iter().enumerate() {
-        if at > 0 {
+    let size_with_spaces: usize = words.iter().map(|word| word.len() + 1).sum();
+    write_field_header(to, field, size_with_spaces.saturating_sub(1));
+    for (index, word) in words.iter().enumerate() {
+        if index > 0 {
             to.push(b' ');
         }
         to.extend_from_slice(word.as_bytes());
@@ -302,6 +298,7 @@ fn write_message(to: &mut Vec<u8>, field: u8, content: impl FnOnce(&mut Vec<u8>)
     to.extend_from_slice(&[tag(field, DELIMITED), 0, 0]);
     let start = to.len();
     content(to);
+
     let size = to.len() - start;
     if (0x80..0x4000).contains(&size) {
         to[start - 2] = size.to_le_bytes()[0] | 0x80;

@@ -249,8 +249,8 @@ impl Query {
             By::Address => rows::frequent(&counts.sampled.addresses),
             By::Path => rows::frequent(&counts.sampled.paths),
         };
-        rows.sort_by(|one, other| {
-            (Reverse(one.requests), &one.keys).cmp(&(Reverse(other.requests), &other.keys))
+        rows.sort_by(|left, right| {
+            (Reverse(left.requests), &left.keys).cmp(&(Reverse(right.requests), &right.keys))
         });
 
         let more = rows.len().saturating_sub(self.top);

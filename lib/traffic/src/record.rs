@@ -6,6 +6,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::names::{NONE_ID, OTHERS_ID};
 
+const GRPC_UNKNOWN: u8 = 2;
+const GRPC_DEADLINE_EXCEEDED: u8 = 4;
+const GRPC_INTERNAL: u8 = 13;
+const GRPC_UNAVAILABLE: u8 = 14;
+const GRPC_DATA_LOSS: u8 = 15;
+
 /// Whether the gateway has served a request.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Verdict {
@@ -104,8 +110,8 @@ impl Record {
     pub fn is_error(&self) -> bool {
         match self.grpc_status {
             _ if self.fault == Some(Fault::Client) => false,
-            2 | 13..=15 => true,
-            4 if !self.is_past_deadline => true,
+            GRPC_UNKNOWN | GRPC_INTERNAL | GRPC_UNAVAILABLE | GRPC_DATA_LOSS => true,
+            GRPC_DEADLINE_EXCEEDED if !self.is_past_deadline => true,
             _ => self.status >= 500 || self.is_incomplete,
         }
     }

@@ -168,6 +168,7 @@ impl Recorder {
             },
             records: std::mem::replace(&mut self.records, next),
         };
+
         if routes.is_full() || consumers.is_full() || keys.is_full() {
             self.names = ByKind {
                 codes: codes.clone(),
@@ -192,60 +193,42 @@ impl Recorder {
 
 impl Counts {
     /// Adds the requests of a batch.
-    pub fn add_batch(
-        &mut self,
-        Batch {
+    pub fn add_batch(&mut self, batch: &Batch) {
+        let Batch {
             epoch,
             names,
             records,
-        }: &Batch,
-    ) {
+        } = batch;
         let mut ids = self.translations.remove(epoch).unwrap_or_default();
+        let ByKind {
+            routes,
+            consumers,
+            keys,
+            codes,
+        } = &mut ids;
+
         for record in &records.requests {
-            let route = ids
-                .routes
-                .translate(record.route, &names.routes, &mut self.routes.names);
-            let consumer =
-                ids.consumers
-                    .translate(record.consumer, &names.consumers, &mut self.consumers);
-            let code = ids
-                .codes
-                .translate(record.code_id(), &names.codes, &mut self.codes);
-            let upstream = ids
-                .keys
-                .translate(record.upstream, &names.keys, &mut self.keys);
-            let policy = ids
-                .keys
-                .translate(record.policy, &names.keys, &mut self.keys);
-            self.count_with_code(
-                &Record {
-                    route,
-                    consumer,
-                    upstream,
-                    policy,
-                    ..*record
-                },
-                code,
-            );
+            let code = codes.translate(record.code_id(), &names.codes, &mut self.codes);
+            let translated = Record {
+                route: routes.translate(record.route, &names.routes, &mut self.routes.names),
+                consumer: consumers.translate(
+                    record.consumer,
+                    &names.consumers,
+                    &mut self.consumers,
+                ),
+                upstream: keys.translate(record.upstream, &names.keys, &mut self.keys),
+                policy: keys.translate(record.policy, &names.keys, &mut self.keys),
+                ..*record
+            };
+            self.count_with_code(&translated, code);
         }
 
-        for &Attempt {
-            response_us,
-            route,
-            upstream,
-            target,
-            status,
-        } in &records.attempts
-        {
-            let route = ids
-                .routes
-                .translate(route, &names.routes, &mut self.routes.names);
-            let upstream = ids.keys.translate(upstream, &names.keys, &mut self.keys);
-            let target = ids.keys.translate(target, &names.keys, &mut self.keys);
-            self.count_attempt_by_ids(
-                [route, upstream, target],
-                (status > 0).then_some((status, response_us)),
-            );
+        for attempt in &records.attempts {
+            let route = routes.translate(attempt.route, &names.routes, &mut self.routes.names);
+            let upstream = keys.translate(attempt.upstream, &names.keys, &mut self.keys);
+            let target = keys.translate(attempt.target, &names.keys, &mut self.keys);
+            let response = (attempt.status > 0).then_some((attempt.status, attempt.response_us));
+            self.count_attempt_by_ids([route, upstream, target], response);
         }
 
         self.translations.insert(*epoch, ids);

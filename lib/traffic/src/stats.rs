@@ -130,14 +130,12 @@ impl RequestStats {
     fn merge_counts(&mut self, other: &Self, code_id: impl Fn(u32) -> u32) {
         self.tally.merge(&other.tally);
         self.durations.merge(&other.durations);
-        other
-            .statuses
-            .iter()
-            .for_each(|(status, count)| self.statuses.add(status, count));
-        other
-            .codes
-            .iter()
-            .for_each(|(code, count)| self.codes.add(code_id(code), count));
+        for (status, count) in other.statuses.iter() {
+            self.statuses.add(status, count);
+        }
+        for (code, count) in other.codes.iter() {
+            self.codes.add(code_id(code), count);
+        }
     }
 }
 
@@ -221,10 +219,9 @@ impl Totals {
     pub(crate) fn merge(&mut self, other: &Self, codes: &[u32]) {
         self.stats.merge_with(&other.stats, codes);
         self.response_times.merge(&other.response_times);
-        other
-            .installs
-            .iter()
-            .for_each(|(revision, at_s)| self.install(*revision, *at_s));
+        for (revision, at_s) in &other.installs {
+            self.install(*revision, *at_s);
+        }
     }
 
     /// Records when a revision was installed. Other nodes may have installed it earlier.

@@ -115,6 +115,24 @@ struct Envelope {
     has_gap: bool,
 }
 
+impl Envelope {
+    /// The size of all parts before compression, in bytes.
+    fn unpacked_size(&self) -> u64 {
+        let parts = [
+            &self.totals,
+            &self.routes,
+            &self.callers,
+            &self.targets,
+            &self.sampled,
+        ];
+        parts
+            .into_iter()
+            .flatten()
+            .map(|packed| u64::from(packed.size))
+            .sum()
+    }
+}
+
 /// A message, compressed with zstd.
 #[derive(Clone, PartialEq, Eq, Message)]
 struct Packed {
@@ -141,17 +159,20 @@ fn unpack<M: Message + Default>(
     name: &'static str,
     is_valid: impl Fn(&M) -> bool,
 ) -> Result<Option<M>, InvalidSummary> {
-    let Some(packed) = packed.as_ref().filter(|_| is_read) else {
-        return Ok(None);
+    let packed = match packed {
+        Some(packed) if is_read => packed,
+        _ => return Ok(None),
     };
-    let size = usize::try_from(packed.size)
-        .ok()
-        .filter(|size| *size <= PART_BYTES_MAX);
-    let bytes = size.and_then(|size| zstd::bulk::decompress(&packed.compressed, size).ok());
-    let message = bytes
-        .and_then(|bytes| M::decode(&bytes[..]).ok())
-        .filter(is_valid);
-    message.map(Some).ok_or(InvalidSummary::Damaged(name))
+
+    if let Ok(size @ ..=PART_BYTES_MAX) = usize::try_from(packed.size)
+        && let Ok(bytes) = zstd::bulk::decompress(&packed.compressed, size)
+        && let Ok(message) = M::decode(&bytes[..])
+        && is_valid(&message)
+    {
+        Ok(Some(message))
+    } else {
+        Err(InvalidSummary::Damaged(name))
+    }
 }
 
 impl Summary {
@@ -203,21 +224,7 @@ impl Summary {
             0 => return Err(InvalidSummary::Damaged("format")),
             newer => return Err(InvalidSummary::Newer(newer)),
         }
-
-        let all = [
-            &envelope.totals,
-            &envelope.routes,
-            &envelope.callers,
-            &envelope.targets,
-            &envelope.sampled,
-        ];
-        if all
-            .into_iter()
-            .flatten()
-            .map(|packed| u64::from(packed.size))
-            .sum::<u64>()
-            > BYTES_MAX
-        {
+        if envelope.unpacked_size() > BYTES_MAX {
             return Err(InvalidSummary::Damaged("size"));
         }
 

@@ -60,7 +60,8 @@ pub enum Doubt {
 }
 
 impl Harm {
-    /// A third of the way from the usual share.
+    /// The share above which a slice is bad: a third of the way from the usual to the current
+    /// share.
     pub(super) fn slice_limit(&self) -> f64 {
         self.usual + (self.share - self.usual) / 3.0
     }
@@ -86,29 +87,28 @@ impl Harm {
     /// were unchanged. False if it has had too few such requests to tell.
     #[must_use]
     pub fn began_with(&self, revision: u64, sides: [&Responses; 2]) -> bool {
-        let [baseline, all] = sides.map(|side| self.select(side));
-        let first = all.select(|key| key.revision == revision);
-        let found = compare(
+        let [baseline, all] = sides;
+        let baseline = self.select(baseline);
+        let candidate = self.select(all).select(|key| key.revision == revision);
+        let harms = compare(
             (&baseline, Baseline::Shares),
-            &first,
+            &candidate,
             &[],
             Z_SCORE_OF_TOTALS,
         );
-        let mut same = found
+        harms
             .iter()
-            .filter(|one| one.symptom == self.symptom && one.failure == self.failure);
-        same.any(|one| one.doubt.is_none() && one.share * 2.0 >= self.usual + self.share)
+            .filter(|harm| harm.symptom == self.symptom && harm.failure == self.failure)
+            .any(|harm| harm.doubt.is_none() && harm.share * 2.0 >= self.usual + self.share)
     }
 
     /// Returns the responses in which the harm was found.
     #[must_use]
     pub fn select(&self, all: &Responses) -> Responses {
         all.select(|key| {
-            (self.consumer.is_none() || key.consumer == self.consumer)
-                && self
-                    .ignored
-                    .as_ref()
-                    .is_none_or(|client| !key.is_from(client))
+            let is_harmed = self.consumer.is_none() || key.consumer == self.consumer;
+            let is_ignored = matches!(&self.ignored, Some(client) if key.is_from(client));
+            is_harmed && !is_ignored
         })
     }
 }
@@ -126,11 +126,13 @@ pub(super) enum Baseline {
 
 /// A set of the examined clients, with a bit for each.
 type Clients = u64;
+// A comparison examines the most refused consumers, and the busiest consumers and addresses of
+// each outcome on both sides.
 const _: () =
     assert!((1 + 2 * 2 * (Symptom::ALL.len() + 1)) * CLIENTS_MAX <= Clients::BITS as usize);
 
 /// A part of the responses.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Copy)]
 struct Scope {
     /// If it is not empty, only the responses to this client count.
     only: Clients,
@@ -139,57 +141,86 @@ struct Scope {
     suspect: Clients,
 }
 
-/// The clients of a row, and whether its server was unreachable.
-type Origin = (Clients, bool);
-
 impl Scope {
-    fn contains(self, (clients, is_unreachable): Origin) -> bool {
-        clients & self.only == self.only
-            && clients & self.ignored == 0
-            && (clients & self.suspect == 0 || is_unreachable)
+    const ALL: Self = Self {
+        only: 0,
+        ignored: 0,
+        suspect: 0,
+    };
+
+    fn only(only: Clients) -> Self {
+        Self { only, ..Self::ALL }
+    }
+
+    fn without(ignored: Clients) -> Self {
+        Self {
+            ignored,
+            ..Self::ALL
+        }
+    }
+
+    fn suspecting(self, suspect: Clients) -> Self {
+        Self { suspect, ..self }
+    }
+
+    fn contains(self, origin: Origin) -> bool {
+        origin.clients & self.only == self.only
+            && origin.clients & self.ignored == 0
+            && (origin.clients & self.suspect == 0 || origin.is_unreachable)
+    }
+}
+
+/// The clients of a row, and whether its server was unreachable.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Origin {
+    clients: Clients,
+    is_unreachable: bool,
+}
+
+impl Origin {
+    fn new(key: &Key, examined: &[Client]) -> Self {
+        let mut clients = 0;
+        for (index, client) in examined.iter().enumerate() {
+            if key.is_from(client) {
+                clients |= 1 << index;
+            }
+        }
+        Self {
+            clients,
+            is_unreachable: matches!(&key.failure, Some(failure) if failure.is_unreachable),
+        }
     }
 }
 
 /// Responses, added up by their origin.
+#[derive(Default)]
 struct Sums(BTreeMap<Origin, Outcomes>);
 
 impl Sums {
     fn new(responses: &Responses, times_s: &Range<u64>, clients: &[Client]) -> Self {
-        let mut sums = BTreeMap::<Origin, Outcomes>::new();
-        for (key, count) in responses
-            .rows
-            .iter()
-            .filter(|(key, _)| times_s.contains(&key.at_s))
-        {
-            sums.entry(origin(key, clients))
-                .or_default()
-                .add(key.symptom, *count);
+        let mut sums = Self::default();
+        for (key, count) in &responses.rows {
+            if times_s.contains(&key.at_s) {
+                sums.add(key, *count, clients);
+            }
         }
-        Self(sums)
+        sums
+    }
+
+    fn add(&mut self, key: &Key, count: u32, clients: &[Client]) {
+        let outcomes = self.0.entry(Origin::new(key, clients)).or_default();
+        outcomes.add(key.symptom, count);
     }
 
     fn sum(&self, scope: Scope) -> Outcomes {
         let mut sum = Outcomes::default();
-        self.0
-            .iter()
-            .filter(|(origin, _)| scope.contains(**origin))
-            .for_each(|(_, part)| sum += *part);
+        for (origin, outcomes) in &self.0 {
+            if scope.contains(*origin) {
+                sum += *outcomes;
+            }
+        }
         sum
     }
-}
-
-fn origin(key: &Key, clients: &[Client]) -> Origin {
-    let bits = clients
-        .iter()
-        .enumerate()
-        .filter(|(_, client)| key.is_from(client))
-        .map(|(at, _)| 1 << at);
-    (
-        bits.sum(),
-        key.failure
-            .as_ref()
-            .is_some_and(|failure| failure.is_unreachable),
-    )
 }
 
 /// Returns the harm in `candidate`, the worst first. Each of the `periods` must be worse than the
@@ -201,12 +232,12 @@ pub(super) fn compare(
     z_score_min: f64,
 ) -> Vec<Harm> {
     let comparison = Comparison::new((baseline, relation), candidate, periods, z_score_min);
-    let mut found: Vec<Harm> = Symptom::ALL
+    let mut harms: Vec<Harm> = Symptom::ALL
         .into_iter()
-        .filter_map(|one| comparison.find_harm(one))
+        .filter_map(|symptom| comparison.find_harm(symptom))
         .collect();
-    sort(&mut found);
-    found
+    sort(&mut harms);
+    harms
 }
 
 /// Puts certain harm first, and harm to many clients before the lockout of one consumer.
@@ -221,7 +252,34 @@ pub(super) fn find_failure(
     symptom: Symptom,
 ) -> Option<Failure> {
     Comparison::new((baseline, Baseline::Shares), candidate, &[], 0.0)
-        .find_failure(symptom, Scope::default())
+        .find_failure(symptom, Scope::ALL)
+}
+
+/// Returns the clients with enough responses to decide a comparison.
+fn examined_clients(baseline: &Responses, candidate: &Responses) -> Vec<Client> {
+    let refused = candidate.most_refused();
+    let mut clients: Vec<Client> = refused.into_iter().map(Client::Consumer).collect();
+    for side in [candidate, baseline] {
+        let consumers = side.busiest(CLIENTS_MAX, |key| key.consumer.clone());
+        let addresses = side.busiest(CLIENTS_MAX, |key| key.address);
+        let busiest = consumers
+            .into_iter()
+            .map(Client::Consumer)
+            .chain(addresses.into_iter().map(Client::Address));
+        for client in busiest {
+            if !clients.contains(&client) {
+                clients.push(client);
+            }
+        }
+    }
+    clients
+}
+
+/// The responses in one period of a comparison.
+struct Period {
+    candidate: Sums,
+    /// Set for [`Baseline::Concurrent`].
+    baseline: Option<Sums>,
 }
 
 struct Comparison<'r> {
@@ -232,8 +290,7 @@ struct Comparison<'r> {
     clients: Vec<Client>,
     before: Sums,
     after: Sums,
-    /// The candidate in each period, and the period's own baseline if it has one.
-    periods: Vec<(Sums, Option<Sums>)>,
+    periods: Vec<Period>,
 }
 
 impl<'r> Comparison<'r> {
@@ -243,43 +300,24 @@ impl<'r> Comparison<'r> {
         periods: &[Range<u64>],
         z_score_min: f64,
     ) -> Self {
-        let mut clients: Vec<Client> = candidate
-            .most_refused()
-            .into_iter()
-            .map(Client::Consumer)
-            .collect();
-        for side in [candidate, baseline] {
-            let consumers = side
-                .busiest(CLIENTS_MAX, |key| key.consumer.clone())
-                .into_iter()
-                .map(Client::Consumer);
-            let addresses = side
-                .busiest(CLIENTS_MAX, |key| key.address)
-                .into_iter()
-                .map(Client::Address);
-            for client in consumers.chain(addresses) {
-                if !clients.contains(&client) {
-                    clients.push(client);
-                }
-            }
-        }
-
-        let sums = |responses, times_s: &Range<u64>| Sums::new(responses, times_s, &clients);
-        let period = |times_s| {
-            (
-                sums(candidate, times_s),
-                (relation == Baseline::Concurrent).then(|| sums(baseline, times_s)),
-            )
-        };
+        let clients = examined_clients(baseline, candidate);
         let always = 0..u64::MAX;
         let periods = if periods.is_empty() {
             std::slice::from_ref(&always)
         } else {
             periods
         };
-        let before = sums(baseline, &always);
-        let after = sums(candidate, &always);
-        let periods = periods.iter().map(period).collect();
+
+        let before = Sums::new(baseline, &always, &clients);
+        let after = Sums::new(candidate, &always, &clients);
+        let is_concurrent = relation == Baseline::Concurrent;
+        let periods = periods
+            .iter()
+            .map(|times_s| Period {
+                candidate: Sums::new(candidate, times_s, &clients),
+                baseline: is_concurrent.then(|| Sums::new(baseline, times_s, &clients)),
+            })
+            .collect();
         Self {
             baseline,
             candidate,
@@ -296,102 +334,113 @@ impl<'r> Comparison<'r> {
         self.clients
             .iter()
             .enumerate()
-            .map(|(at, client)| (1 << at, client))
+            .map(|(index, client)| (1 << index, client))
     }
 
     /// Returns the clients that may have brought their failures on themselves.
     fn suspects(&self) -> Vec<(Clients, &Client)> {
         let unknown = self
             .each_client()
-            .find(|(_, client)| **client == Client::Address(UNKNOWN_ADDRESS));
-        let unknown = unknown.map_or(0, |(bit, _)| bit);
-        let successes = |sums: &Sums, only, ignored| {
-            sums.sum(Scope {
-                only,
-                ignored,
-                suspect: 0,
-            })
-            .good(Symptom::Errors)
-        };
-        let is_only_client = |bit, client: &Client| {
-            let unknown = if matches!(client, Client::Address(_)) {
-                unknown
-            } else {
-                0
-            };
-            let own = successes(&self.before, bit, 0);
-            let others = successes(&self.before, 0, bit | unknown);
-            let was_alone =
-                self.relation == Baseline::Earlier && own > 0 && others < BASELINE_REQUESTS_MIN;
-            // Rare other clients, such as a monitor, prove nothing unless they are served now.
-            own >= 9 * others && (was_alone || successes(&self.after, 0, bit) < 3)
-        };
+            .find(|(_, client)| **client == Client::Address(UNKNOWN_ADDRESS))
+            .map_or(0, |(bit, _)| bit);
         self.each_client()
-            .filter(|(bit, client)| *bit != unknown && !is_only_client(*bit, client))
+            .filter(|(bit, client)| match client {
+                Client::Address(_) => *bit != unknown && !self.is_only_client(*bit, unknown),
+                Client::Consumer(_) => !self.is_only_client(*bit, 0),
+            })
             .collect()
     }
 
+    /// True if hardly any other client is served. The `unknown` address may be the same client.
+    fn is_only_client(&self, client: Clients, unknown: Clients) -> bool {
+        let served = |sums: &Sums, scope| sums.sum(scope).good(Symptom::Errors);
+        let own = served(&self.before, Scope::only(client));
+        let others = served(&self.before, Scope::without(client | unknown));
+        let was_alone =
+            self.relation == Baseline::Earlier && own > 0 && others < BASELINE_REQUESTS_MIN;
+        // Rare other clients, such as a monitor, prove nothing unless they are served now.
+        own >= 9 * others && (was_alone || served(&self.after, Scope::without(client)) < 3)
+    }
+
     fn find_harm(&self, symptom: Symptom) -> Option<Harm> {
-        if self.after.sum(Scope::default()).bad(symptom) == 0 {
+        if self.after.sum(Scope::ALL).bad(symptom) == 0 {
             return None;
         }
+
         let suspects = self.suspects();
-        let all = Scope::default();
-        let is_worse = |ignored, suspect| {
-            self.is_worse(
-                symptom,
-                Scope {
-                    only: 0,
-                    ignored,
-                    suspect,
-                },
-            )
-        };
-        let many = std::iter::once(0)
-            .chain(self.each_client().map(|(bit, _)| bit))
-            .find(|ignored| {
-                is_worse(*ignored, 0)
-                    && suspects
-                        .iter()
-                        .all(|(suspect, _)| is_worse(*ignored, *suspect))
-            });
-        let lockout = self.each_client().find_map(|(bit, client)| {
-            let Client::Consumer(name) = client else {
-                return None;
-            };
-            // The route's only consumer is no suspect, so its lockout is also harm to "many".
-            let is_alone = many.is_none_or(|ignored| !is_worse(ignored, bit));
-            let harm = (is_alone && self.is_locked_out(symptom, bit))
-                .then(|| self.harm(symptom, bit, 0))?;
-            // A consumer can also send invalid requests, or leave early.
-            let is_refusal = harm.failure.policy.is_some();
-            is_refusal.then(|| Harm {
-                consumer: Some(name.clone()),
-                is_minor: !is_worse(0, 0),
-                ..harm
-            })
-        });
-        lockout
-            .or_else(|| many.map(|ignored| self.harm(symptom, 0, ignored)))
-            .or_else(|| {
-                let own = |bit| self.after.sum(Scope { only: bit, ..all }).bad(symptom);
-                let causes = suspects
+        let widespread = self.find_widespread(symptom, &suspects);
+        if let Some(lockout) = self.find_lockout(symptom, widespread) {
+            return Some(lockout);
+        }
+        match widespread {
+            Some(scope) => Some(self.harm(symptom, scope)),
+            None => self.find_harm_to_suspect(symptom, &suspects),
+        }
+    }
+
+    /// Returns a scope whose harm no single suspect explains. It ignores at most one client.
+    fn find_widespread(&self, symptom: Symptom, suspects: &[(Clients, &Client)]) -> Option<Scope> {
+        let without_one = self.each_client().map(|(bit, _)| Scope::without(bit));
+        let mut scopes = std::iter::once(Scope::ALL).chain(without_one);
+        scopes.find(|scope| {
+            self.is_worse(symptom, *scope)
+                && suspects
                     .iter()
-                    .filter(|(bit, _)| is_worse(0, 0) && !is_worse(0, *bit));
-                let (_, client) = causes.rev().max_by_key(|(bit, _)| own(*bit))?;
-                Some(Harm {
-                    doubt: Some(Doubt::OneClient((*client).clone())),
-                    ..self.harm(symptom, 0, 0)
-                })
-            })
+                    .all(|(bit, _)| self.is_worse(symptom, scope.suspecting(*bit)))
+        })
+    }
+
+    /// Returns the harm to a consumer that a policy refuses, unless other clients have it too.
+    fn find_lockout(&self, symptom: Symptom, widespread: Option<Scope>) -> Option<Harm> {
+        for (bit, client) in self.each_client() {
+            let Client::Consumer(name) = client else {
+                continue;
+            };
+            // The route's only consumer is no suspect, so its lockout also counts as widespread.
+            let harms_others =
+                widespread.is_some_and(|scope| self.is_worse(symptom, scope.suspecting(bit)));
+            if harms_others || !self.is_locked_out(symptom, bit) {
+                continue;
+            }
+
+            let harm = self.harm(symptom, Scope::only(bit));
+            // A consumer can also send invalid requests, or leave early.
+            if harm.failure.policy.is_some() {
+                return Some(Harm {
+                    consumer: Some(name.clone()),
+                    is_minor: !self.is_worse(symptom, Scope::ALL),
+                    ..harm
+                });
+            }
+        }
+        None
+    }
+
+    /// Returns the harm that vanishes if one suspect is left out.
+    fn find_harm_to_suspect(
+        &self,
+        symptom: Symptom,
+        suspects: &[(Clients, &Client)],
+    ) -> Option<Harm> {
+        if !self.is_worse(symptom, Scope::ALL) {
+            return None;
+        }
+
+        // The search is reversed, so that the first suspect wins a tie.
+        let (_, client) = suspects
+            .iter()
+            .rev()
+            .filter(|(bit, _)| !self.is_worse(symptom, Scope::ALL.suspecting(*bit)))
+            .max_by_key(|(bit, _)| self.after.sum(Scope::only(*bit)).bad(symptom))?;
+        Some(Harm {
+            doubt: Some(Doubt::OneClient((*client).clone())),
+            ..self.harm(symptom, Scope::ALL)
+        })
     }
 
     /// True if a client has lost most of its successes to client errors.
     fn is_locked_out(&self, symptom: Symptom, only: Clients) -> bool {
-        let scope = Scope {
-            only,
-            ..Scope::default()
-        };
+        let scope = Scope::only(only);
         symptom == Symptom::ClientErrors
             && self.after.sum(scope).part(symptom).share() > 0.5
             && self.is_worse(symptom, scope)
@@ -399,93 +448,97 @@ impl<'r> Comparison<'r> {
 
     fn is_worse(&self, symptom: Symptom, scope: Scope) -> bool {
         let before = self.before.sum(scope);
-        let all = self.before.sum(Scope::default());
+        let all = self.before.sum(Scope::ALL);
         let is_new =
             all.requests() < BASELINE_REQUESTS_MIN && all.good(Symptom::Errors) == all.requests();
+        if is_new && symptom != Symptom::Errors {
+            return false;
+        }
 
         // Without a client there are fewer requests, and the harm is already known.
         let z_score_min = self.z_score_min - if scope.suspect == 0 { 0.0 } else { 0.75 };
-        let has_risen = |(after, own): &(Sums, Option<Sums>)| {
-            let usual = match own {
+        for period in &self.periods {
+            let usual = match &period.baseline {
                 _ if is_new => ERRORS_OF_NEW_ROUTES,
-                Some(own) => own.sum(scope).part(symptom),
+                Some(baseline) => baseline.sum(scope).part(symptom),
                 None => before.part(symptom),
             };
-            after
-                .sum(scope)
-                .part(symptom)
-                .has_risen(symptom, usual, z_score_min)
-        };
+            let current = period.candidate.sum(scope).part(symptom);
+            if !current.has_risen(symptom, usual, z_score_min) {
+                return false;
+            }
+        }
+        if self.after.sum(scope).is_better_than(before) {
+            return false;
+        }
 
         // Any client can add client errors and redirects.
         let can_be_added = matches!(symptom, Symptom::ClientErrors | Symptom::Redirects);
-        (!is_new || symptom == Symptom::Errors)
-            && self.periods.iter().all(has_risen)
-            && !self.after.sum(scope).is_better_than(before)
-            && (!can_be_added
-                || self.relation != Baseline::Earlier
-                || self.has_replaced(symptom, scope, z_score_min + 0.5))
+        if can_be_added && self.relation == Baseline::Earlier {
+            return self.has_replaced(symptom, scope, z_score_min + 0.5);
+        }
+        true
     }
 
     /// True if the rate of successes has fallen, and not just because their clients pause.
     fn has_replaced(&self, symptom: Symptom, scope: Scope, z_score_min: f64) -> bool {
         let before = self.before.sum(scope);
         let after = self.after.sum(scope);
-        let [before_s, after_s] =
-            [self.baseline, self.candidate].map(|side| side.seconds.max(1) as f64);
-
-        // The change of a rate, or 0 if chance can explain it.
-        let change = |before: u64, after: u64| {
-            let z_score = z_score_of_count(after, before + after, after_s / (before_s + after_s));
-            if z_score < z_score_min {
-                0.0
-            } else {
-                after as f64 / after_s - before as f64 / before_s
-            }
-        };
+        // One client that still sends requests does not pause.
+        if scope.only != 0 && after.good(symptom) == 0 {
+            return true;
+        }
 
         // A burst of errors also lowers the successes.
         let others = |sum: Outcomes| sum.good(symptom) + sum.bad(Symptom::Errors);
-        let usual = others(before) as f64 / before_s;
-        let fall = -change(others(before), others(after));
-        let rise = change(before.bad(symptom), after.bad(symptom));
-        let has_turned = |only| {
+        let usual = self.baseline.rate(others(before));
+        let fall = -self.rate_change(others(before), others(after), z_score_min);
+        let rise = self.rate_change(before.bad(symptom), after.bad(symptom), z_score_min);
+        if rise > 0.0 {
+            return fall > 0.0 && fall >= rise.min(usual) / 2.0;
+        }
+        fall > usual / 2.0
+            && (self.has_newly_failing_client(symptom, scope)
+                || self.are_preflights(symptom, scope))
+    }
+
+    /// Returns the change of a rate from its two counts, or 0 if chance can explain it.
+    fn rate_change(&self, before: u64, after: u64, z_score_min: f64) -> f64 {
+        let before_s = self.baseline.seconds.max(1) as f64;
+        let after_s = self.candidate.seconds.max(1) as f64;
+        let z_score = z_score_of_count(after, before + after, after_s / (before_s + after_s));
+        if z_score < z_score_min {
+            return 0.0;
+        }
+        self.candidate.rate(after) - self.baseline.rate(before)
+    }
+
+    /// True if a client was served before, and now mostly gets this symptom.
+    fn has_newly_failing_client(&self, symptom: Symptom, scope: Scope) -> bool {
+        self.each_client().any(|(only, _)| {
             let before = self.before.sum(Scope { only, ..scope });
             let after = self.after.sum(Scope { only, ..scope });
             before.good(symptom) >= BASELINE_REQUESTS_MIN
                 && after.bad(symptom) > 2 * (after.good(symptom) + 1)
-        };
-
-        // Scanners send no preflights. Their failure has no status.
-        let are_preflights = || {
-            symptom == Symptom::Redirects
-                && self
-                    .find_failure(symptom, scope)
-                    .is_some_and(|one| one.status.is_none())
-        };
-        match rise > 0.0 {
-            // One client that still sends requests does not pause.
-            _ if scope.only != 0 && after.good(symptom) == 0 => true,
-            true => fall > 0.0 && fall >= rise.min(usual) / 2.0,
-            false => {
-                fall > usual / 2.0
-                    && (self.each_client().any(|(bit, _)| has_turned(bit)) || are_preflights())
-            }
-        }
+        })
     }
 
-    fn harm(&self, symptom: Symptom, only: Clients, ignored: Clients) -> Harm {
-        let scope = Scope {
-            only,
-            ignored,
-            suspect: 0,
-        };
-        let [usual, share] =
-            [&self.before, &self.after].map(|side| side.sum(scope).part(symptom).share());
+    /// True if the responses with this symptom answer preflights, which scanners don't send. Their
+    /// failure has no status.
+    fn are_preflights(&self, symptom: Symptom, scope: Scope) -> bool {
+        symptom == Symptom::Redirects
+            && self
+                .find_failure(symptom, scope)
+                .is_some_and(|failure| failure.status.is_none())
+    }
+
+    fn harm(&self, symptom: Symptom, scope: Scope) -> Harm {
+        let usual = self.before.sum(scope).part(symptom).share();
+        let share = self.after.sum(scope).part(symptom).share();
         let failure = self.find_failure(symptom, scope).unwrap_or_default();
         let ignored = self
             .each_client()
-            .find(|(bit, _)| *bit == ignored)
+            .find(|(bit, _)| *bit == scope.ignored)
             .map(|(_, client)| client.clone());
         Harm {
             symptom,
@@ -501,51 +554,51 @@ impl<'r> Comparison<'r> {
 
     /// Returns the failure that has risen most, also without the suspect that has most of it.
     fn find_failure(&self, symptom: Symptom, scope: Scope) -> Option<Failure> {
-        let mut failures = BTreeMap::<&Failure, [Sums; 2]>::new();
-        for (side, responses) in [self.baseline, self.candidate].into_iter().enumerate() {
-            for (key, count) in responses
-                .rows
+        let mut baseline = self.sum_by_failure(self.baseline, symptom);
+        let suspects = self.suspects();
+        let mut best = None;
+        let mut best_rank = (f64::MIN, f64::MIN);
+        for (failure, after) in self.sum_by_failure(self.candidate, symptom) {
+            if after.sum(scope).requests() == 0 {
+                continue;
+            }
+
+            let before = baseline.remove(failure).unwrap_or_default();
+            let rise_without = |suspect| {
+                let scope = scope.suspecting(suspect);
+                self.candidate.rate(after.sum(scope).requests())
+                    - self.baseline.rate(before.sum(scope).requests())
+            };
+            let rise = rise_without(0);
+            let lowest_rise = suspects
                 .iter()
-                .filter(|(key, _)| key.symptom == Some(symptom))
-            {
-                let Some(failure) = key.failure.as_deref() else {
-                    continue;
-                };
-                let sums = failures
-                    .entry(failure)
-                    .or_insert_with(|| [(); 2].map(|()| Sums(BTreeMap::new())));
-                sums[side]
-                    .0
-                    .entry(origin(key, &self.clients))
-                    .or_default()
-                    .add(key.symptom, *count);
+                .map(|(bit, _)| rise_without(*bit))
+                .fold(rise, f64::min);
+
+            let rank = (lowest_rise.max(0.0), rise);
+            if rank >= best_rank {
+                best = Some(failure);
+                best_rank = rank;
             }
         }
+        best.cloned()
+    }
 
-        let [before_s, after_s] =
-            [self.baseline, self.candidate].map(|side| side.seconds.max(1) as f64);
-        let suspects = self.suspects();
-        let rank = |[before, after]: &[Sums; 2]| {
-            let rise = |suspect| {
-                let count = |sums: &Sums| sums.sum(Scope { suspect, ..scope }).requests() as f64;
-                count(after) / after_s - count(before) / before_s
-            };
-            (
-                suspects
-                    .iter()
-                    .map(|(bit, _)| rise(*bit))
-                    .fold(rise(0), f64::min)
-                    .max(0.0),
-                rise(0),
-            )
-        };
-        let present = failures
-            .iter()
-            .filter(|(_, [_, after])| after.sum(scope).requests() > 0);
-        let ranked = present.map(|(failure, sums)| (rank(sums), failure));
-        let best = ranked.max_by(|(one, _), (other, _)| {
-            one.0.total_cmp(&other.0).then(one.1.total_cmp(&other.1))
-        });
-        best.map(|(_, failure)| Failure::clone(failure))
+    /// Adds up the responses with this symptom by their failure.
+    fn sum_by_failure(
+        &self,
+        responses: &'r Responses,
+        symptom: Symptom,
+    ) -> BTreeMap<&'r Failure, Sums> {
+        let mut failures = BTreeMap::<&Failure, Sums>::new();
+        for (key, count) in &responses.rows {
+            if key.symptom == Some(symptom)
+                && let Some(failure) = key.failure.as_deref()
+            {
+                let sums = failures.entry(failure).or_default();
+                sums.add(key, *count, &self.clients);
+            }
+        }
+        failures
     }
 }

@@ -25,6 +25,8 @@ const HALF_LIFE_S: u64 = 300;
 const SLICE_ADDRESSES_MAX: usize = 2;
 /// The number of successes from which a route's usual latency is known.
 const TIMED_MIN: u64 = 20;
+/// The maximum lead that the busiest address keeps when the usual latency is updated.
+const LEAD_MAX: u32 = 100;
 /// How often the usual latency is updated, in seconds.
 const LEARNING_S: u64 = 120;
 
@@ -68,10 +70,15 @@ struct RouteHistory {
 struct UsualLatency {
     /// The first histogram bucket that is slow.
     slow_from: Option<usize>,
-    /// The durations since `learning_s`, and the part of them that is not from the busiest address.
-    durations: [Histogram; 2],
-    /// That address, with its lead (Boyer and Moore's majority vote).
-    busiest: (Option<IpAddr>, u32),
+    /// The durations since `learning_s`.
+    durations: Histogram,
+    /// The part of `durations` that is not from the busiest address.
+    minority_durations: Histogram,
+    /// The busiest address, by Boyer and Moore's majority vote.
+    busiest: Option<IpAddr>,
+    /// The lead of that address in the vote.
+    lead: u32,
+    /// When `slow_from` was last updated.
     learning_s: u64,
     /// True if the route forwards requests. Then cache hits say nothing about its targets.
     has_upstream: bool,
@@ -80,10 +87,8 @@ struct UsualLatency {
 impl History {
     /// Takes the stored statistics of `seconds` as the baseline of the routes that have none.
     pub fn restore(&mut self, counts: &Counts, seconds: u64, now_s: u64) {
-        for (name, series) in stored::responses(counts, seconds, None)
-            .into_iter()
-            .take(ROUTES_MAX)
-        {
+        let stored = stored::responses(counts, seconds, None);
+        for (name, series) in stored.into_iter().take(ROUTES_MAX) {
             self.routes.entry(name.into()).or_insert(RouteHistory {
                 series,
                 last_s: now_s,
@@ -106,6 +111,7 @@ impl History {
             self.routes
                 .retain(|_, route| route.last_s + idle_max_s >= now_s);
         }
+
         let Some(batch) = batch else { return };
         for record in batch.requests() {
             let Some(name) = batch.names.routes.get(record.route) else {
@@ -124,11 +130,11 @@ impl History {
 
     /// Makes the requests of the unfinished slice visible.
     pub fn flush(&mut self) {
-        for (name, route) in self
-            .routes
-            .iter_mut()
-            .filter(|(_, route)| !route.open.is_empty())
-        {
+        for (name, route) in &mut self.routes {
+            if route.open.is_empty() {
+                continue;
+            }
+
             let mut slice = Responses {
                 rows: std::mem::take(&mut route.open).into_iter().collect(),
                 seconds: 0,
@@ -159,22 +165,17 @@ impl History {
     /// Returns the routes that may just have become worse, by the traffic of this node alone. Those
     /// with most errors come first, and then the busiest.
     pub fn suspects(&self, now_s: u64) -> impl Iterator<Item = &str> {
-        let mut found = Vec::new();
-        for (name, route) in self
-            .routes
-            .iter()
-            .filter(|(_, route)| route.last_bad_s + 3 * SLICE_S > now_s)
-        {
-            if &**name == NONE || is_suspect(&route.series) {
+        let mut suspects = Vec::new();
+        for (name, route) in &self.routes {
+            let has_recent_symptom = route.last_bad_s + 3 * SLICE_S > now_s;
+            if has_recent_symptom && (&**name == NONE || is_suspect(&route.series)) {
                 let recent = route.series.last(20).sum();
-                found.push((
-                    Reverse((recent.bad(Symptom::Errors), recent.requests())),
-                    &**name,
-                ));
+                let rank = Reverse((recent.bad(Symptom::Errors), recent.requests()));
+                suspects.push((rank, &**name));
             }
         }
-        found.sort_unstable();
-        found.into_iter().map(|(_, name)| name)
+        suspects.sort_unstable();
+        suspects.into_iter().map(|(_, name)| name)
     }
 
     /// Returns the responses of a route, with only the consumers that a comparison may name.
@@ -282,9 +283,16 @@ impl RouteHistory {
             _ if record.is_error() => Some(Symptom::Errors),
             _ if record.is_client_error() => Some(Symptom::ClientErrors),
             status if record.is_preflight || is_redirect(status.into()) => Some(Symptom::Redirects),
-            _ => self.latency.is_slow(record).then_some(Symptom::Slow),
+            _ => {
+                self.latency.count(record);
+                self.latency.is_slow(record).then_some(Symptom::Slow)
+            }
         };
-        let name = |names: &NameList, id| names.get(id).filter(|_| id != NONE_ID).cloned();
+
+        let name = |names: &NameList, id| match id {
+            NONE_ID => None,
+            id => names.get(id).cloned(),
+        };
         let failure = symptom.map(|_| Failure {
             status: Some(record.status).filter(|status| *status >= 300),
             reason: name(&batch.names.codes, record.code_id()),
@@ -313,12 +321,14 @@ impl RouteHistory {
         {
             self.series.fade();
         }
+
         self.series.push(at_s, slice);
         if let Some(end_s) = self.series.find_aged() {
             self.series
                 .remove(&(self.excluded_s.start..self.excluded_s.end.min(end_s)));
             self.series.age(end_s, &[]);
         }
+
         self.last_s = at_s;
         if slice.failures().next().is_some() {
             self.last_bad_s = at_s;
@@ -341,44 +351,47 @@ pub(super) fn slow_bucket(usual: &Histogram) -> Option<usize> {
 
 impl UsualLatency {
     /// Counts the duration of a success. A slow canary must not raise its own limit.
-    fn is_slow(&mut self, record: &Record) -> bool {
-        let bucket = histogram::bucket(record.duration_us);
+    fn count(&mut self, record: &Record) {
         let is_forwarded = record.upstream != NONE_ID;
         self.has_upstream |= is_forwarded;
-        if is_forwarded == self.has_upstream && record.side != Variant::Canary {
-            self.durations[0].add(bucket, 1);
-            self.busiest = match self.busiest {
-                (address, lead) if address == record.address || lead == 0 => {
-                    (record.address, lead.saturating_add(1))
-                }
-                (address, lead) => {
-                    self.durations[1].add(bucket, 1);
-                    (address, lead - 1)
-                }
-            };
+        if is_forwarded != self.has_upstream || record.side == Variant::Canary {
+            return;
         }
-        self.slow_from.is_some_and(|slow_from| bucket >= slow_from)
+
+        let bucket = histogram::bucket(record.duration_us);
+        self.durations.add(bucket, 1);
+        if self.busiest == record.address || self.lead == 0 {
+            self.busiest = record.address;
+            self.lead = self.lead.saturating_add(1);
+        } else {
+            self.minority_durations.add(bucket, 1);
+            self.lead -= 1;
+        }
+    }
+
+    fn is_slow(&self, record: &Record) -> bool {
+        self.slow_from
+            .is_some_and(|slow_from| histogram::bucket(record.duration_us) >= slow_from)
     }
 
     /// The limit rises by one bucket (9 %) at a time, so a creeping latency overtakes it. It
     /// ignores the time of an incident, which has lasted until `incident_s`.
     fn learn(&mut self, at_s: u64, incident_s: u64) {
-        if self.durations[0].count() < TIMED_MIN
-            || self.slow_from.is_some() && at_s < self.learning_s + LEARNING_S
-        {
+        let is_due = self.slow_from.is_none() || at_s >= self.learning_s + LEARNING_S;
+        if !is_due || self.durations.count() < TIMED_MIN {
             return;
         }
 
         // One client must not lower the limit with many fast requests.
-        let found = std::mem::take(&mut self.durations)
-            .iter()
-            .filter_map(slow_bucket)
-            .max();
-        self.busiest.1 = self.busiest.1.min(100);
+        let durations = std::mem::take(&mut self.durations);
+        let minority_durations = std::mem::take(&mut self.minority_durations);
+        let measured = slow_bucket(&durations).max(slow_bucket(&minority_durations));
+
+        self.lead = self.lead.min(LEAD_MAX);
         self.slow_from = match self.slow_from {
             Some(old) if incident_s > self.learning_s => Some(old),
-            Some(old) => found.map(|new| new.min(old + 1)),
-            None => found,
+            Some(old) => measured.map(|new| new.min(old + 1)),
+            None => measured,
         };
         self.learning_s = at_s;
     }

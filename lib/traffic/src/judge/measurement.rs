@@ -59,22 +59,56 @@ impl View {
         }
 
         let mut harms = compare((baseline, relation), &candidate, &[], Z_SCORE_OF_TOTALS);
-        for harm in harms
-            .iter_mut()
-            .filter(|harm| harm.doubt.is_none() && harm.consumer.is_none())
-        {
-            // A job may have had no other requests.
+        for harm in &mut harms {
+            if harm.doubt.is_some() || harm.consumer.is_some() {
+                continue;
+            }
             let rest = without_bursts(&candidate, harm.symptom);
-            if rest.sum().successes() >= BASELINE_REQUESTS_MIN
-                && !confirms(
-                    &compare((baseline, relation), &rest, &[], Z_SCORE_MIN),
-                    harm.symptom,
-                )
-            {
+            // A batch job may have had no other requests.
+            if rest.sum().successes() < BASELINE_REQUESTS_MIN {
+                continue;
+            }
+            let lasting = compare((baseline, relation), &rest, &[], Z_SCORE_MIN);
+            if !confirms(&lasting, harm.symptom) {
                 harm.doubt = Some(Doubt::Burst);
             }
         }
         harms
+    }
+
+    /// Removes or doubts the harms that are no worse than the end of the baseline, to which a
+    /// revert would lead back.
+    fn excuse_earlier_outage(
+        &self,
+        (before, relation): (&Responses, Baseline),
+        after: &Responses,
+        harms: &mut Vec<Harm>,
+    ) {
+        let candidate = after.during(&self.times_s);
+        for slices in OUTAGE_SLICES {
+            let end = before.last(slices);
+            let outage = find_lasting(&end, &before.during(&(0..before.start_of_last(slices))));
+            let is_lockout = |harm: &Harm| {
+                outage
+                    .as_ref()
+                    .is_some_and(|outage| is_new_lockout(harm, outage, &end))
+            };
+            if outage.is_some() || slices > 2 {
+                let is_repair = is_lesser_evil(&candidate, &end);
+                harms.retain(|harm| is_lockout(harm) || !is_repair(harm));
+            }
+
+            let Some(outage) = &outage else { continue };
+            let worse = self.compare((&end, relation), after);
+            for harm in &mut *harms {
+                let is_worse = outage.symptom == Symptom::Slow
+                    || is_lockout(harm)
+                    || confirms(&worse, harm.symptom);
+                if harm.symptom == Symptom::Slow || !is_worse {
+                    harm.doubt.get_or_insert(Doubt::Earlier);
+                }
+            }
+        }
     }
 }
 
@@ -90,9 +124,9 @@ fn without_bursts(responses: &Responses, symptom: Symptom) -> Responses {
     slices.sort_by_key(|(_, sum)| Reverse(sum.bad(symptom)));
     slices.truncate(BURST_SLICES_MAX.min(slices.len() / 2));
     let mut rest = responses.clone();
-    slices
-        .iter()
-        .for_each(|(at_s, _)| rest.remove(&(*at_s..at_s + 1)));
+    for (at_s, _) in slices {
+        rest.remove(&(at_s..at_s + 1));
+    }
     rest
 }
 
@@ -101,16 +135,11 @@ impl Measurement {
     pub(super) fn push(&mut self, at_s: u64, slice: &Responses) {
         self.after.push(at_s, slice);
         if let Some(end_s) = self.after.find_aged() {
-            let bursts_s = self
+            let mut bursts_s = self
                 .after
                 .busiest(BURST_SLICES_MAX, |key| key.symptom.and(Some(key.at_s)));
-            self.after.age(
-                end_s,
-                &bursts_s
-                    .into_iter()
-                    .filter(|at_s| *at_s > 0)
-                    .collect::<Vec<_>>(),
-            );
+            bursts_s.retain(|at_s| *at_s > 0);
+            self.after.age(end_s, &bursts_s);
         }
     }
 
@@ -197,45 +226,18 @@ impl Measurement {
     ) -> Vec<Harm> {
         let mut harms = Vec::new();
         for view in self.views(after, now_s) {
-            let mut found = view.compare((before, relation), after);
-            if found.is_empty() {
+            let mut view_harms = view.compare((before, relation), after);
+            if view_harms.is_empty() {
                 continue;
             }
 
-            let candidate = after.during(&view.times_s);
-            // A revert leads back to the end of the baseline. If that was bad, the change must be
-            // worse.
-            for slices in OUTAGE_SLICES {
-                let end = before.last(slices);
-                let outage = find_lasting(&end, &before.during(&(0..before.start_of_last(slices))));
-                let is_lockout = |harm: &Harm| {
-                    outage
-                        .as_ref()
-                        .is_some_and(|outage| is_new_lockout(harm, outage, &end))
-                };
-                if outage.is_some() || slices > 2 {
-                    let is_repair = is_lesser_evil(&candidate, &end);
-                    found.retain(|harm| is_lockout(harm) || !is_repair(harm));
-                }
-
-                let Some(outage) = &outage else { continue };
-                let worse = view.compare((&end, relation), after);
-                for harm in &mut found {
-                    let is_worse = outage.symptom == Symptom::Slow
-                        || is_lockout(harm)
-                        || confirms(&worse, harm.symptom);
-                    if harm.symptom == Symptom::Slow || !is_worse {
-                        harm.doubt.get_or_insert(Doubt::Earlier);
-                    }
-                }
-            }
-
-            for harm in &mut found {
+            view.excuse_earlier_outage((before, relation), after, &mut view_harms);
+            for harm in &mut view_harms {
                 if control.is_some_and(|control| control.fails_alike(after, &view, harm)) {
                     harm.doubt.get_or_insert(Doubt::Alike);
                 }
             }
-            harms.extend(found);
+            harms.extend(view_harms);
         }
         sort(&mut harms);
         harms
@@ -245,7 +247,7 @@ impl Measurement {
     fn fails_alike(&self, other: &Responses, view: &View, harm: &Harm) -> bool {
         let own = self.after.during(&view.times_s);
         let other = other.during(&view.times_s);
-        let found = compare(
+        let own_harms = compare(
             (&self.before, Baseline::Shares),
             &own,
             &[],
@@ -253,16 +255,16 @@ impl Measurement {
         );
 
         // The only client that these nodes have now is evidence too.
-        let counts = |alike: &&Harm| match &alike.doubt {
+        let is_evidence = |alike: &&Harm| match &alike.doubt {
             Some(Doubt::OneClient(client)) => {
                 own.without(client).sum().good(harm.symptom) < BASELINE_REQUESTS_MIN
             }
             _ => true,
         };
-        let mut alike = found
+        let mut alike = own_harms
             .iter()
             .filter(|alike| alike.symptom == harm.symptom)
-            .filter(counts);
+            .filter(is_evidence);
         alike.any(|alike| {
             alike.share * 2.0 >= harm.usual + harm.share
                 || !confirms(
@@ -276,16 +278,16 @@ impl Measurement {
 /// Returns the worst harm that most slices of `responses` seem to have more often than the
 /// baseline.
 fn find_lasting(responses: &Responses, baseline: &Responses) -> Option<Harm> {
-    let found = compare(
+    let harms = compare(
         (baseline, Baseline::Shares),
         responses,
         &[],
         Z_SCORE_OF_DOUBTS,
     );
-    let mut certain = found
+    harms
         .into_iter()
-        .filter(|harm| harm.doubt.is_none() && !harm.is_minor);
-    certain.find(|harm| is_in_most_slices(harm, responses))
+        .filter(|harm| harm.doubt.is_none() && !harm.is_minor)
+        .find(|harm| is_in_most_slices(harm, responses))
 }
 
 /// True if `harm` is a lockout, and the `earlier` harm at the `end` of the baseline was mild. On a

@@ -94,9 +94,9 @@ impl Outcomes {
         } else {
             Symptom::Redirects
         };
-        let unserved = |one: Self| Proportion {
-            bad: one.requests() - one.good(symptom),
-            all: one.requests(),
+        let unserved = |outcomes: Self| Proportion {
+            bad: outcomes.requests() - outcomes.good(symptom),
+            all: outcomes.requests(),
         };
         unserved(other).has_risen(Symptom::ClientErrors, unserved(self), Z_SCORE_MIN)
     }
@@ -104,9 +104,8 @@ impl Outcomes {
 
 impl AddAssign for Outcomes {
     fn add_assign(&mut self, other: Self) {
-        self.0
-            .iter_mut()
-            .zip(other.0)
-            .for_each(|(sum, count)| *sum += count);
+        for (sum, count) in self.0.iter_mut().zip(other.0) {
+            *sum += count;
+        }
     }
 }

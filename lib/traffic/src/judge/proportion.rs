@@ -64,10 +64,10 @@ impl Proportion {
         }
 
         let share = (bad + earlier_bad) / (all + earlier_all);
-        let one = |bad: f64, all: f64| {
+        let row_terms = |bad: f64, all: f64| {
             g_test_term(bad, share * all) + g_test_term(all - bad, (1.0 - share) * all)
         };
-        (2.0 * (one(bad, all) + one(earlier_bad, earlier_all)))
+        (2.0 * (row_terms(bad, all) + row_terms(earlier_bad, earlier_all)))
             .max(0.0)
             .sqrt()
     }

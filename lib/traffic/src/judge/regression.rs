@@ -14,6 +14,11 @@ use super::{
 const WINDOWS: [(usize, usize); 3] = [(1, 5), (3, 3), (9, 3)];
 /// The significance threshold for each period, in standard deviations.
 const Z_SCORE_MIN: f64 = 3.5;
+/// The numbers of recent slices from which the current share is taken. The first with enough
+/// requests counts.
+const SHARE_SLICES: [usize; 5] = [3, 4, 6, 9, 27];
+/// The numbers of recent slices that can prove a recovery.
+const RECOVERY_SLICES: [usize; 3] = [4, 9, 27];
 
 /// A time in which traffic is worse than its baseline.
 #[derive(Debug, Clone, PartialEq)]
@@ -35,16 +40,17 @@ impl Regression {
     #[must_use]
     pub fn find(series: &Responses, now_s: u64, earlier: &[Range<u64>]) -> Option<Self> {
         let mut ended = series.during(&(0..now_s / SLICE_S * SLICE_S));
-        for times_s in earlier.iter() {
+        for times_s in earlier {
             ended.remove(times_s);
         }
-        let windows = WINDOWS
+
+        let mut regression = WINDOWS
             .into_iter()
-            .filter_map(|window| ended.last_periods(window));
-        let found = windows.filter_map(|periods| Self::find_in(&ended, &periods));
-        let mut found = found.min_by_key(|one| (one.harm.consumer.is_some(), one.harm.symptom))?;
-        found.update(series, now_s);
-        found.ended_s.is_none().then_some(found)
+            .filter_map(|window| ended.last_periods(window))
+            .filter_map(|periods| Self::find_in(&ended, &periods))
+            .min_by_key(|Self { harm, .. }| (harm.consumer.is_some(), harm.symptom))?;
+        regression.update(series, now_s);
+        regression.ended_s.is_none().then_some(regression)
     }
 
     fn find_in(series: &Responses, periods: &[Range<u64>]) -> Option<Self> {
@@ -53,10 +59,13 @@ impl Regression {
         let window = series.during(&(from_s..u64::MAX));
         let harms = compare((&before, Baseline::Earlier), &window, periods, Z_SCORE_MIN);
         let harm = harms.into_iter().find(|harm| harm.doubt.is_none())?;
+
         let series = harm.select(series);
         let window = harm.select(&window);
-        let find_start = || find_start(&series.slices(), harm.symptom, harm.slice_limit());
-        let since_s = is_lasting(&harm.find_in_slices(&window)).then(find_start)?;
+        if !is_lasting(&harm.find_in_slices(&window)) {
+            return None;
+        }
+        let since_s = find_start(&series.slices(), harm.symptom, harm.slice_limit());
 
         // The regression may have begun before the window.
         let usual = series
@@ -92,15 +101,15 @@ impl Regression {
         let series = self.harm.select(series);
         let symptom = self.harm.symptom;
         let since = series.during(&(self.since_s..now_s / SLICE_S * SLICE_S));
-        let last = |count| since.last(count).sum().part(symptom);
-        if let Some(now) = [3, 4, 6, 9, 27]
+
+        let recent = SHARE_SLICES
             .into_iter()
-            .map(last)
-            .find(|now| now.all >= REQUESTS_MIN)
-        {
-            self.harm.share = now.share();
-            if now.share() > self.peak() {
-                self.worst = now;
+            .map(|count| since.last(count).sum().part(symptom))
+            .find(|recent| recent.all >= REQUESTS_MIN);
+        if let Some(recent) = recent {
+            self.harm.share = recent.share();
+            if recent.share() > self.peak() {
+                self.worst = recent;
             }
         }
 
@@ -111,18 +120,13 @@ impl Regression {
             self.harm.failure = failure;
         }
 
+        self.ended_s = self.find_end(&since);
         // One client can't keep the regression open by failures of its own.
-        let failing = since
-            .last(4)
-            .with_symptom(symptom)
-            .busiest(1, |key| key.address);
-        let others = failing
-            .into_iter()
-            .map(|address| since.without(&Client::Address(address)));
-        self.ended_s = [since.clone()]
-            .into_iter()
-            .chain(others)
-            .find_map(|part| self.find_end(&part));
+        if self.ended_s.is_none()
+            && let Some(client) = since.last(4).worst_address(symptom)
+        {
+            self.ended_s = self.find_end(&since.without(&client));
+        }
     }
 
     fn find_end(&self, since: &Responses) -> Option<u64> {
@@ -132,13 +136,18 @@ impl Regression {
             let now = since.last(count).sum().part(symptom);
             now.share() < limit && self.worst.z_score_above(now) >= Z_SCORE_MIN
         };
-        [4, 9, 27].into_iter().any(is_recovered).then(|| {
-            let slices = since.slices();
-            let last_bad = slices
-                .iter()
-                .rfind(|(_, sum)| sum.part(symptom).share() >= limit);
-            last_bad.map_or(since.start_of_last(usize::MAX), |(at_s, _)| at_s + SLICE_S)
-        })
+        if !RECOVERY_SLICES.into_iter().any(is_recovered) {
+            return None;
+        }
+
+        let slices = since.slices();
+        let last_bad = slices
+            .iter()
+            .rfind(|(_, sum)| sum.part(symptom).share() >= limit);
+        match last_bad {
+            Some((at_s, _)) => Some(at_s + SLICE_S),
+            None => Some(since.start_of_last(usize::MAX)),
+        }
     }
 }
 
@@ -146,25 +155,25 @@ impl Regression {
 /// five slices must be bad without a good slice after the first, or else most slices and at least
 /// seven.
 fn is_lasting(slices: &[bool]) -> bool {
-    let from_first = slices.iter().copied().skip_while(|is_bad| !is_bad);
-    let (bad, all) = from_first.fold((0, 0), |(bad, all), is_bad| {
-        (bad + u32::from(is_bad), all + 1)
-    });
+    let bad = slices.iter().filter(|is_bad| **is_bad).count();
+    let all = slices.iter().skip_while(|is_bad| !**is_bad).count();
     (bad > 6 && bad * 2 > all) || (bad >= 5 && bad == all)
 }
 
 /// Returns the start of the slice from which most requests exceed the share `limit` (Page's CUSUM).
 fn find_start(slices: &[(u64, Outcomes)], symptom: Symptom, limit: f64) -> u64 {
     let mut excess = 0.0;
-    let mut best = (f64::MIN, 0);
+    let mut excess_max = f64::MIN;
+    let mut start_s = 0;
     for (at_s, sum) in slices.iter().rev() {
         let Proportion { bad, all } = sum.part(symptom);
         excess += bad as f64 - limit * all as f64;
-        if excess > best.0 {
-            best = (excess, *at_s);
+        if excess > excess_max {
+            excess_max = excess;
+            start_s = *at_s;
         }
     }
-    best.1
+    start_s
 }
 
 /// True if one node's share of a route's traffic may be part of a regression. Only then are the
@@ -173,13 +182,10 @@ pub(super) fn is_suspect(series: &Responses) -> bool {
     const Z_SCORE_OF_SUSPECTS: f64 = 1.5;
     [5, 27].into_iter().any(|slices| {
         let before = series.during(&(0..series.start_of_last(slices)));
-        before.sum().requests() < BASELINE_REQUESTS_MIN
-            || !compare(
-                (&before, Baseline::Shares),
-                &series.last(slices),
-                &[],
-                Z_SCORE_OF_SUSPECTS,
-            )
-            .is_empty()
+        if before.sum().requests() < BASELINE_REQUESTS_MIN {
+            return true;
+        }
+        let baseline = (&before, Baseline::Shares);
+        !compare(baseline, &series.last(slices), &[], Z_SCORE_OF_SUSPECTS).is_empty()
     })
 }

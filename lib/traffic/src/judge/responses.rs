@@ -116,9 +116,9 @@ fn span_s(times_s: &[u64]) -> u64 {
 impl Responses {
     /// Adds the responses of another node or route in about the same time. Their rates add up.
     pub fn merge(&mut self, other: &Self) {
-        let [own, added] =
-            [&*self, other].map(|one| (one.sum().requests() as f64, one.seconds.max(1) as f64));
-        let seconds = (own.0 + added.0) / (own.0 / own.1 + added.0 / added.1);
+        let own = self.sum().requests();
+        let added = other.sum().requests();
+        let seconds = (own as f64 + added as f64) / (self.rate(own) + other.rate(added));
         #[expect(
             clippy::cast_possible_truncation,
             reason = "it lies between the two lengths"
@@ -129,13 +129,18 @@ impl Responses {
         self.compact();
     }
 
+    /// Converts a number of these responses to responses per second.
+    pub(super) fn rate(&self, count: u64) -> f64 {
+        count as f64 / self.seconds.max(1) as f64
+    }
+
     /// Adds up the rows.
     #[must_use]
     pub fn sum(&self) -> Outcomes {
         let mut sum = Outcomes::default();
-        self.rows
-            .iter()
-            .for_each(|(key, count)| sum.add(key.symptom, *count));
+        for (key, count) in &self.rows {
+            sum.add(key.symptom, *count);
+        }
         sum
     }
 
@@ -143,12 +148,13 @@ impl Responses {
     #[must_use]
     pub fn during(&self, times_s: &Range<u64>) -> Self {
         let mut part = self.select(|key| times_s.contains(&key.at_s));
-        let all_s = self.times_s();
-        part.seconds = match times_s.start {
-            0 => self.seconds.saturating_sub(span_s(
-                &all_s[all_s.partition_point(|at_s| *at_s < times_s.end)..],
-            )),
-            _ => span_s(&part.times_s()),
+        part.seconds = if times_s.start == 0 {
+            // The older responses have no times, so subtract the later slices from the total.
+            let all_s = self.times_s();
+            let end = all_s.partition_point(|at_s| *at_s < times_s.end);
+            self.seconds.saturating_sub(span_s(&all_s[end..]))
+        } else {
+            span_s(&part.times_s())
         };
         part
     }
@@ -174,18 +180,20 @@ impl Responses {
     /// True if most requests get an error. One address can't cause that, unless it is the only one.
     #[must_use]
     pub fn is_failing(&self) -> bool {
-        let worst = self
-            .with_symptom(Symptom::Errors)
-            .busiest(1, |key| key.address);
-        let others = worst
-            .into_iter()
-            .map(|address| self.without(&Client::Address(address)));
-        let mut parts = [self.clone()]
-            .into_iter()
-            .chain(others)
-            .map(|part| part.sum().part(Symptom::Errors));
-        parts.all(|errors| errors.all == 0 || errors.share() > 0.5)
-            && self.sum().bad(Symptom::Errors) > 0
+        if self.sum().part(Symptom::Errors).share() <= 0.5 {
+            return false;
+        }
+        let Some(client) = self.worst_address(Symptom::Errors) else {
+            return true;
+        };
+        let others = self.without(&client).sum().part(Symptom::Errors);
+        others.all == 0 || others.share() > 0.5
+    }
+
+    /// Returns the address that has the most responses with this symptom.
+    pub(super) fn worst_address(&self, symptom: Symptom) -> Option<Client> {
+        let addresses = self.with_symptom(symptom).busiest(1, |key| key.address);
+        addresses.first().copied().map(Client::Address)
     }
 
     /// Returns the failure of each row that has one, with the number of its responses.
@@ -271,19 +279,19 @@ impl Responses {
             }
         }
 
-        let mut found = Vec::new();
+        let mut busiest = Vec::new();
         for outcome in 0..=Symptom::ALL.len() {
             let counts = sums
                 .iter()
                 .map(|(value, sum)| (Reverse(sum.0[outcome]), value));
             let mut ranked: Vec<_> = counts.filter(|(Reverse(count), _)| *count > 0).collect();
             ranked.sort_unstable();
-            found.extend(ranked.into_iter().take(top).map(|(_, value)| value.clone()));
+            busiest.extend(ranked.into_iter().take(top).map(|(_, value)| value.clone()));
         }
 
-        found.sort_unstable();
-        found.dedup();
-        found
+        busiest.sort_unstable();
+        busiest.dedup();
+        busiest
     }
 
     /// Adds up all clients, except the busiest addresses and consumers. Likewise for revisions.
@@ -291,21 +299,15 @@ impl Responses {
         let addresses = self.busiest(addresses_max, |key| key.address);
         let revisions = self.busiest(REVISIONS_MAX, |key| Some(key.revision));
         for (key, _) in &mut self.rows {
-            key.revision = if revisions.contains(&key.revision) {
-                key.revision
-            } else {
-                0
-            };
+            if !revisions.contains(&key.revision) {
+                key.revision = 0;
+            }
             key.address
                 .take_if(|address| addresses.binary_search(address).is_err());
         }
 
-        self.keep_consumers(
-            &self
-                .busiest(consumers_max, |key| key.consumer.clone())
-                .into_iter()
-                .collect(),
-        );
+        let consumers = self.busiest(consumers_max, |key| key.consumer.clone());
+        self.keep_consumers(&consumers.into_iter().collect());
     }
 
     /// Adds up all consumers except these.
@@ -318,25 +320,24 @@ impl Responses {
 
     /// Returns the consumers that a comparison with these responses may name.
     pub(super) fn notable_consumers(&self) -> HashSet<Arc<str>> {
-        let parts = [self.last(4), self.last(RECENT_SLICES), self.clone()];
-        let notable = |part: &Self| {
-            [
-                part.most_refused(),
-                part.busiest(CLIENTS_MAX, |key| key.consumer.clone()),
-            ]
-        };
-        parts.iter().flat_map(notable).flatten().collect()
+        let mut consumers = HashSet::default();
+        for part in [&self.last(4), &self.last(RECENT_SLICES), self] {
+            consumers.extend(part.most_refused());
+            consumers.extend(part.busiest(CLIENTS_MAX, |key| key.consumer.clone()));
+        }
+        consumers
     }
 
     /// Returns the consumers that policies refuse most often. Busy consumers may have more 4xx from
     /// targets.
     pub(super) fn most_refused(&self) -> Vec<Arc<str>> {
-        let is_refusal = |key: &Key| {
-            key.symptom == Some(Symptom::ClientErrors)
-                && key.failure.as_ref().is_some_and(|one| one.policy.is_some())
-        };
         self.busiest(CLIENTS_MAX, |key| {
-            key.consumer.clone().filter(|_| is_refusal(key))
+            let failure = key.failure.as_ref()?;
+            if key.symptom == Some(Symptom::ClientErrors) && failure.policy.is_some() {
+                key.consumer.clone()
+            } else {
+                None
+            }
         })
     }
 
@@ -370,20 +371,13 @@ impl Responses {
             key.at_s < end_s && !kept_s.contains(&key.at_s)
         });
         let mut older = Self {
-            rows: aged
-                .map(|(key, count)| {
-                    (
-                        Key {
-                            at_s: 0,
-                            revision: 0,
-                            ..key
-                        },
-                        count,
-                    )
-                })
-                .collect(),
+            rows: aged.collect(),
             seconds: 0,
         };
+        for (key, _) in &mut older.rows {
+            key.at_s = 0;
+            key.revision = 0;
+        }
         older.keep_busiest(OLDER_ADDRESSES_MAX, CONSUMERS_MAX);
         self.rows.splice(..0, older.rows);
     }
@@ -394,17 +388,18 @@ impl Responses {
         let older = self.during(&(0..1));
         if older.sum().requests() >= REQUESTS_MIN {
             self.seconds -= older.seconds / 2;
-            self.rows
-                .iter_mut()
-                .filter(|(key, _)| key.at_s == 0)
-                .for_each(|(_, count)| *count /= 2);
+            for (key, count) in &mut self.rows {
+                if key.at_s == 0 {
+                    *count /= 2;
+                }
+            }
             self.rows.retain(|(_, count)| *count > 0);
         }
     }
 
     /// Sorts the rows, and joins those with the same key.
     fn compact(&mut self) {
-        self.rows.sort_by(|one, other| one.0.cmp(&other.0));
+        self.rows.sort_by(|(left, _), (right, _)| left.cmp(right));
         self.rows.dedup_by(|(key, count), (kept, sum)| {
             let is_same = key == kept;
             if is_same {

@@ -9,7 +9,10 @@ use super::{
     history::{is_redirect, slow_bucket},
     responses::{CONSUMERS_MAX, Key},
 };
-use crate::{Counts, NONE, OTHERS, Tally, names::OTHERS_ID};
+use crate::{
+    Counts, NONE, OTHERS, RequestStats, Tally,
+    names::{NONE_ID, OTHERS_ID},
+};
 
 /// Returns the responses of each route in the statistics of `seconds`. Successes are slow compared
 /// with those in `usual`.
@@ -18,127 +21,123 @@ pub(super) fn responses<'c>(
     seconds: u64,
     usual: Option<&Counts>,
 ) -> BTreeMap<&'c str, Responses> {
-    let mut found = BTreeMap::<&str, Responses>::new();
+    let mut by_route = BTreeMap::<&str, Responses>::new();
     for ((route, consumer), caller) in &counts.callers {
         let name = counts.routes.names.name(*route);
         let Some(stats) = counts.route(name) else {
             continue;
         };
-
-        let served = |tally: &Tally| {
-            tally
-                .requests
-                .saturating_sub(tally.errors.saturating_add(tally.client_errors))
-        };
-
-        // Only the route's totals have statuses and durations.
-        let own_part =
-            |count: u64| count.saturating_mul(served(&caller.tally)) / served(&stats.tally).max(1);
-        let redirects = stats
-            .statuses
-            .iter()
-            .filter(|(status, _)| is_redirect(*status))
-            .map(|(_, count)| count);
         let slow_from = usual.and_then(|usual| slow_bucket(&usual.route(name)?.durations));
-        let slow = slow_from.map_or(0, |bucket| {
-            stats
-                .durations
-                .count_from(bucket)
-                .saturating_sub(stats.tally.errors)
-        });
-        let redirects = own_part(redirects.sum());
-        let slow = own_part(slow);
-        let Tally {
-            errors,
-            client_errors,
-            refused,
-            ..
-        } = caller.tally;
+        let consumer = match *consumer {
+            NONE_ID | OTHERS_ID => None,
+            id => counts.consumers.list.get(id),
+        };
 
-        // Reasons and policies are not stored by their status.
-        let unknown = (refused > client_errors / 2).then(|| Arc::from(OTHERS));
-        let refusal = Failure {
-            reason: unknown.clone(),
-            policy: unknown,
-            ..Failure::default()
-        };
-        let rows = [
-            (
-                None,
-                served(&caller.tally).saturating_sub(redirects + slow),
-                None,
-            ),
-            (Some(Symptom::Errors), errors, None),
-            (
-                Some(Symptom::ClientErrors),
-                client_errors,
-                Some(Arc::new(refusal)),
-            ),
-            (Some(Symptom::Redirects), redirects, None),
-            (Some(Symptom::Slow), slow, None),
-        ];
-        let consumer = counts
-            .consumers
-            .list
-            .get(*consumer)
-            .filter(|_| *consumer > OTHERS_ID)
-            .cloned();
-        let row = |(symptom, count, failure)| {
-            let key = Key {
-                address: Some(UNKNOWN_ADDRESS),
-                consumer: consumer.clone(),
-                ..Key::default()
-            };
-            (
-                Key {
-                    symptom,
-                    failure,
-                    ..key
-                },
-                u32::try_from(count).unwrap_or(u32::MAX),
-            )
-        };
-        let responses = found.entry(name).or_insert(Responses {
+        let responses = by_route.entry(name).or_insert(Responses {
             rows: Vec::new(),
             seconds,
         });
-        responses
-            .rows
-            .extend(rows.into_iter().filter(|(_, count, _)| *count > 0).map(row));
+        for (symptom, count) in estimate_outcomes(&caller.tally, stats, slow_from) {
+            if count == 0 {
+                continue;
+            }
+            let is_client_error = symptom == Some(Symptom::ClientErrors);
+            let key = Key {
+                address: Some(UNKNOWN_ADDRESS),
+                consumer: consumer.cloned(),
+                symptom,
+                failure: is_client_error.then(|| Arc::new(client_failure(&caller.tally))),
+                ..Key::default()
+            };
+            let count = u32::try_from(count).unwrap_or(u32::MAX);
+            responses.rows.push((key, count));
+        }
     }
 
-    found
-        .values_mut()
-        .for_each(|responses| responses.keep_busiest(1, CONSUMERS_MAX));
-    found
+    for responses in by_route.values_mut() {
+        responses.keep_busiest(1, CONSUMERS_MAX);
+    }
+    by_route
+}
+
+/// Returns the number of a consumer's responses with each symptom. Only the route's totals have
+/// statuses and durations, so the consumer gets its share of the redirects and slow responses.
+fn estimate_outcomes(
+    consumer: &Tally,
+    route: &RequestStats,
+    slow_from: Option<usize>,
+) -> [(Option<Symptom>, u64); 5] {
+    let all_redirects: u64 = route
+        .statuses
+        .iter()
+        .filter(|(status, _)| is_redirect(*status))
+        .map(|(_, count)| count)
+        .sum();
+    let all_slow = slow_from
+        .map_or(0, |bucket| route.durations.count_from(bucket))
+        .saturating_sub(route.tally.errors);
+
+    let share = |count: u64| count.saturating_mul(served(consumer)) / served(&route.tally).max(1);
+    let redirects = share(all_redirects);
+    let slow = share(all_slow);
+    [
+        (None, served(consumer).saturating_sub(redirects + slow)),
+        (Some(Symptom::Errors), consumer.errors),
+        (Some(Symptom::ClientErrors), consumer.client_errors),
+        (Some(Symptom::Redirects), redirects),
+        (Some(Symptom::Slow), slow),
+    ]
+}
+
+/// Returns the number of requests without an error.
+fn served(tally: &Tally) -> u64 {
+    let errors = tally.errors.saturating_add(tally.client_errors);
+    tally.requests.saturating_sub(errors)
+}
+
+/// Returns the failure for a consumer's client errors. Reasons and policies are not stored by their
+/// status, so a refusal has no names.
+fn client_failure(tally: &Tally) -> Failure {
+    let unknown = (tally.refused > tally.client_errors / 2).then(|| Arc::from(OTHERS));
+    Failure {
+        reason: unknown.clone(),
+        policy: unknown,
+        ..Failure::default()
+    }
 }
 
 /// Compares the statistics before and after a change, each with its length in seconds. Returns the
 /// worst harm of each route that has any. A route without later requests may have lost them to "no
 /// route".
 #[must_use]
-pub fn compare_stored(before: (&Counts, u64), after: (&Counts, u64)) -> BTreeMap<String, Harm> {
-    let [old, new] =
-        [before, after].map(|(counts, seconds)| responses(counts, seconds, Some(before.0)));
-    let judge = |(route, responses): (&&str, &Responses)| {
+pub fn compare_stored(
+    (before, before_s): (&Counts, u64),
+    (after, after_s): (&Counts, u64),
+) -> BTreeMap<String, Harm> {
+    let old = responses(before, before_s, Some(before));
+    let new = responses(after, after_s, Some(before));
+
+    let mut worst = BTreeMap::new();
+    for (route, responses) in &old {
+        let Some(candidate) = new.get(route).or(new.get(NONE)) else {
+            continue;
+        };
         let mut baseline = responses.clone();
-        if !new.contains_key(route) {
-            for unrouted in old.get(NONE) {
-                baseline.merge(unrouted);
-            }
+        if !new.contains_key(route)
+            && let Some(unrouted) = old.get(NONE)
+        {
+            baseline.merge(unrouted);
         }
 
-        let candidate = new.get(route).or(new.get(NONE))?;
         let harms = compare(
             (&baseline, Baseline::Earlier),
             candidate,
             &[],
             Z_SCORE_OF_TOTALS,
         );
-        Some((
-            (*route).to_owned(),
-            harms.into_iter().find(|harm| harm.doubt.is_none())?,
-        ))
-    };
-    old.iter().filter_map(judge).collect()
+        if let Some(harm) = harms.into_iter().find(|harm| harm.doubt.is_none()) {
+            worst.insert((*route).to_owned(), harm);
+        }
+    }
+    worst
 }

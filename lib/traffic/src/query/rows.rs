@@ -62,7 +62,9 @@ fn part_row(keys: &[&str], Timed { tally, times }: &Timed) -> Row {
 /// Returns a row for each name, and one for all other requests.
 pub(super) fn frequent(frequent: &Frequent) -> Vec<Row> {
     let TopNames { mut rows, others } = frequent.top(usize::MAX);
-    rows.extend((others > 0).then_some((OTHERS, others)));
+    if others > 0 {
+        rows.push((OTHERS, others));
+    }
     count_rows(rows.into_iter(), str::to_owned)
 }
 
@@ -100,16 +102,39 @@ impl Query {
         label: impl Fn(&str) -> Option<&'a str>,
     ) -> Vec<Row> {
         let mut groups = BTreeMap::<&str, RequestStats>::new();
-        for (route, stats) in counts
-            .routes
-            .iter()
-            .filter(|(_, stats)| stats.tally.requests > 0)
-        {
-            if let Some(group) = self.group(route, &label) {
+        for (route, stats) in counts.routes.iter() {
+            if stats.tally.requests > 0
+                && let Some(group) = self.group(route, &label)
+            {
                 groups.entry(group).or_default().merge(stats);
             }
         }
 
+        let busiest = self.busiest_consumers(counts, label);
+        let rows = groups.into_iter().map(|(group, stats)| Row {
+            keys: vec![group.to_owned()],
+            requests: stats.tally.requests,
+            cost: stats.tally.cost,
+            columns: Columns::Route {
+                client_errors: stats.tally.client_errors,
+                errors: stats.tally.errors,
+                bytes: stats.tally.bytes,
+                durations: Quantiles::from_durations(&stats.durations),
+                busiest: busiest.get(group).map(|(requests, consumer)| Busiest {
+                    consumer: (*consumer).to_owned(),
+                    requests: *requests,
+                }),
+            },
+        });
+        rows.collect()
+    }
+
+    /// Returns the requests and the name of the busiest consumer in each group of routes.
+    fn busiest_consumers<'a>(
+        &self,
+        counts: &'a Counts,
+        label: impl Fn(&str) -> Option<&'a str>,
+    ) -> HashMap<&'a str, (u64, &'a str)> {
         let mut callers = HashMap::<(&str, u32), u64>::default();
         for ((route, consumer), caller) in &counts.callers {
             // The first ids are "none" and "others".
@@ -129,30 +154,7 @@ impl Query {
                 .and_modify(|first| *first = caller.max(*first))
                 .or_insert(caller);
         }
-
-        let rows = groups.into_iter().map(
-            |(
-                group,
-                RequestStats {
-                    tally, durations, ..
-                },
-            )| Row {
-                keys: vec![group.to_owned()],
-                requests: tally.requests,
-                cost: tally.cost,
-                columns: Columns::Route {
-                    client_errors: tally.client_errors,
-                    errors: tally.errors,
-                    bytes: tally.bytes,
-                    durations: Quantiles::from_durations(&durations),
-                    busiest: busiest.get(group).map(|(requests, consumer)| Busiest {
-                        consumer: (*consumer).to_owned(),
-                        requests: *requests,
-                    }),
-                },
-            },
-        );
-        rows.collect()
+        busiest
     }
 
     pub(super) fn consumers<'a>(
@@ -213,15 +215,10 @@ impl Query {
         let rows = counts
             .upstreams
             .iter(&counts.keys)
-            .filter_map(|([route, upstream], row)| {
-                self.selects(route, upstream).then_some((
-                    if self.by == By::Route {
-                        route
-                    } else {
-                        upstream
-                    },
-                    row,
-                ))
+            .filter(|([route, upstream], _)| self.selects(route, upstream))
+            .map(|([route, upstream], row)| match self.by {
+                By::Route => (route, row),
+                _ => (upstream, row),
             });
         add_up(rows)
             .into_iter()
@@ -230,14 +227,11 @@ impl Query {
     }
 
     pub(super) fn targets(&self, counts: &Counts) -> Vec<Row> {
-        let rows =
-            counts
-                .targets
-                .iter(&counts.keys)
-                .filter_map(|([route, upstream, target], row)| {
-                    self.selects(route, upstream)
-                        .then_some(([target, upstream], row))
-                });
+        let rows = counts
+            .targets
+            .iter(&counts.keys)
+            .filter(|([route, upstream, _], _)| self.selects(route, upstream))
+            .map(|([_, upstream, target], row)| ([target, upstream], row));
         add_up(rows)
             .into_iter()
             .map(|(keys, row)| part_row(&keys, &row))
@@ -249,7 +243,7 @@ impl Query {
             self.route.is_some() || self.consumer.is_some() || self.upstream.is_some();
         let rows = nodes.iter().map(|(name, summaries)| {
             let mut counts = Counts::default();
-            for summary in summaries.iter() {
+            for summary in summaries {
                 counts.add(summary);
             }
             let mut selected = self.select(&counts);
@@ -326,18 +320,16 @@ impl Query {
     }
 
     pub(super) fn reasons(&self, counts: &Counts) -> Vec<Row> {
-        let rows = counts.failures.iter(&counts.keys).filter_map(
-            |([route, code, policy, consumer], row)| {
+        let mut sums = BTreeMap::<(&str, Option<&str>), Timed>::new();
+        for ([route, code, policy, consumer], row) in counts.failures.iter(&counts.keys) {
+            if passes(self.route.as_deref(), route) && passes(self.consumer.as_deref(), consumer) {
                 let reason = if code == NONE { TARGET_ERROR } else { code };
-                let is_selected = passes(self.route.as_deref(), route)
-                    && passes(self.consumer.as_deref(), consumer);
-                is_selected.then_some((
-                    (reason, (self.by == By::ReasonPolicy).then_some(policy)),
-                    row,
-                ))
-            },
-        );
-        let rows = add_up(rows).into_iter().map(|((reason, policy), row)| Row {
+                let policy = (self.by == By::ReasonPolicy).then_some(policy);
+                sums.entry((reason, policy)).or_default().merge(row);
+            }
+        }
+
+        let rows = sums.into_iter().map(|((reason, policy), row)| Row {
             keys: [reason]
                 .into_iter()
                 .chain(policy)

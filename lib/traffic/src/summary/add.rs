@@ -24,23 +24,16 @@ impl Counts {
         let codes = summary.totals.stats.code_ids(&mut self.codes);
         summary.totals.add_to(&mut self.totals, &codes);
         self.add_routes(summary, |_| true);
-        summary
-            .sampled
-            .iter()
-            .for_each(|part| part.add_to(&mut self.sampled));
+        if let Some(sampled) = &summary.sampled {
+            sampled.add_to(&mut self.sampled);
+        }
+
         if let Some(callers) = &summary.callers {
-            let routes: Vec<u32> = callers
-                .routes
-                .iter()
-                .map(|name| self.routes.id(name))
-                .collect();
-            let consumers: Vec<u32> = callers
-                .consumers
-                .iter()
-                .map(|name| self.consumers.id(name))
-                .collect();
+            let routes = self.routes.names.ids(callers.routes.iter());
+            let consumers = self.consumers.ids(callers.consumers.iter());
             for (route, consumer, caller) in callers.rows(summary.to_s) {
-                if let (Some(route), Some(consumer)) = (routes.get(route), consumers.get(consumer))
+                if let Some(route) = routes.get(route)
+                    && let Some(consumer) = consumers.get(consumer)
                 {
                     self.add_caller(*route, *consumer, &caller);
                 }

@@ -31,21 +31,17 @@ fn busiest<'a, K: Ord + Copy, T: Mergeable>(
         }
     }
 
-    // The counts may already contain "others" rows.
-    rows.retain(|(key, row)| match sums.get_mut(key) {
-        Some(sum) => {
-            sum.merge(row);
-            false
+    let mut kept = Vec::with_capacity(rows.len() + sums.len());
+    for (key, row) in rows {
+        match sums.get_mut(&key) {
+            // The counts may already contain "others" rows.
+            Some(sum) => sum.merge(row),
+            None => kept.push((key, Cow::Borrowed(row))),
         }
-        None => true,
-    });
-
-    let rows = rows.into_iter().map(|(key, row)| (key, Cow::Borrowed(row)));
-    let mut rows: Vec<_> = rows
-        .chain(sums.into_iter().map(|(key, sum)| (key, Cow::Owned(sum))))
-        .collect();
-    rows.sort_unstable_by_key(|(key, _)| *key);
-    rows
+    }
+    kept.extend(sums.into_iter().map(|(key, sum)| (key, Cow::Owned(sum))));
+    kept.sort_unstable_by_key(|(key, _)| *key);
+    kept
 }
 
 /// Writes statistics into columns.
@@ -69,6 +65,7 @@ impl<'a> StatsWriter<'a> {
         self.columns.tallies.push(&stats.tally);
         self.columns.durations.push(&stats.durations);
         self.columns.statuses.push(stats.statuses.iter().collect());
+
         // Sort by name, because equal counts may have assigned different ids.
         let mut codes: Vec<(&str, u64)> = stats
             .codes
@@ -155,6 +152,7 @@ impl Counts {
             .iter()
             .map(|(ids, caller)| (name(*ids), caller));
         let rows = busiest(callers, |(route, _)| (route, OTHERS));
+
         let mut positions: BTreeMap<&str, u32> = rows
             .iter()
             .map(|((_, consumer), _)| (*consumer, 0))
@@ -166,7 +164,8 @@ impl Counts {
 
         let mut last_route = None;
         for ((route, consumer), caller) in &rows {
-            if last_route.replace(*route) != Some(*route) {
+            if last_route != Some(*route) {
+                last_route = Some(*route);
                 part.routes.push(route);
                 part.lengths.push(0);
             }
@@ -189,6 +188,7 @@ impl Counts {
             key[N - 1] = OTHERS;
             key
         });
+
         let mut columns = GridColumns::default();
         let mut positions = BTreeMap::<&str, u32>::new();
         for (key, row) in rows {

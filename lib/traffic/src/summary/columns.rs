@@ -27,7 +27,7 @@ fn split<'a, T>(lengths: &'a [u32], mut values: &'a [T]) -> impl Iterator<Item =
     })
 }
 
-fn sum(lengths: &[u32]) -> u64 {
+pub(super) fn total_length(lengths: &[u32]) -> u64 {
     lengths.iter().map(|length| u64::from(*length)).sum()
 }
 
@@ -69,12 +69,14 @@ impl StringColumn {
     }
 
     pub(super) fn is_valid(&self) -> bool {
-        let mut from = 0_usize;
-        let mut is_text = |length: &u32| {
-            from = from.saturating_add(*length as usize);
-            *length <= TEXT_BYTES_MAX && self.text.is_char_boundary(from)
-        };
-        self.lengths.iter().all(&mut is_text) && sum(&self.lengths) == self.text.len() as u64
+        let mut end = 0_usize;
+        for length in &self.lengths {
+            end = end.saturating_add(*length as usize);
+            if *length > TEXT_BYTES_MAX || !self.text.is_char_boundary(end) {
+                return false;
+            }
+        }
+        end == self.text.len()
     }
 }
 
@@ -172,7 +174,7 @@ impl Breakdowns {
     }
 
     fn is_valid(&self, rows: usize) -> bool {
-        let values = sum(&self.lengths);
+        let values = total_length(&self.lengths);
         self.lengths.len() == rows
             && self.keys.len() as u64 == values
             && self.counts.len() as u64 == values
@@ -208,14 +210,16 @@ impl StatsRow<'_> {
     pub(crate) fn add_to(&self, stats: &mut RequestStats, codes: &[u32]) {
         stats.tally.merge(&self.tally);
         self.durations.add_to(&mut stats.durations);
-        for (status, count) in self.statuses.0.iter().zip(self.statuses.1) {
+
+        let (statuses, counts) = self.statuses;
+        for (status, count) in statuses.iter().zip(counts) {
             stats.statuses.add(*status, *count);
         }
-        for (code, count) in self.codes.0.iter().zip(self.codes.1) {
-            stats.codes.add(
-                codes.get(*code as usize).copied().unwrap_or_default(),
-                *count,
-            );
+
+        let (positions, counts) = self.codes;
+        for (position, count) in positions.iter().zip(counts) {
+            let code = codes.get(*position as usize).copied().unwrap_or_default();
+            stats.codes.add(code, *count);
         }
     }
 }
@@ -223,7 +227,7 @@ impl StatsRow<'_> {
 impl StatsColumns {
     /// Returns the id of each code in `names`, and adds new codes.
     pub(crate) fn code_ids(&self, names: &mut Names) -> Vec<u32> {
-        self.code_names.iter().map(|name| names.id(name)).collect()
+        names.ids(self.code_names.iter())
     }
 
     pub(super) fn rows(&self) -> impl Iterator<Item = StatsRow<'_>> {
@@ -268,12 +272,12 @@ pub(crate) struct TotalsPart {
 impl TotalsPart {
     /// Adds the part to `totals`. `codes` maps positions in `code_names` to code ids.
     pub(crate) fn add_to(&self, totals: &mut Totals, codes: &[u32]) {
-        self.stats
-            .rows()
-            .for_each(|row| row.add_to(&mut totals.stats, codes));
-        self.response_times
-            .rows()
-            .for_each(|row| row.add_to(&mut totals.response_times));
+        for row in self.stats.rows() {
+            row.add_to(&mut totals.stats, codes);
+        }
+        for row in self.response_times.rows() {
+            row.add_to(&mut totals.response_times);
+        }
         for (revision, at_s) in self.revisions.iter().zip(&self.installed_s) {
             totals.install(*revision, *at_s);
         }
@@ -341,20 +345,14 @@ impl Callers {
             .lengths
             .iter()
             .enumerate()
-            .flat_map(|(at, length)| repeat_n(at, *length as usize));
+            .flat_map(|(route, length)| repeat_n(route, *length as usize));
         routes
             .zip(&self.positions)
             .enumerate()
             .map(move |(row, (route, consumer))| {
                 let last_s = to_s.saturating_sub(value(&self.idle_s, row));
-                (
-                    route,
-                    *consumer as usize,
-                    Caller {
-                        tally: self.tallies.row(row),
-                        last_s,
-                    },
-                )
+                let tally = self.tallies.row(row);
+                (route, *consumer as usize, Caller { tally, last_s })
             })
     }
 
@@ -362,7 +360,7 @@ impl Callers {
         self.routes.is_valid()
             && self.consumers.is_valid()
             && self.lengths.len() == self.routes.len()
-            && sum(&self.lengths) == self.positions.len() as u64
+            && total_length(&self.lengths) == self.positions.len() as u64
             && self
                 .positions
                 .iter()
@@ -393,18 +391,23 @@ impl GridColumns {
         ids: &mut Names,
         is_wanted: impl Fn(&str) -> bool,
     ) {
+        // Names are interned on their first use, so that unwanted rows add none.
         let mut names: Vec<(&str, Option<u32>)> =
             self.names.iter().map(|name| (name, None)).collect();
         let (keys, _) = self.keys.as_chunks::<N>();
-        for (at, (key, times)) in keys.iter().zip(self.times.rows()).enumerate() {
-            if is_wanted(names[key[0] as usize].0) {
-                let row = grid.row(key.map(|position| {
-                    let (name, id) = &mut names[position as usize];
-                    *id.get_or_insert_with(|| ids.id(name))
-                }));
-                row.tally.merge(&self.tallies.row(at));
-                times.add_to(&mut row.times);
+        for (index, (key, times)) in keys.iter().zip(self.times.rows()).enumerate() {
+            let (first_name, _) = names[key[0] as usize];
+            if !is_wanted(first_name) {
+                continue;
             }
+
+            let key_ids = key.map(|position| {
+                let (name, id) = &mut names[position as usize];
+                *id.get_or_insert_with(|| ids.id(name))
+            });
+            let row = grid.row(key_ids);
+            row.tally.merge(&self.tallies.row(index));
+            times.add_to(&mut row.times);
         }
     }
 

@@ -5,6 +5,7 @@ use prost::{
     encoding::{decode_varint, encode_varint},
 };
 
+use super::columns::total_length;
 use crate::{Histogram, histogram::BUCKETS};
 
 /// A column of histograms.
@@ -63,22 +64,19 @@ impl Histograms {
     }
 
     pub(super) fn is_valid(&self, rows: usize) -> bool {
-        let ends_in_time = |(first, length): (&u32, &u32)| {
-            u64::from(*first) + u64::from(*length) <= BUCKETS as u64
-        };
-        let counts = self
-            .counts
+        if self.first.len() != rows || self.lengths.len() != rows {
+            return false;
+        }
+
+        let varints = self.counts.iter().filter(|byte| ends_varint(**byte));
+        if varints.count() as u64 != total_length(&self.lengths) {
+            return false;
+        }
+
+        self.first
             .iter()
-            .filter(|byte| ends_varint(**byte))
-            .count();
-        (self.first.len(), self.lengths.len()) == (rows, rows)
-            && self
-                .lengths
-                .iter()
-                .map(|length| u64::from(*length))
-                .sum::<u64>()
-                == counts as u64
-            && self.first.iter().zip(&self.lengths).all(ends_in_time)
+            .zip(&self.lengths)
+            .all(|(first, length)| u64::from(*first) + u64::from(*length) <= BUCKETS as u64)
     }
 }
 

@@ -31,7 +31,7 @@ impl FrequentColumns {
     fn new(frequent: &Frequent) -> Self {
         let TopNames { rows, others } = frequent.top(NAMES_MAX);
         let mut names = StringColumn::default();
-        for (name, _) in rows.iter() {
+        for (name, _) in &rows {
             names.push(name);
         }
         Self {
@@ -42,10 +42,9 @@ impl FrequentColumns {
     }
 
     fn add_to(&self, frequent: &mut Frequent) {
-        self.names
-            .iter()
-            .zip(&self.requests)
-            .for_each(|(name, requests)| frequent.add(name, *requests));
+        for (name, requests) in self.names.iter().zip(&self.requests) {
+            frequent.add(name, *requests);
+        }
         frequent.add_others(self.others);
     }
 
