@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use clap::Args;
-use http::{Method, Request, Response, StatusCode, header};
+use http::{HeaderMap, Method, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
 use model::api::{Explain, GetCluster, GetConsole, GetSession, Operation, ROLE_HEADER, Session};
@@ -58,6 +58,21 @@ struct Proxy {
     context: Option<String>,
 }
 
+/// The proxy's response to a request that it does not forward.
+struct Refusal {
+    status: StatusCode,
+    text: &'static str,
+}
+
+impl Refusal {
+    fn forbidden(text: &'static str) -> Self {
+        Self {
+            status: StatusCode::FORBIDDEN,
+            text,
+        }
+    }
+}
+
 impl Console {
     /// Runs the command until Ctrl-C.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
@@ -78,10 +93,11 @@ impl Console {
         output::write(&format!("{address}\n"))?;
 
         let has_browser = !self.no_browser && browser::open(&address);
-        output::note(match has_browser {
-            true => "Press Ctrl-C to stop the console.",
-            false => "Open this address in a browser. Press Ctrl-C to stop the console.",
-        });
+        if has_browser {
+            output::note("Press Ctrl-C to stop the console.");
+        } else {
+            output::note("Open this address in a browser. Press Ctrl-C to stop the console.");
+        }
 
         let handle = async move |request: Request<Incoming>| proxy.handle_request(request).await;
         browser::serve(listener, has_browser.then_some(OTHER_USER), handle).await;
@@ -91,114 +107,122 @@ impl Console {
 
 impl Proxy {
     async fn handle_request(&self, request: Request<Incoming>) -> Response<Full<Bytes>> {
-        let host = request
-            .headers()
-            .get(header::HOST)
-            .and_then(|host| host.to_str().ok());
-        if !host.is_some_and(|host| self.hosts.iter().any(|known| known == host)) {
-            return text_response(
-                StatusCode::MISDIRECTED_REQUEST,
-                "this address belongs to gwctl console",
-            );
-        }
-
-        let target = request
-            .uri()
-            .path_and_query()
-            .map_or("", |target| target.as_str());
-        let Some(target) = target
-            .strip_prefix(&self.prefix)
-            .filter(|target| target.starts_with('/'))
-        else {
-            return text_response(
-                StatusCode::NOT_FOUND,
-                "open the whole address that gwctl console has printed",
-            );
+        let call = match self.prepare_call(request).await {
+            Ok(call) => call,
+            Err(refusal) => return text_response(refusal.status, refusal.text),
         };
 
-        let method = request.method().clone();
-        let path = target.split('?').next().unwrap_or_default();
-        // `Explain` is the only POST operation without side effects.
-        let is_read =
-            matches!(method, Method::GET | Method::HEAD) || path == Explain::declaration().path;
-        if self.is_read_only && !is_read {
-            return text_response(
-                StatusCode::FORBIDDEN,
-                "the console was opened with --read-only",
-            );
-        }
-
-        // Cross-site links may open the page, but cross-site API requests are refused.
-        let site = request.headers().get("sec-fetch-site");
-        if !path.starts_with("/console")
-            && site.is_some_and(|site| site != "same-origin" && site != "none")
-        {
-            return text_response(
-                StatusCode::FORBIDDEN,
-                "only the console itself may use this address",
-            );
-        }
-
-        let is_session = path == GetSession::declaration().path;
-        if is_session && !is_read {
-            return text_response(StatusCode::FORBIDDEN, "gwctl console does not use cookies");
-        }
-
-        let path = target.to_owned();
-        let mut headers = Vec::new();
-        if self.is_read_only {
-            // Some GET requests return secrets, such as a backup, so the node must check the role.
-            headers.push((
-                header::HeaderName::from_static(ROLE_HEADER),
-                "viewer".to_owned(),
-            ));
-        }
-        for name in FORWARDED_HEADERS {
-            if let Some(value) = request
-                .headers()
-                .get(&name)
-                .and_then(|value| value.to_str().ok())
-            {
-                headers.push((name.clone(), value.to_owned()));
-            }
-        }
-
-        let Ok(body) = Limited::new(request.into_body(), BODY_BYTES_MAX)
-            .collect()
-            .await
-        else {
-            return text_response(
-                StatusCode::PAYLOAD_TOO_LARGE,
-                "the body is too large, or the connection broke",
-            );
-        };
-        match self
-            .client
-            .forward(RawCall {
-                method,
-                path,
-                headers,
-                body: body.to_bytes(),
-            })
-            .await
-        {
+        let is_session = without_query(&call.path) == GetSession::declaration().path;
+        match self.client.forward(call).await {
             Ok(response) if is_session => self.add_context_name(response).map(Full::new),
             Ok(response) => response.map(Full::new),
             Err(failure) => text_response(StatusCode::BAD_GATEWAY, &failure.to_string()),
         }
     }
 
+    /// Checks a request of the browser, and converts it to a request for a node.
+    async fn prepare_call(&self, request: Request<Incoming>) -> Result<RawCall, Refusal> {
+        self.check_host(request.headers())?;
+        let path = self.strip_prefix(&request)?;
+        self.check_access(&request, without_query(&path))?;
+
+        let (head, body) = request.into_parts();
+        let Ok(body) = Limited::new(body, BODY_BYTES_MAX).collect().await else {
+            return Err(Refusal {
+                status: StatusCode::PAYLOAD_TOO_LARGE,
+                text: "the body is too large, or the connection broke",
+            });
+        };
+        Ok(RawCall {
+            method: head.method,
+            path,
+            headers: self.forwarded_headers(&head.headers),
+            body: body.to_bytes(),
+        })
+    }
+
+    fn check_host(&self, headers: &HeaderMap) -> Result<(), Refusal> {
+        if let Some(host) = headers.get(header::HOST)
+            && self.hosts.iter().any(|allowed| host == allowed.as_str())
+        {
+            return Ok(());
+        }
+        Err(Refusal {
+            status: StatusCode::MISDIRECTED_REQUEST,
+            text: "this address belongs to gwctl console",
+        })
+    }
+
+    /// Returns the path and query that follow the secret prefix.
+    fn strip_prefix(&self, request: &Request<Incoming>) -> Result<String, Refusal> {
+        if let Some(target) = request.uri().path_and_query()
+            && let Some(rest) = target.as_str().strip_prefix(&self.prefix)
+            && rest.starts_with('/')
+        {
+            return Ok(rest.to_owned());
+        }
+        Err(Refusal {
+            status: StatusCode::NOT_FOUND,
+            text: "open the whole address that gwctl console has printed",
+        })
+    }
+
+    fn check_access(&self, request: &Request<Incoming>, path: &str) -> Result<(), Refusal> {
+        // `Explain` is the only POST operation without side effects.
+        let is_read = matches!(*request.method(), Method::GET | Method::HEAD)
+            || path == Explain::declaration().path;
+        if self.is_read_only && !is_read {
+            return Err(Refusal::forbidden(
+                "the console was opened with --read-only",
+            ));
+        }
+
+        // Cross-site links may open the page, but cross-site API requests are refused.
+        let site = request.headers().get("sec-fetch-site");
+        let is_cross_site = site.is_some_and(|site| site != "same-origin" && site != "none");
+        if is_cross_site && !path.starts_with("/console") {
+            return Err(Refusal::forbidden(
+                "only the console itself may use this address",
+            ));
+        }
+
+        if path == GetSession::declaration().path && !is_read {
+            return Err(Refusal::forbidden("gwctl console does not use cookies"));
+        }
+        Ok(())
+    }
+
+    fn forwarded_headers(&self, received: &HeaderMap) -> Vec<(header::HeaderName, String)> {
+        let mut headers = Vec::new();
+        if self.is_read_only {
+            // Some GET requests return secrets, such as a backup, so the node must check the role.
+            let name = header::HeaderName::from_static(ROLE_HEADER);
+            headers.push((name, "viewer".to_owned()));
+        }
+        for name in FORWARDED_HEADERS {
+            if let Some(value) = received.get(&name)
+                && let Ok(value) = value.to_str()
+            {
+                headers.push((name, value.to_owned()));
+            }
+        }
+        headers
+    }
+
     /// Adds the context name to the session description.
     fn add_context_name(&self, mut response: Response<Bytes>) -> Response<Bytes> {
-        let session = serde_json::from_slice::<Session>(response.body());
-        let named = session.map(|session| Session {
-            context: self.context.clone(),
-            ..session
-        });
-        if let Ok(body) = named.and_then(|session| serde_json::to_vec(&session)) {
+        let Ok(mut session) = serde_json::from_slice::<Session>(response.body()) else {
+            return response;
+        };
+        session.context.clone_from(&self.context);
+        if let Ok(body) = serde_json::to_vec(&session) {
             response.headers_mut().remove(header::CONTENT_LENGTH);
             *response.body_mut() = body.into();
         }
         response
     }
+}
+
+fn without_query(target: &str) -> &str {
+    target.split_once('?').map_or(target, |(path, _)| path)
 }

@@ -1,6 +1,6 @@
 //! `gwctl context`: manages the stored addresses and credentials of clusters.
 
-use std::io::IsTerminal;
+use std::{io::IsTerminal, path::Path};
 
 use base::secret::Form;
 use clap::Subcommand;
@@ -71,82 +71,18 @@ impl Command {
         let path = path()?;
         let mut contexts = Contexts::load(&path)?;
         match self {
-            Self::Add { name } => {
-                if contexts.contexts.contains_key(&name) {
-                    return Err(
-                        Failure::conflict(format!("the context {name:?} already exists")).hint(
-                            format!(
-                                "choose another name, or run `gwctl context delete {name}` first"
-                            ),
-                        ),
-                    );
-                }
-
-                let context =
-                    line::check(global.build_context(|| line::decode(&read_pasted_line()?))?)?;
-                contexts.contexts.insert(name.clone(), context);
-                let current = contexts.current.get_or_insert_with(|| name.clone()).clone();
-                contexts.save(&path)?;
-
-                let name = sanitize(&name);
-                output::write(&match current == name {
-                    true => format!(
-                        "Context {name} was added and selected. Try: gwctl cluster status\n"
-                    ),
-                    false => format!(
-                        "Context {name} was added. To select it: gwctl context use {name}\n"
-                    ),
-                })
-            }
+            Self::Add { name } => add(global, contexts, &path, &name),
             Self::List => {
                 let names: Vec<&String> = contexts.contexts.keys().collect();
-                output::print_list(global.output, &names, |_| {
-                    let mut table = Table::new(&["NAME", "CURRENT", "ADDRESSES"]);
-                    for (name, context) in &contexts.contexts {
-                        let current = if contexts.current.as_ref() == Some(name) {
-                            "*"
-                        } else {
-                            ""
-                        };
-                        table.row([
-                            name.clone(),
-                            current.to_owned(),
-                            context.addresses.join(","),
-                        ]);
-                    }
-                    table.text()
-                })
+                output::print_list(global.output, &names, |_| format_table(&contexts))
             }
             Self::Use { name } => {
                 select(&contexts, Some(&name))?;
                 contexts.current = Some(name);
                 Ok(contexts.save(&path)?)
             }
-            Self::Show { name } => {
-                let (name, context) = select(&contexts, name.as_deref())?;
-                let shown =
-                    json!({ "name": name, "addresses": context.addresses, "ca": context.ca });
-                output::print(global.output, &shown, |_| {
-                    format!(
-                        "name:      {}\naddresses: {}\n",
-                        sanitize(name),
-                        sanitize(&context.addresses.join(", "))
-                    )
-                })
-            }
-            Self::Trust { file, name } => {
-                let name = select(&contexts, name.as_deref())?.0.to_owned();
-                let ca = read(&file)?;
-                client::roots(&ca)?;
-                if let Some(context) = contexts.contexts.get_mut(&name) {
-                    context.ca = ca;
-                }
-                contexts.save(&path)?;
-                output::write(&format!(
-                    "Context {} now trusts this CA.\n",
-                    sanitize(&name)
-                ))
-            }
+            Self::Show { name } => show(global, &contexts, name.as_deref()),
+            Self::Trust { file, name } => trust(contexts, &path, name.as_deref(), &file),
             Self::Delete { name } => {
                 select(&contexts, Some(&name))?;
                 contexts.contexts.remove(&name);
@@ -157,4 +93,67 @@ impl Command {
             }
         }
     }
+}
+
+fn add(global: &Global, mut contexts: Contexts, path: &Path, name: &str) -> Result<(), Failure> {
+    if contexts.contexts.contains_key(name) {
+        let hint = format!("choose another name, or run `gwctl context delete {name}` first");
+        return Err(Failure::conflict(format!("the context {name:?} already exists")).hint(hint));
+    }
+
+    let context = global.build_context(|| line::decode(&read_pasted_line()?))?;
+    let context = line::check(context)?;
+    contexts.contexts.insert(name.to_owned(), context);
+    if contexts.current.is_none() {
+        contexts.current = Some(name.to_owned());
+    }
+    contexts.save(path)?;
+
+    let name = sanitize(name);
+    let text = if contexts.current.as_ref() == Some(&name) {
+        format!("Context {name} was added and selected. Try: gwctl cluster status\n")
+    } else {
+        format!("Context {name} was added. To select it: gwctl context use {name}\n")
+    };
+    output::write(&text)
+}
+
+fn show(global: &Global, contexts: &Contexts, name: Option<&str>) -> Result<(), Failure> {
+    let (name, context) = select(contexts, name)?;
+    let without_token = json!({ "name": name, "addresses": context.addresses, "ca": context.ca });
+    output::print(global.output, &without_token, |_| {
+        let addresses = sanitize(&context.addresses.join(", "));
+        format!("name:      {}\naddresses: {addresses}\n", sanitize(name))
+    })
+}
+
+fn trust(
+    mut contexts: Contexts,
+    path: &Path,
+    name: Option<&str>,
+    ca_file: &str,
+) -> Result<(), Failure> {
+    let (name, _) = select(&contexts, name)?;
+    let name = name.to_owned();
+    let ca = read(ca_file)?;
+    client::roots(&ca)?;
+
+    if let Some(context) = contexts.contexts.get_mut(&name) {
+        context.ca = ca;
+    }
+    contexts.save(path)?;
+    output::write(&format!(
+        "Context {} now trusts this CA.\n",
+        sanitize(&name)
+    ))
+}
+
+fn format_table(contexts: &Contexts) -> String {
+    let mut table = Table::new(&["NAME", "CURRENT", "ADDRESSES"]);
+    for (name, context) in &contexts.contexts {
+        let is_current = contexts.current.as_ref() == Some(name);
+        let mark = if is_current { "*" } else { "" };
+        table.row([name.clone(), mark.to_owned(), context.addresses.join(",")]);
+    }
+    table.text()
 }

@@ -32,11 +32,10 @@ impl Doctor {
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
         let client = global.client()?;
         if let Some(route) = self.accept {
-            client
-                .call(&AcceptTraffic {
-                    route: route.clone(),
-                })
-                .await?;
+            let accept = AcceptTraffic {
+                route: route.clone(),
+            };
+            client.call(&accept).await?;
             output::note(&format!(
                 "The present traffic of route {route} counts as usual from now on."
             ));
@@ -46,17 +45,12 @@ impl Doctor {
         let report = client.call(&ListProblems {}).await?;
         let names = client.node_names().await;
         output::print(global.output, &report, |report| {
-            describe(
-                report,
-                |id| names.name(id),
-                Timestamp::now().as_millis(),
-                line_width(),
-            )
+            let now_ms = Timestamp::now().as_millis();
+            describe(report, |id| names.name(id), now_ms, line_width())
         })?;
 
-        let is_well = report.problems.iter().all(|found| found.ended_ms.is_some())
-            && report.silent.is_empty();
-        if is_well {
+        let has_open_problem = report.problems.iter().any(is_open);
+        if !has_open_problem && report.silent.is_empty() {
             Ok(())
         } else {
             Err(Failure::found())
@@ -65,12 +59,16 @@ impl Doctor {
 }
 
 /// Formats a problem as one sentence, with its start or its end.
-pub(super) fn headline(found: &FoundProblem, width: usize) -> String {
-    let when = match found.ended_ms {
+pub(super) fn headline(problem: &FoundProblem, width: usize) -> String {
+    let when = match problem.ended_ms {
         Some(ended_ms) => format!("recovered at {}", local_time(ended_ms / 1_000)),
-        None => format!("since {}", local_time(found.since_ms / 1_000)),
+        None => format!("since {}", local_time(problem.since_ms / 1_000)),
     };
-    paragraph("", &format!("{} ({when})", found.what), width)
+    paragraph("", &format!("{} ({when})", problem.what), width)
+}
+
+fn is_open(problem: &FoundProblem) -> bool {
+    problem.ended_ms.is_none()
 }
 
 fn describe(
@@ -79,79 +77,75 @@ fn describe(
     now_ms: u64,
     width: usize,
 ) -> String {
-    let wrapped = |indent: &str, line: &str| paragraph(indent, line, width);
     let names = |ids: &[NodeId]| join(ids.iter().copied().map(&name), ", ");
     let mut text = String::new();
-    for found in &report.problems {
-        let FoundProblem {
-            problem,
-            what,
-            clients,
-            next,
-            since_ms,
-            nodes,
-            ..
-        } = found;
-        if found.ended_ms.is_some() {
-            text += &headline(found, width);
+    for problem in &report.problems {
+        if !is_open(problem) {
+            text += &headline(problem, width);
             continue;
         }
-
-        let severity = if found.severity == Severity::Critical {
-            "critical"
-        } else {
-            "warning"
-        };
-        let reporters = if nodes.len() == report.nodes.len() && nodes.len() > 1 {
+        let reporters = if problem.nodes.len() == report.nodes.len() && report.nodes.len() > 1 {
             "all nodes".to_owned()
         } else {
-            names(nodes)
+            names(&problem.nodes)
         };
-        let now = found.impact.map(|impact| {
-            format!(
-                " (now {}, peak {})",
-                share(impact.share),
-                share(impact.peak)
-            )
-        });
-        text += &wrapped("", &format!("{}: {what}", problem.as_str()));
-        text += &wrapped(
-            "  ",
-            &format!(
-                "Found: {} by {reporters} ({severity})",
-                age(*since_ms, now_ms)
-            ),
-        );
-        text += &wrapped(
-            "  ",
-            &format!("Clients: {clients}{}", now.unwrap_or_default()),
-        );
-        text += &wrapped("  ", &format!("Next: {next}"));
+        text += &describe_open(problem, &reporters, now_ms, width);
     }
 
     if !report.silent.is_empty() {
-        text += &wrapped(
-            "",
-            &format!(
-                "No response from {}: gwctl cluster status",
-                names(&report.silent)
-            ),
-        );
+        let nodes = names(&report.silent);
+        let line = format!("No response from {nodes}: gwctl cluster status");
+        text += &paragraph("", &line, width);
     }
+    text + &summary(report)
+}
 
-    let open = || {
-        report
-            .problems
-            .iter()
-            .filter(|found| found.ended_ms.is_none())
+/// Describes a problem that has not ended: its start, its effect on clients, and the next step.
+fn describe_open(problem: &FoundProblem, reporters: &str, now_ms: u64, width: usize) -> String {
+    let since = age(problem.since_ms, now_ms);
+    let severity = if problem.severity == Severity::Critical {
+        "critical"
+    } else {
+        "warning"
     };
-    let is_passed = |kind: &&ProblemKind| !open().any(|found| found.problem == **kind);
+    let impact = match problem.impact {
+        Some(impact) => format!(
+            " (now {}, peak {})",
+            share(impact.share),
+            share(impact.peak)
+        ),
+        None => String::new(),
+    };
+    let details = [
+        format!("Found: {since} by {reporters} ({severity})"),
+        format!("Clients: {}{impact}", problem.clients),
+        format!("Next: {}", problem.next),
+    ];
+
+    let title = format!("{}: {}", problem.problem.as_str(), problem.what);
+    let mut text = paragraph("", &title, width);
+    for detail in details {
+        text += &paragraph("  ", &detail, width);
+    }
+    text
+}
+
+/// Counts the open problems and the passed checks in one line.
+fn summary(report: &ProblemReport) -> String {
+    let open: Vec<&ProblemKind> = report
+        .problems
+        .iter()
+        .filter(|problem| is_open(problem))
+        .map(|open| &open.problem)
+        .collect();
+    // An older node may have fewer checks than gwctl knows.
     let passed = ProblemKind::ALL
         .iter()
-        .filter(is_passed)
+        .filter(|kind| !open.contains(kind))
         .count()
         .min(report.checks);
-    let problems = match open().count() {
+
+    let problems = match open.len() {
         0 if report.silent.is_empty() => "No problems".to_owned(),
         0 => "Not all nodes were checked".to_owned(),
         1 => "1 problem".to_owned(),
@@ -159,7 +153,7 @@ fn describe(
     };
     let answered = report.nodes.len();
     let all = report.nodes.len() + report.silent.len();
-    text + &format!("{problems}, {passed} checks passed on {answered} of {all} nodes\n")
+    format!("{problems}, {passed} checks passed on {answered} of {all} nodes\n")
 }
 
 #[cfg(test)]

@@ -53,16 +53,19 @@ impl Explain {
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
         let (request, origins) = self.read()?;
         let client = global.client()?;
-        let explanation = client.call_with(&api::Explain {}, &request).await;
-        let explanation = explanation.map_err(|failure| failure.locate(&origins))?;
+        let explanation = client
+            .call_with(&api::Explain {}, &request)
+            .await
+            .map_err(|failure| failure.locate(&origins))?;
+
         let mut legend = client.legend(global.output).await;
         output::print(global.output, &explanation, |explanation| {
-            let of_policies = explanation
+            let policy_reasons = explanation
                 .policies
                 .iter()
                 .filter_map(|policy| policy.reason.as_ref());
             format_explanation(explanation)
-                + &legend.explain(explanation.reason.iter().chain(of_policies))
+                + &legend.explain(explanation.reason.iter().chain(policy_reasons))
         })
     }
 
@@ -72,7 +75,7 @@ impl Explain {
         let host = headers
             .iter()
             .find(|(name, _)| name.eq_ignore_ascii_case("host"))
-            .map(|(_, v)| v.clone());
+            .map(|(_, value)| value.clone());
         check_url(&self.url, host.is_some())?;
 
         let data = self.data.unwrap_or_default();
@@ -84,17 +87,15 @@ impl Explain {
             json: document,
             origins,
         } = input::document(&self.file, &self.values)?;
-        Ok((
-            ExplainRequest {
-                method: self.method,
-                url: self.url,
-                host,
-                headers,
-                body,
-                document,
-            },
-            origins,
-        ))
+        let request = ExplainRequest {
+            method: self.method,
+            url: self.url,
+            host,
+            headers,
+            body,
+            document,
+        };
+        Ok((request, origins))
     }
 }
 
@@ -109,10 +110,8 @@ fn headers(texts: &[String]) -> Result<Vec<(String, String)>, Failure> {
                 // Don't quote the line in the error: it may contain a credential.
                 let problem =
                     || Failure::usage(format!("{path}: each line must have the form NAME: VALUE"));
-                for line in input::read(path)?
-                    .lines()
-                    .filter(|line| !line.trim().is_empty())
-                {
+                let content = input::read(path)?;
+                for line in content.lines().filter(|line| !line.trim().is_empty()) {
                     headers.push(header(line).map_err(|_| problem())?);
                 }
             }
@@ -133,12 +132,12 @@ fn check_url(url: &str, has_host: bool) -> Result<(), Failure> {
     let rest = url
         .strip_prefix("http://")
         .or_else(|| url.strip_prefix("https://"));
-    let fits = match rest {
+    let is_valid = match rest {
         Some(rest) => !rest.is_empty() && !rest.starts_with(['/', '?', ':']),
         None => url.starts_with('/') && has_host,
     };
     let hint = "write http://HOST/PATH, or /PATH with -H 'Host: HOST'";
-    if fits {
+    if is_valid {
         Ok(())
     } else {
         Err(Failure::usage(format!("{url:?} is not a URL with a host")).hint(hint))
@@ -153,37 +152,37 @@ fn format_explanation(explanation: &Explanation) -> String {
         .column("RESULT", |candidate| {
             candidate.failed.as_deref().unwrap_or("matches")
         });
-    let reason = explanation
-        .reason
-        .as_ref()
-        .map(|reason| format!(" ({reason})"))
-        .unwrap_or_default();
-    let verdict = match (
-        &explanation.refused,
-        &explanation.tcp_route,
-        &explanation.route,
-    ) {
-        (Some(why), ..) => format!("refused: {why}{reason}"),
-        (None, Some(tcp), _) => {
-            format!(
-                "tcp-route {tcp} forwards the connection without decrypting it. Without that route:"
-            )
-        }
-        (None, None, Some(route)) => format!("{route} -> {}", format_outcome(explanation)),
-        (None, None, None) => format!("no route matches{reason}"),
-    };
     format!(
         "{} {} at revision {}\n{}\n{}{}{}\n{}{}",
         sanitize(&explanation.host),
         sanitize(&explanation.path),
         explanation.revision,
-        sanitize(&verdict),
+        sanitize(&format_verdict(explanation)),
         dropped_headers(&explanation.dropped_headers),
         format_policies(&explanation.policies),
         format_steps(&explanation.steps),
         table.text(),
         omitted_rows(explanation.candidates_left_out),
     )
+}
+
+/// Says in one line what happens to the request.
+fn format_verdict(explanation: &Explanation) -> String {
+    let reason = match &explanation.reason {
+        Some(reason) => format!(" ({reason})"),
+        None => String::new(),
+    };
+    if let Some(refusal) = &explanation.refused {
+        format!("refused: {refusal}{reason}")
+    } else if let Some(tcp) = &explanation.tcp_route {
+        format!(
+            "tcp-route {tcp} forwards the connection without decrypting it. Without that route:"
+        )
+    } else if let Some(route) = &explanation.route {
+        format!("{route} -> {}", format_outcome(explanation))
+    } else {
+        format!("no route matches{reason}")
+    }
 }
 
 /// Lists the headers that are removed before policies run.
@@ -200,10 +199,10 @@ fn dropped_headers(names: &[String]) -> String {
 
 /// Describes the outcome of a request that matches a route.
 fn format_outcome(explanation: &Explanation) -> String {
-    let ends = |policy: &&ExplainedPolicy| {
+    let ends_request = |policy: &&ExplainedPolicy| {
         matches!(policy.result, PolicyResult::Refuses | PolicyResult::Answers)
     };
-    let Some(last) = explanation.policies.iter().find(ends) else {
+    let Some(last) = explanation.policies.iter().find(ends_request) else {
         return explanation.action.clone().unwrap_or_default();
     };
 
@@ -212,16 +211,14 @@ fn format_outcome(explanation: &Explanation) -> String {
     } else {
         "answered"
     };
-    let status = last
-        .status
-        .map(|status| format!(" with {status}"))
-        .unwrap_or_default();
-    let reason = last
-        .reason
-        .as_ref()
-        .map(|reason| format!(" ({reason})"))
-        .unwrap_or_default();
-    format!("{verb} by the policy {}{status}{reason}", last.name)
+    let mut text = format!("{verb} by the policy {}", last.name);
+    if let Some(status) = last.status {
+        text += &format!(" with {status}");
+    }
+    if let Some(reason) = &last.reason {
+        text += &format!(" ({reason})");
+    }
+    text
 }
 
 /// Formats the policies of a route with their decisions.
@@ -229,16 +226,7 @@ fn format_policies(policies: &[ExplainedPolicy]) -> String {
     if policies.is_empty() {
         return String::new();
     }
-    let why = |policy: &ExplainedPolicy| {
-        join(
-            policy
-                .caller
-                .iter()
-                .map(format_caller)
-                .chain(policy.why.clone()),
-            "; ",
-        )
-    };
+
     let table = Columns::new(policies)
         .column("POLICY", |policy| match &policy.required_by {
             Some(requirement) => format!("{} (required by {requirement})", policy.name),
@@ -248,7 +236,10 @@ fn format_policies(policies: &[ExplainedPolicy]) -> String {
         .column("RESULT", |policy| {
             policy.result.to_string().replace('_', " ")
         })
-        .column("WHY", why);
+        .column("WHY", |policy| {
+            let caller = policy.caller.iter().map(format_caller);
+            join(caller.chain(policy.why.clone()), "; ")
+        });
     format!("\n{}", table.text())
 }
 
@@ -269,15 +260,7 @@ fn format_steps(steps: &[ExplainedStep]) -> String {
     if steps.is_empty() {
         return String::new();
     }
-    let remarks = |step: &ExplainedStep| {
-        join(
-            step.writes
-                .then_some("writes")
-                .into_iter()
-                .chain(step.optional.then_some("optional")),
-            ", ",
-        )
-    };
+
     let table = Columns::new(steps)
         .column("STEP", |step| &step.name)
         .column("UPSTREAM", |step| &step.upstream)
@@ -288,8 +271,19 @@ fn format_steps(steps: &[ExplainedStep]) -> String {
             max => format!("up to {max}"),
         })
         .column("POLICIES", |step| join(&step.policies, ", "))
-        .column("", remarks);
+        .column("", format_remarks);
     format!("\n{}", table.text())
+}
+
+fn format_remarks(step: &ExplainedStep) -> String {
+    let mut remarks = Vec::new();
+    if step.writes {
+        remarks.push("writes");
+    }
+    if step.optional {
+        remarks.push("optional");
+    }
+    remarks.join(", ")
 }
 
 #[cfg(test)]

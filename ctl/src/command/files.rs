@@ -60,9 +60,10 @@ pub(crate) fn add(
     if Path::new(path).is_dir() {
         return add_folder(Path::new(path), "", is_wanted, DEPTH_MAX, files);
     }
-    let name = Path::new(path)
-        .file_name()
-        .map_or_else(|| path.to_owned(), |name| name.to_string_lossy().into());
+    let name = match Path::new(path).file_name() {
+        Some(name) => name.to_string_lossy().into_owned(),
+        None => path.to_owned(),
+    };
     files.insert(name, read(path)?);
     Ok(())
 }
@@ -78,25 +79,23 @@ pub(crate) async fn store(
     let bytes: usize = files.values().map(String::len).sum();
     if bytes > UNPACKED_BYTES_MAX {
         let mebibytes = bytes >> 20;
-        let most = UNPACKED_BYTES_MAX >> 20;
+        let limit = UNPACKED_BYTES_MAX >> 20;
         return Err(Failure::usage(format!(
-            "the files have {mebibytes} MiB, but may have at most {most} MiB"
+            "the files have {mebibytes} MiB, but may have at most {limit} MiB"
         )));
     }
 
     let name = parse_name(name)?;
     let request = FilesRequest { files };
     let common = wait.parameters(global);
-    let call = match kind {
-        Kind::RuleSet => Call::new(&PutRuleSet { name }, &request, &common),
-        _ => Call::new(
-            &PutSchema {
-                name,
-                skip_unsupported: skip_unsupported.then_some(true),
-            },
-            &request,
-            &common,
-        ),
+    let call = if kind == Kind::RuleSet {
+        Call::new(&PutRuleSet { name }, &request, &common)
+    } else {
+        let put = PutSchema {
+            name,
+            skip_unsupported: skip_unsupported.then_some(true),
+        };
+        Call::new(&put, &request, &common)
     };
     let applied = global.client()?.send(call).await?;
     report(global, &applied).await
@@ -122,13 +121,8 @@ fn add_folder(
                     folder.display()
                 )));
             }
-            add_folder(
-                &entry.path(),
-                &format!("{name}/"),
-                is_wanted,
-                depth_left - 1,
-                files,
-            )?;
+            let prefix = format!("{name}/");
+            add_folder(&entry.path(), &prefix, is_wanted, depth_left - 1, files)?;
         } else if is_wanted(&name) {
             if files.len() >= FILES_MAX {
                 return Err(Failure::usage(format!(

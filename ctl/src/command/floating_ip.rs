@@ -31,11 +31,11 @@ Examples:
     }
 
     fn check(spec: &Value) -> Result<(), Failure> {
-        match spec["ip"].is_null() {
-            true => Err(Failure::usage("the floating IP has no address")
-                .hint("use --ip ADDRESS or -f FILE")),
-            false => Ok(()),
+        if spec["ip"].is_null() {
+            let hint = "use --ip ADDRESS or -f FILE";
+            return Err(Failure::usage("the floating IP has no address").hint(hint));
         }
+        Ok(())
     }
 
     fn cells(spec: &Value) -> Vec<String> {

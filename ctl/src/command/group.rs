@@ -37,11 +37,7 @@ Examples:
     }
 
     fn cells(spec: &Value) -> Vec<String> {
-        vec![join_items(
-            spec["policies"]
-                .as_object()
-                .into_iter()
-                .flat_map(|policies| policies.keys().cloned()),
-        )]
+        let policies = spec["policies"].as_object().into_iter().flatten();
+        vec![join_items(policies.map(|(name, _)| name.clone()))]
     }
 }

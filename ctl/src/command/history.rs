@@ -64,10 +64,10 @@ impl Range {
 
     /// Returns a note if a list with this number of events may be truncated.
     pub(crate) fn limit_note(&self, listed: usize) -> String {
-        match listed >= self.limit {
-            true => format!("These are the newest {listed}. For more, use --limit\n"),
-            false => String::new(),
+        if listed < self.limit {
+            return String::new();
         }
+        format!("These are the newest {listed}. For more, use --limit\n")
     }
 }
 
@@ -112,11 +112,8 @@ impl History {
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
         let client = global.client()?;
         if let Some(revision) = self.revision {
-            let change = client
-                .call(&GetChange {
-                    revision: Revision(revision),
-                })
-                .await?;
+            let revision = Revision(revision);
+            let change = client.call(&GetChange { revision }).await?;
             return output::print(global.output, &change, describe_change);
         }
 
@@ -167,6 +164,7 @@ pub(crate) fn objects(event: &Event) -> String {
     if event.objects_total > OBJECTS_MAX {
         return format!("{} objects", event.objects_total);
     }
+
     let mut kinds: BTreeMap<(Option<Verb>, &str), Vec<&str>> = BTreeMap::new();
     for object in &event.objects {
         kinds
@@ -175,23 +173,26 @@ pub(crate) fn objects(event: &Event) -> String {
             .push(&object.name);
     }
 
-    let kinds = kinds.into_iter().map(|((verb, kind), names)| {
-        let plural = Kind::ALL
-            .into_iter()
-            .find(|known| known.singular() == kind)
-            .map(Kind::plural);
-        let word = match names.len() {
-            1 => kind,
-            _ => plural.unwrap_or(kind),
-        };
-        let word = word.replace('_', "-");
-        let verb = verb.map(|verb| format!("{verb} ")).unwrap_or_default();
-        match names[..] {
-            [name] => format!("{verb}{word} {name}"),
-            _ => format!("{verb}{} {word}", names.len()),
-        }
-    });
-    kinds.collect::<Vec<_>>().join(", ")
+    let parts: Vec<String> = kinds
+        .into_iter()
+        .map(|((verb, kind), names)| match verb {
+            Some(verb) => format!("{verb} {}", name_or_count(kind, &names)),
+            None => name_or_count(kind, &names),
+        })
+        .collect();
+    parts.join(", ")
+}
+
+/// Formats objects of one kind, such as `route orders` or `3 routes`.
+fn name_or_count(singular: &str, names: &[&str]) -> String {
+    if let [name] = names {
+        return format!("{} {name}", singular.replace('_', "-"));
+    }
+    let kind = Kind::ALL
+        .into_iter()
+        .find(|kind| kind.singular() == singular);
+    let plural = kind.map(Kind::plural).unwrap_or(singular);
+    format!("{} {}", names.len(), plural.replace('_', "-"))
 }
 
 fn describe(report: &HistoryReport, now_ms: u64) -> String {
@@ -209,12 +210,14 @@ fn describe(report: &HistoryReport, now_ms: u64) -> String {
     }
 
     let table = table.column("MESSAGE", |event| &event.action.message);
-    let wrapped = [3, 4 + usize::from(has_verdicts)];
+    // The columns CHANGED and MESSAGE are wrapped.
+    let wrapped = if has_verdicts { [3, 5] } else { [3, 4] };
     let mut text = if report.items.is_empty() {
         "No changes\n".to_owned()
     } else {
         table.wrapped_text(&wrapped)
     };
+
     if let Some(UnconfirmedChange {
         revision,
         author,
@@ -255,13 +258,11 @@ pub(crate) fn describe_change(change: &ChangeReport) -> String {
     if !event.action.message.is_empty() {
         text.push_str(&format!("  {}\n", sanitize(&event.action.message)));
     }
+
     text.push_str(&changes::steps(steps, *counts, |_| true));
     if let Some(guard) = guard {
-        text.push_str(&paragraph(
-            "",
-            &format!("Guard: {}", guard.message),
-            line_width(),
-        ));
+        let verdict = format!("Guard: {}", guard.message);
+        text.push_str(&paragraph("", &verdict, line_width()));
         text.push_str(&rollout::format::rows(&guard.rows));
     }
     text

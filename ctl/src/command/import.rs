@@ -22,6 +22,11 @@ use crate::{
     text::sanitize,
 };
 
+/// The permissions of the script with credentials, which other users must not read.
+const SCRIPT_MODE: u32 = 0o700;
+/// The permissions of the document, before the umask.
+const DOCUMENT_MODE: u32 = 0o666;
+
 /// The formats that can be imported.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -117,17 +122,19 @@ impl Command {
         | Self::Openapi { common, .. }
         | Self::GatewayApi { common }) = &self;
 
-        // The config of Traefik may be a folder.
-        let text = if matches!(self, Self::Traefik { .. }) {
-            String::new()
-        } else {
-            input::read(&common.file)?
-        };
-        let file = if common.file == "-" {
-            "standard input"
-        } else {
-            &common.file
-        };
+        let imported = self.translate(common)?;
+        common.write(global, &imported)?;
+
+        let has_old_gateway = common.old_gateway.is_some();
+        let summary = summary(display_name(&common.file), &imported, has_old_gateway);
+        output::note(summary.trim_end());
+        Ok(())
+    }
+
+    /// Reads the old config, and passes it to the importer of its format.
+    fn translate(&self, common: &Common) -> Result<Imported, Failure> {
+        let file = display_name(&common.file);
+        let read = || input::read(&common.file);
         let mut options = Options {
             old_gateway: common.old_gateway.clone(),
             credentials_file: common
@@ -137,18 +144,19 @@ impl Command {
             whole_segments: common.whole_segments,
             ..Options::default()
         };
-        let imported = match &self {
+
+        let imported = match self {
             Self::Kong {
                 audience, issuer, ..
             } => {
                 options.issuer.clone_from(issuer);
                 options.audience.clone_from(audience);
-                import::kong(file, &text, &options)
+                import::kong(file, &read()?, &options)
             }
             Self::Nginx { domains, .. } => {
                 options.domains.clone_from(domains);
                 let included = |pattern: &str| files::read_included(&common.file, pattern);
-                import::nginx(file, &text, &included, &options)
+                import::nginx(file, &read()?, &included, &options)
             }
             Self::Traefik { more, .. } => {
                 let files = traefik::read(std::iter::once(&common.file).chain(more))?;
@@ -158,14 +166,16 @@ impl Command {
                     .collect();
                 import::traefik(&files, &|name| std::env::var(name).ok(), &options)
             }
-            Self::Openapi { upstream, .. } => import::openapi(file, &text, upstream, &options),
-            Self::GatewayApi { .. } => import::gateway_api(file, &text, &options),
+            Self::Openapi { upstream, .. } => import::openapi(file, &read()?, upstream, &options),
+            Self::GatewayApi { .. } => import::gateway_api(file, &read()?, &options),
         };
-        let imported = imported.map_err(|error| Failure::refused(error.to_string()))?;
-        common.write(global, &imported)?;
-        output::note(summary(file, &imported, common.old_gateway.is_some()).trim_end());
-        Ok(())
+        imported.map_err(|error| Failure::refused(error.to_string()))
     }
+}
+
+/// Returns the name of an input file in messages.
+fn display_name(path: &str) -> &str {
+    if path == "-" { "standard input" } else { path }
 }
 
 impl Common {
@@ -175,11 +185,10 @@ impl Common {
             Format::Table | Format::Yaml | Format::Csv => imported.document.clone(),
         };
         if let Some(file) = &self.credentials {
-            // Other users must not read the credentials.
-            create(file, &imported.credentials, 0o700)?;
+            create(file, &imported.credentials, SCRIPT_MODE)?;
         }
         match &self.save {
-            Some(file) => create(file, &document, 0o666),
+            Some(file) => create(file, &document, DOCUMENT_MODE),
             None => output::write(&document),
         }
     }
@@ -190,12 +199,12 @@ fn create(file: &Path, text: &str, mode: u32) -> Result<(), Failure> {
     if file.is_file() && fs::read(file).is_ok_and(|old| old == text.as_bytes()) {
         return Ok(());
     }
-    let created = fs::OpenOptions::new()
+
+    fs::OpenOptions::new()
         .write(true)
         .create_new(true)
         .mode(mode)
-        .open(file);
-    created
+        .open(file)
         .and_then(|mut new| new.write_all(text.as_bytes()))
         .map_err(|error| {
             let failure = Failure::refused(format!("{}: {error}", file.display()));
@@ -214,14 +223,15 @@ fn summary(file: &str, imported: &Imported, has_old_gateway: bool) -> String {
         "{} of {routes} routes were imported from {file}.\n",
         routes - closed
     );
-    let closed = if has_old_gateway {
+
+    let closed_heading = if has_old_gateway {
         "Left to the old gateway, or closed if it can't decide:"
     } else {
         "Closed, so that clients get 501:"
     };
-    for (effect, heading) in [
+    let sections = [
         (Effect::Invalid, "To correct before `gwctl apply`:"),
-        (Effect::Closed, closed),
+        (Effect::Closed, closed_heading),
         (
             Effect::Missing,
             "Left out, so that other routes may take their requests:",
@@ -229,7 +239,8 @@ fn summary(file: &str, imported: &Imported, has_old_gateway: bool) -> String {
         (Effect::Breaking, "Likely to break the application:"),
         (Effect::Changed, "Different from before:"),
         (Effect::Step, "To do:"),
-    ] {
+    ];
+    for (effect, heading) in sections {
         let mut findings = imported
             .findings
             .iter()

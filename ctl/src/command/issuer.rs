@@ -3,7 +3,7 @@
 use clap::Subcommand;
 use model::{
     Kind,
-    api::{RotateIssuer, RotateIssuerRequest},
+    api::{Object, RotateIssuer, RotateIssuerRequest},
 };
 
 use crate::{
@@ -43,41 +43,33 @@ impl Command {
         match self {
             Self::List => {
                 let items = list(&client, Kind::RotatingKey).await?;
-                output::print_list(global.output, &items, |items| {
-                    let mut table = Table::new(&["POLICY", "KEY", "ALGORITHM", "USED FROM"]);
-                    for item in items
-                        .iter()
-                        .filter(|item| item.spec["algorithm"] != "session")
-                    {
-                        let text =
-                            |field: &str| item.spec[field].as_str().unwrap_or_default().to_owned();
-                        let from = item.spec["used_from_s"]
-                            .as_u64()
-                            .map(format_date)
-                            .unwrap_or_default();
-                        table.row([
-                            text("policy"),
-                            item.name.to_string(),
-                            text("algorithm"),
-                            from,
-                        ]);
-                    }
-                    table.text()
-                })
+                output::print_list(global.output, &items, format_table)
             }
             Self::Rotate { policy, now, wait } => {
                 let rotate = RotateIssuer {
                     name: parse_name(&policy)?,
                 };
-                let applied = client
-                    .send(Call::new(
-                        &rotate,
-                        &RotateIssuerRequest { now },
-                        &wait.parameters(global),
-                    ))
-                    .await?;
+                let request = RotateIssuerRequest { now };
+                let call = Call::new(&rotate, &request, &wait.parameters(global));
+                let applied = client.send(call).await?;
                 report(global, &applied).await
             }
         }
     }
+}
+
+fn format_table(keys: &[Object]) -> String {
+    let mut table = Table::new(&["POLICY", "KEY", "ALGORITHM", "USED FROM"]);
+    // The keys of login sessions rotate too, but belong to no issuer.
+    for key in keys.iter().filter(|key| key.spec["algorithm"] != "session") {
+        let text = |field: &str| key.spec[field].as_str().unwrap_or_default().to_owned();
+        let used_from = key.spec["used_from_s"].as_u64().map(format_date);
+        table.row([
+            text("policy"),
+            key.name.to_string(),
+            text("algorithm"),
+            used_from.unwrap_or_default(),
+        ]);
+    }
+    table.text()
 }

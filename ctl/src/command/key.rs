@@ -98,20 +98,14 @@ impl Owner {
         wait: &Wait,
         import: Option<String>,
     ) -> Result<NewKey, Failure> {
-        let Self {
-            consumer,
-            label,
-            ttl,
-        } = self;
         let request = KeyRequest {
-            consumer: consumer.clone(),
-            label: label.clone(),
-            ttl: ttl.clone(),
+            consumer: self.consumer.clone(),
+            label: self.label.clone(),
+            ttl: self.ttl.clone(),
             import,
         };
-        client
-            .send(Call::new(&IssueKey {}, &request, &wait.parameters(global)))
-            .await
+        let call = Call::new(&IssueKey {}, &request, &wait.parameters(global));
+        client.send(call).await
     }
 }
 
@@ -121,7 +115,8 @@ impl Command {
         let client = global.client()?;
         match self {
             Self::Create { owner, wait } => {
-                show(global, &owner.put(global, &client, &wait, None).await?)
+                let issued = owner.put(global, &client, &wait, None).await?;
+                show(global, &issued)
             }
             Self::Rotate { id, overlap, wait } => {
                 let rotate = RotateKey {
@@ -130,93 +125,110 @@ impl Command {
                 let request = RotateKeyRequest {
                     overlap: Some(overlap),
                 };
-                show(
-                    global,
-                    &client
-                        .send(Call::new(&rotate, &request, &wait.parameters(global)))
-                        .await?,
-                )
+                let call = Call::new(&rotate, &request, &wait.parameters(global));
+                let issued = client.send(call).await?;
+                show(global, &issued)
             }
             Self::Import { file, owner, wait } => {
-                let text = read(&file)?;
-                let lines = (1_usize..)
-                    .zip(text.lines())
-                    .filter(|(_, line)| !line.trim().is_empty());
-                let keys = lines.map(|(number, line)| {
-                    clean_secret(&format!("{file}, line {number}"), line, Form::Token)
-                });
-                let keys = keys.collect::<Result<Vec<String>, Failure>>()?;
-                let mut last = None;
-                for (index, key) in keys.iter().enumerate() {
-                    let imported = owner.put(global, &client, &wait, Some(key.clone())).await;
-                    last = Some(imported.map_err(|failure| Failure {
-                        text: format!(
-                            "key {} of {}: {}; {index} keys were imported",
-                            index + 1,
-                            keys.len(),
-                            failure.text
-                        ),
-                        ..failure
-                    })?);
-                }
-
-                let last = last
-                    .ok_or_else(|| Failure::usage(format!("{file}: the file contains no keys")))?;
-                let count = if keys.len() == 1 {
-                    "1 key".to_owned()
-                } else {
-                    format!("{} keys", keys.len())
-                };
-                output::write(&format!("Imported {count} of {}.\n", owner.consumer))?;
-                output::warn(&last.warnings);
-                check_lagging(&last.lagging)
+                import_keys(global, &client, &file, &owner, &wait).await
             }
-            Self::Delete {
-                id: Some(id), wait, ..
-            } => delete(global, &client, Kind::Key, &id, &wait).await,
-            Self::Delete { consumer, wait, .. } => {
-                // With a mistyped name, a leaked key would stay valid.
-                if let Some(name) = consumer.clone() {
-                    client
-                        .call(&GetObject {
-                            kind: Kind::Consumer,
-                            name,
-                        })
-                        .await?;
-                }
+            Self::Delete { id, consumer, wait } => match id {
+                Some(id) => delete(global, &client, Kind::Key, &id, &wait).await,
+                None => revoke_all(global, &client, consumer.as_ref(), &wait).await,
+            },
+            Self::List => list_keys(global, &client).await,
+        }
+    }
+}
 
-                let belongs_to_consumer = |key: &Object| {
-                    key.spec["consumer"].as_str() == consumer.as_ref().map(Name::as_str)
-                };
-                let keys: Vec<Object> = list(&client, Kind::Key)
-                    .await?
-                    .into_iter()
-                    .filter(belongs_to_consumer)
-                    .collect();
-                for key in &keys {
-                    delete(global, &client, Kind::Key, key.name.as_str(), &wait).await?;
-                }
-                output::write(&format!("{} keys were revoked.\n", keys.len()))
-            }
-            Self::List => {
-                let keys = ListObjects {
-                    last_use: Some(true),
-                    ..ListObjects::new(Kind::Key)
-                };
-                let Listing { items, silent } = list_with(&client, keys).await?;
-                output::print_list(global.output, &items, |items| {
-                    format_table(items, Timestamp::now().as_secs())
-                })?;
-                for id in silent {
-                    let node = client.node_names().await.name(id);
-                    output::note(&format!(
-                        "warning: node {node} did not respond, so its key usage is missing"
-                    ));
-                }
-                Ok(())
+/// Imports the keys of a file one by one, and stops at the first error.
+async fn import_keys(
+    global: &Global,
+    client: &Client,
+    file: &str,
+    owner: &Owner,
+    wait: &Wait,
+) -> Result<(), Failure> {
+    let keys = read_keys(file)?;
+    let total = keys.len();
+
+    let mut last = None;
+    for (index, key) in keys.into_iter().enumerate() {
+        match owner.put(global, client, wait, Some(key)).await {
+            Ok(imported) => last = Some(imported),
+            Err(mut failure) => {
+                failure.text = format!(
+                    "key {} of {total}: {}; {index} keys were imported",
+                    index + 1,
+                    failure.text
+                );
+                return Err(failure);
             }
         }
     }
+    let Some(last) = last else {
+        return Err(Failure::usage(format!("{file}: the file contains no keys")));
+    };
+
+    let noun = if total == 1 { "key" } else { "keys" };
+    output::write(&format!("Imported {total} {noun} of {}.\n", owner.consumer))?;
+    output::warn(&last.warnings);
+    check_lagging(&last.lagging)
+}
+
+/// Reads one key from each line that is not empty.
+fn read_keys(file: &str) -> Result<Vec<String>, Failure> {
+    let mut keys = Vec::new();
+    for (index, line) in read(file)?.lines().enumerate() {
+        if !line.trim().is_empty() {
+            let source = format!("{file}, line {}", index + 1);
+            keys.push(clean_secret(&source, line, Form::Token)?);
+        }
+    }
+    Ok(keys)
+}
+
+/// Revokes all keys of a consumer.
+async fn revoke_all(
+    global: &Global,
+    client: &Client,
+    consumer: Option<&Name>,
+    wait: &Wait,
+) -> Result<(), Failure> {
+    // Check that the consumer exists. With a mistyped name, a leaked key would stay valid.
+    if let Some(name) = consumer {
+        let get = GetObject {
+            kind: Kind::Consumer,
+            name: name.clone(),
+        };
+        client.call(&get).await?;
+    }
+
+    let mut keys = list(client, Kind::Key).await?;
+    keys.retain(|key| key.spec["consumer"].as_str() == consumer.map(Name::as_str));
+    for key in &keys {
+        delete(global, client, Kind::Key, key.name.as_str(), wait).await?;
+    }
+    output::write(&format!("{} keys were revoked.\n", keys.len()))
+}
+
+async fn list_keys(global: &Global, client: &Client) -> Result<(), Failure> {
+    let request = ListObjects {
+        last_use: Some(true),
+        ..ListObjects::new(Kind::Key)
+    };
+    let Listing { items, silent } = list_with(client, request).await?;
+    output::print_list(global.output, &items, |items| {
+        format_table(items, Timestamp::now().as_secs())
+    })?;
+
+    for id in silent {
+        let node = client.node_names().await.name(id);
+        output::note(&format!(
+            "warning: node {node} did not respond, so its key usage is missing"
+        ));
+    }
+    Ok(())
 }
 
 /// Prints a new key. It can't be retrieved later.

@@ -46,39 +46,31 @@ Examples:
 impl Limits {
     /// Runs the command.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
-        let Self {
-            limit,
-            policy,
-            consumer,
-            command,
-        } = self;
         let client = global.client()?;
-        if let Some(Command::Reset(options)) = command {
+        if let Some(Command::Reset(options)) = self.command {
             let (selection, parameters) = options.into_request();
-            return reset::print(
-                global,
-                &client
-                    .send(Call::new(&ResetLimits {}, &selection, &parameters))
-                    .await?,
-            );
+            let call = Call::new(&ResetLimits {}, &selection, &parameters);
+            let result = client.send(call).await?;
+            return reset::print(global, &result);
         }
 
-        let used = client
-            .call(&GetLimits {
-                limit: Some(limit),
-                policy,
-                consumer,
-            })
-            .await?;
+        let request = GetLimits {
+            limit: Some(self.limit),
+            policy: self.policy,
+            consumer: self.consumer,
+        };
+        let report = client.call(&request).await?;
         let names = client.node_names().await;
-        output::print(global.output, &used, |used| format_usage(used, &names))
+        output::print(global.output, &report, |report| {
+            format_usage(report, &names)
+        })
     }
 }
 
-fn format_usage(used: &LimitReport, names: &NodeNames) -> String {
+fn format_usage(report: &LimitReport, names: &NodeNames) -> String {
     const CONSEQUENCE: &str = "so requests at the unreachable nodes are not counted";
-    let node = names.name(used.node_id);
-    let sharing = match (used.partitioned, used.nodes) {
+    let node = names.name(report.node_id);
+    let sharing = match (report.partitioned, report.nodes) {
         (true, 1) => format!("node {node} reaches no other node, {CONSEQUENCE}"),
         (true, nodes) => format!(
             "node {node} reaches only {} other nodes, {CONSEQUENCE}",
@@ -87,17 +79,18 @@ fn format_usage(used: &LimitReport, names: &NodeNames) -> String {
         (false, 1) => format!("node {node} shares limits with no other node"),
         (false, nodes) => format!("{nodes} nodes share the limits"),
     };
+
     let mut text = String::new();
-    if !used.items.is_empty() || used.in_flight.is_empty() {
-        text.push_str(&rate_table(&used.items, names));
+    if !report.items.is_empty() || report.in_flight.is_empty() {
+        text.push_str(&rate_table(&report.items, names));
     }
-    if !used.in_flight.is_empty() {
-        text.push_str(&concurrency_table(&used.in_flight));
+    if !report.in_flight.is_empty() {
+        text.push_str(&concurrency_table(&report.in_flight));
     }
     format!(
         "{text}{} of {} keys; {sharing}\n",
-        used.items.len(),
-        used.keys
+        report.items.len(),
+        report.keys
     )
 }
 
@@ -154,12 +147,10 @@ fn scope(is_per_node: bool) -> &'static str {
 
 /// Formats the number of admitted requests per node.
 pub(super) fn format_nodes(nodes: &[NodeCount], names: &NodeNames) -> String {
-    join(
-        nodes
-            .iter()
-            .map(|node| format!("{}: {}", names.name(node.node_id), node.admitted)),
-        ", ",
-    )
+    let counts = nodes
+        .iter()
+        .map(|node| format!("{}: {}", names.name(node.node_id), node.admitted));
+    join(counts, ", ")
 }
 
 #[cfg(test)]

@@ -46,33 +46,23 @@ impl Login {
     /// Logs in, and stores the token in the context of the cluster.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
         let path = context::path()?;
-        let given = global.given_context()?;
+        let options = global.given_context()?;
         let mut contexts = Contexts::load(&path)?;
-        let name = context_name(&contexts, global.context.as_deref(), &given)?;
-        let mut context = merge(contexts.contexts.get(&name), &given)?;
+        let name = context_name(&contexts, global.context.as_deref(), &options)?;
+        let mut context = merge(contexts.contexts.get(&name), &options)?;
+
         let client = Client::anonymous(&context, global.timeout)?;
-        let request = match &self.jwt_file {
-            Some(file) => LoginRequest {
-                sso: self.sso.as_deref().map(parse_name).transpose()?,
-                jwt: Some(secret(file, Form::Token)?),
-                ..LoginRequest::default()
-            },
-            None => {
-                let providers = client.call(&ListLoginProviders {}).await?.providers;
-                code::authorize(choose(&providers, self.sso.as_deref())?, !self.no_browser).await?
-            }
-        };
+        let request = self.authenticate(&client).await?;
         let login = client.call_with(&LogIn {}, &request).await?;
+
         context.token = login.token;
         contexts.contexts.insert(name.clone(), context);
-
-        // Later commands with the same options must use this token, and not that of another
-        // cluster.
+        // Later commands with the same options must use this token, and not another cluster's.
         if global.context.is_none() || contexts.current.is_none() {
             contexts.current = Some(name.clone());
         }
         contexts.save(&path)?;
-        if !given.token.is_empty() {
+        if !options.token.is_empty() {
             output::note(
                 "warning: unset PHALANX_TOKEN, or other commands use it instead of the new token",
             );
@@ -95,27 +85,46 @@ impl Login {
             )
         })
     }
+
+    /// Gets the proof of identity: a JWT from a file, or a code from a login in the browser.
+    async fn authenticate(&self, client: &Client) -> Result<LoginRequest, Failure> {
+        if let Some(file) = &self.jwt_file {
+            return Ok(LoginRequest {
+                sso: self.sso.as_deref().map(parse_name).transpose()?,
+                jwt: Some(secret(file, Form::Token)?),
+                ..LoginRequest::default()
+            });
+        }
+
+        let providers = client.call(&ListLoginProviders {}).await?.providers;
+        let provider = choose(&providers, self.sso.as_deref())?;
+        code::authorize(provider, !self.no_browser).await
+    }
 }
 
 /// Deletes the token of a login, in the cluster and in the context.
 pub(crate) async fn log_out(global: &Global) -> Result<(), Failure> {
     let path = context::path()?;
-    let given = global.given_context()?;
+    let options = global.given_context()?;
     let mut contexts = Contexts::load(&path)?;
-    let name = context_name(&contexts, global.context.as_deref(), &given)?;
-    let context = merge(Some(context::select(&contexts, Some(&name))?.1), &given)?;
+    let name = context_name(&contexts, global.context.as_deref(), &options)?;
+    let (_, stored) = context::select(&contexts, Some(&name))?;
+    let context = merge(Some(stored), &options)?;
     if context.token.is_empty() {
         return output::write(&format!("Context {} is not logged in.\n", sanitize(&name)));
     }
-    match delete_token(&Client::network(&context, global.timeout)?).await {
-        // A token that has expired or was deleted only remains in the context.
-        Err(failure) if failure.code != "unauthenticated" => return Err(failure),
-        _ => {}
+
+    // A token that has expired or was deleted only remains in the context.
+    let client = Client::network(&context, global.timeout)?;
+    if let Err(failure) = delete_token(&client).await
+        && failure.code != "unauthenticated"
+    {
+        return Err(failure);
     }
-    contexts
-        .contexts
-        .entry(name.clone())
-        .and_modify(|stored| stored.token.clear());
+
+    if let Some(stored) = contexts.contexts.get_mut(&name) {
+        stored.token.clear();
+    }
     contexts.save(&path)?;
     output::write(&format!("Context {} was logged out.\n", sanitize(&name)))
 }
@@ -124,7 +133,8 @@ pub(crate) async fn log_out(global: &Global) -> Result<(), Failure> {
 /// would stay valid, and the context may have its only copy.
 async fn delete_token(client: &Client) -> Result<(), Failure> {
     // The label of a login is `NAME:EMAIL` or `NAME:SUB`.
-    if !client.call(&GetSession {}).await?.name.contains(':') {
+    let session = client.call(&GetSession {}).await?;
+    if !session.name.contains(':') {
         return Err(Failure::refused("the token of this context is not from a login").hint(
             "`gwctl token delete ID` deletes it in the cluster, and `gwctl context delete NAME` \
              here",
@@ -138,45 +148,55 @@ async fn delete_token(client: &Client) -> Result<(), Failure> {
 fn context_name(
     contexts: &Contexts,
     named: Option<&str>,
-    given: &Context,
+    options: &Context,
 ) -> Result<String, Failure> {
-    let fits = |context: &Context| given.ca.is_empty() || is_same_ca(&context.ca, &given.ca);
-    let is_fitting = |name: &&str| contexts.contexts.get(*name).is_some_and(fits);
-    let is_free = |name: &&str| !contexts.contexts.contains_key(*name);
-    let current = contexts.current.as_deref().filter(is_fitting);
-    let with_ca = contexts
-        .contexts
-        .keys()
-        .map(String::as_str)
-        .find(is_fitting)
-        .filter(|_| !given.ca.is_empty());
-    let new = ["default"]
-        .into_iter()
-        .chain(given.addresses.iter().map(String::as_str))
-        .find(is_free);
-    match named.or(current).or(with_ca).or(new) {
-        Some(name) if is_fitting(&name) || is_free(&name) => Ok(name.to_owned()),
-        name => Err(Failure::conflict(format!(
-            "the context {:?} belongs to a cluster with another CA",
-            name.unwrap_or("default")
-        ))
-        .hint(
-            "name a new context with --context NAME. If the CA was replaced: gwctl context trust \
-             FILE",
-        )),
+    let stored = &contexts.contexts;
+    let fits = |context: &Context| options.ca.is_empty() || is_same_ca(&context.ca, &options.ca);
+    if let Some(name) = named {
+        return match stored.get(name) {
+            Some(context) if !fits(context) => Err(ca_conflict(name)),
+            _ => Ok(name.to_owned()),
+        };
     }
+
+    // Prefer the current context, and then any context with this CA.
+    if let Some(current) = &contexts.current
+        && stored.get(current).is_some_and(fits)
+    {
+        return Ok(current.clone());
+    }
+    if !options.ca.is_empty()
+        && let Some((name, _)) = stored.iter().find(|(_, context)| fits(context))
+    {
+        return Ok(name.clone());
+    }
+
+    // A new context gets the first free name.
+    std::iter::once("default")
+        .chain(options.addresses.iter().map(String::as_str))
+        .find(|name| !stored.contains_key(*name))
+        .map(str::to_owned)
+        .ok_or_else(|| ca_conflict("default"))
+}
+
+fn ca_conflict(name: &str) -> Failure {
+    let text = format!("the context {name:?} belongs to a cluster with another CA");
+    Failure::conflict(text).hint(
+        "name a new context with --context NAME. If the CA was replaced: gwctl context trust FILE",
+    )
 }
 
 /// Adds the addresses and the CA of the options to a stored context, or to a new one.
-fn merge(stored: Option<&Context>, given: &Context) -> Result<Context, Failure> {
+fn merge(stored: Option<&Context>, options: &Context) -> Result<Context, Failure> {
     let mut context = stored.cloned().unwrap_or_else(|| Context {
-        ca: given.ca.clone(),
+        ca: options.ca.clone(),
         ..Context::default()
     });
     context
         .addresses
-        .retain(|address| !given.addresses.contains(address));
-    context.addresses = [given.addresses.clone(), context.addresses].concat();
+        .retain(|address| !options.addresses.contains(address));
+    context.addresses = [options.addresses.clone(), context.addresses].concat();
+
     if context.addresses.is_empty() || context.ca.is_empty() {
         return Err(Failure::usage(
             "the first login needs the address and the CA certificate of the cluster",

@@ -42,12 +42,11 @@ Examples:
     }
 
     fn check(spec: &Value) -> Result<(), Failure> {
-        match spec["type"].is_null() {
-            true => {
-                Err(Failure::usage("the registry has no type").hint("use --type TYPE or -f FILE"))
-            }
-            false => Ok(()),
+        if spec["type"].is_null() {
+            let hint = "use --type TYPE or -f FILE";
+            return Err(Failure::usage("the registry has no type").hint(hint));
         }
+        Ok(())
     }
 
     fn cells(spec: &Value) -> Vec<String> {

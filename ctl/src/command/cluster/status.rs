@@ -17,7 +17,7 @@ use crate::{
         table::{Columns, optional},
         time::format_expiry,
     },
-    text::sanitize,
+    text::{join, sanitize},
 };
 
 /// How long the cluster must stay healthy, because a node that was killed still looks healthy for
@@ -31,15 +31,15 @@ const FIRST_GOSSIP_MAX: Duration = Duration::from_secs(4);
 /// Returns the status of a node that has just joined, once the node has heard all running members.
 pub(super) async fn settle(client: &Client, mut status: ClusterStatus) -> ClusterStatus {
     let until = Instant::now() + FIRST_GOSSIP_MAX;
-    while Instant::now() < until
-        && status
-            .expected_members()
-            .any(|member| member.health != "healthy")
-    {
+    while Instant::now() < until && !status.expected_members().all(is_healthy) {
         tokio::time::sleep(WAIT_INTERVAL).await;
         status = client.call(&GetCluster {}).await.unwrap_or(status);
     }
     status
+}
+
+fn is_healthy(member: &MemberStatus) -> bool {
+    member.health == "healthy"
 }
 
 /// Fetches the status, and updates the addresses in this user's contexts.
@@ -60,7 +60,10 @@ pub(crate) async fn list_members(global: &Global) -> Result<(), Failure> {
 pub(crate) async fn run(global: &Global) -> Result<(), Failure> {
     let status = fetch_and_update_contexts(global).await?;
     print(global, &status)?;
-    change_refusal(&status).map_or(Ok(()), Err)
+    match change_refusal(&status) {
+        Some(failure) => Err(failure),
+        None => Ok(()),
+    }
 }
 
 /// Waits up to `timeout` until all members are healthy and have installed the current
@@ -78,22 +81,23 @@ pub(crate) async fn wait(global: &Global, timeout: Duration) -> Result<(), Failu
     let mut revision = None;
     loop {
         let result = fetch_and_update_contexts(global).await;
-        if result
-            .as_ref()
-            .is_err_and(|failure| matches!(failure.exit, AUTH | USAGE))
-        {
-            return result.map(drop);
+        match &result {
+            Ok(status) => {
+                // Later changes are not awaited, or a busy cluster would never be ready.
+                let first_revision = *revision.get_or_insert(status.revision);
+                if is_complete(status, first_revision) {
+                    let since = *healthy_since.get_or_insert_with(Instant::now);
+                    if since.elapsed() >= STABLE_FOR {
+                        return print(global, status);
+                    }
+                } else {
+                    healthy_since = None;
+                }
+            }
+            Err(failure) if matches!(failure.exit, AUTH | USAGE) => return Err(failure.clone()),
+            Err(_) => healthy_since = None,
         }
 
-        let status = result.as_ref().ok();
-        let status =
-            status.filter(|status| is_complete(status, *revision.get_or_insert(status.revision)));
-        healthy_since = status.and(healthy_since.or_else(|| Some(Instant::now())));
-        if let (Some(status), Some(since)) = (status, healthy_since)
-            && since.elapsed() >= STABLE_FOR
-        {
-            return print(global, status);
-        }
         if Instant::now() + WAIT_INTERVAL > until {
             let status = result?;
             print(global, &status)?;
@@ -109,7 +113,7 @@ pub(crate) async fn wait(global: &Global, timeout: Duration) -> Result<(), Failu
 /// this revision.
 fn is_complete(status: &ClusterStatus, revision: Revision) -> bool {
     let is_ready = |member: &MemberStatus| {
-        member.health == "healthy"
+        is_healthy(member)
             && member.role != "learner"
             && member.phase == "ready"
             && member.installed >= Some(revision)
@@ -117,12 +121,15 @@ fn is_complete(status: &ClusterStatus, revision: Revision) -> bool {
     status.quorum && !status.removed && status.expected_members().all(is_ready)
 }
 
+/// Returns the member that has sent this status.
+fn responder(status: &ClusterStatus) -> Option<&MemberStatus> {
+    let id = status.node_id?;
+    status.members.iter().find(|member| member.id == id)
+}
+
 /// Returns the responding node if its disk has a fault. Its view of the cluster may then be old.
 fn faulty_responder(status: &ClusterStatus) -> Option<&MemberStatus> {
-    status
-        .members
-        .iter()
-        .find(|member| Some(member.id) == status.node_id && member.health == "faulty")
+    responder(status).filter(|member| member.health == "faulty")
 }
 
 /// Returns the reason why the cluster refuses changes, or `None` if it accepts them.
@@ -130,54 +137,56 @@ fn change_refusal(status: &ClusterStatus) -> Option<Failure> {
     if status.quorum && !status.removed {
         return None;
     }
-    let voters = status
+
+    let has_faulty_member = status
         .members
         .iter()
-        .filter(|member| matches!(&*member.role, "leader" | "voter"));
-    let (healthy, missing): (Vec<_>, Vec<_>) =
-        voters.partition(|member| matches!(&*member.health, "healthy" | "behind"));
-    let needed = ((healthy.len() + missing.len()) / 2 + 1).saturating_sub(healthy.len());
-    let missing: Vec<_> = missing.iter().map(|voter| voter.id).collect();
-    let is_behind = status
-        .members
-        .iter()
-        .any(|member| Some(member.id) == status.node_id && member.health == "behind");
-    let repair = |action: &str| match needed {
-        // A node that lacks changes may also lack a change of the voters.
-        _ if is_behind => {
-            "start all nodes: the responding node is behind, and may not know the present voters"
-                .to_owned()
-        }
-        0 => "check that the voters reach each other on the peer port, by TCP".to_owned(),
-        _ => format!(
-            "{action} {needed} of these voters: {}",
-            NodeNames::from(status).list(&missing)
-        ),
-    };
-    Some(if status.removed {
+        .any(|member| member.health == "faulty");
+    let failure = if status.removed {
         Failure::unavailable("the responding node was removed from the cluster")
             .hint("use another node: --address HOST:PORT")
-    } else if let Some(MemberStatus { problem, .. }) = faulty_responder(status) {
+    } else if let Some(member) = faulty_responder(status) {
+        let problem = sanitize(&member.problem);
         Failure::unavailable(format!(
-            "the responding node refuses changes, because {}",
-            sanitize(problem)
+            "the responding node refuses changes, because {problem}"
         ))
         .hint("repair its disk. The other nodes may still accept changes: --address HOST:PORT")
-    } else if status
-        .members
-        .iter()
-        .any(|member| member.health == "faulty")
-        && !status.is_electing
-    {
-        Failure::unavailable("the cluster refuses changes: too few of its members can store them")
-            .hint(repair("repair or start"))
     } else if status.is_electing {
         Failure::unavailable("the cluster refuses changes while it elects a leader")
             .hint("this takes some seconds; `gwctl cluster wait` waits for it")
+    } else if has_faulty_member {
+        Failure::unavailable("the cluster refuses changes: too few of its members can store them")
+            .hint(quorum_hint(status, "repair or start"))
     } else {
         Failure::unavailable("the cluster refuses changes: too few of its voters reach each other")
-            .hint(repair("start or reconnect"))
-    })
+            .hint(quorum_hint(status, "start or reconnect"))
+    };
+    Some(failure)
+}
+
+/// Says how to restore the quorum. `action` is the verb for the missing voters.
+fn quorum_hint(status: &ClusterStatus, action: &str) -> String {
+    // A node that lacks changes may also lack a change of the voters.
+    if responder(status).is_some_and(|member| member.health == "behind") {
+        let hint =
+            "start all nodes: the responding node is behind, and may not know the present voters";
+        return hint.to_owned();
+    }
+
+    let (running, missing): (Vec<_>, Vec<_>) = status
+        .members
+        .iter()
+        .filter(|member| matches!(&*member.role, "leader" | "voter"))
+        .partition(|member| matches!(&*member.health, "healthy" | "behind"));
+    let majority = (running.len() + missing.len()) / 2 + 1;
+    let needed = majority.saturating_sub(running.len());
+    if needed == 0 {
+        return "check that the voters reach each other on the peer port, by TCP".to_owned();
+    }
+
+    let ids: Vec<_> = missing.iter().map(|voter| voter.id).collect();
+    let names = NodeNames::from(status).list(&ids);
+    format!("{action} {needed} of these voters: {names}")
 }
 
 fn print(global: &Global, status: &ClusterStatus) -> Result<(), Failure> {
@@ -227,14 +236,17 @@ fn format_notes(status: &ClusterStatus) -> String {
     }
 
     // A removed node does not learn that a removal has ended.
-    for id in status.leaving.iter().filter(|_| !status.removed) {
-        notes += &format!(
-            "The removal of node {id} is not complete. The quorum may still need this node.\n"
-        );
+    if !status.removed {
+        for id in &status.leaving {
+            notes += &format!(
+                "The removal of node {id} is not complete. The quorum may still need this node.\n"
+            );
+        }
     }
+
     for MemberStatus { id, transfer, .. } in &status.members {
         let Some(transfer) = transfer else { continue };
-        let what = if transfer.kind == TransferKind::Snapshot {
+        let content = if transfer.kind == TransferKind::Snapshot {
             "a snapshot"
         } else {
             "changes"
@@ -242,7 +254,7 @@ fn format_notes(status: &ClusterStatus) -> String {
         let done = size(transfer.done_bytes);
         let total = size(transfer.total_bytes);
         notes += &format!(
-            "Node {} is receiving {what}: {done} of {total}\n",
+            "Node {} is receiving {content}: {done} of {total}\n",
             names.name(*id)
         );
     }
@@ -259,16 +271,12 @@ fn format_notes(status: &ClusterStatus) -> String {
 fn format_problems(status: &ClusterStatus) -> String {
     let mut lines = String::new();
     let names = NodeNames::from(status);
-    for MemberStatus {
-        id,
-        health,
-        problem,
-        ..
-    } in &status.members
-    {
-        if !problem.is_empty() {
-            lines +=
-                &(sanitize(&format!("node {} is {health}: {problem}", names.name(*id))) + "\n");
+    for member in &status.members {
+        if !member.problem.is_empty() {
+            let name = names.name(member.id);
+            let line = format!("node {name} is {}: {}", member.health, member.problem);
+            lines += &sanitize(&line);
+            lines.push('\n');
         }
     }
 
@@ -282,25 +290,22 @@ fn format_problems(status: &ClusterStatus) -> String {
 /// Fetches the status from a member. A removed or faulty node is skipped, unless there is no other
 /// address.
 pub(crate) async fn fetch(client: &Client) -> Result<ClusterStatus, Failure> {
-    let ask = || client.call(&GetCluster {});
-    let mut status = ask().await?;
+    let mut status = client.call(&GetCluster {}).await?;
     while status.removed && client.addresses.skip_current() {
-        status = ask().await.map_err(|mut failure| {
-            failure
-                .lines
-                .push("a node has responded, but it was removed from the cluster".to_owned());
+        status = client.call(&GetCluster {}).await.map_err(|mut failure| {
+            let note = "a node has responded, but it was removed from the cluster";
+            failure.lines.push(note.to_owned());
             failure
         })?;
     }
 
-    if faulty_responder(&status).is_some() && client.addresses.skip_current() {
-        return Ok(ask()
-            .await
-            .ok()
-            .filter(|other| !other.removed)
-            .unwrap_or(status));
+    if faulty_responder(&status).is_none() || !client.addresses.skip_current() {
+        return Ok(status);
     }
-    Ok(status)
+    match client.call(&GetCluster {}).await {
+        Ok(second) if !second.removed => Ok(second),
+        _ => Ok(status),
+    }
 }
 
 /// Summarizes the state of the cluster in one line.
@@ -318,7 +323,7 @@ pub(crate) fn summary(status: &ClusterStatus) -> String {
     let healthy = status
         .members
         .iter()
-        .filter(|member| member.health == "healthy")
+        .filter(|member| is_healthy(member))
         .count();
     let all = status.expected_members().count();
     let stopped = match status.members.len() - all {
@@ -330,10 +335,12 @@ pub(crate) fn summary(status: &ClusterStatus) -> String {
     } else {
         "failures"
     };
-    let quorum = match (status.quorum, status.is_electing) {
-        (true, _) => "",
-        (false, true) => ", electing a leader",
-        (false, false) => ", NO QUORUM",
+    let quorum = if status.quorum {
+        ""
+    } else if status.is_electing {
+        ", electing a leader"
+    } else {
+        ", NO QUORUM"
     };
     format!(
         "Cluster {healthy}/{all} healthy{stopped}, tolerates {} {failures}{quorum}",
@@ -364,19 +371,13 @@ fn table(status: &ClusterStatus) -> String {
         .column("PEER", |member| &member.address)
         .column("ADMIN", |member| &member.admin)
         .column("ZONE", |member| &member.zone);
-    if status
+
+    let has_floating_ips = status
         .members
         .iter()
-        .any(|member| !member.floating_ips.is_empty())
-    {
-        columns = columns.column("FLOATING IPS", |member| {
-            member
-                .floating_ips
-                .iter()
-                .map(ToString::to_string)
-                .collect::<Vec<_>>()
-                .join(",")
-        });
+        .any(|member| !member.floating_ips.is_empty());
+    if has_floating_ips {
+        columns = columns.column("FLOATING IPS", |member| join(&member.floating_ips, ","));
     }
     columns.text()
 }

@@ -19,64 +19,69 @@ const FOLDERS: [&str; 4] = [
 /// Only the last component of the pattern may contain `*`.
 pub(super) fn read_included(config: &str, pattern: &str) -> Vec<IncludedFile> {
     let base = Path::new(config).parent().unwrap_or(Path::new(""));
-    let here = |path: &Path| {
-        let relative = FOLDERS
-            .iter()
-            .find_map(|folder| path.strip_prefix(folder).ok());
-        relative.map(|relative| base.join(relative))
-    };
-    let direct = base.join(pattern);
-    let locations = [Some(direct.clone()), here(&direct)];
-    let found = locations
-        .into_iter()
-        .flatten()
-        .map(|path| read(&path, &here));
-    found
-        .into_iter()
-        .find(|files| !files.is_empty())
-        .unwrap_or_default()
+    let pattern = base.join(pattern);
+    let files = read_matching(&pattern, base);
+    if files.is_empty()
+        && let Some(pattern) = path_in_copy(&pattern, base)
+    {
+        return read_matching(&pattern, base);
+    }
+    files
 }
 
-fn read(pattern: &Path, here: &dyn Fn(&Path) -> Option<PathBuf>) -> Vec<IncludedFile> {
-    let (Some(folder), Some(text)) = (pattern.parent(), pattern.to_str()) else {
-        return Vec::new();
-    };
-    let folder = if folder.as_os_str().is_empty() {
-        Path::new(".")
-    } else {
-        folder
-    };
-    let entries = fs::read_dir(folder)
-        .into_iter()
-        .flatten()
-        .flatten()
-        .map(|entry| {
-            // Strip `./`, because patterns don't have it.
-            pattern.with_file_name(entry.file_name())
-        });
-    let mut paths: Vec<PathBuf> = entries
-        .filter(|path| {
-            path.to_str()
-                .is_some_and(|path| import::matches(text, path))
-        })
-        .collect();
-    paths.sort();
+/// Maps a path below a usual config directory to the copy in `base`.
+fn path_in_copy(path: &Path, base: &Path) -> Option<PathBuf> {
+    let relative = FOLDERS
+        .iter()
+        .find_map(|folder| path.strip_prefix(folder).ok())?;
+    Some(base.join(relative))
+}
 
-    let read = paths.into_iter().filter_map(|path| {
-        // In a copy, symlinks into `/etc/nginx/sites-available` dangle, so remap their targets.
-        let linked = || read_file(&here(&fs::read_link(&path).ok()?)?);
-        let text = read_file(&path).or_else(linked)?;
-        Some(IncludedFile {
-            name: path.display().to_string(),
-            text,
-        })
-    });
-    read.collect()
+fn read_matching(pattern: &Path, base: &Path) -> Vec<IncludedFile> {
+    let mut files = Vec::new();
+    for path in list_matching(pattern).unwrap_or_default() {
+        if let Some(text) = read_file(&path).or_else(|| read_link_in_copy(&path, base)) {
+            let name = path.display().to_string();
+            files.push(IncludedFile { name, text });
+        }
+    }
+    files
+}
+
+/// Returns the matching paths in sorted order, or `None` if their directory can't be read.
+fn list_matching(pattern: &Path) -> Option<Vec<PathBuf>> {
+    let glob = pattern.to_str()?;
+    let mut folder = pattern.parent()?;
+    if folder.as_os_str().is_empty() {
+        folder = Path::new(".");
+    }
+
+    let mut paths = Vec::new();
+    for entry in fs::read_dir(folder).ok()?.flatten() {
+        // `entry.path()` may begin with `./`, which patterns don't have.
+        let path = pattern.with_file_name(entry.file_name());
+        if let Some(text) = path.to_str()
+            && import::matches(glob, text)
+        {
+            paths.push(path);
+        }
+    }
+    paths.sort();
+    Some(paths)
+}
+
+/// Reads the target of a symlink from the copy, where links into `/etc/nginx` dangle.
+fn read_link_in_copy(link: &Path, base: &Path) -> Option<String> {
+    let target = fs::read_link(link).ok()?;
+    read_file(&path_in_copy(&target, base)?)
 }
 
 /// Reads only regular files, because devices and pipes may never end. Tolerates invalid UTF-8.
 fn read_file(path: &Path) -> Option<String> {
-    let bytes = path.is_file().then(|| fs::read(path))?.ok()?;
+    if !path.is_file() {
+        return None;
+    }
+    let bytes = fs::read(path).ok()?;
     Some(String::from_utf8_lossy(&bytes).into_owned())
 }
 

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use super::display_name;
 use crate::{failure::Failure, input};
 
 /// Returns the name and text of each file, of the YAML and TOML files in each folder, and of each
@@ -32,18 +33,12 @@ pub(super) fn read<'a>(
         .map(|path| path.with_file_name(".env"))
         .filter(|path| path.is_file())
         .collect();
+
     let mut files: Vec<(String, String)> = Vec::new();
-    for path in paths
-        .iter()
-        .chain(&variables)
-        .map(|path| path.display().to_string())
-    {
-        let name = if path == "-" {
-            "standard input"
-        } else {
-            path.as_str()
-        };
-        if files.iter().all(|(known, _)| known != name) {
+    for path in paths.iter().chain(&variables) {
+        let path = path.display().to_string();
+        let name = display_name(&path);
+        if files.iter().all(|(earlier, _)| earlier != name) {
             files.push((name.to_owned(), input::read(&path)?));
         }
     }

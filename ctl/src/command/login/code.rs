@@ -37,16 +37,17 @@ pub(super) async fn authorize(
     provider: &LoginProvider,
     opens_browser: bool,
 ) -> Result<LoginRequest, Failure> {
-    let endpoint = provider.authorization_url.as_deref().ok_or_else(|| {
-        Failure::unavailable(format!(
+    let Some(endpoint) = provider.authorization_url.as_deref() else {
+        let text = format!(
             "the node can't reach the identity provider {}",
             provider.name
-        ))
-        .hint(
+        );
+        return Err(Failure::unavailable(text).hint(
             "see the node's log, and check that the provider's discovery document has an \
              authorization_endpoint. Existing tokens and the local socket still work",
-        )
-    })?;
+        ));
+    };
+
     let (listener, port) = browser::listen().await?;
     let redirect_uri = format!("http://127.0.0.1:{port}/callback");
     let state = random_hex()?;
@@ -65,6 +66,7 @@ pub(super) async fn authorize(
         ("code_challenge_method", "S256"),
     ];
     let url = login_url(endpoint, &parameters)?;
+
     let has_browser = opens_browser && browser::open(&url);
     let action = if has_browser {
         "Log in with the browser that has opened"
@@ -104,6 +106,7 @@ fn login_url(endpoint: &str, parameters: &[(&str, &str)]) -> Result<String, Fail
         ))
         .hint("check `authorization_endpoint` in the provider's discovery document"));
     }
+
     let pairs: Vec<String> = parameters
         .iter()
         .map(|(name, value)| format!("{name}={}", encode_component(value)))
@@ -119,8 +122,10 @@ async fn wait_for_code(
     has_browser: bool,
 ) -> Result<Callback, Failure> {
     let (sender, mut results) = mpsc::unbounded_channel::<Result<Callback, Failure>>();
-    let accept = move |url: &str| {
-        read_callback(url, &state).is_some_and(|result| sender.send(result).is_ok())
+    // Delivers the result in a URL. Returns false if the URL does not end this login.
+    let accept = move |url: &str| match read_callback(url, &state) {
+        Some(result) => sender.send(result).is_ok(),
+        None => false,
     };
     let accept_pasted = accept.clone();
 
@@ -134,18 +139,20 @@ async fn wait_for_code(
         }
     });
 
-    let handle = async move |request: Request<Incoming>| match accept(&request.uri().to_string()) {
-        true => text_response(
-            StatusCode::OK,
-            "You can close this page. gwctl shows the result of the login.",
-        ),
-        false => text_response(StatusCode::BAD_REQUEST, STRAY),
+    let handle = async move |request: Request<Incoming>| {
+        if accept(&request.uri().to_string()) {
+            let text = "You can close this page. gwctl shows the result of the login.";
+            text_response(StatusCode::OK, text)
+        } else {
+            text_response(StatusCode::BAD_REQUEST, STRAY)
+        }
     };
     let serving = browser::serve(listener, has_browser.then_some(OTHER_USER), handle);
     tokio::select! {
         Some(result) = results.recv() => result,
         _ = tokio::time::timeout(LOGIN_TIMEOUT, Box::pin(serving)) => {
-            Err(Failure::unknown("the login was not finished in time").hint("run `gwctl login` again"))
+            let failure = Failure::unknown("the login was not finished in time");
+            Err(failure.hint("run `gwctl login` again"))
         }
     }
 }
@@ -153,35 +160,32 @@ async fn wait_for_code(
 /// Returns the code or the provider's error in a callback URL (RFC 6749, section 4.1.2). Returns
 /// `None` if the URL does not belong to the login with this `state`.
 fn read_callback(url: &str, state: &str) -> Option<Result<Callback, Failure>> {
-    let (_, query) = url
-        .split('#')
-        .next()?
-        .split_once('?')
-        .filter(|(path, _)| path.ends_with("/callback"))?;
+    let without_fragment = url.split('#').next()?;
+    let (path, query) = without_fragment.split_once('?')?;
+    if !path.ends_with("/callback") {
+        return None;
+    }
     let parameter = |name: &str| {
         let value = query
             .split('&')
             .find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))?;
         Some(String::from_utf8_lossy(&decode_form(value)).into_owned())
     };
+
     match (parameter("state"), parameter("error")) {
-        (Some(other), _) if other != state => None,
+        (Some(received), _) if received != state => None,
         // Some providers omit the state in errors. Such a URL can only end the login.
         (_, Some(error)) => {
             let failure = Failure::unauthenticated(format!(
                 "the identity provider refused the login: {error}"
             ));
-            Some(Err(Failure {
-                lines: parameter("error_description").into_iter().collect(),
-                ..failure
-            }))
+            let description = parameter("error_description").into_iter().collect();
+            Some(Err(failure.with_lines(description)))
         }
-        (Some(_), None) => parameter("code").map(|code| {
-            Ok(Callback {
-                code,
-                iss: parameter("iss"),
-            })
-        }),
+        (Some(_), None) => Some(Ok(Callback {
+            code: parameter("code")?,
+            iss: parameter("iss"),
+        })),
         (None, None) => None,
     }
 }

@@ -51,13 +51,13 @@ impl Edit {
 /// Parses a kind that can be edited, in singular or plural.
 fn parse_kind(text: &str) -> Result<Kind, String> {
     let kinds = Kind::ALL.into_iter().filter(|kind| *kind != Kind::Key);
-    let asked = text.replace('-', "_");
+    let name = text.replace('-', "_");
     kinds
         .clone()
-        .find(|kind| kind.singular() == asked || kind.plural() == asked)
+        .find(|kind| kind.singular() == name || kind.plural() == name)
         .ok_or_else(|| {
-            let known: Vec<String> = kinds.map(command_name).collect();
-            format!("the kind must be one of {}", known.join(", "))
+            let choices: Vec<String> = kinds.map(command_name).collect();
+            format!("the kind must be one of {}", choices.join(", "))
         })
 }
 
@@ -75,13 +75,14 @@ pub(super) async fn run(
         kind,
         name: parse_name(name)?,
     };
+
     let object = fetch_existing(client, kind, name).await?;
     let revision = object.changed.0;
     let mut spec = object.spec;
     if kind == Kind::Certificate {
         // `leaf` and `crls` are read-only information that the server adds.
-        crate::input::field::drop_field(&mut spec, "leaf");
-        crate::input::field::drop_field(&mut spec, "crls");
+        input::field::drop_field(&mut spec, "leaf");
+        input::field::drop_field(&mut spec, "crls");
     }
 
     let before = format!(
@@ -95,35 +96,26 @@ pub(super) async fn run(
         return output::write("Nothing was changed.\n");
     }
 
-    let applied = async {
+    let write = async {
         let spec = input::parse_text("your text", &after)?;
-        client
-            .send(
-                Call::new(&put, &ObjectSpec(spec), &confirm.parameters(wait, global))
-                    .if_match(Some(revision)),
-            )
-            .await
+        let call = Call::new(&put, &ObjectSpec(spec), &confirm.parameters(wait, global));
+        client.send(call.if_match(Some(revision))).await
     };
-    match applied.await {
+    match write.await {
         Ok(applied) => confirm.report(global, &applied).await,
-        Err(failure) => Err(save_edits(
-            failure,
-            file,
-            &format!("{} set {name}", command_name(kind)),
-            revision,
-        )),
+        Err(failure) => {
+            let set = format!("{} set {name}", command_name(kind));
+            Err(save_edits(failure, file, &set, revision))
+        }
     }
 }
 
 /// Returns the command that starts the user's editor.
 fn editor() -> String {
-    let set = |name| {
-        std::env::var(name)
-            .ok()
-            .filter(|command| !command.trim().is_empty())
-    };
-    set("VISUAL")
-        .or_else(|| set("EDITOR"))
+    ["VISUAL", "EDITOR"]
+        .into_iter()
+        .filter_map(|name| std::env::var(name).ok())
+        .find(|command| !command.trim().is_empty())
         .unwrap_or_else(|| "vi".to_owned())
 }
 
@@ -145,8 +137,9 @@ fn run_editor(editor: &str, name: &str, text: &str) -> Result<(String, TempPath)
         .arg(format!("{editor} \"$1\""))
         .arg("sh")
         .arg(&path)
-        .status();
-    if !status.map_err(failed)?.success() {
+        .status()
+        .map_err(failed)?;
+    if !status.success() {
         return Err(
             Failure::refused(format!("the editor `{editor}` failed; nothing was changed"))
                 .hint("set $VISUAL or $EDITOR to your editor"),
@@ -168,12 +161,11 @@ fn save_edits(mut failure: Failure, file: TempPath, set: &str, revision: u64) ->
             return failure;
         }
     };
+
     let apply = format!("gwctl {set} -f {path}");
-    let exit = failure.exit;
-    let is_collision = failure.is_collision();
-    failure.hint(match exit {
+    let hint = match failure.exit {
         // The text is based on an old revision.
-        CONFLICT if is_collision => format!(
+        CONFLICT if failure.is_collision() => format!(
             "another user has changed the object. Your text is in {path}: add the other user's \
              change to it, then run `{apply}`"
         ),
@@ -187,7 +179,8 @@ fn save_edits(mut failure: Failure, file: TempPath, set: &str, revision: u64) ->
         _ => {
             format!("your text is in {path}: correct it, then run `{apply} --if-match {revision}`")
         }
-    })
+    };
+    failure.hint(hint)
 }
 
 #[cfg(test)]

@@ -22,6 +22,9 @@ use crate::{
     },
 };
 
+/// The maximum number of objects in a sorted list, which has only one page.
+const SORTED_ITEMS_MAX: usize = 10_000;
+
 /// The options of `list`.
 #[derive(Debug, Args)]
 pub(crate) struct List {
@@ -45,25 +48,23 @@ impl List {
         global: &Global,
         client: &Client,
     ) -> Result<(), Failure> {
-        let list = ListObjects {
+        let mut list = ListObjects {
             q: self.filter.clone(),
             sort: self.sort,
             traffic: self.traffic,
             ..ListObjects::new(S::KIND)
         };
-        let (items, omitted, silent) = if list.sort.is_some() {
-            // A sorted list has only one page.
-            let page = client
-                .call(&ListObjects {
-                    limit: Some(10_000),
-                    ..list
-                })
-                .await?;
-            let omitted = page.total.saturating_sub(page.items.len());
-            (page.items, omitted, page.silent.into_iter().collect())
+        let mut omitted = 0;
+        let Listing { items, silent } = if list.sort.is_some() {
+            list.limit = Some(SORTED_ITEMS_MAX);
+            let page = client.call(&list).await?;
+            omitted = page.total.saturating_sub(page.items.len());
+            Listing {
+                items: page.items,
+                silent: page.silent.into_iter().collect(),
+            }
         } else {
-            let Listing { items, silent } = list_with(client, list).await?;
-            (items, 0, silent)
+            list_with(client, list).await?
         };
         if items.is_empty() {
             check_fields(S::KIND, self.filter.as_deref().unwrap_or_default())?;
@@ -80,7 +81,8 @@ impl List {
                 (None, None) => super::table::<S>(items),
             }
         })?;
-        omitted_rows(omitted).lines().for_each(output::note);
+
+        output::note_lines(&omitted_rows(omitted));
         for id in silent {
             let node = client.node_names().await.name(id);
             output::note(&format!(
@@ -94,7 +96,7 @@ impl List {
 /// Fails if a word of the filter names an unknown field. Call this only if the filter matches no
 /// object, because such a word is searched as text, and `CN=api` can be a part of an alias.
 fn check_fields(kind: Kind, filter: &str) -> Result<(), Failure> {
-    let known = [
+    let fields = [
         ListObjects::text_fields(kind),
         &ListObjects::NUMERIC_FIELDS[..],
     ]
@@ -107,10 +109,10 @@ fn check_fields(kind: Kind, filter: &str) -> Result<(), Failure> {
             !field.is_empty() && field.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
         let is_address =
             word.contains("://") || (word.contains(':') && value.parse::<u16>().is_ok());
-        if is_name && !is_address && !known.contains(&field) {
+        if is_name && !is_address && !fields.contains(&field) {
             return Err(
-                Failure::not_found(unknown_name("field", field, known.iter().copied()))
-                    .hint(format!("the fields are {}", known.join(", "))),
+                Failure::not_found(unknown_name("field", field, fields.iter().copied()))
+                    .hint(format!("the fields are {}", fields.join(", "))),
             );
         }
     }
@@ -122,30 +124,33 @@ fn table_with_holders(items: &[Object], members: &[MemberStatus]) -> String {
     Columns::new(items)
         .column("NAME", |item| &item.name)
         .column("IP", |item| item.spec["ip"].as_str().unwrap_or_default())
-        .column("HOLDER", |item| {
-            let ip = item.spec["ip"]
-                .as_str()
-                .and_then(|text| text.parse::<IpAddr>().ok());
-            let holders = members
-                .iter()
-                .filter(|member| ip.is_some_and(|ip| member.floating_ips.contains(&ip)));
-            holders
-                .map(|member| member.name.as_str())
-                .collect::<Vec<_>>()
-                .join(",")
-        })
+        .column("HOLDER", |item| format_holders(item, members))
         .text()
 }
 
+fn format_holders(floating_ip: &Object, members: &[MemberStatus]) -> String {
+    let text = floating_ip.spec["ip"].as_str().unwrap_or_default();
+    let Ok(ip) = text.parse::<IpAddr>() else {
+        return String::new();
+    };
+    let holders: Vec<&str> = members
+        .iter()
+        .filter(|member| member.floating_ips.contains(&ip))
+        .map(|member| member.name.as_str())
+        .collect();
+    holders.join(",")
+}
+
 fn table_with_traffic<S: Spec>(items: &[Object]) -> String {
-    let time = if S::KIND == Kind::Route {
+    let latency = if S::KIND == Kind::Route {
         "P99"
     } else {
         "AVERAGE"
     };
-    let columns = ["REQUESTS", "4XX", "ERRORS", time, "LAST"];
+    let columns = ["REQUESTS", "4XX", "ERRORS", latency, "LAST"];
     let mut table = Table::new(&[&["NAME"][..], &columns[..], S::COLUMNS].concat())
         .with_optional(S::OPTIONAL_COLUMNS);
+
     let unused = TrafficRow::default();
     for item in items {
         let traffic = columns
