@@ -222,9 +222,9 @@ mod tests {
 
     fn histogram(durations: &[u64]) -> Histogram {
         let mut histogram = Histogram::default();
-        durations
-            .iter()
-            .for_each(|us| histogram.add(bucket(*us), 1));
+        for us in durations {
+            histogram.add(bucket(*us), 1);
+        }
         histogram
     }
 
@@ -238,7 +238,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn percentiles_are_at_most_4_4_percent_off(mut durations in durations(), percent in 0..=100_u64) {
+        fn percentiles_are_at_most_4_4_percent_off(
+            mut durations in durations(),
+            percent in 0..=100_u64,
+        ) {
             let found = histogram(&durations).percentile(percent).unwrap();
             durations.sort_unstable();
             let rank = (durations.len() * usize::try_from(percent).unwrap()).div_ceil(100).max(1);

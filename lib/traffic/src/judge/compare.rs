@@ -390,7 +390,7 @@ impl<'r> Comparison<'r> {
         })
     }
 
-    /// Returns the harm to a consumer that a policy refuses, unless other clients have it too.
+    /// Returns the harm to a consumer that a policy refuses, unless other clients share it.
     fn find_lockout(&self, symptom: Symptom, widespread: Option<Scope>) -> Option<Harm> {
         for (bit, client) in self.each_client() {
             let Client::Consumer(name) = client else {

@@ -143,12 +143,10 @@ impl History {
             if !(self.open_s + 1..=self.open_s + 2 * SLICE_S).contains(&route.undone_s) {
                 route.push(self.open_s, &slice);
             }
-            for measurement in self
-                .measurements
-                .iter_mut()
-                .filter_map(|measurements| measurements.get_mut(&**name))
-            {
-                measurement.push(self.open_s, &slice);
+            for measurements in &mut self.measurements {
+                if let Some(measurement) = measurements.get_mut(&**name) {
+                    measurement.push(self.open_s, &slice);
+                }
             }
         }
     }
@@ -246,10 +244,11 @@ impl History {
     ) {
         self.flush();
         for name in routes {
-            let measurement = self.measurements[watcher as usize]
-                .remove(name)
-                .filter(|_| is_undone);
-            if let Some((measurement, route)) = measurement.zip(self.routes.get_mut(name)) {
+            let measurement = self.measurements[watcher as usize].remove(name);
+            if is_undone
+                && let Some(measurement) = measurement
+                && let Some(route) = self.routes.get_mut(name)
+            {
                 route
                     .series
                     .remove(&(measurement.from_s - SLICE_S..u64::MAX));
@@ -266,9 +265,11 @@ impl History {
         routes: impl Iterator<Item = &'r str>,
     ) -> Measurement {
         let mut sum = Measurement::default();
-        routes
-            .filter_map(|name| self.measurements[watcher as usize].get(name))
-            .for_each(|measurement| sum.merge(measurement));
+        let measurements = &self.measurements[watcher as usize];
+        for measurement in routes.filter_map(|name| measurements.get(name)) {
+            sum.merge(measurement);
+        }
+
         let mut consumers = sum.after.notable_consumers();
         consumers.extend(sum.before.notable_consumers());
         sum.before.keep_consumers(&consumers);

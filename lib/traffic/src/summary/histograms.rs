@@ -115,9 +115,9 @@ mod tests {
         histograms[2].add(7, u64::MAX);
 
         let mut column = Histograms::default();
-        histograms
-            .iter()
-            .for_each(|histogram| column.push(histogram));
+        for histogram in &histograms {
+            column.push(histogram);
+        }
         assert!(column.is_valid(3));
         assert_eq!(
             Repeated::decode(&column.encode_to_vec()[..])

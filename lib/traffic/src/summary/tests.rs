@@ -70,8 +70,18 @@ proptest! {
     }
 
     #[test]
-    fn damaged_parts_are_usable_or_rejected(part in 0..5_usize, at: usize, xor in 1..=u8::MAX, keep: usize) {
-        fn damage<M: Message + Default>(message: &M, at: usize, xor: u8, keep: usize) -> Option<Packed> {
+    fn damaged_parts_are_usable_or_rejected(
+        part in 0..5_usize,
+        at: usize,
+        xor in 1..=u8::MAX,
+        keep: usize,
+    ) {
+        fn damage<M: Message + Default>(
+            message: &M,
+            at: usize,
+            xor: u8,
+            keep: usize,
+        ) -> Option<Packed> {
             let mut bytes = message.encode_to_vec();
             let length = bytes.len();
             bytes[at % length] ^= xor;

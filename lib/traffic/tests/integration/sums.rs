@@ -99,17 +99,25 @@ proptest! {
         first in 0..8_usize,
     ) {
         let mut together = Counts::new(CODES);
-        requests.iter().for_each(|request| count(&mut together, request));
+        for request in &requests {
+            count(&mut together, request);
+        }
         let minute = |minute: &u64| {
             let mut counts = Counts::new(CODES);
-            requests.iter().filter(|(at, ..)| at == minute).for_each(|request| count(&mut counts, request));
+            for request in requests.iter().filter(|(at, ..)| at == minute) {
+                count(&mut counts, request);
+            }
             stored(&counts.summary(60 * minute, 60 * (minute + 1), Parts::ALL))
         };
         // Some minutes are added up to a longer summary first.
         let mut sum = Counts::default();
         let mut some = Counts::default();
-        order[..first].iter().for_each(|at| some.add(&minute(at)));
-        order[first..].iter().for_each(|at| sum.add(&minute(at)));
+        for at in &order[..first] {
+            some.add(&minute(at));
+        }
+        for at in &order[first..] {
+            sum.add(&minute(at));
+        }
         sum.add(&stored(&some.summary(0, 480, Parts::ALL)));
         prop_assert_eq!(sum.summary(0, 480, Parts::ALL), together.summary(0, 480, Parts::ALL));
         prop_assert_eq!(sum.totals().stats.tally.requests, requests.len() as u64);
@@ -124,12 +132,16 @@ proptest! {
         is_put_back in any::<[bool; 7]>(),
     ) {
         let mut together = Counts::new(CODES);
-        requests.iter().for_each(|request| count(&mut together, request));
+        for request in &requests {
+            count(&mut together, request);
+        }
         let mut workers = [Recorder::new(CODES), Recorder::new(CODES)];
         let mut sum = Counts::default();
         for (number, part) in requests.chunks(every).enumerate() {
             let worker = &mut workers[number % 2];
-            part.iter().for_each(|request| record(worker, request));
+            for request in part {
+                record(worker, request);
+            }
             let batch = worker.take();
             prop_assert!(worker.is_empty());
             if is_put_back[number % is_put_back.len()] {
@@ -138,7 +150,9 @@ proptest! {
                 sum.add_batch(&batch);
             }
         }
-        workers.iter_mut().for_each(|worker| sum.add_batch(&worker.take()));
+        for worker in &mut workers {
+            sum.add_batch(&worker.take());
+        }
         prop_assert_eq!(sum.summary(0, 480, Parts::ALL), together.summary(0, 480, Parts::ALL));
     }
 }

@@ -182,9 +182,9 @@ impl Model {
         mut slice: impl FnMut(&mut Self, &mut History, u64),
     ) -> bool {
         let mut history = History::default();
-        (START_S..CHANGE_S)
-            .step_by(3)
-            .for_each(|at_s| slice(self, &mut history, at_s));
+        for at_s in (START_S..CHANGE_S).step_by(3) {
+            slice(self, &mut history, at_s);
+        }
         history.begin_measurements(Watcher::Guard, [ROUTE].into_iter());
 
         let is_harmful = |history: &mut History, now_s| {
