@@ -3,6 +3,8 @@
 //! No single client decides it. Harm must remain if any one client is left out. And a client may be
 //! ignored altogether, if its requests would hide the harm to the others.
 
+mod scope;
+
 use std::{
     collections::BTreeMap,
     net::{IpAddr, Ipv4Addr},
@@ -10,10 +12,11 @@ use std::{
     sync::Arc,
 };
 
+use self::scope::{Clients, Scope, Sums};
 use super::{
     Client, Failure, Outcomes, Responses, Symptom,
     proportion::{Proportion, z_score_of_count},
-    responses::{CLIENTS_MAX, Key},
+    responses::CLIENTS_MAX,
 };
 
 /// A baseline with fewer requests says little.
@@ -122,105 +125,6 @@ pub(super) enum Baseline {
     Shares,
     /// Other clients at the same time. Each period has its own baseline.
     Concurrent,
-}
-
-/// A set of the examined clients, with a bit for each.
-type Clients = u64;
-// A comparison examines the most refused consumers, and the busiest consumers and addresses of
-// each outcome on both sides.
-const _: () =
-    assert!((1 + 2 * 2 * (Symptom::ALL.len() + 1)) * CLIENTS_MAX <= Clients::BITS as usize);
-
-/// A part of the responses.
-#[derive(Debug, Clone, Copy)]
-struct Scope {
-    /// If it is not empty, only the responses to this client count.
-    only: Clients,
-    ignored: Clients,
-    /// The responses to this client count only if it can't have caused them.
-    suspect: Clients,
-}
-
-impl Scope {
-    const ALL: Self = Self {
-        only: 0,
-        ignored: 0,
-        suspect: 0,
-    };
-
-    fn only(only: Clients) -> Self {
-        Self { only, ..Self::ALL }
-    }
-
-    fn without(ignored: Clients) -> Self {
-        Self {
-            ignored,
-            ..Self::ALL
-        }
-    }
-
-    fn suspecting(self, suspect: Clients) -> Self {
-        Self { suspect, ..self }
-    }
-
-    fn contains(self, origin: Origin) -> bool {
-        origin.clients & self.only == self.only
-            && origin.clients & self.ignored == 0
-            && (origin.clients & self.suspect == 0 || origin.is_unreachable)
-    }
-}
-
-/// The clients of a row, and whether its server was unreachable.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Origin {
-    clients: Clients,
-    is_unreachable: bool,
-}
-
-impl Origin {
-    fn new(key: &Key, examined: &[Client]) -> Self {
-        let mut clients = 0;
-        for (index, client) in examined.iter().enumerate() {
-            if key.is_from(client) {
-                clients |= 1 << index;
-            }
-        }
-        Self {
-            clients,
-            is_unreachable: matches!(&key.failure, Some(failure) if failure.is_unreachable),
-        }
-    }
-}
-
-/// Responses, added up by their origin.
-#[derive(Default)]
-struct Sums(BTreeMap<Origin, Outcomes>);
-
-impl Sums {
-    fn new(responses: &Responses, times_s: &Range<u64>, clients: &[Client]) -> Self {
-        let mut sums = Self::default();
-        for (key, count) in &responses.rows {
-            if times_s.contains(&key.at_s) {
-                sums.add(key, *count, clients);
-            }
-        }
-        sums
-    }
-
-    fn add(&mut self, key: &Key, count: u32, clients: &[Client]) {
-        let outcomes = self.0.entry(Origin::new(key, clients)).or_default();
-        outcomes.add(key.symptom, count);
-    }
-
-    fn sum(&self, scope: Scope) -> Outcomes {
-        let mut sum = Outcomes::default();
-        for (origin, outcomes) in &self.0 {
-            if scope.contains(*origin) {
-                sum += *outcomes;
-            }
-        }
-        sum
-    }
 }
 
 /// Returns the harm in `candidate`, the worst first. Each of the `periods` must be worse than the
