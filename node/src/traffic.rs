@@ -206,7 +206,9 @@ impl Traffic {
         let now_s = Timestamp::now().as_secs();
         let mut current = self.current.lock();
         for revision in revisions {
-            current.counts.install(revision, now_s);
+            current
+                .counts
+                .install(revision, Timestamp::from_secs(now_s));
         }
         if let Some(batch) = batch {
             current.counts.add_batch(batch);
@@ -264,7 +266,7 @@ impl Traffic {
             std::mem::replace(&mut *self.current.lock(), CurrentStep::new(now_s));
         // The clock may have been set back.
         let to_s = now_s.max(from_s) + u64::from(is_last);
-        steps.push(&counts.summary(from_s, to_s, Parts::ALL));
+        steps.push(&counts.summary(Timestamp::range_from_secs(from_s..to_s), Parts::ALL));
         drop(counts);
         if (is_last || now_s / MINUTE_S != from_s / MINUTE_S)
             && let Some(minute) = steps.close_minute()
@@ -313,7 +315,9 @@ impl Traffic {
         let current = self.current.lock();
         let to_s = Timestamp::now().as_secs().max(current.from_s);
         if current.from_s < times_s.end && times_s.start <= to_s {
-            let present = current.counts.summary(current.from_s, to_s, parts);
+            let present = current
+                .counts
+                .summary(Timestamp::range_from_secs(current.from_s..to_s), parts);
             drop(current);
             each(&present);
         }

@@ -1,6 +1,9 @@
 //! Adds up requests and summaries.
 
+use std::time::Duration;
+
 use ahash::HashMap;
+use base::clock::{self, Timestamp};
 
 use crate::{
     ROWS_MAX, Record, RequestStats, Sampled, Tally, Totals,
@@ -72,15 +75,16 @@ impl Counts {
     }
 
     /// Counts an attempt at a target. `route` is an id as in [`Record::route`]. `response` is the
-    /// status and the time until the response began, in microseconds. With retries, one client
+    /// status and the time until the response began. With retries, one client
     /// request causes several attempts.
     pub fn count_attempt(
         &mut self,
         route: u32,
         upstream: &str,
         target: &str,
-        response: Option<(u16, u64)>,
+        response: Option<(u16, Duration)>,
     ) {
+        let response = response.map(|(status, latency)| (status, clock::micros(latency)));
         let ids = [route, self.keys.id(upstream), self.keys.id(target)];
         self.count_attempt_by_ids(ids, response);
     }
@@ -105,7 +109,7 @@ impl Counts {
     /// Counts a request whose code has this id.
     pub(crate) fn count_with_code(&mut self, record: &Record, code: u32) {
         let tally = Tally::from(record);
-        let bucket = histogram::bucket(record.duration_us);
+        let bucket = histogram::bucket(tally.duration_us);
         self.totals.stats.count(&tally, bucket, record.status, code);
         let route = self.routes.names.known(record.route);
         self.routes
@@ -114,7 +118,7 @@ impl Counts {
 
         let caller = Caller {
             tally,
-            last_s: record.ended_ms / 1_000,
+            last_s: record.ended_at.as_secs(),
         };
         let consumer = self.consumers.known(record.consumer);
         self.add_caller(route, consumer, &caller);
@@ -179,9 +183,9 @@ impl Counts {
         self.failures.merge(&other.failures, &keys);
     }
 
-    /// Records when a revision of the config was installed, in seconds since 1970.
-    pub fn install(&mut self, revision: u64, at_s: u64) {
-        self.totals.install(revision, at_s);
+    /// Records when a revision of the config was installed.
+    pub fn install(&mut self, revision: u64, installed_at: Timestamp) {
+        self.totals.install(revision, installed_at.as_secs());
     }
 
     pub(crate) fn add_caller(&mut self, route: u32, consumer: u32, caller: &Caller) {

@@ -10,12 +10,16 @@
 //!   same comparison.
 //!
 //! ```
+//! use std::time::Duration;
+//!
+//! use base::clock::Timestamp;
 //! use traffic::{Counts, Parts, Query, Record, Sum, Summary};
 //!
 //! let mut minute = Counts::new(&["timeout"]);
 //! let route = minute.route_id("orders");
-//! minute.count(&Record { route, status: 504, code: 1, duration_us: 30_000_000, ..Record::default()
-//! }); let stored = minute.summary(60, 120, Parts::ALL).encode();
+//! let duration = Duration::from_secs(30);
+//! minute.count(&Record { route, status: 504, code: 1, duration, ..Record::default()
+//! }); let stored = minute.summary(Timestamp::range_from_secs(60..120), Parts::ALL).encode();
 //!
 //! let query = Query::new("reason".parse().unwrap());
 //! let mut sum = Sum::default();

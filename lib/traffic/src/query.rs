@@ -5,7 +5,9 @@ mod rows;
 #[cfg(test)]
 mod tests;
 
-use std::{cmp::Reverse, collections::BTreeMap};
+use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
+
+use base::clock::Timestamp;
 
 use crate::{Counts, Parts, Summary, Tally};
 
@@ -58,7 +60,7 @@ pub struct Row {
     pub columns: Columns,
 }
 
-/// The columns that depend on [`By`]. Times are in microseconds.
+/// The columns that depend on [`By`].
 #[derive(Debug, Clone, PartialEq)]
 pub enum Columns {
     /// For routes and labels.
@@ -87,9 +89,9 @@ pub enum Columns {
         /// The total size of request and response bodies.
         bytes: u64,
         /// The average time from the request head to the end of the response.
-        average_us: u64,
-        /// The time of the last request, in seconds since 1970.
-        last_s: u64,
+        average: Duration,
+        /// The time of the last request.
+        last_at: Timestamp,
     },
     /// For upstreams, targets and nodes, and for the routes of an upstream.
     Part {

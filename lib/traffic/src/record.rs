@@ -1,7 +1,8 @@
 //! The record of a request.
 
-use std::net::IpAddr;
+use std::{net::IpAddr, time::Duration};
 
+use base::clock::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::names::{NONE_ID, OTHERS_ID};
@@ -55,10 +56,10 @@ pub enum Variant {
 /// [`Recorder`](crate::Recorder) or [`Counts`](crate::Counts); 0 means none.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Record {
-    /// When the request ended, in milliseconds since 1970.
-    pub ended_ms: u64,
-    /// The latency: the time from the end of the request to the response head, in microseconds.
-    pub duration_us: u64,
+    /// When the request ended.
+    pub ended_at: Timestamp,
+    /// The latency: the time from the end of the request to the response head.
+    pub duration: Duration,
     /// The size of the request body.
     pub bytes_in: u64,
     /// The size of the response body.

@@ -4,13 +4,17 @@
 //! are in the CPU cache. Recording only appends to a list, and a whole list is added up in one
 //! loop.
 
+use std::time::Duration;
+
+use base::clock;
+
 use crate::{
     Counts, Record,
     epoch::{ByKind, Epoch},
     names::{NONE_ID, NameList, Names, OTHERS_ID},
 };
 
-/// The number of requests or attempts at which a batch is full. Such a batch has about 220 KiB.
+/// The number of requests or attempts at which a batch is full. Such a batch has about 240 KiB.
 const BATCH_RECORDS_MAX: usize = 2_048;
 
 /// A request that was sent to a target.
@@ -113,17 +117,17 @@ impl Recorder {
         (epoch, route): (Epoch, u32),
         upstream: u32,
         target: &str,
-        response: Option<(u16, u64)>,
+        response: Option<(u16, Duration)>,
     ) {
         let route = if epoch == self.epoch || route == NONE_ID {
             route
         } else {
             OTHERS_ID
         };
-        let (status, response_us) = response.unwrap_or_default();
+        let (status, latency) = response.unwrap_or_default();
         let target = self.names.keys.id(target);
         self.records.attempts.push(Attempt {
-            response_us,
+            response_us: clock::micros(latency),
             route,
             upstream,
             target,

@@ -1,6 +1,8 @@
 //! Aggregated statistics for a group of requests, such as those of one route.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
+
+use base::clock;
 
 use crate::{Histogram, Record, Verdict, histogram, names::OTHERS_ID};
 
@@ -36,6 +38,14 @@ pub struct Tally {
     pub cost: u64,
 }
 
+impl Tally {
+    /// The average duration in whole microseconds, or zero without requests.
+    pub(crate) fn average_duration(&self) -> Duration {
+        let average_us = self.duration_us.checked_div(self.requests);
+        Duration::from_micros(average_us.unwrap_or_default())
+    }
+}
+
 impl From<&Record> for Tally {
     fn from(record: &Record) -> Self {
         Self {
@@ -45,7 +55,7 @@ impl From<&Record> for Tally {
             refused: (record.verdict == Verdict::Refused).into(),
             failed: (record.verdict == Verdict::Failed).into(),
             bytes: record.bytes_in.saturating_add(record.bytes_out),
-            duration_us: record.duration_us,
+            duration_us: clock::micros(record.duration),
             cost: record.cost,
         }
     }

@@ -47,8 +47,9 @@ pub(super) fn record_gap(copies: &Copies, id: NodeId, node: &Node, end_s: u64) -
             .and_then(|day| copies.load(day));
         let stored = stored.and_then(|encoded| Summary::decode(&encoded, Parts::ALL).ok());
         let from_s = number * DAY_S;
-        let mut summary =
-            stored.unwrap_or_else(|| Counts::default().summary(from_s, from_s, DAY_PARTS));
+        let mut summary = stored.unwrap_or_else(|| {
+            Counts::default().summary(Timestamp::range_from_secs(from_s..from_s), DAY_PARTS)
+        });
         summary.to_s = summary.to_s.max((from_s + DAY_S).min(end_s + 1));
         summary.node_name.clone_from(&node.name);
         summary.has_gap = true;
@@ -74,7 +75,10 @@ mod tests {
     fn first_minute(number: u64) -> Summary {
         let mut counts = Counts::default();
         counts.count(&Record::default());
-        counts.summary(number * DAY_S, number * DAY_S + 60, Parts::ALL)
+        counts.summary(
+            Timestamp::range_from_secs(number * DAY_S..number * DAY_S + 60),
+            Parts::ALL,
+        )
     }
 
     #[test]

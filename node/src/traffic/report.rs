@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use base::clock::Timestamp;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use model::NodeId;
 use serde::{Deserialize, Serialize};
@@ -196,7 +197,10 @@ impl Steps {
         );
 
         let summary = |(from_s, counts): (u64, Counts)| {
-            counts.summary(from_s, from_s.saturating_add(length_s), parts)
+            counts.summary(
+                Timestamp::range_from_secs(from_s..from_s.saturating_add(length_s)),
+                parts,
+            )
         };
         steps.into_iter().map(summary).collect()
     }
@@ -218,8 +222,7 @@ impl Traffic {
             let (counts, from_s) = self.sum(&asked.times_s, asked.parts);
             let from_s = from_s?;
             Some(encode(counts.summary(
-                from_s,
-                asked.times_s.end.max(from_s),
+                Timestamp::range_from_secs(from_s..asked.times_s.end.max(from_s)),
                 asked.parts,
             )))
         };
@@ -306,7 +309,12 @@ impl Traffic {
                 });
 
             received.is_partial |= is_partial && received.sums.is_empty();
-            let sum = first_s.map(|from_s| counts.summary(from_s, asked.times_s.end, asked.parts));
+            let sum = first_s.map(|from_s| {
+                counts.summary(
+                    Timestamp::range_from_secs(from_s..asked.times_s.end),
+                    asked.parts,
+                )
+            });
             received.sums.push(sum);
         }
 
@@ -462,7 +470,10 @@ mod tests {
         let mut counts = Counts::default();
         counts.count(&Record::default());
         for number in first..first + 3 {
-            let summary = counts.summary(number * DAY_S, (number + 1) * DAY_S, Parts::ALL);
+            let summary = counts.summary(
+                Timestamp::range_from_secs(number * DAY_S..(number + 1) * DAY_S),
+                Parts::ALL,
+            );
             traffic
                 .copies
                 .store(
@@ -507,7 +518,11 @@ mod tests {
         for number in 0..2_000 {
             counts.count_attempt(0, "u", &format!("{number:0500}"), None);
         }
-        let megabyte = STANDARD.encode(counts.summary(0, 60, Parts::ALL).encode());
+        let megabyte = STANDARD.encode(
+            counts
+                .summary(Timestamp::range_from_secs(0..60), Parts::ALL)
+                .encode(),
+        );
         let answer = |steps: usize| TrafficAnswer {
             sums: Vec::new(),
             steps: vec![megabyte.clone(); steps],

@@ -104,8 +104,7 @@ impl Traffic {
         let times_s = number.checked_mul(DAY_S)?..number.checked_add(1)?.checked_mul(DAY_S)?;
         let (counts, from_s) = self.sum(&times_s, parts);
         Some(counts.summary(
-            from_s?,
-            times_s.end.min(Timestamp::now().as_secs() + 1),
+            Timestamp::range_from_secs(from_s?..times_s.end.min(Timestamp::now().as_secs() + 1)),
             parts,
         ))
     }

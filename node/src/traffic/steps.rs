@@ -3,6 +3,7 @@
 
 use std::{collections::VecDeque, ops::Range};
 
+use base::clock::Timestamp;
 use traffic::{Counts, Parts, Summary};
 
 /// The length of a step.
@@ -61,7 +62,12 @@ impl RecentSteps {
             // The clock may have been set back.
             times_s = Some(from_s..step.times_s.end.max(from_s));
         }
-        times_s.map(|times_s| counts.summary(times_s.start, times_s.end, Parts::ALL))
+        times_s.map(|times_s| {
+            counts.summary(
+                Timestamp::range_from_secs(times_s.start..times_s.end),
+                Parts::ALL,
+            )
+        })
     }
 
     /// Calls `each` with the steps that overlap `times_s`. Skips steps that are already on disk,

@@ -177,7 +177,7 @@ impl Store {
         self.append(
             series,
             times_s.start,
-            &counts.summary(from_s, times_s.end, parts),
+            &counts.summary(Timestamp::range_from_secs(from_s..times_s.end), parts),
         );
         if series == DAYS {
             *self.days.lock() = None;
@@ -298,11 +298,11 @@ mod tests {
             let route = counts.route_id("orders");
             counts.count(&Record {
                 route,
-                ended_ms: from_s * 1_000,
+                ended_at: Timestamp::from_secs(from_s),
                 ..Record::default()
             });
             counts.sampled.addresses.add("10.0.0.7", 1);
-            store.add_minute(&counts.summary(from_s, to_s, Parts::ALL));
+            store.add_minute(&counts.summary(Timestamp::range_from_secs(from_s..to_s), Parts::ALL));
             if to_s.is_multiple_of(HOUR_S) {
                 store.close_hours(to_s);
             }

@@ -40,8 +40,8 @@ struct WorkerRecorder {
     key_ids: RefCell<NameIds>,
     to: SyncSender<Batch>,
     given_at_ms: Cell<u64>,
-    /// The Unix time in milliseconds, updated on each tick of the worker.
-    unix_ms: Cell<u64>,
+    /// The time, updated on each tick of the worker.
+    now: Cell<Timestamp>,
 }
 
 /// Ids, keyed by the pointer to their name. With many routes, reading the name itself would
@@ -104,7 +104,7 @@ impl Traffic {
             key_ids: RefCell::default(),
             to,
             given_at_ms: Cell::default(),
-            unix_ms: Cell::new(Timestamp::now().as_millis()),
+            now: Cell::new(Timestamp::now()),
         }))
     }
 
@@ -145,8 +145,8 @@ impl Traffic {
         };
         counting.record(|recorder| {
             let record = Record {
-                ended_ms: counting.unix_ms.get(),
-                duration_us: u64::try_from(latency.as_micros()).unwrap_or(u64::MAX),
+                ended_at: counting.now.get(),
+                duration: latency,
                 bytes_in: *bytes_in,
                 bytes_out: *bytes_out,
                 cost: cost.unwrap_or_default(),
@@ -193,12 +193,7 @@ impl Traffic {
         latency: Duration,
     ) {
         let Some(counting) = &self.0 else { return };
-        let response = status.map(|status| {
-            (
-                status.as_u16(),
-                u64::try_from(latency.as_micros()).unwrap_or(u64::MAX),
-            )
-        });
+        let response = status.map(|status| (status.as_u16(), latency));
         counting.record(|recorder| {
             let upstream = counting
                 .key_ids
@@ -212,7 +207,7 @@ impl Traffic {
     /// the next batch, so none is lost.
     pub fn flush(&self) {
         let Some(counting) = &self.0 else { return };
-        counting.unix_ms.set(Timestamp::now().as_millis());
+        counting.now.set(Timestamp::now());
         if timer::now_ms().saturating_sub(counting.given_at_ms.get()) >= INTERVAL_MS {
             counting.try_send_batch(&mut counting.recorder.borrow_mut());
         }

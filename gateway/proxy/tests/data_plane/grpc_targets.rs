@@ -9,6 +9,7 @@ use std::{
     },
 };
 
+use base::clock::Timestamp;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response};
 use http_body::Frame;
@@ -251,7 +252,10 @@ async fn a_status_in_the_trailers_counts_for_the_route_and_the_target() {
         assert_eq!(counts.totals().stats.tally.errors, 1, "{call:?}");
 
         let mut sum = traffic::Sum::default();
-        sum.add("node", &counts.summary(0, 60, traffic::Parts::ALL));
+        sum.add(
+            "node",
+            &counts.summary(Timestamp::range_from_secs(0..60), traffic::Parts::ALL),
+        );
         let rows = traffic::Query::new(traffic::By::Target)
             .answer(&sum, |_| None)
             .unwrap()

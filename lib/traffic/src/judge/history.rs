@@ -3,6 +3,7 @@
 use std::{cmp::Reverse, net::IpAddr, ops::Range, sync::Arc};
 
 use ahash::HashMap;
+use base::clock;
 
 use super::{
     Failure, Measurement, Responses, SLICE_S, Symptom,
@@ -359,7 +360,7 @@ impl UsualLatency {
             return;
         }
 
-        let bucket = histogram::bucket(record.duration_us);
+        let bucket = histogram::bucket(clock::micros(record.duration));
         self.durations.add(bucket, 1);
         if self.busiest == record.address || self.lead == 0 {
             self.busiest = record.address;
@@ -372,7 +373,7 @@ impl UsualLatency {
 
     fn is_slow(&self, record: &Record) -> bool {
         self.slow_from
-            .is_some_and(|slow_from| histogram::bucket(record.duration_us) >= slow_from)
+            .is_some_and(|slow_from| histogram::bucket(clock::micros(record.duration)) >= slow_from)
     }
 
     /// The limit rises by one bucket (9 %) at a time, so a creeping latency overtakes it. It

@@ -1,7 +1,7 @@
 mod rollout;
 mod simulation;
 
-use std::net::IpAddr;
+use std::{net::IpAddr, time::Duration};
 
 use super::*;
 use crate::{Counts, Fault, Record, Recorder, Variant};
@@ -80,7 +80,7 @@ impl Load {
             side,
             is_preflight,
             revision,
-            duration_us,
+            duration: Duration::from_micros(duration_us),
             address,
             ..Record::default()
         }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use ahash::HashMap;
+use base::clock::Timestamp;
 
 use super::{Busiest, By, Columns, Quantiles, Query, QueryTotal, Row};
 use crate::{
@@ -195,11 +196,8 @@ impl Query {
                     refused: tally.refused,
                     failed: tally.failed,
                     bytes: tally.bytes,
-                    average_us: tally
-                        .duration_us
-                        .checked_div(tally.requests)
-                        .unwrap_or_default(),
-                    last_s,
+                    average: tally.average_duration(),
+                    last_at: Timestamp::from_secs(last_s),
                 },
             });
         rows.collect()

@@ -1,3 +1,7 @@
+use std::time::Duration;
+
+use base::clock::Timestamp;
+
 use super::*;
 use crate::{NONE, Record, TARGET_ERROR, Verdict};
 
@@ -31,8 +35,8 @@ fn sum() -> Sum {
                 };
                 let ended_ms = 1_000 * (from_s + number);
                 counts.count(&Record {
-                    ended_ms,
-                    duration_us: 4_000,
+                    ended_at: Timestamp::from_millis(ended_ms),
+                    duration: Duration::from_micros(4_000),
                     bytes_out: 100,
                     cost: if target == "a:80" { 7 } else { 0 },
                     route,
@@ -43,14 +47,22 @@ fn sum() -> Sum {
                 });
 
                 if !target.is_empty() {
-                    counts.count_attempt(route, "u", target, Some((status, 2_000)));
+                    counts.count_attempt(
+                        route,
+                        "u",
+                        target,
+                        Some((status, Duration::from_millis(2))),
+                    );
                 }
             }
         }
 
         counts.sampled.addresses.add("10.0.0.7", 23);
         counts.sampled.paths.add("/users/{id}", 1);
-        sum.add(node, &counts.summary(from_s, from_s + 60, Parts::ALL));
+        sum.add(
+            node,
+            &counts.summary(Timestamp::range_from_secs(from_s..from_s + 60), Parts::ALL),
+        );
     }
     sum
 }
@@ -210,12 +222,12 @@ fn rows_have_the_columns_of_their_kind() {
     );
 
     let Columns::Consumer {
-        average_us, last_s, ..
+        average, last_at, ..
     } = first("consumer")
     else {
         panic!()
     };
-    assert_eq!((average_us, last_s), (4_000, 67));
+    assert_eq!((average.as_micros(), last_at.as_secs()), (4_000, 67));
 
     let Columns::Part { errors, times, .. } = first("target") else {
         panic!()
@@ -251,10 +263,18 @@ fn split() -> Sum {
         for _ in 0..requests {
             counts.count(&record);
             if upstream != NONE {
-                counts.count_attempt(route, upstream, "a:80", Some((status, 1)));
+                counts.count_attempt(
+                    route,
+                    upstream,
+                    "a:80",
+                    Some((status, Duration::from_micros(1))),
+                );
             }
         }
-        sum.add(node, &counts.summary(0, 60, Parts::ALL));
+        sum.add(
+            node,
+            &counts.summary(Timestamp::range_from_secs(0..60), Parts::ALL),
+        );
     }
     sum
 }

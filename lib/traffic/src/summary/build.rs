@@ -1,6 +1,8 @@
 //! Builds a summary from counts.
 
-use std::{borrow::Cow, cmp::Reverse, collections::BTreeMap};
+use std::{borrow::Cow, cmp::Reverse, collections::BTreeMap, ops::Range};
+
+use base::clock::Timestamp;
 
 use super::{
     Parts, Summary,
@@ -96,12 +98,13 @@ impl<'a> StatsWriter<'a> {
 }
 
 impl Counts {
-    /// Returns the summary of these counts, with the totals and the chosen parts, for a time in
-    /// seconds since 1970.
+    /// Returns the summary of these counts, with the totals and the chosen parts, for a period
+    /// that is stored in whole seconds.
     #[must_use]
-    pub fn summary(&self, from_s: u64, to_s: u64, parts: Parts) -> Summary {
+    pub fn summary(&self, period: Range<Timestamp>, parts: Parts) -> Summary {
+        let to_s = period.end.as_secs();
         Summary {
-            from_s,
+            from_s: period.start.as_secs(),
             to_s,
             node: 0,
             node_name: String::new(),

@@ -1,3 +1,6 @@
+use std::time::Duration;
+
+use base::clock::Timestamp;
 use proptest::prelude::*;
 
 use super::*;
@@ -10,8 +13,8 @@ fn counts() -> Counts {
     let upstream = counts.key_id("shop");
     for number in 0..100_u64 {
         counts.count(&Record {
-            ended_ms: 1_000 * number,
-            duration_us: 100 * number,
+            ended_at: Timestamp::from_millis(1_000 * number),
+            duration: Duration::from_micros(100 * number),
             bytes_in: number,
             route,
             upstream,
@@ -24,13 +27,13 @@ fn counts() -> Counts {
             route,
             "shop",
             "a:80",
-            (number % 7 != 0).then_some((200, 50 * number)),
+            (number % 7 != 0).then_some((200, Duration::from_micros(50 * number))),
         );
     }
 
     counts.sampled.addresses.add("10.0.0.7", 100);
     counts.sampled.paths.add("/users/{id}", 3);
-    counts.install(42, 30);
+    counts.install(42, Timestamp::from_secs(30));
     counts
 }
 
@@ -55,9 +58,10 @@ fn use_summary(summary: &Summary) {
 
     let _ = crate::compare_stored((&counts(), 60), (sum.counts(), 60));
     crate::History::default().restore(sum.counts(), 60, 60);
-    let again = sum
-        .counts()
-        .summary(summary.from_s, summary.to_s, Parts::ALL);
+    let again = sum.counts().summary(
+        Timestamp::range_from_secs(summary.from_s..summary.to_s),
+        Parts::ALL,
+    );
     Summary::decode(&again.encode(), Parts::ALL).unwrap();
 }
 
@@ -91,7 +95,7 @@ proptest! {
             let compressed = zstd::bulk::compress(&bytes, LEVEL).unwrap();
             Some(Packed { size: u32::try_from(bytes.len()).unwrap(), compressed })
         }
-        let summary = counts().summary(0, 120, Parts::ALL);
+        let summary = counts().summary(Timestamp::range_from_secs(0..120), Parts::ALL);
         let mut envelope = Envelope::decode(&summary.encode()[..]).unwrap();
         match part {
             0 => envelope.totals = damage(&summary.totals, at, xor, keep),
@@ -108,8 +112,12 @@ proptest! {
 
 #[test]
 fn only_the_chosen_parts_are_read() {
-    let mut envelope =
-        Envelope::decode(&counts().summary(0, 120, Parts::ALL).encode()[..]).unwrap();
+    let mut envelope = Envelope::decode(
+        &counts()
+            .summary(Timestamp::range_from_secs(0..120), Parts::ALL)
+            .encode()[..],
+    )
+    .unwrap();
     envelope.callers = Some(Packed {
         size: 1,
         compressed: vec![7],
@@ -130,8 +138,12 @@ fn only_the_chosen_parts_are_read() {
 
 #[test]
 fn a_newer_format_and_a_part_that_is_too_large_are_rejected() {
-    let mut envelope =
-        Envelope::decode(&counts().summary(0, 120, Parts::ALL).encode()[..]).unwrap();
+    let mut envelope = Envelope::decode(
+        &counts()
+            .summary(Timestamp::range_from_secs(0..120), Parts::ALL)
+            .encode()[..],
+    )
+    .unwrap();
     envelope.format = 2;
     let refused = Summary::decode(&envelope.encode_to_vec(), Parts::ALL);
     assert_eq!(refused, Err(InvalidSummary::Newer(2)));
@@ -154,9 +166,19 @@ fn a_newer_format_and_a_part_that_is_too_large_are_rejected() {
 fn long_names_and_large_summaries_are_rejected() {
     let mut long = counts();
     long.count_attempt(0, "shop", &"a".repeat(513), None);
-    let refused = Summary::decode(&long.summary(0, 60, Parts::ALL).encode(), Parts::ALL);
+    let refused = Summary::decode(
+        &long
+            .summary(Timestamp::range_from_secs(0..60), Parts::ALL)
+            .encode(),
+        Parts::ALL,
+    );
     assert_eq!(refused, Err(InvalidSummary::Damaged("targets")));
-    let mut envelope = Envelope::decode(&counts().summary(0, 60, Parts::ALL).encode()[..]).unwrap();
+    let mut envelope = Envelope::decode(
+        &counts()
+            .summary(Timestamp::range_from_secs(0..60), Parts::ALL)
+            .encode()[..],
+    )
+    .unwrap();
     for part in [&mut envelope.routes, &mut envelope.targets] {
         part.as_mut().unwrap().size = u32::try_from(PART_BYTES_MAX).unwrap();
     }

@@ -14,8 +14,10 @@ use std::{
     iter::once,
     net::{IpAddr, Ipv4Addr},
     ops::Range,
+    time::Duration,
 };
 
+use base::clock::{self, Timestamp};
 use traffic::{
     Fault, Harm, History, Measurement, Record, Recorder, SLICE_S, Variant, Verdict, Watcher,
 };
@@ -133,7 +135,7 @@ impl Response {
         Record {
             status,
             code,
-            duration_us,
+            duration: Duration::from_micros(duration_us),
             verdict,
             fault,
             is_preflight,
@@ -388,8 +390,8 @@ impl Situation {
                     nodes[node].name(&mut record, &sender, response);
 
                     let ended_ms =
-                        at_s * 1000 + (offset_s * 1e3) as u64 + record.duration_us / 1000;
-                    record.ended_ms = start_s * 1000 + ended_ms;
+                        at_s * 1000 + (offset_s * 1e3) as u64 + clock::millis(record.duration);
+                    record.ended_at = Timestamp::from_millis(start_s * 1000 + ended_ms);
                     if let Some(second) = ended.get_mut((ended_ms / 1000) as usize) {
                         second.push((node, record));
                     }

@@ -1,5 +1,8 @@
 //! Sums are exact, in whichever order they are added up.
 
+use std::time::Duration;
+
+use base::clock::Timestamp;
 use proptest::{collection::vec, prelude::*, sample::select};
 use traffic::{Counts, OTHERS, Parts, Record, Recorder, SUMMARY_ROWS_MAX, Summary};
 
@@ -26,8 +29,8 @@ fn requests() -> impl Strategy<Value = Vec<Request>> {
             let (status, code, grpc_status) = results;
             let cost = bytes_out % 3;
             let record = Record {
-                ended_ms,
-                duration_us,
+                ended_at: Timestamp::from_millis(ended_ms),
+                duration: Duration::from_micros(duration_us),
                 bytes_out,
                 cost,
                 status,
@@ -56,7 +59,7 @@ fn count(counts: &mut Counts, (_, record, [route, consumer, target]): &Request) 
             record.route,
             "shop",
             target,
-            Some((record.status, record.duration_us / 2)),
+            Some((record.status, record.duration / 2)),
         );
     }
     counts.count(&record);
@@ -74,7 +77,7 @@ fn record(recorder: &mut Recorder, (_, record, [route, consumer, target]): &Requ
         record.policy = recorder.key_id("plan");
     } else {
         record.upstream = recorder.key_id("shop");
-        let response = Some((record.status, record.duration_us / 2));
+        let response = Some((record.status, record.duration / 2));
         recorder.record_attempt(
             (recorder.epoch(), record.route),
             record.upstream,
@@ -89,6 +92,11 @@ fn stored(summary: &Summary) -> Summary {
     let read = Summary::decode(&summary.encode(), Parts::ALL).unwrap();
     assert_eq!(read, *summary);
     read
+}
+
+/// Returns the summary of all eight minutes.
+fn summarize(counts: &Counts) -> Summary {
+    counts.summary(Timestamp::range_from_secs(0..480), Parts::ALL)
 }
 
 proptest! {
@@ -107,7 +115,8 @@ proptest! {
             for request in requests.iter().filter(|(at, ..)| at == minute) {
                 count(&mut counts, request);
             }
-            stored(&counts.summary(60 * minute, 60 * (minute + 1), Parts::ALL))
+            let times = Timestamp::range_from_secs(60 * minute..60 * (minute + 1));
+            stored(&counts.summary(times, Parts::ALL))
         };
         // Some minutes are added up to a longer summary first.
         let mut sum = Counts::default();
@@ -118,8 +127,8 @@ proptest! {
         for at in &order[first..] {
             sum.add(&minute(at));
         }
-        sum.add(&stored(&some.summary(0, 480, Parts::ALL)));
-        prop_assert_eq!(sum.summary(0, 480, Parts::ALL), together.summary(0, 480, Parts::ALL));
+        sum.add(&stored(&summarize(&some)));
+        prop_assert_eq!(summarize(&sum), summarize(&together));
         prop_assert_eq!(sum.totals().stats.tally.requests, requests.len() as u64);
         let errors = requests.iter().filter(|(_, record, _)| record.is_error()).count() as u64;
         prop_assert_eq!(sum.totals().stats.tally.errors, errors);
@@ -153,7 +162,7 @@ proptest! {
         for worker in &mut workers {
             sum.add_batch(&worker.take());
         }
-        prop_assert_eq!(sum.summary(0, 480, Parts::ALL), together.summary(0, 480, Parts::ALL));
+        prop_assert_eq!(summarize(&sum), summarize(&together));
     }
 }
 
@@ -180,7 +189,10 @@ fn beyond_the_limit_the_quietest_consumers_count_as_others_of_their_route() {
     }
 
     let mut sum = traffic::Sum::default();
-    sum.add("one", &stored(&counts.summary(0, 60, Parts::ALL)));
+    sum.add(
+        "one",
+        &stored(&counts.summary(Timestamp::range_from_secs(0..60), Parts::ALL)),
+    );
     let query = traffic::Query {
         top: usize::MAX,
         ..traffic::Query::new("route,consumer".parse().unwrap())
@@ -263,7 +275,7 @@ fn ten_million_requests_on_three_nodes_have_exact_sums_and_close_quantiles() {
                 counts.count(&Record {
                     route,
                     consumer,
-                    duration_us,
+                    duration: Duration::from_micros(duration_us),
                     status,
                     ..Record::default()
                 });
@@ -272,12 +284,14 @@ fn ten_million_requests_on_three_nodes_have_exact_sums_and_close_quantiles() {
             }
 
             hour.add(&stored(&counts.summary(
-                60 * minute,
-                60 * (minute + 1),
+                Timestamp::range_from_secs(60 * minute..60 * (minute + 1)),
                 Parts::ALL,
             )));
         }
-        sum.add(node, &stored(&hour.summary(0, 3_600, Parts::ALL)));
+        sum.add(
+            node,
+            &stored(&hour.summary(Timestamp::range_from_secs(0..3_600), Parts::ALL)),
+        );
     }
 
     let requests = durations.len();

@@ -270,16 +270,16 @@ fn row(
             errors,
             refused,
             bytes,
-            average_us,
-            last_s,
+            average,
+            last_at,
             ..
         } => TrafficRow {
             refused: Some(refused),
             client_errors: Some(client_errors),
             errors: Some(errors),
             bytes: Some(bytes),
-            average_ms: Some(average_us as f64 / 1e3),
-            last_s: Some(last_s),
+            average_ms: Some(average.as_micros() as f64 / 1e3),
+            last_s: Some(last_at.as_secs()),
             ..row
         },
         Columns::Part {

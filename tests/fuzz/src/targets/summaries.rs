@@ -52,15 +52,19 @@ fn check_summary(bytes: &[u8]) {
             .expect("a query without filters");
     }
 
-    let again = sum
-        .counts()
-        .summary(summary.from_s, summary.to_s, Parts::ALL);
+    let again = sum.counts().summary(
+        Timestamp::range_from_secs(summary.from_s..summary.to_s),
+        Parts::ALL,
+    );
     let read =
         Summary::decode(&again.encode(), Parts::ALL).expect("a summary that was just encoded");
     let mut twice = Counts::default();
     twice.add(&read);
     assert_eq!(
-        twice.summary(summary.from_s, summary.to_s, Parts::ALL),
+        twice.summary(
+            Timestamp::range_from_secs(summary.from_s..summary.to_s),
+            Parts::ALL
+        ),
         again
     );
 }

@@ -143,7 +143,7 @@ const LAYERS: &[(&str, &[&str])] = &[
         ],
     ),
     ("cluster-proto", &["model"]),
-    ("traffic", &[]),
+    ("traffic", &["base"]),
     ("journal", &["base"]),
     ("send-batch", &[]),
     ("panics", &["base"]),

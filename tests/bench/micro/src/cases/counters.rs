@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use base::clock::Timestamp;
 use phalanx_tests::rng::Rng;
 use traffic::{By, Counts, Parts, Query, Record, Sum, Summary};
 
@@ -31,8 +32,8 @@ fn record(number: u64, load: &Load, ids: &[Vec<u32>; 2], rng: &mut Rng) -> Recor
     let id =
         |kind: usize, at: u64| ids[kind][usize::try_from(at).unwrap_or_default() % ids[kind].len()];
     Record {
-        ended_ms: number * 1_000 / load.requests_per_s,
-        duration_us,
+        ended_at: Timestamp::from_millis(number * 1_000 / load.requests_per_s),
+        duration: Duration::from_micros(duration_us),
         bytes_in: rng.below(300),
         bytes_out: 500 + rng.below(20_000),
         route: id(0, route),
@@ -71,7 +72,7 @@ fn count_minute(load: &Load, minute: u64) -> (Counts, Duration) {
                 record.route,
                 "services",
                 target,
-                Some((200, record.duration_us * 9 / 10)),
+                Some((200, record.duration * 9 / 10)),
             );
         }
     });
@@ -106,7 +107,10 @@ pub(super) fn run(bench: &Bench) {
     for minute in 0..bench.size(60, 2) {
         let (counts, _) = count_minute(&typical, minute);
         let summary = counts
-            .summary(60 * minute, 60 * (minute + 1), Parts::ALL)
+            .summary(
+                Timestamp::range_from_secs(60 * minute..60 * (minute + 1)),
+                Parts::ALL,
+            )
             .encode();
         hour.add(&Summary::decode(&summary, Parts::ALL).expect("it was just encoded"));
         stored.push(summary);
@@ -114,7 +118,9 @@ pub(super) fn run(bench: &Bench) {
 
     print_bytes(
         "summary of an hour",
-        hour.summary(0, 3_600, Parts::ALL).encode().len(),
+        hour.summary(Timestamp::range_from_secs(0..3_600), Parts::ALL)
+            .encode()
+            .len(),
     );
     for by in [By::Route, By::RouteConsumer, By::Target, By::Status] {
         let query = Query::new(by);
@@ -176,6 +182,12 @@ fn measure_minute(load: &Load) {
             },
         ),
     ] {
-        print_bytes(name, counts.summary(0, 60, parts).encode().len());
+        print_bytes(
+            name,
+            counts
+                .summary(Timestamp::range_from_secs(0..60), parts)
+                .encode()
+                .len(),
+        );
     }
 }
