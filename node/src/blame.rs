@@ -338,6 +338,7 @@ pub(crate) fn describe_symptom(symptom: Symptom) -> (Reason, &'static str) {
 
 #[cfg(test)]
 mod tests {
+    use base::clock::Timestamp;
     use model::{Op, document};
     use serde_json::json;
     use traffic::{Fault, History, Record, Recorder, Watcher};
@@ -375,12 +376,12 @@ mod tests {
             for _ in 0..10 {
                 recorder.record(recorder.epoch(), record);
             }
-            history.add(at_s, Some(&recorder.take()));
+            history.add(Timestamp::from_secs(at_s), Some(&recorder.take()));
         }
 
         history
             .measurement(Watcher::Guard, ["shop"].into_iter())
-            .judge_change(None, Some(57))
+            .judge_change(None, Some(Timestamp::from_secs(57)))
             .remove(0)
     }
 

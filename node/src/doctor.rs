@@ -46,7 +46,7 @@ use parking_lot::Mutex;
 use prometheus::{IntGaugeVec, Opts};
 use raft::{Fault, Followers};
 use serde::{Deserialize, Serialize};
-use traffic::SLICE_S;
+use traffic::SLICE;
 
 pub(crate) use self::{
     cluster::report,
@@ -321,7 +321,7 @@ async fn read_disk<T>(member: &Member, reading: impl Future<Output = T>) -> Opti
 
 /// Returns the time until all nodes have counted the current slice.
 fn until_next_slice() -> Duration {
-    const SLICE_MS: u64 = SLICE_S * 1_000;
+    const SLICE_MS: u64 = SLICE.as_secs() * 1_000;
     let wait_ms = SLICE_MS - (Timestamp::now().as_millis() + SLICE_MS - JUDGE_DELAY_MS) % SLICE_MS;
     // A timer can fire just before that time.
     Duration::from_millis(wait_ms + 50)

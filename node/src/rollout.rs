@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 use raft::Past;
 use serde::{Deserialize, Serialize};
 use tokio::{sync::watch, time::Instant};
-use traffic::{Doubt, Harm, Responses, SLICE_S, Symptom};
+use traffic::{Doubt, Harm, Responses, SLICE, Symptom};
 
 use self::{
     canary::StepWatches,
@@ -40,7 +40,7 @@ use crate::{
 /// How often the leader judges.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The judge needs three whole slices, so no phase or step ends before them.
-const JUDGED_MIN_S: u64 = 3 * SLICE_S;
+const JUDGED_MIN_S: u64 = 3 * SLICE.as_secs();
 /// The maximum time for which a phase or step waits for these slices. A clock may have been set
 /// back.
 const OVERTIME_MAX: Duration = Duration::from_secs(30);

@@ -217,7 +217,7 @@ impl Traffic {
 
         let is_due = is_last || now_s / STEP_S != current.from_s / STEP_S;
         drop(current);
-        self.history().add(now_s, batch);
+        self.history().add(Timestamp::from_secs(now_s), batch);
         if is_due {
             self.end_step(now_s, is_last);
         }
@@ -234,8 +234,8 @@ impl Traffic {
             let (counts, first_s) = self.sum(&(now_s.saturating_sub(length_s)..now_s), parts);
             self.history().restore(
                 &counts,
-                now_s.saturating_sub(first_s.unwrap_or(now_s)),
-                now_s,
+                Duration::from_secs(now_s.saturating_sub(first_s.unwrap_or(now_s))),
+                Timestamp::from_secs(now_s),
             );
         }
     }

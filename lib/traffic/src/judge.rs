@@ -14,12 +14,13 @@ mod stored;
 #[cfg(test)]
 mod tests;
 
+use self::responses::SLICE_S;
 pub use self::{
     compare::{Doubt, Harm},
     history::{History, Watcher},
     measurement::Measurement,
     outcomes::{Outcomes, Symptom},
     regression::Regression,
-    responses::{Client, Failure, Responses, SLICE_S},
+    responses::{Client, Failure, Responses, SLICE},
     stored::compare_stored,
 };

@@ -50,7 +50,7 @@ pub use epoch::Epoch;
 pub use frequent::{Frequent, Sampled, TopNames, path_shape, shape_segments};
 pub use histogram::Histogram;
 pub use judge::{
-    Client, Doubt, Failure, Harm, History, Measurement, Outcomes, Regression, Responses, SLICE_S,
+    Client, Doubt, Failure, Harm, History, Measurement, Outcomes, Regression, Responses, SLICE,
     Symptom, Watcher, compare_stored,
 };
 pub use names::{NONE, OTHERS, RESPOND, TARGET_ERROR};

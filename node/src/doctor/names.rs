@@ -2,6 +2,7 @@
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
+use base::clock::Timestamp;
 use gateway_proxy::{FailingName, Gateway, LookupFailure};
 use model::{
     Name,
@@ -128,14 +129,14 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
 
 /// Returns the number of recent errors by upstream.
 fn count_errors(history: &History, now_s: u64) -> BTreeMap<String, u64> {
-    let times_s = now_s.saturating_sub(RECENT_S)..now_s;
+    let times = Timestamp::range_from_secs(now_s.saturating_sub(RECENT_S)..now_s);
     let mut errors = BTreeMap::<String, u64>::new();
     for series in history
-        .routes(times_s.start)
+        .routes(times.start)
         .filter_map(|route| history.series(route))
     {
         for (failure, count) in series
-            .during(&times_s)
+            .during(times.clone())
             .with_symptom(Symptom::Errors)
             .failures()
         {

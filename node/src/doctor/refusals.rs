@@ -18,7 +18,7 @@ use model::{
     Name,
     api::{FoundProblem, ProblemKind},
 };
-use traffic::{Client, Failure, Responses, SLICE_S};
+use traffic::{Client, Failure, Responses, SLICE};
 
 use super::{CheckContext, Doctor, list_names, percent};
 use crate::node::Node;
@@ -83,7 +83,7 @@ pub(super) fn check_routes(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
     let from_s = now_s.saturating_sub(EDGE_S);
     let routes: Vec<Name> = traffic
         .history()
-        .routes(from_s)
+        .routes(Timestamp::from_secs(from_s))
         .filter_map(|name| Name::new(name).ok())
         .collect();
 
@@ -163,8 +163,10 @@ impl RecentClients {
         let all = totals.accepted.saturating_sub(self.totals.accepted);
         let refused = totals.refused.saturating_sub(self.totals.refused);
         self.totals = totals;
-        self.connections
-            .push_back((now_s.saturating_sub(SLICE_S), Attempts { all, refused }));
+        self.connections.push_back((
+            now_s.saturating_sub(SLICE.as_secs()),
+            Attempts { all, refused },
+        ));
 
         let kept_s = now_s.saturating_sub(WINDOW_S + EDGE_S)..now_s;
         self.connections.retain(|(at_s, _)| kept_s.contains(at_s));
@@ -195,10 +197,12 @@ impl LimitedRoute {
         busiest_address: Option<IpAddr>,
         now_s: u64,
     ) -> Option<Self> {
-        let window = series.during(&(now_s.saturating_sub(WINDOW_S)..now_s));
+        let window = series.during(Timestamp::range_from_secs(
+            now_s.saturating_sub(WINDOW_S)..now_s,
+        ));
         let policy = find_strictest_limit(&window)?;
         let share = find_lasting_share(
-            |times_s| count_requests(&series.during(&times_s), policy),
+            |times_s| count_requests(&series.during(Timestamp::range_from_secs(times_s)), policy),
             now_s,
         )?;
         let only_address =

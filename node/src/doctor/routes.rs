@@ -19,7 +19,7 @@ use base::clock::Timestamp;
 use model::{Config, Dependencies, NodeId, api::FoundProblem};
 use raft::Past;
 use serde::{Deserialize, Serialize};
-use traffic::{Harm, NONE, OTHERS, Regression, Responses, SLICE_S, Symptom};
+use traffic::{Harm, NONE, OTHERS, Regression, Responses, SLICE, Symptom};
 
 pub(crate) use self::describe::percent;
 pub(super) use self::outliers::find_outliers;
@@ -89,12 +89,12 @@ pub(super) async fn accept(
         .iter_mut()
         .filter(|incident| incident.row.routes.contains(&route))
     {
-        incident.is_accepted |= incident.regression.ended_s.is_none();
-        had_incident |= incident.regression.ended_s.is_none();
+        incident.is_accepted |= incident.regression.ended_at.is_none();
+        had_incident |= incident.regression.ended_at.is_none();
         incident
             .regression
-            .ended_s
-            .get_or_insert(Timestamp::now().as_secs());
+            .ended_at
+            .get_or_insert(Timestamp::from_secs(Timestamp::now().as_secs()));
     }
 
     if had_incident {
@@ -195,7 +195,7 @@ pub(super) async fn collect(
     let mut suspects: Vec<String> = node
         .traffic
         .history()
-        .suspects(now_s)
+        .suspects(Timestamp::from_secs(now_s))
         .map(str::to_owned)
         .collect();
     let changes = if suspects.is_empty() {
@@ -253,7 +253,7 @@ fn recent_changes(node: &Node, past: &Past, now_s: u64) -> Vec<(u64, Arc<Change>
         let active: Vec<String> = node
             .traffic
             .history()
-            .routes(from_s)
+            .routes(Timestamp::from_secs(from_s))
             .map(str::to_owned)
             .collect();
         let mut dependencies = Dependencies::new(&past.config, &node.catalog);
@@ -279,17 +279,17 @@ fn recent_changes(node: &Node, past: &Past, now_s: u64) -> Vec<(u64, Arc<Change>
 
 /// True if hardly any of the harmed clients were served between a revision and the regression.
 fn is_just_before(at_s: u64, regression: &Regression, series: &Responses) -> bool {
-    let since_s = regression.since_s;
+    let changed_at = Timestamp::from_secs(at_s);
+    let since = regression.since;
     let series = regression.harm.select(series);
     // On a quiet route, the series reaches back to older revisions.
-    let is_known = at_s + DELAY_MAX_S >= since_s
+    let is_known = at_s + DELAY_MAX_S >= since.as_secs()
         || series
-            .times_s()
-            .first()
-            .is_some_and(|first_s| *first_s <= at_s);
-    at_s <= since_s + SLICE_S
+            .first_slice_at()
+            .is_some_and(|first| first <= changed_at);
+    changed_at <= since + SLICE
         && is_known
-        && series.during(&(at_s + SLICE_S..since_s)).sum().requests() < 10
+        && series.during(changed_at + SLICE..since).sum().requests() < 10
 }
 
 /// Returns the newest revision that has come just before the regression of a route, and can have
@@ -301,13 +301,13 @@ fn find_change(
     regression: &Regression,
     series: &Responses,
 ) -> Option<Change> {
-    let Regression { harm, since_s, .. } = regression;
+    let Regression { harm, since, .. } = regression;
     let is_limit = harm.failure.policy.is_some() && harm.failure.status == Some(429);
     let timely = revisions(past).filter(|(at_s, _)| {
         is_just_before(*at_s, regression, series)
-            || (is_limit && (*at_s..=at_s + DELAY_MAX_S).contains(since_s))
+            || (is_limit && (*at_s..=at_s + DELAY_MAX_S).contains(&since.as_secs()))
     });
-    let baseline = series.during(&(0..since_s.saturating_sub(SLICE_S)));
+    let baseline = series.during(Timestamp::EPOCH..*since - SLICE);
     let mut changes = timely.filter_map(|(_, revision)| Change::new(past, revision));
     changes.find(|change| {
         // The revert would delete a route that has served its clients.
@@ -321,7 +321,7 @@ impl Incidents {
     fn open(&self) -> impl Iterator<Item = &Incident> {
         self.0
             .iter()
-            .filter(|incident| incident.regression.ended_s.is_none())
+            .filter(|incident| incident.regression.ended_at.is_none())
     }
 
     /// Returns the open incidents whose traffic is known. Missing traffic would look like a
@@ -336,7 +336,7 @@ impl Incidents {
                 .harmed_nodes
                 .iter()
                 .all(|id| traffic.nodes.contains_key(id));
-            incident.regression.ended_s.is_none()
+            incident.regression.ended_at.is_none()
                 && incident
                     .row
                     .all_routes()
@@ -375,7 +375,10 @@ impl Incidents {
         let past = member.consensus.past();
         for incident in self.measurable(traffic, now_s) {
             let regression = &mut incident.regression;
-            regression.update(&incident.row.add_up(traffic.nodes.values()), now_s);
+            regression.update(
+                &incident.row.add_up(traffic.nodes.values()),
+                Timestamp::from_secs(now_s),
+            );
             // The other consumers still form a good baseline.
             for route in incident
                 .row
@@ -383,9 +386,9 @@ impl Incidents {
                 .iter()
                 .filter(|_| regression.harm.consumer.is_none())
             {
-                let times_s =
-                    regression.since_s.saturating_sub(SLICE_S)..regression.ended_s.unwrap_or(now_s);
-                node.traffic.history().exclude(route, times_s);
+                let end = regression.ended_at.unwrap_or(Timestamp::from_secs(now_s));
+                let times = regression.since - SLICE..end;
+                node.traffic.history().exclude(route, times);
             }
         }
 
@@ -423,7 +426,7 @@ impl Incidents {
 
         // The revert of a repair would lead back to a worse incident.
         let harm = &regression.harm;
-        let since_s = regression.since_s;
+        let since = regression.since;
         let follows_worse = self
             .0
             .iter()
@@ -432,8 +435,8 @@ impl Incidents {
                 known.harm().symptom < harm.symptom
                     && known
                         .regression
-                        .ended_s
-                        .is_some_and(|end_s| end_s + 3 * SLICE_S >= since_s)
+                        .ended_at
+                        .is_some_and(|end| end + 3 * SLICE >= since)
             });
         let is_repair = follows_worse && (harm.symptom == Symptom::Slow || harm.share < 0.5);
         let change = find_change(node, past, route, &regression, &series).filter(|_| !is_repair);
@@ -512,9 +515,7 @@ impl Incidents {
                 receivers: Vec::new(),
             }
             .add_up(traffic.nodes.values());
-            let own = own
-                .during(&(0..regression.since_s.saturating_sub(SLICE_S)))
-                .sum();
+            let own = own.during(Timestamp::EPOCH..regression.since - SLICE).sum();
             let own_usual = own.bad(Symptom::ClientErrors) as f64 / own.requests().max(1) as f64;
             let own_usual = (!row.receivers.is_empty()).then_some(own_usual);
             self.0.push(Incident {
@@ -534,14 +535,13 @@ impl Incidents {
     ) -> Option<(Regression, Responses)> {
         // Ended regressions are no part of a baseline. The slice before one can have its first
         // failures.
-        let times_s =
-            |known: &Regression| Some(known.since_s.saturating_sub(SLICE_S)..known.ended_s?);
+        let times = |known: &Regression| Some(known.since - SLICE..known.ended_at?);
         let related = self.0.iter().filter(|known| known.shares_route(row));
-        let earlier: Vec<Range<u64>> = related
-            .filter_map(|known| times_s(&known.regression))
+        let earlier: Vec<Range<Timestamp>> = related
+            .filter_map(|known| times(&known.regression))
             .collect();
         let series = row.add_up(traffic.nodes.values());
-        let regression = Regression::find(&series, now_s, &earlier)?;
+        let regression = Regression::find(&series, Timestamp::from_secs(now_s), &earlier)?;
         let mut open = self
             .0
             .iter()
@@ -555,8 +555,8 @@ impl Incidents {
         self.0.retain(
             |Incident {
                  row, regression, ..
-             }| match regression.ended_s {
-                Some(ended_s) => now_s < ended_s + LISTED_S,
+             }| match regression.ended_at {
+                Some(ended_at) => now_s < ended_at.as_secs() + LISTED_S,
                 None => {
                     !row.receivers.is_empty()
                         || row
@@ -603,7 +603,7 @@ impl Incident {
     /// True if the incident is open, and includes the clients of this harm.
     fn is_open_for(&self, row: &Row, harm: &Harm) -> bool {
         let consumer = &self.harm().consumer;
-        self.regression.ended_s.is_none()
+        self.regression.ended_at.is_none()
             && self.shares_route(row)
             && (consumer.is_none() || *consumer == harm.consumer)
     }
@@ -612,14 +612,15 @@ impl Incident {
     /// other nodes have enough requests to tell.
     fn measure(&mut self, traffic: &ClusterTraffic, now_s: u64) -> Option<NodeId> {
         let harm = &self.regression.harm;
-        let times_s = self.regression.since_s.max(now_s.saturating_sub(60))..now_s;
+        let now = Timestamp::from_secs(now_s);
+        let from = self.regression.since.max(now - Duration::from_secs(60));
         let recent = harm
             .select(&self.row.add_up(traffic.nodes.values()))
-            .during(&times_s);
+            .during(from..now);
         let all = recent.sum();
         let symptom = harm.symptom;
         let usual_bad = harm.usual * (all.bad(symptom) + all.good(symptom)) as f64;
-        let seconds = now_s.saturating_sub(times_s.start).max(1);
+        let seconds = now.since(from).as_secs().max(1);
         self.harmed_per_s = (all.bad(symptom) as f64 - usual_bad).max(0.0) / seconds as f64;
 
         let slow = recent.with_symptom(Symptom::Slow);
@@ -633,7 +634,11 @@ impl Incident {
             .filter(|_| is_slow_too)
             .and_then(|(failure, _)| failure.upstream.clone());
 
-        let of_node = |node| harm.select(&self.row.add_up([node])).during(&times_s).sum();
+        let of_node = |node| {
+            harm.select(&self.row.add_up([node]))
+                .during(from..now)
+                .sum()
+        };
         let sums: Vec<_> = traffic
             .nodes
             .iter()

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use base::clock;
+use base::clock::{self, Timestamp};
 use model::{
     Config, Name,
     api::{CanaryStatus, FoundProblem, ProblemKind},
@@ -178,7 +178,7 @@ fn judge(
 ) -> Decision {
     let at = progress.percent();
     let canary = measurement.after.of_side(Variant::Canary);
-    let mut harms = measurement.judge_canary(at == 100, Some(now_s));
+    let mut harms = measurement.judge_canary(at == 100, Some(Timestamp::from_secs(now_s)));
     if is_due && canary.sum().requests() >= REQUESTS_MIN {
         harms.extend(measurement.judge_canary(at == 100, None));
     }

@@ -193,7 +193,7 @@ impl PhaseWatch {
                 .and_then(|rows| rows.get(index))
                 .map(|(_, measurement)| measurement);
             let sides = [&measurement.before, &measurement.after];
-            for harm in measurement.judge_change(control, now_s) {
+            for harm in measurement.judge_change(control, now_s.map(Timestamp::from_secs)) {
                 let any_route = |test: &dyn Fn(&Change, &str) -> bool| {
                     change
                         .iter()

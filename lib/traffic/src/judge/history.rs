@@ -1,14 +1,14 @@
 //! The responses of each route on one node.
 
-use std::{cmp::Reverse, net::IpAddr, ops::Range, sync::Arc};
+use std::{cmp::Reverse, net::IpAddr, ops::Range, sync::Arc, time::Duration};
 
 use ahash::HashMap;
-use base::clock;
+use base::clock::{self, Timestamp};
 
 use super::{
     Failure, Measurement, Responses, SLICE_S, Symptom,
     regression::is_suspect,
-    responses::{CONSUMERS_MAX, Key},
+    responses::{CONSUMERS_MAX, Key, whole_seconds},
     stored,
 };
 use crate::{
@@ -86,21 +86,22 @@ struct UsualLatency {
 }
 
 impl History {
-    /// Takes the stored statistics of `seconds` as the baseline of the routes that have none.
-    pub fn restore(&mut self, counts: &Counts, seconds: u64, now_s: u64) {
-        let stored = stored::responses(counts, seconds, None);
+    /// Takes the stored statistics of a `period` as the baseline of the routes that have none.
+    pub fn restore(&mut self, counts: &Counts, period: Duration, now: Timestamp) {
+        let stored = stored::responses(counts, period.as_secs(), None);
         for (name, series) in stored.into_iter().take(ROUTES_MAX) {
             self.routes.entry(name.into()).or_insert(RouteHistory {
                 series,
-                last_s: now_s,
+                last_s: now.as_secs(),
                 ..RouteHistory::default()
             });
         }
     }
 
-    /// Adds the requests that have ended at about `now_s`. Call this also without any, so that
+    /// Adds the requests that have ended at about `now`. Call this also without any, so that
     /// slices end.
-    pub fn add(&mut self, now_s: u64, batch: Option<&Batch>) {
+    pub fn add(&mut self, now: Timestamp, batch: Option<&Batch>) {
+        let now_s = now.as_secs();
         if now_s / SLICE_S != self.open_s / SLICE_S {
             self.flush();
             self.open_s = now_s / SLICE_S * SLICE_S;
@@ -152,21 +153,21 @@ impl History {
         }
     }
 
-    /// Returns the routes with requests since `from_s`. [`NONE`] stands for requests without a
+    /// Returns the routes with requests since `from`. [`NONE`] stands for requests without a
     /// route.
-    pub fn routes(&self, from_s: u64) -> impl Iterator<Item = &str> {
+    pub fn routes(&self, from: Timestamp) -> impl Iterator<Item = &str> {
         self.routes
             .iter()
-            .filter(move |(_, route)| route.last_s >= from_s)
+            .filter(move |(_, route)| route.last_s >= from.as_secs())
             .map(|(name, _)| &**name)
     }
 
     /// Returns the routes that may just have become worse, by the traffic of this node alone. Those
     /// with most errors come first, and then the busiest.
-    pub fn suspects(&self, now_s: u64) -> impl Iterator<Item = &str> {
+    pub fn suspects(&self, now: Timestamp) -> impl Iterator<Item = &str> {
         let mut suspects = Vec::new();
         for (name, route) in &self.routes {
-            let has_recent_symptom = route.last_bad_s + 3 * SLICE_S > now_s;
+            let has_recent_symptom = route.last_bad_s + 3 * SLICE_S > now.as_secs();
             if has_recent_symptom && (&**name == NONE || is_suspect(&route.series)) {
                 let recent = route.series.last(20).sum();
                 let rank = Reverse((recent.bad(Symptom::Errors), recent.requests()));
@@ -186,9 +187,9 @@ impl History {
     }
 
     /// Keeps the slices of an incident out of the route's baseline. Replaces the earlier time.
-    pub fn exclude(&mut self, route: &str, times_s: Range<u64>) {
+    pub fn exclude(&mut self, route: &str, times: Range<Timestamp>) {
         if let Some(route) = self.routes.get_mut(route) {
-            route.excluded_s = times_s;
+            route.excluded_s = whole_seconds(&times);
         }
     }
 

@@ -2,6 +2,7 @@
 
 use std::{cell::LazyCell, cmp::Reverse, ops::Range};
 
+use base::clock::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -49,9 +50,10 @@ impl View {
         (baseline, relation): (&Responses, Baseline),
         candidate: &Responses,
     ) -> Vec<Harm> {
-        let concurrent = (relation == Baseline::Concurrent).then(|| baseline.during(&self.times_s));
+        let concurrent =
+            (relation == Baseline::Concurrent).then(|| baseline.during_s(&self.times_s));
         let baseline = concurrent.as_ref().unwrap_or(baseline);
-        let candidate = candidate.during(&self.times_s);
+        let candidate = candidate.during_s(&self.times_s);
         if !self.periods.is_empty() {
             let mut harms = compare((baseline, relation), &candidate, &self.periods, Z_SCORE_MIN);
             harms.retain(|harm| is_in_most_slices(harm, &candidate));
@@ -84,10 +86,10 @@ impl View {
         after: &Responses,
         harms: &mut Vec<Harm>,
     ) {
-        let candidate = after.during(&self.times_s);
+        let candidate = after.during_s(&self.times_s);
         for slices in OUTAGE_SLICES {
             let end = before.last(slices);
-            let outage = find_lasting(&end, &before.during(&(0..before.start_of_last(slices))));
+            let outage = find_lasting(&end, &before.during_s(&(0..before.start_of_last(slices))));
             let is_lockout = |harm: &Harm| {
                 outage
                     .as_ref()
@@ -150,16 +152,16 @@ impl Measurement {
         self.from_s = self.from_s.max(other.from_s);
     }
 
-    /// Returns the newest windows of the slices that have ended at `now_s`, or else the totals.
-    fn views(&self, candidate: &Responses, now_s: Option<u64>) -> Vec<View> {
-        let Some(now_s) = now_s else {
+    /// Returns the newest windows of the slices that have ended at `now`, or else the totals.
+    fn views(&self, candidate: &Responses, now: Option<Timestamp>) -> Vec<View> {
+        let Some(now) = now else {
             return vec![View {
                 times_s: 0..u64::MAX,
                 periods: Vec::new(),
             }];
         };
 
-        let whole = candidate.during(&(self.from_s.max(1)..now_s / SLICE_S * SLICE_S));
+        let whole = candidate.during_s(&(self.from_s.max(1)..now.as_secs() / SLICE_S * SLICE_S));
         let view = |periods: Vec<Range<u64>>| {
             Some(View {
                 times_s: periods.first()?.start..periods.last()?.end,
@@ -173,18 +175,18 @@ impl Measurement {
     }
 
     /// Returns the harm since a change, the worst first. `control` is the measurement of the nodes
-    /// that don't serve the change. Judges the newest slices that have ended at `now_s`, or the
+    /// that don't serve the change. Judges the newest slices that have ended at `now`, or the
     /// totals if that is `None`.
     #[must_use]
-    pub fn judge_change(&self, control: Option<&Self>, now_s: Option<u64>) -> Vec<Harm> {
-        self.judge_against(&self.before, Baseline::Earlier, &self.after, control, now_s)
+    pub fn judge_change(&self, control: Option<&Self>, now: Option<Timestamp>) -> Vec<Harm> {
+        self.judge_against(&self.before, Baseline::Earlier, &self.after, control, now)
     }
 
     /// Like [`Self::judge_change`], for a canary. It is compared with the stable side in the same
     /// slices. In the last step that side has no requests, so its responses in the step before
     /// count.
     #[must_use]
-    pub fn judge_canary(&self, is_last_step: bool, now_s: Option<u64>) -> Vec<Harm> {
+    pub fn judge_canary(&self, is_last_step: bool, now: Option<Timestamp>) -> Vec<Harm> {
         let stable = self.after.of_side(Variant::Stable);
         let canary = self.after.of_side(Variant::Canary);
         if is_last_step {
@@ -195,10 +197,10 @@ impl Measurement {
             let before = sides
                 .find(|side| side.sum().requests() > 0)
                 .unwrap_or_default();
-            return self.judge_against(&before, Baseline::Shares, &canary, None, now_s);
+            return self.judge_against(&before, Baseline::Shares, &canary, None, now);
         }
 
-        let views = self.views(&canary, now_s);
+        let views = self.views(&canary, now);
         let mut harms: Vec<Harm> = views
             .iter()
             .flat_map(|view| view.compare((&stable, Baseline::Concurrent), &canary))
@@ -222,10 +224,10 @@ impl Measurement {
         relation: Baseline,
         after: &Responses,
         control: Option<&Self>,
-        now_s: Option<u64>,
+        now: Option<Timestamp>,
     ) -> Vec<Harm> {
         let mut harms = Vec::new();
-        for view in self.views(after, now_s) {
+        for view in self.views(after, now) {
             let mut view_harms = view.compare((before, relation), after);
             if view_harms.is_empty() {
                 continue;
@@ -245,8 +247,8 @@ impl Measurement {
 
     /// True if this measurement has the harm too, and `other` does not have clearly more of it.
     fn fails_alike(&self, other: &Responses, view: &View, harm: &Harm) -> bool {
-        let own = self.after.during(&view.times_s);
-        let other = other.during(&view.times_s);
+        let own = self.after.during_s(&view.times_s);
+        let other = other.during_s(&view.times_s);
         let own_harms = compare(
             (&self.before, Baseline::Shares),
             &own,

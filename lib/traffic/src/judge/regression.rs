@@ -3,10 +3,13 @@
 
 use std::ops::Range;
 
+use base::clock::Timestamp;
+
 use super::{
-    Client, Harm, Outcomes, Responses, SLICE_S, Symptom,
+    Harm, Outcomes, Responses, SLICE_S, Symptom,
     compare::{BASELINE_REQUESTS_MIN, Baseline, compare, find_failure},
     proportion::Proportion,
+    responses::whole_seconds,
 };
 
 /// How many slices form a period, and how many periods must be worse. Busy routes are judged after
@@ -25,10 +28,10 @@ const RECOVERY_SLICES: [usize; 3] = [4, 9, 27];
 pub struct Regression {
     /// The harm, with its share now.
     pub harm: Harm,
-    /// The start of the first bad slice, in seconds since the Unix epoch.
-    pub since_s: u64,
+    /// The start of the first bad slice.
+    pub since: Timestamp,
     /// The end of the last bad slice, once the traffic has recovered.
-    pub ended_s: Option<u64>,
+    pub ended_at: Option<Timestamp>,
     /// False for a route that has failed from its start.
     pub has_baseline: bool,
     /// The requests at the time of the highest share.
@@ -36,12 +39,12 @@ pub struct Regression {
 }
 
 impl Regression {
-    /// Judges the slices that have ended at `now_s`. Ignores the times of `earlier` regressions.
+    /// Judges the slices that have ended at `now`. Ignores the times of `earlier` regressions.
     #[must_use]
-    pub fn find(series: &Responses, now_s: u64, earlier: &[Range<u64>]) -> Option<Self> {
-        let mut ended = series.during(&(0..now_s / SLICE_S * SLICE_S));
-        for times_s in earlier {
-            ended.remove(times_s);
+    pub fn find(series: &Responses, now: Timestamp, earlier: &[Range<Timestamp>]) -> Option<Self> {
+        let mut ended = series.during_s(&(0..now.as_secs() / SLICE_S * SLICE_S));
+        for times in earlier {
+            ended.remove(&whole_seconds(times));
         }
 
         let mut regression = WINDOWS
@@ -49,14 +52,14 @@ impl Regression {
             .filter_map(|window| ended.last_periods(window))
             .filter_map(|periods| Self::find_in(&ended, &periods))
             .min_by_key(|Self { harm, .. }| (harm.consumer.is_some(), harm.symptom))?;
-        regression.update(series, now_s);
-        regression.ended_s.is_none().then_some(regression)
+        regression.update(series, now);
+        regression.ended_at.is_none().then_some(regression)
     }
 
     fn find_in(series: &Responses, periods: &[Range<u64>]) -> Option<Self> {
         let from_s = periods.first()?.start;
-        let before = series.during(&(0..from_s));
-        let window = series.during(&(from_s..u64::MAX));
+        let before = series.during_s(&(0..from_s));
+        let window = series.during_s(&(from_s..u64::MAX));
         let harms = compare((&before, Baseline::Earlier), &window, periods, Z_SCORE_MIN);
         let harm = harms.into_iter().find(|harm| harm.doubt.is_none())?;
 
@@ -69,7 +72,7 @@ impl Regression {
 
         // The regression may have begun before the window.
         let usual = series
-            .during(&(0..since_s.min(from_s)))
+            .during_s(&(0..since_s.min(from_s)))
             .sum()
             .part(harm.symptom);
         let worst = window.sum().part(harm.symptom);
@@ -80,8 +83,8 @@ impl Regression {
         };
         Some(Self {
             harm,
-            since_s,
-            ended_s: None,
+            since: Timestamp::from_secs(since_s),
+            ended_at: None,
             has_baseline,
             worst,
         })
@@ -93,14 +96,14 @@ impl Regression {
         self.worst.share()
     }
 
-    /// Updates the harm with the slices that have ended at `now_s`, and detects the recovery. Only
+    /// Updates the harm with the slices that have ended at `now`, and detects the recovery. Only
     /// successes end a regression: neither time nor a pause of the clients does.
-    pub fn update(&mut self, series: &Responses, now_s: u64) {
+    pub fn update(&mut self, series: &Responses, now: Timestamp) {
         /// Fewer requests give no useful share.
         const REQUESTS_MIN: u64 = 10;
         let series = self.harm.select(series);
         let symptom = self.harm.symptom;
-        let since = series.during(&(self.since_s..now_s / SLICE_S * SLICE_S));
+        let since = series.during_s(&(self.since.as_secs()..now.as_secs() / SLICE_S * SLICE_S));
 
         let recent = SHARE_SLICES
             .into_iter()
@@ -114,22 +117,25 @@ impl Regression {
         }
 
         if self.harm.share * 2.0 >= self.peak() + self.harm.usual
-            && let Some(failure) =
-                find_failure(&series.during(&(0..self.since_s)), &since.last(9), symptom)
+            && let Some(failure) = find_failure(
+                &series.during(Timestamp::EPOCH..self.since),
+                &since.last(9),
+                symptom,
+            )
         {
             self.harm.failure = failure;
         }
 
-        self.ended_s = self.find_end(&since);
+        self.ended_at = self.find_end(&since);
         // One client can't keep the regression open by failures of its own.
-        if self.ended_s.is_none()
+        if self.ended_at.is_none()
             && let Some(client) = since.last(4).worst_address(symptom)
         {
-            self.ended_s = self.find_end(&since.without(&client));
+            self.ended_at = self.find_end(&since.without(&client));
         }
     }
 
-    fn find_end(&self, since: &Responses) -> Option<u64> {
+    fn find_end(&self, since: &Responses) -> Option<Timestamp> {
         let Harm { symptom, usual, .. } = self.harm;
         let limit = usual + symptom.margin(usual).max((self.peak() - usual) / 10.0);
         let is_recovered = |count| {
@@ -145,8 +151,8 @@ impl Regression {
             .iter()
             .rfind(|(_, sum)| sum.part(symptom).share() >= limit);
         match last_bad {
-            Some((at_s, _)) => Some(at_s + SLICE_S),
-            None => Some(since.start_of_last(usize::MAX)),
+            Some((at_s, _)) => Some(Timestamp::from_secs(at_s + SLICE_S)),
+            None => Some(Timestamp::from_secs(since.start_of_last(usize::MAX))),
         }
     }
 }
@@ -181,7 +187,7 @@ fn find_start(slices: &[(u64, Outcomes)], symptom: Symptom, limit: f64) -> u64 {
 pub(super) fn is_suspect(series: &Responses) -> bool {
     const Z_SCORE_OF_SUSPECTS: f64 = 1.5;
     [5, 27].into_iter().any(|slices| {
-        let before = series.during(&(0..series.start_of_last(slices)));
+        let before = series.during_s(&(0..series.start_of_last(slices)));
         if before.sum().requests() < BASELINE_REQUESTS_MIN {
             return true;
         }

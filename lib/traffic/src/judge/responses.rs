@@ -5,16 +5,19 @@
 
 use std::{
     cmp::Reverse, collections::BTreeMap, fmt, hash::Hash, net::IpAddr, ops::Range, sync::Arc,
+    time::Duration,
 };
 
 use ahash::{HashMap, HashSet};
+use base::clock::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::{Outcomes, Symptom};
 use crate::Variant;
 
-/// The length of a slice in seconds. Slices begin at multiples of it.
-pub const SLICE_S: u64 = 3;
+/// The length of a slice. Slices begin at multiples of it.
+pub const SLICE: Duration = Duration::from_secs(3);
+pub(super) const SLICE_S: u64 = SLICE.as_secs();
 /// The number of slices with requests that keep their time: the longest window, and the unfinished
 /// slice.
 const RECENT_SLICES: usize = 28;
@@ -113,6 +116,11 @@ fn span_s(times_s: &[u64]) -> u64 {
     }
 }
 
+/// Converts times to seconds since the Unix epoch, as the rows store them.
+pub(super) fn whole_seconds(times: &Range<Timestamp>) -> Range<u64> {
+    times.start.as_secs()..times.end.as_secs()
+}
+
 impl Responses {
     /// Adds the responses of another node or route in about the same time. Their rates add up.
     pub fn merge(&mut self, other: &Self) {
@@ -144,9 +152,14 @@ impl Responses {
         sum
     }
 
-    /// Returns the slices that begin in this time. The time 0 has the older responses.
+    /// Returns the slices that begin in this time. The older responses begin at the epoch.
     #[must_use]
-    pub fn during(&self, times_s: &Range<u64>) -> Self {
+    pub fn during(&self, times: Range<Timestamp>) -> Self {
+        self.during_s(&whole_seconds(&times))
+    }
+
+    /// Like [`Self::during`], for seconds since the Unix epoch.
+    pub(super) fn during_s(&self, times_s: &Range<u64>) -> Self {
         let mut part = self.select(|key| times_s.contains(&key.at_s));
         part.seconds = if times_s.start == 0 {
             // The older responses have no times, so subtract the later slices from the total.
@@ -203,9 +216,14 @@ impl Responses {
             .filter_map(|(key, count)| Some((key.failure.as_deref()?, *count)))
     }
 
-    /// Returns the start of each recent slice with requests.
+    /// Returns the start of the oldest recent slice with requests.
     #[must_use]
-    pub fn times_s(&self) -> Vec<u64> {
+    pub fn first_slice_at(&self) -> Option<Timestamp> {
+        self.times_s().first().copied().map(Timestamp::from_secs)
+    }
+
+    /// Returns the start of each recent slice with requests.
+    pub(super) fn times_s(&self) -> Vec<u64> {
         let mut times_s: Vec<u64> = self
             .rows
             .iter()
@@ -229,7 +247,7 @@ impl Responses {
     /// Returns the last slices with requests.
     #[must_use]
     pub fn last(&self, slices: usize) -> Self {
-        self.during(&(self.start_of_last(slices)..u64::MAX))
+        self.during_s(&(self.start_of_last(slices)..u64::MAX))
     }
 
     /// Divides the last slices with requests into `count` periods of `length` slices, if there are
@@ -355,7 +373,7 @@ impl Responses {
     /// Removes the recent slices that begin in this time.
     pub(super) fn remove(&mut self, times_s: &Range<u64>) {
         let times_s = times_s.start.max(1)..times_s.end;
-        self.seconds = self.seconds.saturating_sub(self.during(&times_s).seconds);
+        self.seconds = self.seconds.saturating_sub(self.during_s(&times_s).seconds);
         self.rows.retain(|(key, _)| !times_s.contains(&key.at_s));
     }
 
@@ -385,7 +403,7 @@ impl Responses {
     /// Halves the weight of the older responses, unless they are few.
     pub(super) fn fade(&mut self) {
         const REQUESTS_MIN: u64 = 200;
-        let older = self.during(&(0..1));
+        let older = self.during_s(&(0..1));
         if older.sum().requests() >= REQUESTS_MIN {
             self.seconds -= older.seconds / 2;
             for (key, count) in &mut self.rows {

@@ -1,7 +1,7 @@
 //! Reads the stored statistics as responses. They know the consumers of a route, but not its
 //! addresses.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use super::{
     Failure, Harm, Responses, Symptom,
@@ -106,16 +106,16 @@ fn client_failure(tally: &Tally) -> Failure {
     }
 }
 
-/// Compares the statistics before and after a change, each with its length in seconds. Returns the
+/// Compares the statistics before and after a change, each with its length. Returns the
 /// worst harm of each route that has any. A route without later requests may have lost them to "no
 /// route".
 #[must_use]
 pub fn compare_stored(
-    (before, before_s): (&Counts, u64),
-    (after, after_s): (&Counts, u64),
+    (before, before_length): (&Counts, Duration),
+    (after, after_length): (&Counts, Duration),
 ) -> BTreeMap<String, Harm> {
-    let old = responses(before, before_s, Some(before));
-    let new = responses(after, after_s, Some(before));
+    let old = responses(before, before_length.as_secs(), Some(before));
+    let new = responses(after, after_length.as_secs(), Some(before));
 
     let mut worst = BTreeMap::new();
     for (route, responses) in &old {

@@ -3,6 +3,8 @@ mod simulation;
 
 use std::{net::IpAddr, time::Duration};
 
+use base::clock::Timestamp;
+
 use super::*;
 use crate::{Counts, Fault, Record, Recorder, Variant};
 
@@ -121,10 +123,11 @@ impl Route {
                     recorder.record(recorder.epoch(), record);
                 }
             }
-            self.history.add(self.now_s, Some(&recorder.take()));
+            self.history
+                .add(Timestamp::from_secs(self.now_s), Some(&recorder.take()));
             self.now_s += 1;
         }
-        self.history.add(self.now_s, None);
+        self.history.add(Timestamp::from_secs(self.now_s), None);
         self
     }
 
@@ -133,17 +136,23 @@ impl Route {
     }
 
     fn judge(&self) -> Option<Regression> {
-        let found = Regression::find(&self.series(), self.now_s, &[])?;
-        assert_eq!(self.history.suspects(self.now_s).count(), 1);
+        let found = Regression::find(&self.series(), Timestamp::from_secs(self.now_s), &[])?;
+        assert_eq!(
+            self.history
+                .suspects(Timestamp::from_secs(self.now_s))
+                .count(),
+            1
+        );
         Some(found)
     }
 
     /// Serves as the doctor watches: the incident is updated, and kept out of the baseline.
     fn watch(&mut self, found: &mut Regression, seconds: u64, loads: &[Load]) -> &mut Self {
         for _ in 0..seconds / SLICE_S {
-            self.history.exclude(ROUTE, found.since_s..self.now_s);
+            self.history
+                .exclude(ROUTE, found.since..Timestamp::from_secs(self.now_s));
             self.serve(SLICE_S, loads);
-            found.update(&self.series(), self.now_s);
+            found.update(&self.series(), Timestamp::from_secs(self.now_s));
         }
         self
     }
@@ -162,7 +171,7 @@ fn whatever_replaces_the_successes_is_found_within_18_seconds() {
     ] {
         let found = Route::new().serve(30, GOOD).serve(18, bad).judge().unwrap();
         assert_eq!(
-            (found.harm.symptom, found.since_s, found.harm.usual),
+            (found.harm.symptom, found.since.as_secs(), found.harm.usual),
             (symptom, START_S + 30, 0.0),
             "{bad:?}"
         );
@@ -222,11 +231,11 @@ fn a_scanner_hides_neither_a_lockout_nor_its_end() {
         .judge()
         .unwrap();
     assert_eq!(
-        (found.harm.symptom, found.since_s),
+        (found.harm.symptom, found.since.as_secs()),
         (Symptom::ClientErrors, START_S + 60)
     );
     route.watch(&mut found, 15, &[load(10, 200), load(2_000, 401).from(3)]);
-    assert_eq!(found.ended_s, Some(START_S + 78));
+    assert_eq!(found.ended_at.map(Timestamp::as_secs), Some(START_S + 78));
 }
 
 #[test]
@@ -250,19 +259,36 @@ fn a_regression_lasts_until_the_recovery_and_is_no_baseline() {
         route
             .watch(&mut found, 7_200, bad)
             .watch(&mut found, 600, &[]);
-        assert_eq!((found.harm.share, found.ended_s), (1.0, None));
+        assert_eq!(
+            (found.harm.share, found.ended_at.map(Timestamp::as_secs)),
+            (1.0, None)
+        );
 
         route.watch(&mut found, 15, GOOD);
         assert_eq!(
-            (found.harm.share, found.peak(), found.ended_s),
+            (
+                found.harm.share,
+                found.peak(),
+                found.ended_at.map(Timestamp::as_secs)
+            ),
             (0.0, 1.0, Some(START_S + 7_275))
         );
 
-        route.history.exclude(ROUTE, found.since_s..START_S + 7_275);
+        route
+            .history
+            .exclude(ROUTE, found.since..Timestamp::from_secs(START_S + 7_275));
         route.serve(15, bad);
-        let earlier = found.since_s..START_S + 7_275;
-        let again = Regression::find(&route.series(), route.now_s, &[earlier]).unwrap();
-        assert_eq!((again.since_s, again.harm.usual), (START_S + 7_890, 0.0));
+        let earlier = found.since..Timestamp::from_secs(START_S + 7_275);
+        let again = Regression::find(
+            &route.series(),
+            Timestamp::from_secs(route.now_s),
+            &[earlier],
+        )
+        .unwrap();
+        assert_eq!(
+            (again.since.as_secs(), again.harm.usual),
+            (START_S + 7_890, 0.0)
+        );
     }
 }
 
@@ -342,7 +368,11 @@ fn stored(seconds: u32, loads: &[Load]) -> Counts {
 #[test]
 fn stored_statistics_are_the_baseline_after_a_restart() {
     let mut route = Route::new();
-    route.history.restore(&stored(600, GOOD), 600, START_S);
+    route.history.restore(
+        &stored(600, GOOD),
+        Duration::from_secs(600),
+        Timestamp::from_secs(START_S),
+    );
     assert_eq!(
         route
             .serve(18, &[load(10, 401)])
@@ -357,7 +387,10 @@ fn stored_statistics_are_the_baseline_after_a_restart() {
 #[test]
 fn stored_statistics_are_compared_by_the_same_rules() {
     let worse = |after: &[Load]| {
-        let found = compare_stored((&stored(60, GOOD), 60), (&stored(60, after), 60));
+        let found = compare_stored(
+            (&stored(60, GOOD), Duration::from_secs(60)),
+            (&stored(60, after), Duration::from_secs(60)),
+        );
         found.get(ROUTE).map(|harm| harm.symptom)
     };
     assert_eq!(worse(&[load(9, 200), load(1, 502)]), Some(Symptom::Errors));

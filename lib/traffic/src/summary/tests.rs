@@ -56,8 +56,15 @@ fn use_summary(summary: &Summary) {
         Query::new(by).answer(&sum, |_| None).unwrap();
     }
 
-    let _ = crate::compare_stored((&counts(), 60), (sum.counts(), 60));
-    crate::History::default().restore(sum.counts(), 60, 60);
+    let _ = crate::compare_stored(
+        (&counts(), Duration::from_secs(60)),
+        (sum.counts(), Duration::from_secs(60)),
+    );
+    crate::History::default().restore(
+        sum.counts(),
+        Duration::from_secs(60),
+        Timestamp::from_secs(60),
+    );
     let again = sum.counts().summary(
         Timestamp::range_from_secs(summary.from_s..summary.to_s),
         Parts::ALL,

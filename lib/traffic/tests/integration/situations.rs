@@ -19,7 +19,7 @@ use std::{
 
 use base::clock::{self, Timestamp};
 use traffic::{
-    Fault, Harm, History, Measurement, Record, Recorder, SLICE_S, Variant, Verdict, Watcher,
+    Fault, Harm, History, Measurement, Record, Recorder, SLICE, Variant, Verdict, Watcher,
 };
 
 const ROUTE: &str = "shop";
@@ -412,13 +412,13 @@ impl Situation {
         });
         for (now_s, requests) in (start_s..).zip(self.requests(&mut nodes, start_s)) {
             for node in &mut nodes {
-                node.history.add(now_s, None);
+                node.history.add(Timestamp::from_secs(now_s), None);
                 if now_s == change_s {
                     node.history.begin_measurements(self.watcher(), once(ROUTE));
                 }
             }
             if now_s > change_s
-                && now_s.is_multiple_of(SLICE_S)
+                && now_s.is_multiple_of(SLICE.as_secs())
                 && let Some(harm) = self.judge(&nodes, Some(now_s))
             {
                 return Some((now_s - change_s, harm));
@@ -428,7 +428,8 @@ impl Situation {
                 recorder.record(recorder.epoch(), record);
             }
             for node in nodes.iter_mut().filter(|node| !node.recorder.is_empty()) {
-                node.history.add(now_s, Some(&node.recorder.take()));
+                node.history
+                    .add(Timestamp::from_secs(now_s), Some(&node.recorder.take()));
             }
         }
 
@@ -455,12 +456,11 @@ impl Situation {
             sum
         };
         let harms = match self.rollout {
-            Rollout::Guard => merge(nodes).judge_change(None, now_s),
-            Rollout::OneNodeFirst => {
-                merge(&nodes[..1]).judge_change(Some(&merge(&nodes[1..])), now_s)
-            }
-            Rollout::Canary => merge(nodes).judge_canary(false, now_s),
-            Rollout::LastStep => merge(nodes).judge_canary(true, now_s),
+            Rollout::Guard => merge(nodes).judge_change(None, now_s.map(Timestamp::from_secs)),
+            Rollout::OneNodeFirst => merge(&nodes[..1])
+                .judge_change(Some(&merge(&nodes[1..])), now_s.map(Timestamp::from_secs)),
+            Rollout::Canary => merge(nodes).judge_canary(false, now_s.map(Timestamp::from_secs)),
+            Rollout::LastStep => merge(nodes).judge_canary(true, now_s.map(Timestamp::from_secs)),
         };
         harms
             .into_iter()

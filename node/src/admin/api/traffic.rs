@@ -392,14 +392,13 @@ async fn compare(node: Arc<Node>, call: Call<CompareTraffic>) -> Answer<TrafficC
     // The cluster may be younger than the first side, and the second side may not have ended.
     let before = (
         &add_up(&answers, 0),
-        minute_s.saturating_sub(first_s(&answers).unwrap_or(minute_s)),
+        Duration::from_secs(minute_s.saturating_sub(first_s(&answers).unwrap_or(minute_s))),
     );
     let after = (
         &add_up(&answers, 1),
-        sides[1]
-            .end
-            .min(Timestamp::now().as_secs())
-            .saturating_sub(sides[1].start),
+        Timestamp::from_secs(sides[1].end)
+            .min(Timestamp::now())
+            .since(Timestamp::from_secs(sides[1].start)),
     );
     let mut harms = traffic::compare_stored(before, after);
     if let Some(change) = Change::new(&past, Revision(revision)).filter(|change| change.can_revert)

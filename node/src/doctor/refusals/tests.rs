@@ -1,5 +1,6 @@
 use std::net::Ipv4Addr;
 
+use base::clock::Timestamp;
 use gateway_proxy::Reason;
 use traffic::{Fault, History, Record, Recorder};
 
@@ -75,7 +76,7 @@ impl Load {
                     );
                 }
             }
-            history.add(from_s, Some(&recorder.take()));
+            history.add(Timestamp::from_secs(from_s), Some(&recorder.take()));
         }
         history.flush();
         history.series("shop").unwrap()

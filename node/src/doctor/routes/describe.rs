@@ -27,13 +27,13 @@ impl Incidents {
     pub(in crate::doctor) fn add_to(&mut self, found: &mut Vec<FoundProblem>) {
         let mut by_cause = BTreeMap::<_, Vec<&Incident>>::new();
         for incident in self.0.iter_mut().filter(|incident| !incident.is_accepted) {
-            if incident.regression.ended_s.is_none()
+            if incident.regression.ended_at.is_none()
                 && let Some(dependency) = incident.find_dependency(found)
             {
                 incident.dependency = Some(dependency.clone());
             }
             by_cause
-                .entry((incident.cause(), incident.regression.ended_s.is_some()))
+                .entry((incident.cause(), incident.regression.ended_at.is_some()))
                 .or_default()
                 .push(incident);
         }
@@ -60,7 +60,7 @@ impl Incident {
     /// Returns the problem that explains the incident.
     fn find_dependency<'a>(&self, found: &'a [FoundProblem]) -> Option<&'a FoundProblem> {
         let explains = |problem: &&FoundProblem| {
-            let is_new = problem.since_ms + WARNING_AGE_MAX_MS >= self.regression.since_s * 1_000;
+            let is_new = problem.since_ms + WARNING_AGE_MAX_MS >= self.regression.since.as_millis();
             matches!(self.harm().symptom, Symptom::Errors | Symptom::Slow)
                 // The refusals of a limit are client errors, whatever their status.
                 && problem.problem != ProblemKind::LimitRefuses
@@ -191,11 +191,14 @@ fn describe(incidents: &[&Incident]) -> Option<FoundProblem> {
     }
     let regressions = || incidents.iter().map(|incident| &incident.regression);
     Some(FoundProblem {
-        since_ms: regressions().map(|regression| regression.since_s).min()? * 1_000,
+        since_ms: regressions()
+            .map(|regression| regression.since)
+            .min()?
+            .as_millis(),
         ended_ms: regressions()
-            .filter_map(|regression| regression.ended_s)
+            .filter_map(|regression| regression.ended_at)
             .max()
-            .map(|ended_s| ended_s * 1_000),
+            .map(Timestamp::as_millis),
         routes,
         impact: Some(impact),
         ..problem.critical()

@@ -42,7 +42,7 @@ pub(in crate::doctor) async fn find_outliers(doctor: &Doctor, node: &Node, membe
         .0
         .iter()
         .filter(|one| one.needs_outliers())
-        .map(|one| one.regression.since_s)
+        .map(|one| one.regression.since.as_secs())
         .min();
     let Some(since_s) = since_s else { return };
 
@@ -99,7 +99,7 @@ impl Incident {
     /// True if the incident may come from some targets. During the recovery, the last result stays.
     fn needs_outliers(&self) -> bool {
         let regression = &self.regression;
-        regression.ended_s.is_none()
+        regression.ended_at.is_none()
             && regression.harm.share * 2.0 >= regression.peak()
             && self.row.routes.len() == 1
             && self.harm().failure.upstream.is_some()

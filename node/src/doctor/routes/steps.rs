@@ -29,7 +29,7 @@ impl Incidents {
         for index in 0..self.0.len() {
             let incident = &self.0[index];
             if let [route] = &incident.row.routes[..]
-                && incident.regression.ended_s.is_none()
+                && incident.regression.ended_at.is_none()
                 && incident.harm().symptom != Symptom::ClientErrors
                 && incident.harm().failure.upstream.is_none()
                 && incident.harm().failure.policy.is_none()
@@ -51,8 +51,8 @@ impl Incidents {
             other.harm().symptom == incident.harm().symptom
                 && other
                     .regression
-                    .ended_s
-                    .is_none_or(|ended_s| ended_s > incident.regression.since_s)
+                    .ended_at
+                    .is_none_or(|ended_at| ended_at > incident.regression.since)
         });
         alike
             .filter_map(|other| other.harm().failure.upstream.as_deref())

@@ -1,3 +1,4 @@
+use base::clock::Timestamp;
 use model::api::Impact;
 use traffic::{Failure, History, Record, Recorder};
 
@@ -29,7 +30,7 @@ fn series(before: [u32; 3], after: [u32; 3]) -> Responses {
                 )
             }
         }
-        history.add(from_s, Some(&recorder.take()));
+        history.add(Timestamp::from_secs(from_s), Some(&recorder.take()));
     }
     history.flush();
     history.series(NONE).unwrap()
@@ -122,7 +123,7 @@ fn an_incident_is_not_judged_without_its_traffic() {
         NOW_S + SILENCE_MAX_S
     ));
     let without_failing_node = answers(&[(1, "shop", &good)]);
-    assert!(!is_judged(&without_failing_node, NOW_S + SLICE_S));
+    assert!(!is_judged(&without_failing_node, NOW_S + SLICE.as_secs()));
     assert!(is_judged(&without_failing_node, NOW_S + SILENCE_MAX_S));
 }
 
@@ -143,7 +144,7 @@ fn incidents_take_turns_if_their_routes_do_not_fit_into_one_query() {
     );
     let mut incidents = Incidents(vec![small, large]);
     assert_eq!(incidents.watched().len(), ROUTES_MAX);
-    incidents.0[1].measured_s = NOW_S + SLICE_S;
+    incidents.0[1].measured_s = NOW_S + SLICE.as_secs();
     assert_eq!(incidents.watched(), traffic.asked);
 }
 

@@ -1,3 +1,5 @@
+use base::clock::Timestamp;
+
 use super::*;
 
 const BUSY: &[Load] = &[load(20, 200)];
@@ -20,7 +22,7 @@ impl Route {
         self.begin(Watcher::Guard)
             .serve(unfinished_s + seconds, after);
         self.measurement(Watcher::Guard)
-            .judge_change(None, Some(self.now_s))
+            .judge_change(None, Some(Timestamp::from_secs(self.now_s)))
             .into_iter()
             .next()
     }
@@ -94,7 +96,9 @@ fn harm_begins_with_a_revision_only_if_it_precedes_the_change_of_targets() {
             .serve(1, &first)
             .serve(11, &[of(0, 20, 500)]);
         let measurement = route.measurement(Watcher::Guard);
-        let harm = measurement.judge_change(None, Some(route.now_s)).remove(0);
+        let harm = measurement
+            .judge_change(None, Some(Timestamp::from_secs(route.now_s)))
+            .remove(0);
         assert_eq!(
             harm.began_with(2, [&measurement.before, &measurement.after]),
             expected,
@@ -152,7 +156,11 @@ fn redirects_or_client_errors_that_become_errors_are_no_repair() {
             .serve(30, &sides(&before, &after))
             .measurement(Watcher::Canary);
         assert_eq!(
-            verdict(measurement.judge_canary(false, Some(route.now_s)).pop()),
+            verdict(
+                measurement
+                    .judge_canary(false, Some(Timestamp::from_secs(route.now_s)))
+                    .pop()
+            ),
             Some((Symptom::Errors, None))
         );
     }
@@ -184,7 +192,7 @@ fn the_bursts_of_one_address_delay_no_revert() {
 
     let found = route
         .measurement(Watcher::Guard)
-        .judge_change(None, Some(route.now_s));
+        .judge_change(None, Some(Timestamp::from_secs(route.now_s)));
     assert_eq!(
         verdict(found.into_iter().next()),
         Some((Symptom::Errors, None))
@@ -479,7 +487,10 @@ fn an_incident_that_has_ended_excuses_no_change() {
         .serve(30, BUSY)
         .serve(30, &[load(20, 500)])
         .serve(15, BUSY);
-    route.history.exclude(ROUTE, START_S + 30..START_S + 60);
+    route.history.exclude(
+        ROUTE,
+        Timestamp::range_from_secs(START_S + 30..START_S + 60),
+    );
     assert_eq!(
         verdict(route.change(9, &[load(20, 200).taking(400)])),
         Some((Symptom::Slow, None))
@@ -524,7 +535,7 @@ fn a_canary_fails_only_if_it_has_fewer_successes_than_the_stable_side() {
         verdict(
             [Some(route.now_s), None]
                 .into_iter()
-                .flat_map(|now_s| measurement.judge_canary(false, now_s))
+                .flat_map(|now_s| measurement.judge_canary(false, now_s.map(Timestamp::from_secs)))
                 .next(),
         )
     };
@@ -585,7 +596,7 @@ fn the_last_step_is_compared_with_the_stable_side_of_the_step_before() {
         verdict(
             route
                 .measurement(Watcher::Canary)
-                .judge_canary(true, Some(route.now_s))
+                .judge_canary(true, Some(Timestamp::from_secs(route.now_s)))
                 .into_iter()
                 .next(),
         )

@@ -3,6 +3,8 @@
 
 use std::sync::Arc;
 
+use base::clock::Timestamp;
+
 use super::*;
 use crate::judge::responses::Key;
 
@@ -116,7 +118,7 @@ impl Model {
         (side, part): (Variant, f64),
         weather: Weather,
     ) {
-        history.add(at_s, None);
+        history.add(Timestamp::from_secs(at_s), None);
         let drift = 0.2 * ((at_s as f64 / 600.0 + self.phase) * std::f64::consts::TAU).sin();
         let all = 3.0 * part * self.requests_per_s * (1.0 + drift);
         let is_burst = |at_s: &u64| {
@@ -187,12 +189,12 @@ impl Model {
         }
         history.begin_measurements(Watcher::Guard, [ROUTE].into_iter());
 
-        let is_harmful = |history: &mut History, now_s| {
+        let is_harmful = |history: &mut History, now_s: Option<u64>| {
             history.flush();
             reverts(
                 &history
                     .measurement(Watcher::Guard, [ROUTE].into_iter())
-                    .judge_change(None, now_s),
+                    .judge_change(None, now_s.map(Timestamp::from_secs)),
             )
         };
         (CHANGE_S..CHANGE_S + seconds).step_by(3).any(|at_s| {
@@ -441,7 +443,7 @@ fn a_change_on_one_node_is_not_reverted_if_the_other_nodes_fail_alike() {
             let [first, others] = nodes
                 .each_ref()
                 .map(|node| node.measurement(Watcher::Guard, [ROUTE].into_iter()));
-            reverts(&first.judge_change(Some(&others), Some(at_s + SLICE_S)))
+            reverts(&first.judge_change(Some(&others), Some(Timestamp::from_secs(at_s + SLICE_S))))
                 || (at_s + SLICE_S == CHANGE_S + 90
                     && reverts(&first.judge_change(Some(&others), None)))
         })
@@ -497,7 +499,7 @@ fn one_hostile_address_hides_at_most_2_percent_of_lockouts() {
 /// stable side and of the canary, by the seconds since the start.
 fn has_failed(mut model: Model, part: f64, weather: impl Fn(u64) -> [Weather; 2]) -> bool {
     let mut history = History::default();
-    history.add(CHANGE_S - SLICE_S, None);
+    history.add(Timestamp::from_secs(CHANGE_S - SLICE_S), None);
     history.begin_measurements(Watcher::Canary, [ROUTE].into_iter());
     (CHANGE_S..CHANGE_S + GUARD_S).step_by(3).any(|at_s| {
         let [stable, canary] = weather(at_s - CHANGE_S);
@@ -505,7 +507,7 @@ fn has_failed(mut model: Model, part: f64, weather: impl Fn(u64) -> [Weather; 2]
         model.serve(&mut history, at_s, (Variant::Canary, part), canary);
         history.flush();
         let measurement = history.measurement(Watcher::Canary, [ROUTE].into_iter());
-        reverts(&measurement.judge_canary(false, Some(at_s + SLICE_S)))
+        reverts(&measurement.judge_canary(false, Some(Timestamp::from_secs(at_s + SLICE_S))))
             || (at_s + SLICE_S == CHANGE_S + GUARD_S
                 && reverts(&measurement.judge_canary(false, None)))
     })
@@ -608,9 +610,17 @@ fn false_alarms(requests_per_s: f64, failures: f64, seed: u64) -> usize {
         }
 
         let now_s = at_s + SLICE_S;
-        history.add(now_s, None);
-        if history.suspects(now_s).next().is_some()
-            && Regression::find(&history.series(ROUTE).unwrap(), now_s, &[]).is_some()
+        history.add(Timestamp::from_secs(now_s), None);
+        if history
+            .suspects(Timestamp::from_secs(now_s))
+            .next()
+            .is_some()
+            && Regression::find(
+                &history.series(ROUTE).unwrap(),
+                Timestamp::from_secs(now_s),
+                &[],
+            )
+            .is_some()
         {
             alarms += 1;
             history.accept(ROUTE);
