@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use aws_lc_rs::{constant_time, digest, hmac, rand};
-use base::hex;
+use base::{clock::Timestamp, hex};
 use model::{
     Name,
     cluster::{AdminToken, Cluster, GossipKey, JoinToken, Role, Secret},
@@ -77,13 +77,13 @@ impl Admin {
     }
 
     /// The part of the token that is stored.
-    pub fn stored(&self, role: Role, label: String, expires_at_ms: Option<u64>) -> AdminToken {
+    pub fn stored(&self, role: Role, label: String, expires_at: Option<Timestamp>) -> AdminToken {
         AdminToken {
             digest: sha256_hex(self.secret.as_bytes()),
             role,
             upstream: None,
             label,
-            expires_at_ms,
+            expires_at_ms: expires_at.map(Timestamp::as_millis),
         }
     }
 }
@@ -128,7 +128,7 @@ impl Join {
     }
 
     /// The part of the token that is stored.
-    pub fn stored(&self, expires_at_ms: u64, uses: u32) -> JoinToken {
+    pub(crate) fn stored(&self, expires_at_ms: u64, uses: u32) -> JoinToken {
         JoinToken {
             digest: self.digest(),
             expires_at_ms,
@@ -181,17 +181,17 @@ impl JoinSecret {
 }
 
 /// Returns the id and the stored form of the admin token `text`, or `None` if it is invalid at
-/// `now_ms` (milliseconds since the Unix epoch). The secret is compared in constant time.
+/// `now`. The secret is compared in constant time.
 pub fn verify_admin<'c>(
     cluster: &'c Cluster,
     text: &str,
-    now_ms: u64,
+    now: Timestamp,
 ) -> Option<(&'c str, &'c AdminToken)> {
     let token = Admin::parse(text).ok()?;
     let (id, known) = cluster.admin_token(&token.id)?;
     let shown = sha256_hex(token.secret.as_bytes());
     let good = constant_time_eq(&shown, &known.digest)
-        && known.expires_at_ms.is_none_or(|end| now_ms < end);
+        && known.expires_at_ms.is_none_or(|end| now.as_millis() < end);
     good.then_some((id, known))
 }
 
@@ -321,20 +321,33 @@ mod tests {
     fn an_admin_token_has_its_role_until_it_expires() {
         let token = Admin::generate();
         let mut cluster = Cluster::default();
-        let stored = token.stored(Role::Operator, "ci".to_owned(), Some(1_000));
+        let stored = token.stored(
+            Role::Operator,
+            "ci".to_owned(),
+            Some(Timestamp::from_millis(1_000)),
+        );
         cluster.admin_tokens.insert(token.id.clone(), stored);
         assert_eq!(
-            verify_admin(&cluster, &token.text(), 999),
+            verify_admin(&cluster, &token.text(), Timestamp::from_millis(999)),
             Some((&*token.id, &cluster.admin_tokens[&token.id]))
         );
-        assert_eq!(verify_admin(&cluster, &token.text(), 1_000), None);
+        assert_eq!(
+            verify_admin(&cluster, &token.text(), Timestamp::from_millis(1_000)),
+            None
+        );
 
         let forged = Admin {
             secret: hex::encode(&[1; SECRET_BYTES]),
             ..token.clone()
         };
-        assert_eq!(verify_admin(&cluster, &forged.text(), 0), None);
-        assert_eq!(verify_admin(&cluster, &Admin::generate().text(), 0), None);
+        assert_eq!(
+            verify_admin(&cluster, &forged.text(), Timestamp::EPOCH),
+            None
+        );
+        assert_eq!(
+            verify_admin(&cluster, &Admin::generate().text(), Timestamp::EPOCH),
+            None
+        );
     }
 
     #[test]

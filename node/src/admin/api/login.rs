@@ -109,7 +109,11 @@ async fn log_in(node: Arc<Node>, call: Call<LogIn>) -> Answer<NewLogin> {
     });
     let token = tokens::Admin::generate();
     let expires_at_ms = Timestamp::now().as_millis() + clock::millis(lifetime);
-    let stored = token.stored(role, label.clone(), Some(expires_at_ms));
+    let stored = token.stored(
+        role,
+        label.clone(),
+        Some(Timestamp::from_millis(expires_at_ms)),
+    );
     let login = Login {
         token: stored,
         sso,

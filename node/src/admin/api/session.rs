@@ -47,8 +47,12 @@ async fn begin(node: Arc<Node>, call: Call<BeginSession>) -> Answer<Session> {
     };
     let token = bearer(&call.headers).ok_or_else(missing)?;
     let cluster = node.member()?.consensus.cluster().borrow().clone();
-    let issued =
-        issue(&cluster, token, Timestamp::now().as_secs() + LIFETIME_S).ok_or_else(missing)?;
+    let issued = issue(
+        &cluster,
+        token,
+        Timestamp::from_secs(Timestamp::now().as_secs() + LIFETIME_S),
+    )
+    .ok_or_else(missing)?;
     let reply = set_cookie(describe(call.context, true)?, &issued.cookie, LIFETIME_S)?;
     Ok(reply.with_header(KEY_HEADER, header_value(&issued.key)?))
 }

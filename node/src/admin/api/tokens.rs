@@ -148,7 +148,11 @@ async fn make_admin(node: Arc<Node>, call: Call<CreateAdminToken>) -> Answer<New
         id: token.id.clone(),
         token: AdminToken {
             upstream: request.upstream,
-            ..token.stored(request.role, request.label, expires_at_ms)
+            ..token.stored(
+                request.role,
+                request.label,
+                expires_at_ms.map(Timestamp::from_millis),
+            )
         },
     };
     let member = &*node.member()?;

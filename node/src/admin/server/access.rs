@@ -33,9 +33,9 @@ impl Credential {
     /// Returns the caller if the credential is valid now.
     fn verify(&self, cluster: &Cluster) -> Option<Caller> {
         let (id, token) = match self {
-            Self::Token(token) => verify_admin(cluster, &token.0, Timestamp::now().as_millis()),
+            Self::Token(token) => verify_admin(cluster, &token.0, Timestamp::now()),
             Self::Session { cookie, key } => {
-                credentials::verify(cluster, &cookie.0, &key.0, Timestamp::now().as_millis())
+                credentials::verify(cluster, &cookie.0, &key.0, Timestamp::now())
             }
         }?;
         let label = token.label.clone();

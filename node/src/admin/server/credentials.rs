@@ -11,7 +11,7 @@ use aws_lc_rs::{
     aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey},
     hmac,
 };
-use base::hex;
+use base::{clock::Timestamp, hex};
 use http::{HeaderMap, Request, header};
 use model::cluster::{AdminToken, Cluster};
 
@@ -77,9 +77,9 @@ pub fn key(headers: &HeaderMap) -> &str {
 }
 
 /// Creates a session for this admin token. Returns `None` if the cluster is not formed.
-pub fn issue(cluster: &Cluster, token: &str, expires_s: u64) -> Option<Issued> {
+pub fn issue(cluster: &Cluster, token: &str, expires_at: Timestamp) -> Option<Issued> {
     let key = tokens::secret().0;
-    let expires_s = expires_s.to_string();
+    let expires_s = expires_at.as_secs().to_string();
     let mut sealed = token.as_bytes().to_vec();
     let nonce = Nonce::assume_unique_for_key(NONCE);
     derive_cipher(cluster, &key)?
@@ -91,24 +91,24 @@ pub fn issue(cluster: &Cluster, token: &str, expires_s: u64) -> Option<Issued> {
     })
 }
 
-/// Returns the session's token with its id, or `None` if the session is invalid at `now_ms`.
+/// Returns the session's token with its id, or `None` if the session is invalid at `now`.
 pub fn verify<'c>(
     cluster: &'c Cluster,
     cookie: &str,
     key: &str,
-    now_ms: u64,
+    now: Timestamp,
 ) -> Option<(&'c str, &'c AdminToken)> {
     let (expires_s, digits) = cookie.split_once('.')?;
     expires_s
         .parse::<u64>()
         .ok()
-        .filter(|expires_s| now_ms / 1_000 < *expires_s)?;
+        .filter(|expires_s| now.as_secs() < *expires_s)?;
     let mut sealed = hex::decode(digits).filter(|sealed| hex::encode(sealed) == digits)?;
     let nonce = Nonce::assume_unique_for_key(NONCE);
     let token = derive_cipher(cluster, key)?
         .open_in_place(nonce, Aad::from(expires_s), &mut sealed)
         .ok()?;
-    tokens::verify_admin(cluster, std::str::from_utf8(token).ok()?, now_ms)
+    tokens::verify_admin(cluster, std::str::from_utf8(token).ok()?, now)
 }
 
 /// Derives the cipher of a session from its key and the pepper, so that `rotate-secrets` ends the
@@ -146,7 +146,11 @@ mod tests {
         let token = Admin::generate();
         let admin_tokens = [(
             token.id.clone(),
-            token.stored(Role::Viewer, "ana".into(), Some(9_000)),
+            token.stored(
+                Role::Viewer,
+                "ana".into(),
+                Some(Timestamp::from_millis(9_000)),
+            ),
         )]
         .into();
         (
@@ -162,11 +166,18 @@ mod tests {
     #[test]
     fn a_session_ends_at_its_time_with_its_token_and_with_the_pepper() {
         let role = |cluster: &Cluster, session: &Issued, now_ms| {
-            verify(cluster, &session.cookie, &session.key, now_ms).map(|(_, token)| token.role)
+            verify(
+                cluster,
+                &session.cookie,
+                &session.key,
+                Timestamp::from_millis(now_ms),
+            )
+            .map(|(_, token)| token.role)
         };
         let (mut cluster, token) = cluster();
-        let [short, long] =
-            [5, 50].map(|expires_s| issue(&cluster, &token.text(), expires_s).unwrap());
+        let [short, long] = [5, 50].map(|expires_s| {
+            issue(&cluster, &token.text(), Timestamp::from_secs(expires_s)).unwrap()
+        });
         assert_eq!(
             [4_999, 5_000].map(|now_ms| role(&cluster, &short, now_ms)),
             [Some(Role::Viewer), None]
@@ -193,19 +204,25 @@ mod tests {
             token.id.clone(),
             cluster.admin_tokens[&token.id].digest.clone(),
         ] {
-            let Issued { cookie, key } = issue(&cluster, &text, 5).unwrap();
-            assert_eq!(verify(&cluster, &cookie, &key, 0), None);
+            let Issued { cookie, key } = issue(&cluster, &text, Timestamp::from_secs(5)).unwrap();
+            assert_eq!(verify(&cluster, &cookie, &key, Timestamp::EPOCH), None);
         }
     }
 
     #[test]
     fn no_part_of_a_cookie_can_be_changed() {
         let (cluster, token) = cluster();
-        let Issued { cookie, key } = issue(&cluster, &token.text(), 5).unwrap();
+        let Issued { cookie, key } =
+            issue(&cluster, &token.text(), Timestamp::from_secs(5)).unwrap();
         let sealed = cookie.strip_prefix("5.").unwrap();
         for head in ["6", "+5", "05", "", "5.", "99999999999999999999999"] {
             assert_eq!(
-                verify(&cluster, &format!("{head}.{sealed}"), &key, 0),
+                verify(
+                    &cluster,
+                    &format!("{head}.{sealed}"),
+                    &key,
+                    Timestamp::EPOCH
+                ),
                 None,
                 "{head}"
             );
@@ -216,17 +233,28 @@ mod tests {
             &cookie[..cookie.len() - 2],
             &cookie.to_uppercase(),
         ] {
-            assert_eq!(verify(&cluster, changed, &key, 0), None, "{changed}");
+            assert_eq!(
+                verify(&cluster, changed, &key, Timestamp::EPOCH),
+                None,
+                "{changed}"
+            );
         }
     }
 
     #[test]
     fn a_stolen_half_of_a_session_is_useless() {
         let (cluster, token) = cluster();
-        let [stolen, other] = [(); 2].map(|()| issue(&cluster, &token.text(), 5).unwrap());
-        assert_eq!(verify(&cluster, &stolen.cookie, "", 0), None);
-        assert_eq!(verify(&cluster, &stolen.cookie, &other.key, 0), None);
-        assert_eq!(verify(&cluster, &other.cookie, &stolen.key, 0), None);
+        let [stolen, other] =
+            [(); 2].map(|()| issue(&cluster, &token.text(), Timestamp::from_secs(5)).unwrap());
+        assert_eq!(verify(&cluster, &stolen.cookie, "", Timestamp::EPOCH), None);
+        assert_eq!(
+            verify(&cluster, &stolen.cookie, &other.key, Timestamp::EPOCH),
+            None
+        );
+        assert_eq!(
+            verify(&cluster, &other.cookie, &stolen.key, Timestamp::EPOCH),
+            None
+        );
     }
 
     #[test]

@@ -143,7 +143,8 @@ impl Fixture {
         let token = tokens::Join::generate(founded.identity.ca_sha256().unwrap());
         let stored = token.stored(Timestamp::now().as_millis() + 3_600_000, 2);
         cluster.join_tokens.insert(token.id.clone(), stored);
-        let (_, first) = tokens::verify_admin(&cluster, &founded.admin_token, 0).unwrap();
+        let (_, first) =
+            tokens::verify_admin(&cluster, &founded.admin_token, Timestamp::EPOCH).unwrap();
         assert_eq!((&*first.label, first.role), ("admin", Role::Admin));
 
         let group = Shared {

@@ -4,7 +4,7 @@
 //! new token. The string is also parsed as an `Accept-Encoding` header, as for the console's static
 //! files.
 
-use base::hex;
+use base::{clock::Timestamp, hex};
 use http::{HeaderValue, Request};
 use model::cluster::{Cluster, Founding, Role, Secret};
 use node::{
@@ -78,16 +78,24 @@ fn check_text(text: &str, at: usize, to: u8) {
 /// The token must be valid until it expires, and must not match other stored tokens.
 fn check_admin_token(token: &tokens::Admin, text: &str) {
     let mut cluster = Cluster::default();
-    let stored = token.stored(Role::Operator, "label".into(), Some(1_000));
+    let stored = token.stored(
+        Role::Operator,
+        "label".into(),
+        Some(Timestamp::from_millis(1_000)),
+    );
     cluster.admin_tokens.insert(token.id.clone(), stored);
     assert_eq!(
-        tokens::verify_admin(&cluster, text, 999).map(|(_, token)| token.role),
+        tokens::verify_admin(&cluster, text, Timestamp::from_millis(999))
+            .map(|(_, token)| token.role),
         Some(Role::Operator)
     );
-    assert_eq!(tokens::verify_admin(&cluster, text, 1_000), None);
+    assert_eq!(
+        tokens::verify_admin(&cluster, text, Timestamp::from_millis(1_000)),
+        None
+    );
     let other = tokens::Admin::generate().stored(Role::Admin, "other".into(), None);
     cluster.admin_tokens.insert(token.id.clone(), other);
-    assert_eq!(tokens::verify_admin(&cluster, text, 0), None);
+    assert_eq!(tokens::verify_admin(&cluster, text, Timestamp::EPOCH), None);
 }
 
 fn check_generated(bytes: &[u8], at: usize, to: u8) {
@@ -132,10 +140,12 @@ fn check_session(bytes: &[u8], at: usize, to: u8) {
         token.stored(Role::Admin, "ana".into(), None),
     );
 
-    let is_valid =
-        |cookie: &str, key: &str| credentials::verify(&cluster, cookie, key, 0).is_some();
+    let is_valid = |cookie: &str, key: &str| {
+        credentials::verify(&cluster, cookie, key, Timestamp::EPOCH).is_some()
+    };
     let credentials::Issued { cookie, key } =
-        credentials::issue(&cluster, &token.text(), 5).expect("the cluster is formed");
+        credentials::issue(&cluster, &token.text(), Timestamp::from_secs(5))
+            .expect("the cluster is formed");
     assert!(is_valid(&cookie, &key));
     assert!(damaged(&cookie, at, to).is_none_or(|other| !is_valid(&other, &key)));
     assert!(damaged(&key, at, to).is_none_or(|other| !is_valid(&cookie, &other)));
@@ -158,8 +168,12 @@ fn check_session(bytes: &[u8], at: usize, to: u8) {
     let headers = request.headers();
     assert!(!credentials::is_same_origin(&request));
     assert!(
-        credentials::bearer(headers)
-            .is_none_or(|token| tokens::verify_admin(&cluster, token, 0).is_none())
+        credentials::bearer(headers).is_none_or(|token| tokens::verify_admin(
+            &cluster,
+            token,
+            Timestamp::EPOCH
+        )
+        .is_none())
     );
     assert!(
         credentials::cookie(headers)
