@@ -43,16 +43,6 @@ pub fn set(now: Duration) {
     );
 }
 
-/// Returns the seconds since the Unix epoch.
-pub fn unix_s() -> u64 {
-    unix_time().as_secs()
-}
-
-/// Returns the milliseconds since the Unix epoch.
-pub fn unix_ms() -> u64 {
-    millis(unix_time())
-}
-
 /// Returns the whole milliseconds of a duration, or `u64::MAX` if it has more.
 pub fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
@@ -61,9 +51,4 @@ pub fn millis(duration: Duration) -> u64 {
 /// Returns the whole microseconds of a duration, or `u64::MAX` if it has more.
 pub fn micros(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
-}
-
-/// Returns the microseconds since the Unix epoch.
-pub fn unix_us() -> u64 {
-    u64::try_from(unix_time().as_micros()).unwrap_or(u64::MAX)
 }
