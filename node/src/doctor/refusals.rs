@@ -197,9 +197,8 @@ impl LimitedRoute {
         busiest_address: Option<IpAddr>,
         now_s: u64,
     ) -> Option<Self> {
-        let window = series.during(Timestamp::range_from_secs(
-            now_s.saturating_sub(WINDOW_S)..now_s,
-        ));
+        let times = Timestamp::range_from_secs(now_s.saturating_sub(WINDOW_S)..now_s);
+        let window = series.during(times);
         let policy = find_strictest_limit(&window)?;
         let share = find_lasting_share(
             |times_s| count_requests(&series.during(Timestamp::range_from_secs(times_s)), policy),

@@ -57,8 +57,8 @@ async fn rotate_due(
     config: &Config,
     is_time_confirmed: bool,
 ) {
-    let now_s = Timestamp::now().as_secs();
-    let mut due = rotation::due(config, Timestamp::from_secs(now_s), catalog);
+    let now = Timestamp::now();
+    let mut due = rotation::due(config, now, catalog);
     let is_alone = consensus.cluster().borrow().serving().count() == 1;
     if !is_alone && !is_time_confirmed {
         // Defer rotation while the clock is unconfirmed, but always give a policy its first key.

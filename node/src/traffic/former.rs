@@ -75,10 +75,8 @@ mod tests {
     fn first_minute(number: u64) -> Summary {
         let mut counts = Counts::default();
         counts.count(&Record::default());
-        counts.summary(
-            Timestamp::range_from_secs(number * DAY_S..number * DAY_S + 60),
-            Parts::ALL,
-        )
+        let period = Timestamp::range_from_secs(number * DAY_S..number * DAY_S + 60);
+        counts.summary(period, Parts::ALL)
     }
 
     #[test]

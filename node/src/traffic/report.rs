@@ -197,10 +197,8 @@ impl Steps {
         );
 
         let summary = |(from_s, counts): (u64, Counts)| {
-            counts.summary(
-                Timestamp::range_from_secs(from_s..from_s.saturating_add(length_s)),
-                parts,
-            )
+            let period = Timestamp::range_from_secs(from_s..from_s.saturating_add(length_s));
+            counts.summary(period, parts)
         };
         steps.into_iter().map(summary).collect()
     }
@@ -221,10 +219,8 @@ impl Traffic {
         let sum = |asked: &Span| {
             let (counts, from_s) = self.sum(&asked.times_s, asked.parts);
             let from_s = from_s?;
-            Some(encode(counts.summary(
-                Timestamp::range_from_secs(from_s..asked.times_s.end.max(from_s)),
-                asked.parts,
-            )))
+            let period = Timestamp::range_from_secs(from_s..asked.times_s.end.max(from_s));
+            Some(encode(counts.summary(period, asked.parts)))
         };
         let steps = question.steps.iter().flat_map(|steps| {
             steps.add_up(|parts, each| self.read(steps.length_s, &steps.times_s, parts, each))
@@ -310,10 +306,8 @@ impl Traffic {
 
             received.is_partial |= is_partial && received.sums.is_empty();
             let sum = first_s.map(|from_s| {
-                counts.summary(
-                    Timestamp::range_from_secs(from_s..asked.times_s.end),
-                    asked.parts,
-                )
+                let period = Timestamp::range_from_secs(from_s..asked.times_s.end);
+                counts.summary(period, asked.parts)
             });
             received.sums.push(sum);
         }
@@ -470,10 +464,8 @@ mod tests {
         let mut counts = Counts::default();
         counts.count(&Record::default());
         for number in first..first + 3 {
-            let summary = counts.summary(
-                Timestamp::range_from_secs(number * DAY_S..(number + 1) * DAY_S),
-                Parts::ALL,
-            );
+            let period = Timestamp::range_from_secs(number * DAY_S..(number + 1) * DAY_S);
+            let summary = counts.summary(period, Parts::ALL);
             traffic
                 .copies
                 .store(

@@ -103,10 +103,9 @@ impl Traffic {
     fn own_day(&self, number: u64, parts: Parts) -> Option<Summary> {
         let times_s = number.checked_mul(DAY_S)?..number.checked_add(1)?.checked_mul(DAY_S)?;
         let (counts, from_s) = self.sum(&times_s, parts);
-        Some(counts.summary(
-            Timestamp::range_from_secs(from_s?..times_s.end.min(Timestamp::now().as_secs() + 1)),
-            parts,
-        ))
+        let period =
+            Timestamp::range_from_secs(from_s?..times_s.end.min(Timestamp::now().as_secs() + 1));
+        Some(counts.summary(period, parts))
     }
 
     /// Stores a day that another node has sent.

@@ -63,10 +63,8 @@ impl RecentSteps {
             times_s = Some(from_s..step.times_s.end.max(from_s));
         }
         times_s.map(|times_s| {
-            counts.summary(
-                Timestamp::range_from_secs(times_s.start..times_s.end),
-                Parts::ALL,
-            )
+            let period = Timestamp::range_from_secs(times_s);
+            counts.summary(period, Parts::ALL)
         })
     }
 

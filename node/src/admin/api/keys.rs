@@ -344,10 +344,11 @@ pub(super) fn delete_expired(config: &Config, ops: &mut Vec<Op>) {
         return;
     }
 
-    let now_s = Timestamp::now().as_secs();
-    let expired = config.keys.iter().filter(|key| {
-        key.is_expired(Timestamp::from_secs(now_s)) && consumers.contains(&key.consumer)
-    });
+    let now = Timestamp::now();
+    let expired = config
+        .keys
+        .iter()
+        .filter(|key| key.is_expired(now) && consumers.contains(&key.consumer));
     let expired: Vec<Op> = expired
         .map(|key| Op::Delete {
             kind: Kind::Key,

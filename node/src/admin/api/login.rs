@@ -2,10 +2,7 @@
 
 use std::{net::IpAddr, sync::Arc, time::Instant};
 
-use base::{
-    address::network,
-    clock::{self, Timestamp},
-};
+use base::{address::network, clock::Timestamp};
 use futures::future::join_all;
 use http::{HeaderValue, header};
 use model::{
@@ -108,12 +105,8 @@ async fn log_in(node: Arc<Node>, call: Call<LogIn>) -> Answer<NewLogin> {
         PIPELINE_LIFETIME
     });
     let token = tokens::Admin::generate();
-    let expires_at_ms = Timestamp::now().as_millis() + clock::millis(lifetime);
-    let stored = token.stored(
-        role,
-        label.clone(),
-        Some(Timestamp::from_millis(expires_at_ms)),
-    );
+    let expires_at = Timestamp::now() + lifetime;
+    let stored = token.stored(role, label.clone(), Some(expires_at));
     let login = Login {
         token: stored,
         sso,
@@ -136,7 +129,7 @@ async fn log_in(node: Arc<Node>, call: Call<LogIn>) -> Answer<NewLogin> {
         token: token.text(),
         label,
         role,
-        expires_at_ms,
+        expires_at_ms: expires_at.as_millis(),
     })?;
     Ok(reply.with_header(header::CACHE_CONTROL, HeaderValue::from_static("no-store")))
 }

@@ -1,7 +1,7 @@
 //! Browser sessions: a cookie and a session key that together replace an admin token
 //! (docs/adr/0064).
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use base::clock::Timestamp;
 use http::{HeaderValue, StatusCode, header};
@@ -47,12 +47,8 @@ async fn begin(node: Arc<Node>, call: Call<BeginSession>) -> Answer<Session> {
     };
     let token = bearer(&call.headers).ok_or_else(missing)?;
     let cluster = node.member()?.consensus.cluster().borrow().clone();
-    let issued = issue(
-        &cluster,
-        token,
-        Timestamp::from_secs(Timestamp::now().as_secs() + LIFETIME_S),
-    )
-    .ok_or_else(missing)?;
+    let expires_at = Timestamp::now() + Duration::from_secs(LIFETIME_S);
+    let issued = issue(&cluster, token, expires_at).ok_or_else(missing)?;
     let reply = set_cookie(describe(call.context, true)?, &issued.cookie, LIFETIME_S)?;
     Ok(reply.with_header(KEY_HEADER, header_value(&issued.key)?))
 }

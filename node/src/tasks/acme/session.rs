@@ -252,20 +252,11 @@ impl ScopedClient {
     async fn send(&self, request: Request<BodyWrapper<Bytes>>) -> Result<AcmeResponse, String> {
         let Session { handles, acme, .. } = &self.session;
         let authority = Scope::Authority.key(acme);
-        let (state, now_s) = (
-            handles.consensus.cluster().borrow().clone(),
-            Timestamp::now().as_secs(),
-        );
-        let wait_s = state
-            .orders
-            .remaining_wait(&authority, Timestamp::from_secs(now_s))
-            .as_secs()
-            .max(
-                state
-                    .orders
-                    .remaining_wait(&self.key, Timestamp::from_secs(now_s))
-                    .as_secs(),
-            );
+        let state = handles.consensus.cluster().borrow().clone();
+        let now = Timestamp::now();
+        let authority_wait = state.orders.remaining_wait(&authority, now);
+        let own_wait = state.orders.remaining_wait(&self.key, now);
+        let wait_s = authority_wait.max(own_wait).as_secs();
         if wait_s > 0 {
             return Err(format!(
                 "the authority has asked to wait for another {wait_s}s"
