@@ -13,8 +13,8 @@ pub struct NewKey {
     pub policy: Name,
     /// The algorithm of the key.
     pub algorithm: KeyAlgorithm,
-    /// When the key becomes active, in seconds since the Unix epoch.
-    pub used_from_s: u64,
+    /// When the key becomes active.
+    pub used_from: Timestamp,
 }
 
 /// The keys that the leader must create and delete.
@@ -63,7 +63,7 @@ pub fn due(config: &Config, now: Timestamp, catalog: &dyn PolicyCatalog) -> Due 
                 due.create.push(NewKey {
                     policy: name.clone(),
                     algorithm,
-                    used_from_s: now_s,
+                    used_from: Timestamp::from_secs(now_s),
                 });
             }
             None => {}
@@ -73,7 +73,9 @@ pub fn due(config: &Config, now: Timestamp, catalog: &dyn PolicyCatalog) -> Due 
                     due.create.push(NewKey {
                         policy: name.clone(),
                         algorithm,
-                        used_from_s: next_s.max(now_s + algorithm.notice().as_secs()),
+                        used_from: Timestamp::from_secs(
+                            next_s.max(now_s + algorithm.notice().as_secs()),
+                        ),
                     });
                 }
             }
@@ -153,7 +155,7 @@ mod tests {
         let first = NewKey {
             policy: name("tokens"),
             algorithm: KeyAlgorithm::ES256,
-            used_from_s: now_s,
+            used_from: Timestamp::from_secs(now_s),
         };
         assert_eq!(due(&config, now_s).create, [first]);
 
@@ -162,7 +164,7 @@ mod tests {
         let second = NewKey {
             policy: name("tokens"),
             algorithm: KeyAlgorithm::ES256,
-            used_from_s: now_s + 30 * DAY_S,
+            used_from: Timestamp::from_secs(now_s + 30 * DAY_S),
         };
         assert_eq!(due(&config, now_s + 29 * DAY_S).create, [second]);
 
@@ -215,7 +217,7 @@ mod tests {
             [NewKey {
                 policy: Name::new("tokens").unwrap(),
                 algorithm: KeyAlgorithm::RS256,
-                used_from_s: DAY_S
+                used_from: Timestamp::from_secs(DAY_S),
             }]
         );
         assert_eq!(

@@ -193,7 +193,7 @@ pub(crate) fn rotate(
         due.create.push(NewKey {
             policy: name.clone(),
             algorithm,
-            used_from_s: first_use_s,
+            used_from: Timestamp::from_secs(first_use_s),
         });
     }
 
@@ -217,7 +217,7 @@ fn operations(due: Due) -> Vec<Op> {
         let NewKey {
             policy,
             algorithm,
-            used_from_s,
+            used_from,
         } = new_key;
         let value = Secret(hex::encode(&generate(algorithm)?));
         let name = tokens::object_id('r');
@@ -225,7 +225,7 @@ fn operations(due: Due) -> Vec<Op> {
             policy,
             algorithm,
             value,
-            used_from_s,
+            used_from_s: used_from.as_secs(),
         })
         .ok()?;
         Some(Op::Put {
