@@ -137,7 +137,8 @@ impl TranslatedRoute {
             let local_name = format!("{}.{protocol}-{number}", key.name);
             resolver.name = resolver.context.name(&key.namespace, &local_name);
             resolver.drafts.clear();
-            let mut action = rule::action(key.kind, rule, &mut resolver);
+            let mut action =
+                rule::action(key.kind, rule, &mut resolver).map_err(|error| error.to_string());
             let Some(placement) = placement else { continue };
 
             let mut scope = RuleScope {
@@ -202,6 +203,7 @@ impl RuleScope {
     ) -> Result<(), String> {
         let mut first_error = None;
         for entry in rule::matches(kind, rule) {
+            let entry = entry.map_err(|error| error.to_string());
             match entry.and_then(|entry| budget.admit(entry)) {
                 Ok(entry) => self.matches.push(entry),
                 Err(error) => first_error = first_error.or(Some(error)),

@@ -12,7 +12,10 @@ use model::{
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-pub use self::{fragment::Fragment, matching::matches};
+pub use self::{
+    fragment::Fragment,
+    matching::{MatchError, matches},
+};
 use crate::{
     key::ResourceKind,
     spec::{Reference, has_entries},
@@ -75,6 +78,31 @@ struct Retry {
     backoff: Option<String>,
 }
 
+/// Why the action of a rule can't be translated.
+#[derive(Debug, thiserror::Error)]
+pub enum ActionError {
+    /// The rule does not fit its CRD.
+    #[error("the rule is unreadable: {0}")]
+    UnreadableRule(serde_json::Error),
+    /// This type of filter is unknown, or not allowed for a backend.
+    #[error("the filter {0:?} is not supported in this place")]
+    UnsupportedFilter(String),
+    /// A filter lacks this required field.
+    #[error("a filter lacks {0}")]
+    MissingField(String),
+    /// A field of a filter does not fit its CRD.
+    #[error("{field} is unreadable: {error}")]
+    UnreadableField {
+        /// The name of the field.
+        field: String,
+        /// The error of the parser.
+        error: serde_json::Error,
+    },
+    /// A path modifier has no replacement.
+    #[error("a new path needs replacePrefixMatch or replaceFullPath")]
+    MissingPath,
+}
+
 /// Translates the filters, backends and timeouts of a rule.
 ///
 /// # Errors
@@ -84,9 +112,8 @@ pub fn action(
     kind: ResourceKind,
     rule: &Value,
     references: &mut dyn References,
-) -> Result<Action, String> {
-    let rule =
-        Rule::deserialize(rule).map_err(|error| format!("the rule is unreadable: {error}"))?;
+) -> Result<Action, ActionError> {
+    let rule = Rule::deserialize(rule).map_err(ActionError::UnreadableRule)?;
     let settings = upstream_settings(kind, &rule);
     let shares = shares(kind, &rule.backend_refs, &settings, references)?;
 
@@ -171,7 +198,7 @@ fn shares(
     backends: &[Backend],
     settings: &Value,
     references: &mut dyn References,
-) -> Result<Vec<Fragment<SplitUpstream>>, String> {
+) -> Result<Vec<Fragment<SplitUpstream>>, ActionError> {
     // Weights of the Gateway API go up to 1,000,000.
     let largest = backends
         .iter()

@@ -30,7 +30,7 @@ impl Translator<'_> {
             .map(|entry| entry.map(|entry| entry.to_json()))
             .collect();
         let matches = matches.unwrap_or_else(|error| {
-            self.rule.close_itself(error);
+            self.rule.close_itself(error.to_string());
             vec![json!({})]
         });
         self.rule.conditions = matches
@@ -39,7 +39,7 @@ impl Translator<'_> {
             .collect();
         match kubernetes::rule::action(kind, &value, self) {
             Ok(action) => treat(self.rule, &action.to_json()),
-            Err(error) => self.rule.close_itself(error),
+            Err(error) => self.rule.close_itself(error.to_string()),
         }
     }
 }

@@ -40,7 +40,8 @@ impl<'m> Manifests<'m> {
             ResourceKind::TlsRoute,
             &json!({"backendRefs": backends}),
             &mut translator,
-        );
+        )
+        .map_err(|error| error.to_string());
 
         // A TCP route can't be closed.
         let mut object = match rule

@@ -11,7 +11,7 @@ use model::{
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 
-use super::{Action, Fragment, References, fragment::parse_or_keep, set};
+use super::{Action, ActionError, Fragment, References, fragment::parse_or_keep, set};
 use crate::spec::Reference;
 
 /// The maximum `max_age` of a policy `cors`, in seconds.
@@ -37,7 +37,7 @@ pub(super) fn for_rule(
     filters: &[Value],
     settings: &Value,
     references: &mut dyn References,
-) -> Result<Option<Action>, String> {
+) -> Result<Option<Action>, ActionError> {
     let mut action = Action::new(Route::default());
     let mut policies = Vec::new();
     let mut mirrors = Vec::new();
@@ -75,7 +75,7 @@ pub(super) fn for_rule(
 }
 
 /// Returns `request` and `response` of an entry in `upstreams`.
-pub(super) fn for_backend(filters: &[Value]) -> Result<Action, String> {
+pub(super) fn for_backend(filters: &[Value]) -> Result<Action, ActionError> {
     let mut action = Action::new(Route::default());
     for filter in filters {
         add_change(&mut action, filter)?;
@@ -84,7 +84,7 @@ pub(super) fn for_backend(filters: &[Value]) -> Result<Action, String> {
 }
 
 /// Adds a filter that changes requests or responses. An empty header modifier stays visible.
-fn add_change(action: &mut Action, filter: &Value) -> Result<(), String> {
+fn add_change(action: &mut Action, filter: &Value) -> Result<(), ActionError> {
     let Fragment {
         typed: route,
         verbatim,
@@ -113,25 +113,25 @@ fn add_change(action: &mut Action, filter: &Value) -> Result<(), String> {
             }
         }
         kind => {
-            return Err(format!(
-                "the filter {kind:?} is not supported in this place"
-            ));
+            return Err(ActionError::UnsupportedFilter(kind.to_owned()));
         }
     }
     Ok(())
 }
 
-fn object<'f>(parent: &'f Value, field: &str) -> Result<&'f Value, String> {
+fn object<'f>(parent: &'f Value, field: &str) -> Result<&'f Value, ActionError> {
     let value = &parent[field];
     if !value.is_object() {
-        return Err(format!("a filter lacks {field}"));
+        return Err(ActionError::MissingField(field.to_owned()));
     }
     Ok(value)
 }
 
-fn parse<T: DeserializeOwned>(parent: &Value, field: &str) -> Result<T, String> {
-    T::deserialize(object(parent, field)?)
-        .map_err(|error| format!("{field} is unreadable: {error}"))
+fn parse<T: DeserializeOwned>(parent: &Value, field: &str) -> Result<T, ActionError> {
+    T::deserialize(object(parent, field)?).map_err(|error| ActionError::UnreadableField {
+        field: field.to_owned(),
+        error,
+    })
 }
 
 fn header_changes(modifier: HeaderModifier) -> HeaderChanges {
@@ -155,7 +155,7 @@ fn header_values(headers: &[Header]) -> BTreeMap<String, TextOrSecret> {
 }
 
 /// Translates an HTTPPathModifier, if there is one.
-fn path(modifier: &Value) -> Result<Option<PathRewrite>, String> {
+fn path(modifier: &Value) -> Result<Option<PathRewrite>, ActionError> {
     if modifier.is_null() {
         Ok(None)
     } else if let Some(prefix) = modifier["replacePrefixMatch"].as_str() {
@@ -163,7 +163,7 @@ fn path(modifier: &Value) -> Result<Option<PathRewrite>, String> {
     } else if let Some(full) = modifier["replaceFullPath"].as_str() {
         Ok(Some(PathRewrite::Full(encode_path(full))))
     } else {
-        Err("a new path needs replacePrefixMatch or replaceFullPath".to_owned())
+        Err(ActionError::MissingPath)
     }
 }
 
@@ -177,7 +177,7 @@ fn encode_path(path: &str) -> String {
         .replace('?', "%3F")
 }
 
-fn redirect(filter: &Value) -> Result<Fragment<Redirect>, String> {
+fn redirect(filter: &Value) -> Result<Fragment<Redirect>, ActionError> {
     let mut verbatim = json!({});
     let status = parse_or_keep(&filter["statusCode"], &mut verbatim, "status");
     let typed = Redirect {
@@ -195,7 +195,7 @@ fn mirror(
     filter: &Value,
     settings: &Value,
     references: &mut dyn References,
-) -> Result<Option<Fragment<Mirror>>, String> {
+) -> Result<Option<Fragment<Mirror>>, ActionError> {
     let backend: Reference = parse(filter, "backendRef")?;
     let Some(upstream) = references.upstream(&backend, settings) else {
         return Ok(None);

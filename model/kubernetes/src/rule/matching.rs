@@ -53,31 +53,49 @@ enum Operator {
 }
 
 impl Operator {
-    fn parse(kind: &str) -> Result<Self, String> {
+    fn parse(kind: &str) -> Result<Self, MatchError> {
         match kind {
             "Exact" => Ok(Self::Exact),
             "PathPrefix" => Ok(Self::Prefix),
             "RegularExpression" => Ok(Self::Regex),
-            _ => Err(format!("matches of the type {kind} are not supported")),
+            _ => Err(MatchError::UnsupportedType(kind.to_owned())),
         }
     }
 }
 
+/// Why a match can't be translated.
+#[derive(Debug, thiserror::Error)]
+pub enum MatchError {
+    /// The rule is not an object, or `matches` is not a list.
+    #[error("the rule has no readable list of matches")]
+    NoList,
+    /// The match does not fit its CRD.
+    #[error("a match is unreadable: {0}")]
+    Unreadable(serde_json::Error),
+    /// An HTTPRoute has a gRPC method, or a GRPCRoute has an HTTP method.
+    #[error("the method of a match does not fit the kind of the route")]
+    WrongMethod,
+    /// This type of comparison is unknown.
+    #[error("matches of the type {0} are not supported")]
+    UnsupportedType(String),
+}
+
 /// Returns the entries of `match` for a rule of an HTTPRoute or GRPCRoute. There is at least one.
+///
+/// # Errors
 /// A match that is unreadable, or has an unknown type, becomes an error.
-pub fn matches(kind: ResourceKind, rule: &Value) -> Vec<Result<Fragment<Match>, String>> {
+pub fn matches(kind: ResourceKind, rule: &Value) -> Vec<Result<Fragment<Match>, MatchError>> {
     match &rule["matches"] {
         Value::Array(list) if !list.is_empty() => {
             list.iter().map(|entry| translate(kind, entry)).collect()
         }
         Value::Array(_) | Value::Null if rule.is_object() => vec![translate(kind, &json!({}))],
-        _ => vec![Err("the rule has no readable list of matches".to_owned())],
+        _ => vec![Err(MatchError::NoList)],
     }
 }
 
-fn translate(kind: ResourceKind, entry: &Value) -> Result<Fragment<Match>, String> {
-    let mut spec =
-        MatchSpec::deserialize(entry).map_err(|error| format!("a match is unreadable: {error}"))?;
+fn translate(kind: ResourceKind, entry: &Value) -> Result<Fragment<Match>, MatchError> {
+    let mut spec = MatchSpec::deserialize(entry).map_err(MatchError::Unreadable)?;
     let mut typed = Match {
         path: Some(http_path(spec.path.unwrap_or_default())?),
         ..Match::ANY
@@ -97,7 +115,7 @@ fn translate(kind: ResourceKind, entry: &Value) -> Result<Fragment<Match>, Strin
             names_service = service.is_some() && operator != Operator::Regex;
         }
         Some(_) => {
-            return Err("the method of a match does not fit the kind of the route".to_owned());
+            return Err(MatchError::WrongMethod);
         }
     }
 
@@ -125,7 +143,7 @@ fn value_matches(
     comparisons: Vec<Comparison>,
     verbatim: &mut Value,
     field: &str,
-) -> Result<BTreeMap<String, ValueMatch>, String> {
+) -> Result<BTreeMap<String, ValueMatch>, MatchError> {
     // Of entries with the same name, the first counts.
     let mut by_name = BTreeMap::new();
     for comparison in comparisons.into_iter().rev() {
@@ -148,7 +166,7 @@ fn value_matches(
     Ok(matches)
 }
 
-fn http_path(comparison: Comparison) -> Result<PathMatch, String> {
+fn http_path(comparison: Comparison) -> Result<PathMatch, MatchError> {
     let operator = Operator::parse(comparison.kind.as_deref().unwrap_or("PathPrefix"))?;
     let path = comparison.value.unwrap_or_else(|| "/".to_owned());
     Ok(match operator {
