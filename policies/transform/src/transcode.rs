@@ -134,7 +134,7 @@ impl PolicyType for Transcode {
             has_proto_names: spec.proto_names,
         };
         let compiled = schemas::load(&spec.schema, context, &mut violations, |files, _| {
-            Schema::compile(&sources(files))
+            Schema::compile(&sources(files)).map_err(|error| error.problems)
         });
         let schema = violations.require(compiled)?;
         Ok(Arc::new(Transcode {
@@ -172,7 +172,8 @@ impl PolicyType for Transcode {
             if sources.is_empty() {
                 return Ok(Vec::new());
             }
-            Ok(Schema::compile(&sources)?.unsupported().to_vec())
+            let schema = Schema::compile(&sources).map_err(|error| error.problems)?;
+            Ok(schema.unsupported().to_vec())
         });
     }
 }

@@ -136,7 +136,7 @@ fn compile_files(files: &Files, options: &Options) -> Result<Contract, String> {
             files.len()
         ));
     };
-    Contract::compile(document.as_bytes(), options)
+    Contract::compile(document.as_bytes(), options).map_err(|error| error.to_string())
 }
 
 impl Policy for Validate {

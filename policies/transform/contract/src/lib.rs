@@ -59,6 +59,20 @@ pub struct Options {
     pub has_responses: bool,
 }
 
+/// Why a document can't be compiled. Each variant describes the problem, with its location.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum CompileError {
+    /// The document can't be parsed.
+    #[error("{0}")]
+    Document(String),
+    /// The JSON Schema is invalid or unsupported.
+    #[error("{0}")]
+    Schema(String),
+    /// The OpenAPI document is invalid or unsupported as a whole.
+    #[error("{0}")]
+    OpenApi(String),
+}
+
 /// A compiled OpenAPI document or JSON Schema.
 #[derive(Debug)]
 pub struct Contract(Kind);
@@ -106,15 +120,16 @@ impl Contract {
     ///
     /// The problem of the whole document, with its location. The problem of a single operation is
     /// no error: see [`unsupported`](Self::unsupported).
-    pub fn compile(document: &[u8], options: &Options) -> Result<Self, String> {
-        let document = Document::parse(document)?;
+    pub fn compile(document: &[u8], options: &Options) -> Result<Self, CompileError> {
+        let document = Document::parse(document).map_err(CompileError::Document)?;
         if !document.is_open_api() {
-            let validators = Validators::for_schema(document.root)?;
+            let validators = Validators::for_schema(document.root).map_err(CompileError::Schema)?;
             return Ok(Self(Kind::Schema(Arc::new(operation::Rules::for_schema(
                 validators,
             )))));
         }
-        Ok(Self(Kind::OpenApi(operation::compile(&document, options)?)))
+        let compiled = operation::compile(&document, options).map_err(CompileError::OpenApi)?;
+        Ok(Self(Kind::OpenApi(compiled)))
     }
 
     /// Returns the problem of each operation that is [left out](Operation::is_left_out). Each

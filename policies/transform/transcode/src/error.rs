@@ -2,6 +2,14 @@
 
 use crate::budget::Exceeded;
 
+/// Why `.proto` files can't be compiled.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{}", .problems.join("; "))]
+pub struct CompileError {
+    /// Up to 20 problems, each with its file. Never empty.
+    pub problems: Vec<String>,
+}
+
 /// Why a request can't be transcoded. Displays as a message for the client.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidRequest {

@@ -35,7 +35,7 @@ mod wire;
 pub use binding::Address;
 pub use budget::{Budget, Exceeded};
 pub use call::Call;
-pub use error::{InvalidReply, InvalidRequest};
+pub use error::{CompileError, InvalidReply, InvalidRequest};
 pub use options::{Options, Style, UnknownNames};
 pub use reply::{Format, Reply};
 pub use schema::{FieldName, Match, Schema};

@@ -12,6 +12,7 @@ use crate::{
     binding::{Address, Binding, Rule},
     call::Call,
     editions::LANGUAGE_FEATURE_FILES,
+    error::CompileError,
     source,
     table::Table,
     template::Template,
@@ -98,9 +99,11 @@ impl Schema {
     ///
     /// Up to 20 problems, each with its file. The problem of a single method is no error: see
     /// [`unsupported`](Self::unsupported).
-    pub fn compile(sources: &[(&str, &str)]) -> Result<Self, Vec<String>> {
+    pub fn compile(sources: &[(&str, &str)]) -> Result<Self, CompileError> {
         let schema = Self::compile_pool(sources).and_then(|pool| Self::from_pool(&pool));
-        schema.map_err(|problems| problems.into_iter().take(PROBLEMS_MAX).collect())
+        schema.map_err(|problems| CompileError {
+            problems: problems.into_iter().take(PROBLEMS_MAX).collect(),
+        })
     }
 
     fn compile_pool(sources: &[(&str, &str)]) -> Result<DescriptorPool, Vec<String>> {

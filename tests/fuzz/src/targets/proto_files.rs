@@ -37,6 +37,6 @@ pub(super) fn fuzz(data: &[u8]) {
                 check_message(&call, message, false);
             }
         }
-        Err(problems) => assert!(!problems.is_empty(), "a refusal has a reason"),
+        Err(error) => assert!(!error.problems.is_empty(), "a refusal has a reason"),
     }
 }

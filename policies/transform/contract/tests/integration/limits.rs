@@ -26,7 +26,7 @@ impl Budget for Counter {
 }
 
 fn compile(document: &str) -> Result<Contract, String> {
-    Contract::compile(document.as_bytes(), &Options::default())
+    Contract::compile(document.as_bytes(), &Options::default()).map_err(|error| error.to_string())
 }
 
 /// Returns the first violation of a body, or an empty text.

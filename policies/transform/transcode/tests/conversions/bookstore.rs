@@ -488,7 +488,7 @@ fn the_largest_float_is_a_number() {
 }
 
 fn problems(files: &[(&str, &str)]) -> Vec<String> {
-    Schema::compile(files).unwrap_err()
+    Schema::compile(files).unwrap_err().problems
 }
 
 #[test]

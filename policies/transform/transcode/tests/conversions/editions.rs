@@ -84,7 +84,9 @@ fn the_other_forms_of_the_edition_are_accepted() {
         convert(options, fields, r#"{"a":1}"#, b"\x08\x01"),
         r#"{"a":"ONE"}"#
     );
-    let problems = Schema::compile(&[("s.proto", "edition = '2099';")]).unwrap_err();
+    let problems = Schema::compile(&[("s.proto", "edition = '2099';")])
+        .unwrap_err()
+        .problems;
     assert_eq!(
         problems,
         ["s.proto:1: edition '2099' is not supported: use 2023, or proto3"]

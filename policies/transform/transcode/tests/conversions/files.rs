@@ -16,7 +16,7 @@ fn compile(sources: &[String]) -> Result<(), String> {
     let files: Vec<_> = files.chain([("service.proto", SERVICE)]).collect();
     Schema::compile(&files)
         .map(drop)
-        .map_err(|problems| problems.join("; "))
+        .map_err(|error| error.to_string())
 }
 
 #[track_caller]
