@@ -11,6 +11,7 @@ mod tests;
 
 use std::{
     collections::BTreeMap,
+    fmt::Display,
     io,
     path::{Path, PathBuf},
     sync::Arc,
@@ -26,20 +27,22 @@ use crate::{
 /// A segment preallocates its disk space by writing zeros, in this many steps.
 const PREALLOCATION_STEPS: u64 = 16;
 
-/// Receives a chain's records in order when the chain is opened. An error says why a record is
-/// invalid.
+/// Receives a chain's records in order when the chain is opened.
 pub trait Replay {
+    /// Why a state or a record is invalid.
+    type Error: Display;
+
     /// Receives the state before the first record. It comes from a call of [`Chain::append`].
     ///
     /// # Errors
     /// If the state can't be read.
-    fn begin(&mut self, state: &[u8]) -> Result<(), String>;
+    fn begin(&mut self, state: &[u8]) -> Result<(), Self::Error>;
 
     /// Receives a record.
     ///
     /// # Errors
     /// If the record can't be read, or does not fit to the ones before.
-    fn record(&mut self, payload: &[u8], position: Position) -> Result<(), String>;
+    fn record(&mut self, payload: &[u8], position: Position) -> Result<(), Self::Error>;
 }
 
 /// Where a [`Chain`] ends.
@@ -114,7 +117,10 @@ impl Stored {
     ///
     /// # Errors
     /// If the file can't be read, or the record is damaged.
-    pub fn read<T>(&self, decode: impl FnOnce(&[u8]) -> Result<T, String>) -> Result<T, Error> {
+    pub fn read<T, E: Display>(
+        &self,
+        decode: impl FnOnce(&[u8]) -> Result<T, E>,
+    ) -> Result<T, Error> {
         let Position { segment, at, bytes } = self.position;
         let frame = segment::read(&*self.file, at, bytes as u64)
             .map_err(|error| Error::io(&self.path, &error))?;
@@ -123,9 +129,9 @@ impl Stored {
             Ok(None) => Err("the record is not there any more".to_owned()),
             Err(error) => Err(error.to_string()),
         };
-        payload
-            .and_then(decode)
-            .map_err(|reason| Error::damaged_at(&self.path, at, reason))
+        let damaged = |reason: String| Error::damaged_at(&self.path, at, reason);
+        let payload = payload.map_err(damaged)?;
+        decode(payload).map_err(|error| damaged(error.to_string()))
     }
 }
 

@@ -39,7 +39,7 @@ impl Chain {
         if let Some((first, head)) = linked.peek() {
             replay
                 .begin(&head.state)
-                .map_err(|reason| damaged(first, &reason))?;
+                .map_err(|reason| damaged(first, &reason.to_string()))?;
         }
         while let Some((mut segment, _)) = linked.next() {
             let end = linked
@@ -113,7 +113,7 @@ impl Chain {
                 // A crash can't cause an invalid record in a complete frame, so that is damage.
                 replay
                     .record(payload, position)
-                    .map_err(|reason| damaged(segment, &reason))?;
+                    .map_err(|reason| damaged(segment, &reason.to_string()))?;
             }
             segment.end += position.bytes as u64;
         }

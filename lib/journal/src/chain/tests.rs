@@ -14,6 +14,8 @@ struct Records {
 }
 
 impl Replay for Records {
+    type Error = String;
+
     fn begin(&mut self, state: &[u8]) -> Result<(), String> {
         state.clone_into(&mut self.state);
         Ok(())

@@ -39,6 +39,8 @@ pub(super) struct Index {
 }
 
 impl Replay for Index {
+    type Error = String;
+
     fn begin(&mut self, state: &[u8]) -> Result<(), String> {
         let state = State::decode(state).map_err(|error| error.to_string())?;
         self.vote = state.vote;
