@@ -1,6 +1,6 @@
 //! The admin operation that adds up the counters of all nodes.
 
-use std::sync::Arc;
+use std::{convert::Infallible, sync::Arc};
 
 use model::{Code, Name, NodeId};
 use policy::{
@@ -54,7 +54,7 @@ pub(crate) struct Counts {
 pub(crate) async fn count_on_node(
     state: Arc<Deliveries>,
     question: CountDeliveries,
-) -> Result<Counts, String> {
+) -> Result<Counts, Infallible> {
     let counters = state.counters(&question.policy);
     Ok(Counts {
         accepted: counters.accepted.get(),

@@ -23,14 +23,32 @@ use self::{
 /// The default timeout for a node to answer a question.
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The node drains, and has no gateway any more.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("the node is stopping")]
+pub struct NodeStopping;
+
+/// Why a change of the config has failed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{detail}")]
+pub struct ChangeError {
+    /// The class of the error, which decides whether a retry can succeed.
+    pub code: Code,
+    /// What happened.
+    pub detail: String,
+}
+
 /// The cluster of this node. The node implements it.
 #[async_trait]
 pub trait Cluster: Send + Sync {
     /// Returns the newest committed config that this node knows.
     fn config(&self) -> Arc<Config>;
 
-    /// Explains which route matches a request. This blocks, and fails once the node drains.
-    fn explain(&self, request: &ExplainRequest) -> Result<Explanation, String>;
+    /// Explains which route matches a request. This blocks.
+    ///
+    /// # Errors
+    /// Fails once the node drains.
+    fn explain(&self, request: &ExplainRequest) -> Result<Explanation, NodeStopping>;
 
     /// Returns the members, or `None` while this node is in no cluster.
     fn members(&self) -> Option<Members>;
@@ -57,7 +75,7 @@ pub trait Cluster: Send + Sync {
         author: &str,
         ops: Vec<Op>,
         timeout: Duration,
-    ) -> Result<Outcome, (Code, String)>;
+    ) -> Result<Outcome, ChangeError>;
 
     /// Waits until all members serve this revision, or until the timeout.
     async fn await_installed(&self, revision: Revision, timeout: Duration);

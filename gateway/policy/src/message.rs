@@ -85,7 +85,9 @@ pub mod oauth {
 
 /// Paths, and the ways in which servers read them.
 pub mod path {
-    pub use gateway_core::message::path::{RawPath, equivalent, normalise, without_parameters};
+    pub use gateway_core::message::path::{
+        BadPath, RawPath, equivalent, normalise, without_parameters,
+    };
 }
 
 /// Parameters of queries, as servers read them.

@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeMap,
+    convert::Infallible,
     time::{Duration, Instant},
 };
 
@@ -36,7 +37,7 @@ impl Question for GetClock {
 /// Adds the responder for [`GetClock`].
 pub(crate) fn add_responders(responders: &mut Responders) {
     responders.add(&(), |(), GetClock| async {
-        Ok(clock::millis(clock::system_time()))
+        Ok::<_, Infallible>(clock::millis(clock::system_time()))
     });
 }
 

@@ -68,7 +68,7 @@ impl PeerService {
         pending
             .await
             .map(Bytes::from)
-            .map_err(|reason| status(Code::Unavailable, reason))
+            .map_err(|reason| status(Code::Unavailable, reason.to_string()))
     }
 }
 

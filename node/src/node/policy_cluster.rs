@@ -7,7 +7,7 @@ use model::{
     Code, Config, NodeId, Op, Outcome, Revision,
     api::{ExplainRequest, Explanation},
 };
-use policy::cluster::{Cluster, Members, questions::BoxError};
+use policy::cluster::{ChangeError, Cluster, Members, NodeStopping, questions::BoxError};
 use raft::Edit;
 
 use super::{
@@ -22,8 +22,9 @@ impl Cluster for Node {
         self.config.borrow().clone()
     }
 
-    fn explain(&self, request: &ExplainRequest) -> Result<Explanation, String> {
-        Ok(self.with_gateway(Gateway::plan)?.explain(request))
+    fn explain(&self, request: &ExplainRequest) -> Result<Explanation, NodeStopping> {
+        let plan = self.with_gateway(Gateway::plan).map_err(|_| NodeStopping)?;
+        Ok(plan.explain(request))
     }
 
     fn members(&self) -> Option<Members> {
@@ -66,11 +67,11 @@ impl Cluster for Node {
         author: &str,
         ops: Vec<Op>,
         timeout: Duration,
-    ) -> Result<Outcome, (Code, String)> {
-        let member = self
-            .member
-            .require()
-            .map_err(|why| (Code::Unavailable, why.to_owned()))?;
+    ) -> Result<Outcome, ChangeError> {
+        let member = self.member.require().map_err(|why| ChangeError {
+            code: Code::Unavailable,
+            detail: why.to_owned(),
+        })?;
         let edit = Edit {
             author: author.to_owned(),
             ops,
@@ -80,7 +81,10 @@ impl Cluster for Node {
             .consensus
             .change(edit, timeout)
             .await
-            .map_err(|error| (error.code(), error.to_string()))
+            .map_err(|error| ChangeError {
+                code: error.code(),
+                detail: error.to_string(),
+            })
     }
 
     async fn await_installed(&self, revision: Revision, timeout: Duration) {

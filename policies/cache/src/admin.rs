@@ -1,10 +1,10 @@
 //! The cache's admin operations: purging and inspecting cached responses.
 
-mod explain;
+pub(crate) mod explain;
 pub(crate) mod invalidation;
 mod reach;
 
-use std::sync::Arc;
+use std::{convert::Infallible, sync::Arc};
 
 use http::StatusCode;
 use model::{
@@ -70,7 +70,7 @@ pub(crate) fn add_responders(
     cluster: &Arc<dyn Cluster>,
 ) {
     responders.add(cache, |cache, GetCacheUsage { policy }| async move {
-        Ok(cache.usage(policy.as_ref()))
+        Ok::<_, Infallible>(cache.usage(policy.as_ref()))
     });
     let shared = (cache.clone(), cluster.clone());
     responders.add(
@@ -79,9 +79,10 @@ pub(crate) fn add_responders(
             let lookup = move || {
                 cache.explain_url(url, &cluster.config(), |request| cluster.explain(request))
             };
-            panics::spawn_blocking(lookup)
+            let pages = panics::spawn_blocking(lookup)
                 .await
-                .map_err(|error| error.to_string())?
+                .map_err(|error| error.to_string())?;
+            pages.map_err(|error| error.to_string())
         },
     );
 }
@@ -132,11 +133,13 @@ fn read(request: &PurgeRequest) -> Result<Vec<Purge>, String> {
                 "a URL has no wildcards: purge the prefix {folder} instead of {url}"
             ));
         }
-        marks.extend(PageAddress::parse(url)?.page());
+        let address = PageAddress::parse(url).map_err(|error| error.to_string())?;
+        marks.extend(address.page());
     }
 
     for prefix in prefixes {
-        marks.extend(PageAddress::parse(prefix)?.prefix_marks()?);
+        let address = PageAddress::parse(prefix).map_err(|error| error.to_string())?;
+        marks.extend(address.prefix_marks().map_err(|error| error.to_string())?);
     }
     marks.extend(routes.iter().map(|route| Mark::route(route.as_str())));
     Ok(marks
@@ -170,7 +173,7 @@ async fn usage(call: Call<GetCacheReport>) -> Result<CacheReport, Failure> {
 
 async fn pages(call: Call<GetStoredPages>) -> Result<StoredPages, Failure> {
     let url = call.parameters.url;
-    PageAddress::parse(&url).map_err(invalid)?;
+    PageAddress::parse(&url).map_err(|error| invalid(error.to_string()))?;
     let Answers {
         mut answers,
         silent,

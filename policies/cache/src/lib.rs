@@ -24,8 +24,12 @@ mod store;
 use policy::Catalog;
 
 pub use self::{
+    admin::explain::ExplainUrlError,
     node::NodeCache,
-    purges::{Mark, PurgeKind, Purges, address::PageAddress},
+    purges::{
+        Mark, PurgeKind, Purges,
+        address::{PageAddress, ParseAddressError, PrefixError},
+    },
 };
 
 /// Adds the policy types of this crate to a catalog.

@@ -1,6 +1,6 @@
 //! The admin operations that report the findings of the firewalls of all nodes.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, convert::Infallible, sync::Arc};
 
 use model::{
     Code, Name,
@@ -46,10 +46,10 @@ impl Question for SuggestExceptions {
 
 pub(crate) fn add_responders(responders: &mut Responders, log: &Arc<AttackLog>) {
     responders.add(log, |log, GetAttacks { request_id }| async move {
-        Ok(log.explain(&request_id))
+        Ok::<_, Infallible>(log.explain(&request_id))
     });
     responders.add(log, |log, SuggestExceptions { policy }| async move {
-        Ok(log.suggest(policy.as_ref()))
+        Ok::<_, Infallible>(log.suggest(policy.as_ref()))
     });
 }
 

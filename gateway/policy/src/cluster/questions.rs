@@ -50,7 +50,7 @@ impl<T, E: fmt::Display> FromIterator<(NodeId, Result<T, E>)> for Answers<T> {
 /// Why a question has no answer.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 /// Resolves to the answer in JSON, or to the reason why there is none.
-type PendingAnswer = BoxFuture<'static, Result<Vec<u8>, String>>;
+type PendingAnswer = BoxFuture<'static, Result<Vec<u8>, BoxError>>;
 type Responder = dyn Fn(&RawValue) -> serde_json::Result<PendingAnswer> + Send + Sync;
 
 /// The functions with which this node answers questions, by [`Question::NAME`].
@@ -68,17 +68,22 @@ impl Responders {
     ///
     /// # Panics
     /// If a question with the same name was added before.
-    pub fn add<S, Q, F>(&mut self, state: &S, respond: impl Fn(S, Q) -> F + Send + Sync + 'static)
-    where
+    pub fn add<S, Q, F, E>(
+        &mut self,
+        state: &S,
+        respond: impl Fn(S, Q) -> F + Send + Sync + 'static,
+    ) where
         S: Clone + Send + Sync + 'static,
         Q: Question,
-        F: Future<Output = Result<Q::Answer, String>> + Send + 'static,
+        F: Future<Output = Result<Q::Answer, E>> + Send + 'static,
+        E: Into<BoxError> + 'static,
     {
         let state = state.clone();
         let responder = move |json: &RawValue| -> serde_json::Result<PendingAnswer> {
             let answer = respond(state.clone(), serde_json::from_str(json.get())?);
             Ok(Box::pin(async move {
-                serde_json::to_vec(&answer.await?).map_err(|error| error.to_string())
+                let answer = answer.await.map_err(Into::<BoxError>::into)?;
+                serde_json::to_vec(&answer).map_err(BoxError::from)
             }))
         };
         let replaced = self.0.insert(Q::NAME, Arc::new(responder));

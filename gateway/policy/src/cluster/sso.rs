@@ -24,15 +24,24 @@ pub trait SingleSignOn: Send + Sync {
     ///
     /// # Errors
     /// [`Code::Unauthenticated`] if the proof is refused, and [`Code::Unavailable`] if the provider
-    /// fails. [`Code::Exhausted`] if `admit_code` returns false. The text is for unauthenticated
-    /// clients and the audit log, so it repeats no input.
+    /// fails. [`Code::Exhausted`] if `admit_code` returns false.
     fn verify<'a>(
         &'a self,
         config: &'a Config,
         proof: &'a Proof,
         client: Option<IpAddr>,
         admit_code: &'a (dyn Fn() -> bool + Sync),
-    ) -> BoxFuture<'a, Result<Verified, (Code, String)>>;
+    ) -> BoxFuture<'a, Result<Verified, LoginError>>;
+}
+
+/// Why a login has failed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{detail}")]
+pub struct LoginError {
+    /// The class of the error: see [`SingleSignOn::verify`].
+    pub code: Code,
+    /// The text for unauthenticated clients and the audit log, so it repeats no input.
+    pub detail: String,
 }
 
 /// What a client shows to log in.

@@ -14,7 +14,7 @@ use model::{
     event::Action,
     sso::{PERSON_LIFETIME, PIPELINE_LIFETIME},
 };
-use policy::cluster::sso::{Proof, SingleSignOn, Verified};
+use policy::cluster::sso::{LoginError, Proof, SingleSignOn, Verified};
 
 use super::{cluster, tokens::LABEL_BYTES_MAX, write::check_still_allowed};
 use crate::{
@@ -84,10 +84,11 @@ async fn log_in(node: Arc<Node>, call: Call<LogIn>) -> Answer<NewLogin> {
     let verified = single_sign_on(&node)?
         .verify(&config, &proof, client, &admit_code)
         .await;
-    let Verified { sso, who, role } = verified.map_err(|(code, text)| match code {
-        Code::Exhausted => Refusal::from_code(code, text),
-        _ => refuse(&node, &call, None, code, text),
-    })?;
+    let Verified { sso, who, role } =
+        verified.map_err(|LoginError { code, detail }| match code {
+            Code::Exhausted => Refusal::from_code(code, detail),
+            _ => refuse(&node, &call, None, code, detail),
+        })?;
     let label = label(&sso, &who);
     let Some((entry, role)) = config.sso.get(&sso).zip(role) else {
         let text =

@@ -2,6 +2,7 @@
 //! first, because the authority's validation request can arrive at any node.
 
 use std::{
+    convert::Infallible,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -57,7 +58,7 @@ pub(super) fn add_responder(responders: &mut Responders, challenges: &Arc<Challe
         challenges,
         |challenges, AddChallenge(answer): AddChallenge| async move {
             challenges.add(answer);
-            Ok(())
+            Ok::<_, Infallible>(())
         },
     );
 }

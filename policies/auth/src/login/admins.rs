@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use policy::{
     Reason,
     caller::without_unverified,
-    cluster::sso::{Proof, SingleSignOn, Verified},
+    cluster::sso::{LoginError, Proof, SingleSignOn, Verified},
 };
 
 use super::{
@@ -25,9 +25,6 @@ use crate::{
 
 /// How long the list of providers waits for a discovery. A hung provider must not hide the others.
 const DISCOVERY_WAIT: Duration = Duration::from_secs(2);
-
-/// The code and the text of a failed login.
-type Failure = (Code, String);
 
 /// A code, with what a client knows about its origin.
 struct Callback<'a> {
@@ -65,23 +62,29 @@ fn expected(sso: &Sso, audience: &[String]) -> Expected {
     }
 }
 
-fn refused(text: &str) -> Failure {
-    (Code::Unauthenticated, text.to_owned())
+fn refused(text: &str) -> LoginError {
+    LoginError {
+        code: Code::Unauthenticated,
+        detail: text.to_owned(),
+    }
 }
 
-fn unavailable() -> Failure {
+fn unavailable() -> LoginError {
     let text = "the identity provider does not answer: try again later, or use an admin token";
-    (Code::Unavailable, text.to_owned())
+    LoginError {
+        code: Code::Unavailable,
+        detail: text.to_owned(),
+    }
 }
 
-fn token_failure(reason: Reason) -> Failure {
+fn token_failure(reason: Reason) -> LoginError {
     match reason {
         Reason::KeysUnavailable => unavailable(),
         reason => refused(&format!("the JWT is not valid ({})", reason.as_str())),
     }
 }
 
-fn grant_failure(problem: GrantProblem) -> Failure {
+fn grant_failure(problem: GrantProblem) -> LoginError {
     match problem {
         GrantProblem::Ended => {
             refused("the identity provider does not accept the code: log in again")
@@ -94,7 +97,7 @@ fn grant_failure(problem: GrantProblem) -> Failure {
 }
 
 /// Reads the claims of a token without verifying it.
-fn read_claims(token: &str) -> Result<Claims, Failure> {
+fn read_claims(token: &str) -> Result<Claims, LoginError> {
     Token::read(token)
         .and_then(|mut token| token.claims())
         .map_err(token_failure)
@@ -105,7 +108,7 @@ fn select<'c>(
     config: &'c Config,
     name: Option<&Name>,
     jwt: &str,
-) -> Result<(&'c Name, &'c Sso), Failure> {
+) -> Result<(&'c Name, &'c Sso), LoginError> {
     let claims = read_claims(jwt)?;
     let all = config.sso.iter().map(|(own, entry)| (own, &*entry.spec));
     let mut fitting = all.filter(|(own, sso)| {
@@ -126,7 +129,7 @@ fn select<'c>(
 }
 
 /// Returns the claims of a verified ID token, and those from UserInfo that it lacks.
-fn all_claims(grant: &Grant) -> Result<Value, Failure> {
+fn all_claims(grant: &Grant) -> Result<Value, LoginError> {
     let Claims(claims) = read_claims(grant.id_token.as_deref().unwrap_or_default())?;
     let others = grant
         .other_claims
@@ -164,7 +167,7 @@ fn role(sso: &Sso, claims: &Value) -> Option<Role> {
         .max()
 }
 
-fn verified(name: &Name, sso: &Sso, claims: &Value) -> Result<Verified, Failure> {
+fn verified(name: &Name, sso: &Sso, claims: &Value) -> Result<Verified, LoginError> {
     let claims = &without_unverified(claims.clone());
     let who =
         who(claims).ok_or_else(|| refused("the token has neither the claim email nor sub"))?;
@@ -226,7 +229,7 @@ impl AdminLogins {
         name: Option<&Name>,
         jwt: &str,
         client: Option<IpAddr>,
-    ) -> Result<Verified, Failure> {
+    ) -> Result<Verified, LoginError> {
         let (name, sso) = select(config, name, jwt)?;
         let provider = self.providers.watch(source(sso));
         let expected = expected(sso, &sso.audience);
@@ -251,7 +254,7 @@ impl AdminLogins {
         callback: Callback<'_>,
         client: Option<IpAddr>,
         admit_code: &(dyn Fn() -> bool + Sync),
-    ) -> Result<Verified, Failure> {
+    ) -> Result<Verified, LoginError> {
         let Callback { code, nonce, iss } = callback;
         let unknown = || refused("there is no such sso for people: GET /v1/login lists them");
         let sso = &*config.sso.get(name).ok_or_else(unknown)?.spec;
@@ -284,10 +287,10 @@ impl AdminLogins {
 
         let url = endpoints.token.clone().ok_or_else(unavailable)?;
         if !admit_code() {
-            return Err((
-                Code::Exhausted,
-                "there are too many logins: try again in a minute".to_owned(),
-            ));
+            return Err(LoginError {
+                code: Code::Exhausted,
+                detail: "there are too many logins: try again in a minute".to_owned(),
+            });
         }
 
         let response = party.send_code(url, &credentials, &code, client).await.ok();
@@ -334,7 +337,7 @@ impl SingleSignOn for AdminLogins {
         proof: &'a Proof,
         client: Option<IpAddr>,
         admit_code: &'a (dyn Fn() -> bool + Sync),
-    ) -> BoxFuture<'a, Result<Verified, Failure>> {
+    ) -> BoxFuture<'a, Result<Verified, LoginError>> {
         match proof {
             Proof::Jwt { sso, jwt } => self.verify_jwt(config, sso.as_ref(), jwt, client).boxed(),
             Proof::Code {

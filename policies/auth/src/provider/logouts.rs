@@ -103,7 +103,12 @@ async fn store(cluster: &dyn Cluster, logouts: &[Logout]) -> Option<Revision> {
                 return Some(revision);
             }
             Ok(Outcome::Conflict(_)) => {}
-            Err((Code::Unavailable | Code::Timeout | Code::Conflict, error)) => {
+            Err(error)
+                if matches!(
+                    error.code,
+                    Code::Unavailable | Code::Timeout | Code::Conflict
+                ) =>
+            {
                 if !is_reported {
                     tracing::warn!(
                         count,
@@ -114,7 +119,7 @@ async fn store(cluster: &dyn Cluster, logouts: &[Logout]) -> Option<Revision> {
                 }
                 is_reported = true;
             }
-            Err((_, error)) => {
+            Err(error) => {
                 tracing::error!(count, %error, "logouts have only deleted the cookies of browsers");
                 return None;
             }

@@ -1,7 +1,7 @@
 //! Lets one node refresh the tokens of each login session, so that the provider sees a refresh
 //! token only once ([ADR 0042](../../../../docs/adr/0042-one-node-refreshes-a-session.md)).
 
-use std::{sync::Arc, time::Duration};
+use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use aws_lc_rs::digest::{SHA256, digest};
 use model::NodeId;
@@ -43,7 +43,7 @@ pub(crate) fn connect(
     control
         .responders
         .add(providers, |providers, RefreshTokens(refresh)| async move {
-            Ok(providers.refresh_for_member(refresh).await)
+            Ok::<_, Infallible>(providers.refresh_for_member(refresh).await)
         });
 }
 

@@ -6,15 +6,32 @@ use model::{
     Config,
     api::{ExplainRequest, Explanation, NotStored, STORED_PAGES_MAX, StoredPage, StoredVariant},
 };
-use policy::message::{host, path};
+use policy::{
+    cluster::NodeStopping,
+    message::{host, path},
+};
 
 use crate::{
     key::KeyUrl,
     node::NodeCache,
-    purges::{Purged, address::PageAddress},
+    purges::{
+        Purged,
+        address::{PageAddress, ParseAddressError},
+    },
     spec::TYPE_NAME,
     store::entry::{Entry, Page},
 };
+
+/// Why the cache can't explain a URL.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ExplainUrlError {
+    /// The URL is invalid.
+    #[error(transparent)]
+    Url(#[from] ParseAddressError),
+    /// The route can't be looked up any more.
+    #[error(transparent)]
+    Stopping(#[from] NodeStopping),
+}
 
 impl NodeCache {
     /// Returns the stored pages of a URL, with any query. This searches the whole cache, so a
@@ -68,13 +85,13 @@ impl NodeCache {
     /// node prevents that. `explain_route` finds the route of a request.
     ///
     /// # Errors
-    /// A sentence that names the error in the URL.
+    /// Fails if the URL is invalid, or if `explain_route` fails.
     pub fn explain_url(
         &self,
         url: String,
         config: &Config,
-        explain_route: impl FnOnce(&ExplainRequest) -> Result<Explanation, String>,
-    ) -> Result<Vec<StoredPage>, String> {
+        explain_route: impl FnOnce(&ExplainRequest) -> Result<Explanation, NodeStopping>,
+    ) -> Result<Vec<StoredPage>, ExplainUrlError> {
         let mut pages = self.explain(&PageAddress::parse(&url)?);
         if pages.is_empty() {
             let has_scheme = url

@@ -2,7 +2,7 @@
 //! node misses one. Invalidations caused by client writes are only announced to the other nodes,
 //! because a log entry for each write would be too expensive.
 
-use std::{collections::HashSet, sync::Arc, time::Duration};
+use std::{collections::HashSet, convert::Infallible, sync::Arc, time::Duration};
 
 use model::{NodeId, Purge};
 use policy::cluster::{ANSWER_TIMEOUT, Cluster, ControlPlane, questions::Question};
@@ -45,7 +45,7 @@ pub(crate) fn connect(
         .responders
         .add(&cache, |cache, DropPages(purges)| async move {
             apply(&cache, &purges);
-            Ok(())
+            Ok::<_, Infallible>(())
         });
     control
         .purge_listeners

@@ -35,7 +35,8 @@ pub(super) fn check(config: &Config, request: &PurgeRequest) -> Result<(), Strin
 
     let urls = request.urls.iter().map(|url| (url, false));
     for (url, is_prefix) in urls.chain(request.prefixes.iter().map(|prefix| (prefix, true))) {
-        let PageAddress { host, paths } = PageAddress::parse(url)?;
+        let PageAddress { host, paths } =
+            PageAddress::parse(url).map_err(|error| error.to_string())?;
         let routes = || config.routes.values().map(|entry| &*entry.spec);
         let mut of_host = routes().filter(|route| takes_host(route, &host)).peekable();
         let is_routed = of_host.peek().is_some();

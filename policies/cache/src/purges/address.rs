@@ -3,10 +3,45 @@
 use percent_encoding::{AsciiSet, utf8_percent_encode};
 use policy::message::{
     host,
-    path::{self, RawPath},
+    path::{self, BadPath, RawPath},
 };
 
 use super::{Mark, SEGMENTS_MAX};
+
+/// Why a URL is not the address of a page.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ParseAddressError {
+    /// The scheme is neither HTTP nor HTTPS.
+    #[error("{url} begins with {scheme}: write https or http")]
+    Scheme {
+        /// The whole URL.
+        url: String,
+        /// The refused scheme.
+        scheme: String,
+    },
+    /// The host of this URL is missing or invalid.
+    #[error("{0} has no valid host: write it as https://api.example/products")]
+    Host(String),
+    /// The path is invalid, also as a raw path.
+    #[error("{url}: {error}")]
+    Path {
+        /// The whole URL.
+        url: String,
+        /// Why the path can't be normalized.
+        error: BadPath,
+    },
+}
+
+/// Why an address can't be purged as a prefix.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum PrefixError {
+    /// This prefix ends within a segment.
+    #[error("the prefix {0} must end with a slash, as {0}/")]
+    NoTrailingSlash(String),
+    /// This prefix is too deep.
+    #[error("the prefix {0} has too many segments: the maximum is {SEGMENTS_MAX}")]
+    TooManySegments(String),
+}
 
 /// The address of a page, without its query.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,8 +56,8 @@ impl PageAddress {
     /// Reads a URL. The scheme, port and query have no meaning, since a purge covers all of them.
     ///
     /// # Errors
-    /// A sentence that names the error.
-    pub fn parse(url: &str) -> Result<Self, String> {
+    /// Fails if the scheme, the host or the path is invalid.
+    pub fn parse(url: &str) -> Result<Self, ParseAddressError> {
         let has_scheme = |(scheme, _): &(&str, &str)| !scheme.contains(['/', '?', '#']);
         let rest = match url.split_once("://").filter(has_scheme) {
             Some((scheme, rest))
@@ -33,16 +68,18 @@ impl PageAddress {
                 rest
             }
             Some((scheme, _)) => {
-                return Err(format!("{url} begins with {scheme}: write https or http"));
+                return Err(ParseAddressError::Scheme {
+                    url: url.to_owned(),
+                    scheme: scheme.to_owned(),
+                });
             }
             None => url,
         };
         let end = rest.find(['/', '?', '#']).unwrap_or(rest.len());
         let (authority, rest) = rest.split_at(end);
         let path = rest.split(['?', '#']).next().unwrap_or_default();
-        let host = host::canonical(authority).ok_or_else(|| {
-            format!("{url} has no valid host: write it as https://api.example/products")
-        })?;
+        let host =
+            host::canonical(authority).ok_or_else(|| ParseAddressError::Host(url.to_owned()))?;
         let path = &encode(if path.is_empty() { "/" } else { path });
         let normal = path::normalise(path).map(|path| path.into_owned());
         let mut paths: Vec<String> = normal.iter().cloned().collect();
@@ -53,7 +90,10 @@ impl PageAddress {
                 .filter(|raw| normal.as_ref() != Ok(raw)),
         );
         match normal {
-            Err(error) if paths.is_empty() => Err(format!("{url}: {error}")),
+            Err(error) if paths.is_empty() => Err(ParseAddressError::Path {
+                url: url.to_owned(),
+                error,
+            }),
             _ => Ok(Self {
                 host: host.into_owned(),
                 paths,
@@ -89,19 +129,14 @@ impl PageAddress {
     ///
     /// # Errors
     /// The path does not end with a slash, or has too many segments.
-    pub fn prefix_marks(&self) -> Result<Vec<Mark>, String> {
+    pub fn prefix_marks(&self) -> Result<Vec<Mark>, PrefixError> {
         let marks = self.paths.iter().map(|path| {
             let host = &self.host;
             if !path.ends_with('/') {
-                return Err(format!(
-                    "the prefix {host}{path} must end with a slash, as {host}{path}/"
-                ));
+                return Err(PrefixError::NoTrailingSlash(format!("{host}{path}")));
             }
-            Mark::prefix(host, path).ok_or_else(|| {
-                format!(
-                    "the prefix {host}{path} has too many segments: the maximum is {SEGMENTS_MAX}"
-                )
-            })
+            Mark::prefix(host, path)
+                .ok_or_else(|| PrefixError::TooManySegments(format!("{host}{path}")))
         });
         marks.collect()
     }
@@ -171,7 +206,7 @@ mod tests {
             ("https:///x", "no valid host"),
             ("a/%zz", "two hexadecimal digits"),
         ] {
-            let error = PageAddress::parse(url).unwrap_err();
+            let error = PageAddress::parse(url).unwrap_err().to_string();
             assert!(error.contains(reason), "{error}");
         }
     }
@@ -203,10 +238,11 @@ mod tests {
     fn a_prefix_is_a_folder() {
         let folder = |url: &str| PageAddress::parse(url).unwrap().prefix_marks();
         assert!(folder("a/b/").is_ok() && folder("a").is_ok());
-        assert!(folder("a/b").unwrap_err().contains("a/b/"));
+        assert!(folder("a/b").unwrap_err().to_string().contains("a/b/"));
         assert!(
             folder(&format!("a{}", "/b".repeat(16) + "/"))
                 .unwrap_err()
+                .to_string()
                 .contains("too many segments")
         );
     }
