@@ -35,7 +35,7 @@ use self::{failure::LookupStatus, schedule::Schedule};
 pub use answers::SourceAnswers;
 pub use lookup::{DnsMetrics, start};
 pub use resolver::LookupFailure;
-pub use services::{Listing, NoInstance, ServiceAnswer, UsedService};
+pub use services::{Listing, NoInstance, ServiceAnswer, ServiceError, UsedService};
 
 /// A source of targets.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

@@ -13,7 +13,7 @@ use futures::{
 };
 use model::registry::ServiceQuery;
 use tokio::time::{Instant, sleep, timeout_at};
-use upstream::sources::NoInstance;
+use upstream::sources::{NoInstance, ServiceError};
 
 pub(crate) use self::agent::Agent;
 use self::{
@@ -59,9 +59,13 @@ impl PolledService {
                     &query.tags,
                     &context.sources.host_addresses(query),
                 ),
-                Err(reason) => Err((NoInstance::Failure, reason.clone())),
+                Err(reason) => Err(ServiceError::new(NoInstance::Failure, reason.clone())),
             };
-            if let Err((NoInstance::Failure, reason)) = &selected {
+            if let Err(ServiceError {
+                cause: NoInstance::Failure,
+                reason,
+            }) = &selected
+            {
                 failure = Some(reason.clone());
             }
             context.sources.publish(query, selected);

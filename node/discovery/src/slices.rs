@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, time::Duration};
 use futures::{StreamExt, future::join_all};
 use model::{Config, Name};
 use tokio::time::timeout;
-use upstream::sources::NoInstance;
+use upstream::sources::{NoInstance, ServiceError};
 
 use self::table::Table;
 use crate::{
@@ -45,9 +45,10 @@ async fn connect(context: &Context, secrets: &Config) -> kube::Client {
             Err(reason) => reason,
         };
         for (query, _) in context.queries().values().flatten() {
-            context
-                .sources
-                .publish(query, Err((NoInstance::Failure, reason.clone())));
+            context.sources.publish(
+                query,
+                Err(ServiceError::new(NoInstance::Failure, reason.clone())),
+            );
         }
         reporter.fail(reason);
         let _ = timeout(CREDENTIALS_INTERVAL, new_services.changed()).await;
@@ -155,7 +156,7 @@ impl<'c> Follower<'c> {
         for (query, _) in self.queries.get(service).into_iter().flatten() {
             let answer = match table {
                 Ok(table) => table.answer(query),
-                Err(reason) => Err((NoInstance::Failure, reason.clone())),
+                Err(reason) => Err(ServiceError::new(NoInstance::Failure, reason.clone())),
             };
             self.context.sources.publish(query, answer);
         }

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use super::*;
 use crate::{
     health::view::targets_health,
-    sources::{NoInstance, Resolution, SourceAnswers, UsedService},
+    sources::{NoInstance, Resolution, ServiceError, SourceAnswers, UsedService},
 };
 
 /// An upstream `u` that is compiled again like by the installer.
@@ -138,10 +138,10 @@ fn requests_wait_for_the_first_answer_and_a_failure_keeps_the_last_one() {
             is_answered: false
         }]
     );
-    fixture
-        .context
-        .sources
-        .publish(&service(), Err((NoInstance::Failure, "403\n".to_owned())));
+    fixture.context.sources.publish(
+        &service(),
+        Err(ServiceError::new(NoInstance::Failure, "403\n".to_owned())),
+    );
     assert!(fixture.refresh().is_empty() && !fixture.upstream.is_resolving);
     assert_eq!(fixture.rows(), ["kubernetes prod:shop/orders unresolved"]);
 
@@ -153,10 +153,10 @@ fn requests_wait_for_the_first_answer_and_a_failure_keeps_the_last_one() {
     assert!(report.empty.is_empty());
 
     fixture.publish(&[(1, Ready)]);
-    fixture
-        .context
-        .sources
-        .publish(&service(), Err((NoInstance::Failure, "403\n".to_owned())));
+    fixture.context.sources.publish(
+        &service(),
+        Err(ServiceError::new(NoInstance::Failure, "403\n".to_owned())),
+    );
     assert_eq!(fixture.refresh(), [1]);
     assert_eq!(
         fixture.context.sources.services(),
@@ -203,7 +203,10 @@ fn held_targets_and_an_empty_source_have_the_reason_of_the_registry() {
         fixture.publish(&[(1, Ready)]);
         fixture.context.sources.publish(
             &service(),
-            Err((NoInstance::WrongPort, "two ports".to_owned())),
+            Err(ServiceError::new(
+                NoInstance::WrongPort,
+                "two ports".to_owned(),
+            )),
         );
         fixture.refresh();
 

@@ -26,8 +26,25 @@ const INSTANCES_MAX: usize = 10_000;
 /// The maximum length of a reason, which can quote a server.
 const REASON_CHARS_MAX: usize = 400;
 
-/// All instances of a service, in any order. Or why there is none, also in words for the user.
-pub type ServiceAnswer = Result<Vec<Instance>, (NoInstance, String)>;
+/// All instances of a service, in any order, or why there is none.
+pub type ServiceAnswer = Result<Vec<Instance>, ServiceError>;
+
+/// An answer of a registry without any instance.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{reason}")]
+pub struct ServiceError {
+    /// Decides whether the known instances stay.
+    pub cause: NoInstance,
+    /// The explanation for the user.
+    pub reason: String,
+}
+
+impl ServiceError {
+    /// Creates an error from its cause and its explanation.
+    pub fn new(cause: NoInstance, reason: String) -> Self {
+        Self { cause, reason }
+    }
+}
 
 /// Why a registry provides no instance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -157,8 +174,8 @@ impl Sources {
         *entry.no_instance.lock() = answer
             .as_ref()
             .err()
-            .map(|(cause, why)| (*cause, clean(why)));
-        if matches!(answer, Err((NoInstance::Failure, _))) {
+            .map(|error| (error.cause, clean(&error.reason)));
+        if matches!(&answer, Err(error) if error.cause == NoInstance::Failure) {
             return self.store(&entry, Resolution::Failed);
         }
 

@@ -11,7 +11,7 @@ use http::{Response, StatusCode};
 use model::registry::{Instance, Readiness};
 use resolver::Resolver;
 use serde::Deserialize;
-use upstream::sources::{NoInstance, ServiceAnswer};
+use upstream::sources::{NoInstance, ServiceAnswer, ServiceError};
 
 /// The maximum number of concurrent lookups for the host names of one service.
 const LOOKUPS_MAX: usize = 16;
@@ -213,20 +213,20 @@ pub(super) fn select(
     if let Some((readiness, host)) = lost.into_iter().min()
         && selected.iter().all(|one| one.readiness > readiness)
     {
-        return Err((
+        return Err(ServiceError::new(
             NoInstance::Failure,
             format!("the DNS has no address for the instance at {host}"),
         ));
     }
 
     if instances.is_empty() {
-        return Err((
+        return Err(ServiceError::new(
             NoInstance::Empty,
             "Consul has no instance of a service with this name".to_owned(),
         ));
     }
     if selected.is_empty() {
-        return Err((
+        return Err(ServiceError::new(
             NoInstance::Empty,
             "the service has instances, but none has all `tags`".to_owned(),
         ));
@@ -278,7 +278,7 @@ mod tests {
         assert!(
             select(&instances, &["v3".to_owned()], &HashMap::new())
                 .unwrap_err()
-                .1
+                .reason
                 .contains("`tags`")
         );
 
@@ -321,7 +321,7 @@ mod tests {
             assert_eq!((kept[0].host.as_deref(), kept.len()), (Some(host), 2));
             let answer = select(&instances, &[], &HashMap::new());
             assert_eq!(
-                answer.map(|all| all.len()).map_err(|(cause, _)| cause),
+                answer.map(|all| all.len()).map_err(|error| error.cause),
                 without_address
             );
         }

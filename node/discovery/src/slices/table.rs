@@ -9,7 +9,7 @@ use std::{
 use model::registry::{Instance, Readiness, ServiceQuery};
 use serde::Deserialize;
 use serde_json::Value;
-use upstream::sources::{NoInstance, ServiceAnswer};
+use upstream::sources::{NoInstance, ServiceAnswer, ServiceError};
 
 /// The label that names the Service of a slice.
 const SERVICE_LABEL: &str = "kubernetes.io/service-name";
@@ -157,7 +157,7 @@ impl Table {
     pub(super) fn answer(&self, query: &ServiceQuery) -> ServiceAnswer {
         let Some(all) = self.services.get(&query.service) else {
             let why = "no EndpointSlice belongs to this Service; check its namespace and name";
-            return Err((NoInstance::Empty, why.to_owned()));
+            return Err(ServiceError::new(NoInstance::Empty, why.to_owned()));
         };
 
         let slices: Vec<&Slice> = all
@@ -190,14 +190,17 @@ impl Table {
         if found.iter().all(Option::is_none)
             && (!found.is_empty() || all.values().any(Option::is_none))
         {
-            return Err((
+            return Err(ServiceError::new(
                 NoInstance::Failure,
                 "an EndpointSlice of this Service can't be read".to_owned(),
             ));
         }
 
         if slices.is_empty() {
-            return Err((NoInstance::Empty, "the Service has no endpoints".to_owned()));
+            return Err(ServiceError::new(
+                NoInstance::Empty,
+                "the Service has no endpoints".to_owned(),
+            ));
         }
         if found.is_empty() {
             let why = match Vec::from_iter(names).as_slice() {
@@ -208,7 +211,7 @@ impl Table {
                     names.join(", ")
                 ),
             };
-            return Err((NoInstance::WrongPort, why));
+            return Err(ServiceError::new(NoInstance::WrongPort, why));
         }
 
         let mut instances: Vec<Instance> = found.into_iter().flatten().collect();
@@ -319,7 +322,7 @@ mod tests {
         let table = Table::new(&[slice("a", ports, json!([{"addresses": ["10.0.0.1"]}]))]);
         assert_eq!(instances(&table, Some("admin")), ["10.0.0.1:81 Ready"]);
         for port in [None, Some("grpc")] {
-            let (cause, why) = answer(&table, port).unwrap_err();
+            let ServiceError { cause, reason: why } = answer(&table, port).unwrap_err();
             assert!(
                 cause == NoInstance::WrongPort && why.ends_with(": admin, http"),
                 "{why}"
@@ -328,7 +331,7 @@ mod tests {
 
         let scaled_to_zero = Table::new(&[slice("a", json!([]), json!([]))]);
         assert_eq!(
-            answer(&scaled_to_zero, Some("grpc")).unwrap_err().0,
+            answer(&scaled_to_zero, Some("grpc")).unwrap_err().cause,
             NoInstance::Empty
         );
     }
@@ -337,7 +340,7 @@ mod tests {
     fn a_malformed_slice_is_no_empty_answer_and_blocks_no_other() {
         for malformed in [slice("a", json!(7), json!([])), http("a", 80, "nonsense")] {
             let mut table = Table::new(&[malformed, json!(null)]);
-            assert_eq!(answer(&table, None).unwrap_err().0, NoInstance::Failure);
+            assert_eq!(answer(&table, None).unwrap_err().cause, NoInstance::Failure);
             table.put(&http("b", 80, "10.0.0.2"));
             assert_eq!(instances(&table, None), ["10.0.0.2:80 Ready"]);
         }
@@ -349,6 +352,6 @@ mod tests {
         let mut table = Table::new(std::slice::from_ref(&moved));
         moved["metadata"]["labels"][SERVICE_LABEL] = json!("billing");
         assert_eq!(table.put(&moved), ["shop/orders", "shop/billing"]);
-        assert_eq!(answer(&table, None).unwrap_err().0, NoInstance::Empty);
+        assert_eq!(answer(&table, None).unwrap_err().cause, NoInstance::Empty);
     }
 }
