@@ -20,7 +20,7 @@ pub use self::{
     error::{Error, ErrorKind},
     outline::{Outline, Tagged},
     tree::{Content, Node, VALUES_MAX, parse_documents},
-    value::ValueBuilder,
+    value::{BudgetExceeded, ValueBuilder},
     write::{to_string, word},
 };
 

@@ -6,12 +6,17 @@ use std::fmt;
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Number, Value};
 
+/// A document exceeds its budget. The message names the limit.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct BudgetExceeded(pub &'static str);
+
 /// Builds a [`Value`], as the seed for [`from_str_seed`](crate::from_str_seed) or for `serde_json`.
 #[derive(Clone, Copy)]
 pub struct ValueBuilder<'b> {
-    /// Pays for a value or key before it is stored, or returns the message of the error. It gets
-    /// the length of a string or else 0, and true for the first key of a map.
-    pub charge: &'b dyn Fn(usize, bool) -> Result<(), &'static str>,
+    /// Pays for a value or key before it is stored. It gets the length of a string or else 0, and
+    /// true for the first key of a map.
+    pub charge: &'b dyn Fn(usize, bool) -> Result<(), BudgetExceeded>,
     /// True if the last of duplicate keys wins. Otherwise they are an error.
     pub allows_duplicates: bool,
     /// True if an integer of more than 64 bits is rounded, and infinity and NaN become null.

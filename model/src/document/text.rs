@@ -4,7 +4,7 @@ use std::cell::Cell;
 
 use serde::de::DeserializeSeed;
 use serde_json::Value;
-use yaml::{ErrorKind, VALUES_MAX, ValueBuilder};
+use yaml::{BudgetExceeded, ErrorKind, VALUES_MAX, ValueBuilder};
 
 use super::{DOCUMENT_BYTES_MAX, violation};
 use crate::Violation;
@@ -29,9 +29,11 @@ pub fn parse(text: &str) -> Result<Value, Violation> {
     // What is left. Each value costs 1 of the size, and so does each byte of a string.
     let size = Cell::new(0_usize);
     let values = Cell::new(0_usize);
-    let charge = |length: usize, _: bool| -> Result<(), &'static str> {
-        size.set(size.get().checked_sub(length + 1).ok_or(TOO_MANY_ALIASES)?);
-        values.set(values.get().checked_sub(1).ok_or(TOO_MANY_VALUES)?);
+    let charge = |length: usize, _: bool| -> Result<(), BudgetExceeded> {
+        let size_left = size.get().checked_sub(length + 1);
+        size.set(size_left.ok_or(BudgetExceeded(TOO_MANY_ALIASES))?);
+        let values_left = values.get().checked_sub(1);
+        values.set(values_left.ok_or(BudgetExceeded(TOO_MANY_VALUES))?);
         Ok(())
     };
     let strict = || {

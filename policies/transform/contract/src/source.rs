@@ -2,7 +2,7 @@
 
 use serde::de::DeserializeSeed;
 use serde_json::Value;
-use yaml::ValueBuilder;
+use yaml::{BudgetExceeded, ValueBuilder};
 
 use crate::memory::{MemoryBudget, OBJECT_BYTES, VALUE_BYTES};
 
@@ -10,7 +10,7 @@ use crate::memory::{MemoryBudget, OBJECT_BYTES, VALUE_BYTES};
 pub(crate) fn parse(text: &[u8]) -> Result<Value, String> {
     let is_json = text.trim_ascii_start().starts_with(b"{");
     let memory = MemoryBudget::default();
-    let charge = |length: usize, is_first_key: bool| -> Result<(), &'static str> {
+    let charge = |length: usize, is_first_key: bool| -> Result<(), BudgetExceeded> {
         let bytes = length
             + if is_first_key {
                 OBJECT_BYTES
@@ -20,7 +20,7 @@ pub(crate) fn parse(text: &[u8]) -> Result<Value, String> {
         if memory.spend(bytes) {
             Ok(())
         } else {
-            Err("the document is too large")
+            Err(BudgetExceeded("the document is too large"))
         }
     };
 
