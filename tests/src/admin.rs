@@ -46,12 +46,20 @@ impl Admin {
     }
 
     /// Sends a request.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the connection fails or times out, or if the response is malformed.
     pub fn ask(&self, method: &str, target: &str, body: &Value) -> io::Result<Answer> {
         self.ask_with(method, target, &[], body)
     }
 
     /// Sends a request with additional headers. Asserts that each document the node accepts also
     /// passes the JSON Schema for editors.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the connection fails or times out, or if the response is malformed.
     pub fn ask_with(
         &self,
         method: &str,

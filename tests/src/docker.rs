@@ -19,7 +19,11 @@ pub fn must(command: &mut Command) -> String {
     try_run(command).unwrap_or_else(|why| panic!("{why}"))
 }
 
-/// Runs a command, and returns its output, or an error message if it failed.
+/// Runs a command, and returns its output.
+///
+/// # Errors
+///
+/// If the command fails, returns a message with its exit status and its standard error.
 pub fn try_run(command: &mut Command) -> Result<String, String> {
     let output = run(command);
     let errors = String::from_utf8_lossy(&output.stderr);

@@ -34,6 +34,10 @@ impl Answer {
     }
 
     /// Returns the body after decoding its `Content-Encoding`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the body is not valid in that encoding.
     pub fn decoded(&self) -> io::Result<Vec<u8>> {
         let mut decoder: Box<dyn Read + '_> = match self.header("content-encoding") {
             _ if self.body.is_empty() => return Ok(Vec::new()),
@@ -58,6 +62,10 @@ fn invalid(what: &str) -> io::Error {
 }
 
 /// Sends a request on an open connection, and reads the response.
+///
+/// # Errors
+///
+/// Fails if the connection fails or times out, or if the response is malformed.
 pub fn exchange<S: Read + Write>(
     stream: &mut BufReader<S>,
     method: &str,
@@ -149,6 +157,10 @@ fn chunks<S: Read>(stream: &mut BufReader<S>) -> io::Result<Vec<u8>> {
 }
 
 /// Connects to a proxy.
+///
+/// # Errors
+///
+/// Fails if the connection is refused or times out.
 pub fn connect(proxy: SocketAddr) -> io::Result<BufReader<TcpStream>> {
     connect_within(TIMEOUT, proxy)
 }
@@ -161,11 +173,19 @@ fn connect_within(timeout: Duration, proxy: SocketAddr) -> io::Result<BufReader<
 }
 
 /// Sends a GET request to a proxy on a new connection.
+///
+/// # Errors
+///
+/// Fails if the connection fails or times out, or if the response is malformed.
 pub fn get(proxy: SocketAddr, target: &str, headers: &[(&str, &str)]) -> io::Result<Answer> {
     exchange(&mut connect(proxy)?, "GET", target, headers, b"")
 }
 
 /// Like [`get`], with another timeout.
+///
+/// # Errors
+///
+/// Fails if the connection fails or times out, or if the response is malformed.
 pub fn get_within(
     timeout: Duration,
     proxy: SocketAddr,
@@ -183,6 +203,10 @@ pub fn get_within(
 
 /// Sends a GET request on `connection`. Connects first if there is no connection, and keeps it
 /// unless the response closes it.
+///
+/// # Errors
+///
+/// Fails if the connection fails or times out, or if the response is malformed.
 pub fn get_on(
     connection: &mut Option<BufReader<TcpStream>>,
     proxy: SocketAddr,
@@ -203,6 +227,10 @@ pub fn get_on(
 }
 
 /// Sends a request to the admin socket of a node.
+///
+/// # Errors
+///
+/// Fails if the connection fails or times out, or if the response is malformed.
 pub fn local(
     socket: &Path,
     timeout: Duration,

@@ -157,7 +157,11 @@ struct ExpectedRequest {
 }
 
 impl Scenario {
-    /// Reads a scenario. An error names the position in the text.
+    /// Reads a scenario.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the text is not a valid scenario. The error names the position.
     pub fn read(text: &str) -> Result<Self, String> {
         let read: Self = yaml::from_str(text).map_err(|error| error.to_string())?;
         Ok(Self {

@@ -10,6 +10,10 @@ use super::History;
 
 impl History {
     /// Writes the history to a file. Creates missing folders.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a folder or the file can't be written.
     pub fn save(&self, path: &Path) -> io::Result<()> {
         if let Some(folder) = path.parent() {
             std::fs::create_dir_all(folder)?;
@@ -22,7 +26,11 @@ impl History {
         file.flush()
     }
 
-    /// Reads a history from a file. An error names the line.
+    /// Reads a history from a file.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file can't be read, or has an invalid line. The error names that line.
     pub fn read(path: &Path) -> io::Result<Self> {
         let mut operations = Vec::new();
         for (at, line) in BufReader::new(File::open(path)?).lines().enumerate() {

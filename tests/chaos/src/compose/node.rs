@@ -146,6 +146,10 @@ impl Compose {
     }
 
     /// Writes the log of each node to a file in this folder, which is created if necessary.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the folder or a file can't be written.
     pub fn save_logs(&self, folder: &Path) -> std::io::Result<()> {
         fs::create_dir_all(folder)?;
         for (index, plan) in self.project.plans.iter().enumerate() {
