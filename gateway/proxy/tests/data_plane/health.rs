@@ -30,12 +30,15 @@ const GET: &str = "GET / HTTP/1.1\r\nHost: a\r\n\r\n";
 async fn origin(name: &'static str) -> (Origin, Arc<AtomicU16>) {
     let status = Arc::new(AtomicU16::new(200));
     let current_status = status.clone();
-    let origin = Origin::with_response(move |got| match got.head.starts_with("GET /healthz") {
-        true => format!(
-            "HTTP/1.1 {} X\r\nContent-Length: 4\r\n\r\nwell",
-            current_status.load(SeqCst)
-        ),
-        false => ok(name),
+    let origin = Origin::with_response(move |got| {
+        if got.head.starts_with("GET /healthz") {
+            format!(
+                "HTTP/1.1 {} X\r\nContent-Length: 4\r\n\r\nwell",
+                current_status.load(SeqCst)
+            )
+        } else {
+            ok(name)
+        }
     });
     (origin.await, status)
 }
@@ -484,9 +487,12 @@ async fn a_bad_result_of_one_node_does_not_affect_others() {
 #[tokio::test]
 async fn a_failed_request_starts_own_health_checks() {
     // The health checks succeed, but all other requests fail.
-    let broken = Origin::with_response(|got| match got.head.starts_with("GET /healthz") {
-        true => ok("well"),
-        false => String::new(),
+    let broken = Origin::with_response(|got| {
+        if got.head.starts_with("GET /healthz") {
+            ok("well")
+        } else {
+            String::new()
+        }
     })
     .await;
     let [(one, left), (other, right)] = sharing_gateways(&checked_once(&[broken.address]));

@@ -222,10 +222,13 @@ async fn only_wanted_requests_are_sent_and_a_busy_sink_gets_them_later() {
 #[tokio::test]
 async fn refused_data_is_counted_and_not_sent_again() {
     let origin = Origin::with_body("hello").await;
-    let receiver = Origin::with_response(|request| match request.head.contains("/v1/logs") {
-        true => "HTTP/1.1 500 No\r\nContent-Length: 0\r\n\r\n".to_owned(),
-        // A partial success with one rejected span.
-        false => ok("\x0a\x07\x08\x01\x12\x03old"),
+    let receiver = Origin::with_response(|request| {
+        if request.head.contains("/v1/logs") {
+            "HTTP/1.1 500 No\r\nContent-Length: 0\r\n\r\n".to_owned()
+        } else {
+            // A partial success with one rejected span.
+            ok("\x0a\x07\x08\x01\x12\x03old")
+        }
     })
     .await;
     let gateway = with_sink(

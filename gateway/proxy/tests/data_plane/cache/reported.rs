@@ -137,9 +137,12 @@ async fn a_confirmed_page_is_sent_whole_and_with_its_age() {
 #[tokio::test]
 async fn an_answer_to_head_says_nothing_about_the_body() {
     // caddyserver/cache-handler#59 and tempesta-tech/tempesta#416.
-    let origin = Origin::with_response(|request| match request.head.starts_with("HEAD") {
-        true => format!("HTTP/1.1 200 OK\r\n{FRESH}Content-Length: 4\r\n\r\n"),
-        false => response("200 OK", FRESH, "page"),
+    let origin = Origin::with_response(|request| {
+        if request.head.starts_with("HEAD") {
+            format!("HTTP/1.1 200 OK\r\n{FRESH}Content-Length: 4\r\n\r\n")
+        } else {
+            response("200 OK", FRESH, "page")
+        }
     })
     .await;
     let gateway = cached(&origin, json!({}));
