@@ -44,7 +44,13 @@ Exit codes: 0 success; 1 refused or invalid; 2 wrong usage; 3 not found; 4 confl
 
 /// The command line of a Phalanx cluster.
 #[derive(Debug, Parser)]
-#[command(name = "gwctl", version, term_width = 100, before_help = EXAMPLES, after_help = EXIT_CODES)]
+#[command(
+    name = "gwctl",
+    version,
+    term_width = 100,
+    before_help = EXAMPLES,
+    after_help = EXIT_CODES
+)]
 pub(crate) struct Cli {
     #[command(flatten)]
     pub(crate) global: Global,

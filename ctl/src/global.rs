@@ -51,7 +51,13 @@ pub(crate) struct Global {
     #[arg(short, long, global = true, value_enum, default_value_t)]
     pub(crate) output: Format,
     /// How long gwctl waits for a node's response. Transfers and work on large changes don't count.
-    #[arg(long, global = true, default_value = "30s", value_name = "DURATION", value_parser = parse_timeout)]
+    #[arg(
+        long,
+        global = true,
+        default_value = "30s",
+        value_name = "DURATION",
+        value_parser = parse_timeout
+    )]
     pub(crate) timeout: Duration,
     /// The option `--wait` of the command, with the id instead of the name of a node.
     #[arg(skip)]

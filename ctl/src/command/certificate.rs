@@ -211,7 +211,12 @@ pub(crate) struct CertificateSpec {
     acme_eab_secret: Option<String>,
     /// Prove control of the hosts by DNS-01, with updates (RFC 2136) to this DNS server. Wildcards
     /// need this or --acme-dns-webhook.
-    #[arg(long, value_name = "HOST:PORT", group = "acme_dns", requires_all = ["acme", "acme_dns_key", "acme_dns_secret"])]
+    #[arg(
+        long,
+        value_name = "HOST:PORT",
+        group = "acme_dns",
+        requires_all = ["acme", "acme_dns_key", "acme_dns_secret"]
+    )]
     acme_dns_server: Option<String>,
     /// Name of the TSIG key at --acme-dns-server.
     #[arg(long, value_name = "NAME", requires = "acme_dns_server")]
@@ -227,7 +232,13 @@ pub(crate) struct CertificateSpec {
     #[arg(long)]
     host: Vec<String>,
     /// Use the certificate for clients without SNI, and for hosts without a certificate.
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(
+        long,
+        value_name = "BOOL",
+        num_args = 0..=1,
+        require_equals = true,
+        default_missing_value = "true"
+    )]
     default: Option<bool>,
     /// Minimum TLS version.
     #[arg(long, value_name = "1.2|1.3")]

@@ -38,7 +38,12 @@ pub(crate) enum Command {
     /// Wait until all members are healthy and have the latest configuration.
     Wait {
         /// Fail with exit code 6 after this time, such as `5m`.
-        #[arg(long, default_value = "1m", value_name = "DURATION", value_parser = model::duration::parse)]
+        #[arg(
+            long,
+            default_value = "1m",
+            value_name = "DURATION",
+            value_parser = model::duration::parse
+        )]
         within: Duration,
     },
     /// List all members.

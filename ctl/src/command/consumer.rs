@@ -4,12 +4,7 @@ use clap::Args;
 use model::Kind;
 use serde_json::Value;
 
-use crate::{
-    command::{object::Spec, route::split},
-    failure::Failure,
-    input::field,
-    output::table::join_strings,
-};
+use crate::{command::object::Spec, failure::Failure, input::field, output::table::join_strings};
 
 /// The options for a consumer.
 #[derive(Debug, Args)]
@@ -22,7 +17,13 @@ pub(crate) struct ConsumerSpec {
     #[arg(long, value_name = "NAME=VALUE")]
     label: Vec<String>,
     /// Block the consumer: refuse all its requests. `--disabled=false` accepts them again.
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(
+        long,
+        value_name = "BOOL",
+        num_args = 0..=1,
+        require_equals = true,
+        default_missing_value = "true"
+    )]
     disabled: Option<bool>,
 }
 
@@ -42,7 +43,7 @@ Examples:
         field::put_option(spec, &["groups"], &self.group);
         field::put_option(spec, &["disabled"], self.disabled);
         for label in &self.label {
-            let (name, value) = split(label)?;
+            let (name, value) = field::split_option(label)?;
             field::put_option(spec, &["labels", name], value);
         }
         Ok(())

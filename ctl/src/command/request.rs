@@ -4,7 +4,7 @@ use base::clock;
 use clap::Args;
 use jiff::{Timestamp, tz::TimeZone};
 use model::{
-    Kind, Name,
+    Kind,
     api::{
         FailedRequest, FailedRequests, GetFailedRequest, GetObject, ListFailedRequests,
         RequestAttempt,
@@ -12,8 +12,10 @@ use model::{
 };
 
 use crate::{
+    client::Client,
     failure::Failure,
     global::Global,
+    input::parse_name,
     output::{self, number::duration, table::Table, time::format_span},
     text::{join, sanitize},
 };
@@ -37,31 +39,31 @@ impl Request {
     /// Runs the command.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
         let client = global.client()?;
-        let found = client
-            .call(&GetFailedRequest {
-                id: self.id.trim().to_owned(),
-            })
-            .await?;
+        let id = self.id.trim().to_owned();
+        let failed = client.call(&GetFailedRequest { id }).await?;
         let names = client.node_names().await;
         let mut legend = client.legend(global.output).await;
-        output::print(global.output, &found, |found| {
-            let attempts = found
-                .items
-                .iter()
-                .flat_map(|request| &request.attempts)
-                .map(|attempt| &attempt.reason);
-            let reasons = found
-                .items
-                .iter()
-                .map(|request| &request.reason)
-                .chain(attempts);
-            let requests = found
+
+        output::print(global.output, &failed, |failed| {
+            let requests = failed
                 .items
                 .iter()
                 .map(|request| describe(request, &names.name(request.node_id)));
-            join(requests, "\n") + &legend.explain(reasons.flatten())
+            join(requests, "\n") + &legend.explain(all_reasons(&failed.items))
         })
     }
+}
+
+/// Returns the reasons of the requests, followed by the reasons of their attempts.
+fn all_reasons(requests: &[FailedRequest]) -> Vec<&String> {
+    let mut reasons = Vec::new();
+    for request in requests {
+        reasons.extend(&request.reason);
+    }
+    for attempt in requests.iter().flat_map(|request| &request.attempts) {
+        reasons.extend(&attempt.reason);
+    }
+    reasons
 }
 
 /// The options of `gwctl requests`.
@@ -93,65 +95,63 @@ impl Requests {
     /// Runs the command.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
         let client = global.client()?;
-        let Self {
-            route,
-            consumer,
-            reason,
-            status,
-            limit,
-        } = self;
         let filter = ListFailedRequests {
             id: None,
-            route,
-            consumer,
-            reason,
-            status,
-            limit: Some(limit),
+            route: self.route,
+            consumer: self.consumer,
+            reason: self.reason,
+            status: self.status,
+            limit: Some(self.limit),
         };
-        let found = client.call(&filter).await?;
-        if found.items.is_empty() {
+        let failed = client.call(&filter).await?;
+        if failed.items.is_empty() {
             // A mistyped name is an error, but the requests of a deleted object can still be
             // listed.
-            for (kind, text) in [
-                (Kind::Route, &filter.route),
-                (Kind::Consumer, &filter.consumer),
-            ] {
-                if let Some(text) = text.as_deref().filter(|text| *text != "(none)") {
-                    let name =
-                        Name::new(text).map_err(|error| Failure::usage(error.to_string()))?;
-                    client.call(&GetObject { kind, name }).await?;
-                }
-            }
+            check_exists(&client, Kind::Route, filter.route.as_deref()).await?;
+            check_exists(&client, Kind::Consumer, filter.consumer.as_deref()).await?;
         }
 
-        if !found.silent.is_empty() {
+        if !failed.silent.is_empty() {
             let names = client.node_names().await;
-            let silent = join(found.silent.iter().map(|node| names.name(*node)), ", ");
+            let silent = names.list(&failed.silent);
             output::note(&sanitize(&format!(
                 "No answer from {silent}: some requests may be missing."
             )));
         }
 
         let mut legend = client.legend(global.output).await;
-        output::print(global.output, &found, list)?;
+        output::print(global.output, &failed, list)?;
+
         // Scripts read the table from standard output.
-        let reasons = found
+        let reasons = failed
             .items
             .iter()
             .filter_map(|request| request.reason.as_ref());
-        legend.explain(reasons).lines().for_each(output::note);
+        output::note_lines(&legend.explain(reasons));
         Ok(())
     }
 }
 
-fn list(found: &FailedRequests) -> String {
-    if found.items.is_empty() {
+/// Fails if a filter names an unknown object. `(none)` selects requests without such an object.
+async fn check_exists(client: &Client, kind: Kind, filter: Option<&str>) -> Result<(), Failure> {
+    if let Some(text) = filter
+        && text != "(none)"
+    {
+        let name = parse_name(text)?;
+        client.call(&GetObject { kind, name }).await?;
+    }
+    Ok(())
+}
+
+fn list(failed: &FailedRequests) -> String {
+    if failed.items.is_empty() {
         return "No recent failed or refused request was found.\n".to_owned();
     }
+
     let mut table = Table::new(&[
         "ID", "AGE", "STATUS", "REASON", "ROUTE", "CALLER", "REQUEST",
     ]);
-    for request in &found.items {
+    for request in &failed.items {
         table.row([
             request.request_id.clone(),
             age(request),
@@ -166,12 +166,8 @@ fn list(found: &FailedRequests) -> String {
 }
 
 fn age(request: &FailedRequest) -> String {
-    format_span(
-        clock::Timestamp::now()
-            .as_millis()
-            .saturating_sub(request.at_ms)
-            / 1_000,
-    )
+    let now_ms = clock::Timestamp::now().as_millis();
+    format_span(now_ms.saturating_sub(request.at_ms) / 1_000)
 }
 
 /// Formats the gRPC status and the reason. The text is empty if the request has neither.
@@ -198,93 +194,92 @@ fn describe(request: &FailedRequest, node: &str) -> String {
         bytes_out,
         ..
     } = request;
-    let time =
-        Timestamp::from_millisecond(request.at_ms.cast_signed()).unwrap_or(Timestamp::UNIX_EPOCH);
-    let time = time.to_zoned(TimeZone::system());
-    let caller = request
-        .consumer
-        .as_ref()
-        .map(|consumer| format!("{consumer}, from {client}"));
-    let source = match (&request.reason, request.attempts.is_empty()) {
-        (Some(_), _) => "",
-        (None, true) => ", from the route or a policy",
-        (None, false) => ", from the target",
+    let mut text = String::new();
+    let mut add_line = |label: &str, value: &str| {
+        text += &format!("{label:<12}{}\n", sanitize(value));
+    };
+
+    add_line("Id", request_id);
+    if !request.other_ids.is_empty() {
+        add_line("Other ids", &request.other_ids.join(", "));
+    }
+    add_line("Time", &format_time(request));
+    add_line("Node", &format!("{node}, with revision {revision}"));
+    add_line("Request", &request_line(request));
+    add_line("Route", request.route.as_deref().unwrap_or("(none)"));
+    match &request.consumer {
+        Some(consumer) => add_line("Caller", &format!("{consumer}, from {client}")),
+        None => add_line("Caller", client),
+    }
+    if let Some(upstream) = &request.upstream {
+        add_line("Upstream", upstream);
+    }
+
+    add_line("Status", &format_status(request));
+    if let Some(policy) = &request.policy {
+        add_line("Refused by", &format!("policy {policy}"));
+    }
+    if let Some(cause) = &request.cause {
+        add_line("Cause", cause);
+    }
+    add_line("Took", &duration(request.duration_ms));
+    add_line(
+        "Bodies",
+        &format!("{bytes_in} bytes in, {bytes_out} bytes out"),
+    );
+    if let Some(reason) = request.reason.as_deref()
+        && FIREWALL_REASONS.contains(&reason)
+    {
+        add_line("Findings", &format!("gwctl waf explain {request_id}"));
+    }
+
+    if !request.attempts.is_empty() {
+        text.push('\n');
+        text += &attempts(&request.attempts);
+    }
+    text
+}
+
+fn format_time(request: &FailedRequest) -> String {
+    let time = Timestamp::from_millisecond(request.at_ms.cast_signed())
+        .unwrap_or(Timestamp::UNIX_EPOCH)
+        .to_zoned(TimeZone::system());
+    format!("{}, {} ago", time.strftime("%F %T %Z"), age(request))
+}
+
+/// Formats the status with its reason, or else with the source of the response.
+fn format_status(request: &FailedRequest) -> String {
+    let source = if request.reason.is_some() {
+        ""
+    } else if request.attempts.is_empty() {
+        ", from the route or a policy"
+    } else {
+        ", from the target"
     };
     let status = format!("{} {}", request.status, reason(request));
-    let is_firewall = request
-        .reason
-        .as_deref()
-        .is_some_and(|reason| FIREWALL_REASONS.contains(&reason));
-    let lines = [
-        ("Id", Some(request_id.clone())),
-        (
-            "Other ids",
-            (!request.other_ids.is_empty()).then(|| request.other_ids.join(", ")),
-        ),
-        (
-            "Time",
-            Some(format!(
-                "{}, {} ago",
-                time.strftime("%F %T %Z"),
-                age(request)
-            )),
-        ),
-        ("Node", Some(format!("{node}, with revision {revision}"))),
-        ("Request", Some(request_line(request))),
-        (
-            "Route",
-            Some(request.route.as_deref().unwrap_or("(none)").to_owned()),
-        ),
-        ("Caller", Some(caller.unwrap_or_else(|| client.clone()))),
-        ("Upstream", request.upstream.clone()),
-        ("Status", Some(format!("{}{source}", status.trim_end()))),
-        (
-            "Refused by",
-            request
-                .policy
-                .as_ref()
-                .map(|policy| format!("policy {policy}")),
-        ),
-        ("Cause", request.cause.clone()),
-        ("Took", Some(duration(request.duration_ms))),
-        (
-            "Bodies",
-            Some(format!("{bytes_in} bytes in, {bytes_out} bytes out")),
-        ),
-        (
-            "Findings",
-            is_firewall.then(|| format!("gwctl waf explain {request_id}")),
-        ),
-    ];
-    let line =
-        |(name, value): (&str, Option<String>)| Some(format!("{name:<12}{}\n", sanitize(&value?)));
-    let text: String = lines.into_iter().filter_map(line).collect();
-    if request.attempts.is_empty() {
-        text
-    } else {
-        format!("{text}\n{}", attempts(&request.attempts))
-    }
+    format!("{}{source}", status.trim_end())
 }
 
 fn attempts(attempts: &[RequestAttempt]) -> String {
     let mut table = Table::new(&["ATTEMPT", "UPSTREAM", "TARGET", "AFTER", "TOOK", "RESULT"]);
     for (index, attempt) in attempts.iter().enumerate() {
+        let label = match &attempt.step {
+            Some(step) => format!("step {step}"),
+            None => (index + 1).to_string(),
+        };
         let status = attempt.status.map(|status| status.to_string());
-        let result = join(status.iter().chain(&attempt.reason), " ");
+        let mut result = join(status.iter().chain(&attempt.reason), " ");
+        if result.is_empty() {
+            result.push_str("no response");
+        }
+
         table.row([
-            attempt
-                .step
-                .as_ref()
-                .map_or_else(|| (index + 1).to_string(), |step| format!("step {step}")),
+            label,
             attempt.upstream.clone(),
             attempt.target.clone().unwrap_or_default(),
             duration(attempt.start_ms),
             duration(attempt.duration_ms),
-            if result.is_empty() {
-                "no response".to_owned()
-            } else {
-                result
-            },
+            result,
         ]);
     }
     table.text()

@@ -36,25 +36,17 @@ pub(crate) struct Reset {
 impl Reset {
     /// Returns the body and the parameters of the request.
     pub(super) fn into_request(self) -> (KeySelection, CommonParameters) {
-        let Self {
-            consumer,
-            by,
-            all,
-            policy,
-            message,
-        } = self;
-        (
-            KeySelection {
-                policy,
-                consumer,
-                by,
-                all,
-            },
-            CommonParameters {
-                message,
-                ..CommonParameters::default()
-            },
-        )
+        let selection = KeySelection {
+            policy: self.policy,
+            consumer: self.consumer,
+            by: self.by,
+            all: self.all,
+        };
+        let parameters = CommonParameters {
+            message: self.message,
+            ..CommonParameters::default()
+        };
+        (selection, parameters)
     }
 }
 
@@ -77,12 +69,8 @@ fn format_result(result: &ResetResult) -> String {
             format_policy(&item.policy, &item.limit)
         })
         .column("BY", |item| &item.by);
-    format!(
-        "{}reset {} {}\n",
-        table.text(),
-        result.keys,
-        if result.keys == 1 { "key" } else { "keys" }
-    )
+    let noun = if result.keys == 1 { "key" } else { "keys" };
+    format!("{}reset {} {noun}\n", table.text(), result.keys)
 }
 
 /// Formats the name of a policy, with the name of its limit if it has several.

@@ -72,18 +72,17 @@ pub(crate) struct Tokens {
 
 impl From<Tokens> for RevokedTokens {
     fn from(tokens: Tokens) -> Self {
-        let Tokens {
-            subject,
-            session,
-            client,
-            token_id,
-            all: _,
-        } = tokens;
-        let subject = subject.map(Self::Subject);
-        let found = subject
-            .or(session.map(Self::Session))
-            .or(client.map(Self::Client));
-        found.or(token_id.map(Self::Token)).unwrap_or(Self::All)
+        if let Some(subject) = tokens.subject {
+            Self::Subject(subject)
+        } else if let Some(session) = tokens.session {
+            Self::Session(session)
+        } else if let Some(client) = tokens.client {
+            Self::Client(client)
+        } else if let Some(id) = tokens.token_id {
+            Self::Token(id)
+        } else {
+            Self::All
+        }
     }
 }
 
@@ -103,13 +102,8 @@ impl Command {
                     tokens: tokens.into(),
                     ttl: Some(ttl),
                 };
-                let created = client
-                    .send(Call::new(
-                        &RevokeTokens {},
-                        &request,
-                        &wait.parameters(global),
-                    ))
-                    .await?;
+                let call = Call::new(&RevokeTokens {}, &request, &wait.parameters(global));
+                let created = client.send(call).await?;
                 output::print(global.output, &created, |created| {
                     format!("id: {}\n", created.id)
                 })?;
@@ -130,10 +124,8 @@ impl Command {
 fn table(items: &[Object]) -> String {
     let mut table = Table::new(&["ID", "ISSUER", "TOKENS", "ISSUED BEFORE", "EXPIRES"]);
     for item in items {
-        let tokens = match item.spec["tokens"]
-            .as_object()
-            .and_then(|tokens| tokens.iter().next())
-        {
+        let claims = item.spec["tokens"].as_object();
+        let tokens = match claims.and_then(|claims| claims.iter().next()) {
             Some((claim, value)) => format!("{claim} {}", value.as_str().unwrap_or_default()),
             None => "all".to_owned(),
         };

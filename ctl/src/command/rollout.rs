@@ -123,6 +123,7 @@ impl ClusterGuard {
             }
             GuardChoice::Off => None,
         };
+
         let call = match &default {
             Some(default) => Call::new(&SetDefaultGuard {}, default, &common),
             None => Call::new(&DeleteDefaultGuard {}, &NoBody, &common),

@@ -1,8 +1,12 @@
 //! `gwctl route`: options for routes.
+//!
+//! [`RouteSpec`] translates the options to the fields of a route. [`Verbs`] reads and writes the
+//! object, as for all other kinds.
 
 pub(crate) mod columns;
 
 use clap::{Args, Subcommand};
+use http::uri::Authority;
 use model::Kind;
 use serde_json::{Value, json};
 
@@ -17,6 +21,10 @@ use crate::{
     global::Global,
     input::field,
 };
+
+/// The fields for the action of a route. A route has exactly one action.
+const ACTIONS: [&str; 5] = ["upstream", "upstreams", "redirect", "respond", "compose"];
+const DEFAULT_REDIRECT_STATUS: u64 = 302;
 
 /// Commands for routes.
 #[derive(Debug, Subcommand)]
@@ -72,11 +80,17 @@ pub(crate) struct RouteSpec {
     header: Vec<String>,
     /// Redirect HTTP requests to the same URL over HTTPS. `--https-redirect=false` forwards them
     /// again.
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(
+        long,
+        value_name = "BOOL",
+        num_args = 0..=1,
+        require_equals = true,
+        default_missing_value = "true"
+    )]
     https_redirect: Option<bool>,
     /// Write the requests to the access log: `on`, `off`, or an expression that selects some of
     /// them, such as `status >= 500`. By default, each node decides.
-    #[arg(long, value_name = "on|off|EXPRESSION", value_parser = access_log)]
+    #[arg(long, value_name = "on|off|EXPRESSION", value_parser = parse_access_log)]
     access_log: Option<Value>,
     /// Label by which `gwctl traffic --by label:NAME` groups routes.
     #[arg(long, value_name = "NAME=VALUE")]
@@ -152,32 +166,17 @@ Examples:
         field::put_option(spec, &["canary", "upstream"], &self.canary);
         field::put_option(spec, &["https_redirect"], self.https_redirect);
         field::put_option(spec, &["access_log"], &self.access_log);
-        field::put_option(spec, &["request", "host"], &self.host_rewrite);
+        self.change_rewrites(spec);
 
-        let prefix = self
-            .rewrite_prefix
-            .as_ref()
-            .map(|prefix| json!({"prefix": prefix}));
-        let full = self.rewrite_path.as_ref().map(|path| json!({"full": path}));
-        field::put_option(spec, &["request", "path"], full.or(prefix));
         for label in &self.label {
-            let (name, value) = split(label)?;
-            field::put_option(spec, &["labels", name], value);
+            let (key, value) = field::split_option(label)?;
+            field::put(spec, &["labels", key], json!(value));
         }
-        for (changes, headers) in [
-            ("request", &self.set_request_header),
-            ("response", &self.set_response_header),
-        ] {
-            for header in headers {
-                let (name, value) = split(header)?;
-                let secret = field::pair(header)
-                    .ok()
-                    .filter(|(_, read)| read.get("secret").is_some());
-                let value = secret.map_or_else(|| Value::from(value), |(_, secret)| secret);
-                field::put(spec, &[changes, "headers", "set", name], value);
-            }
-        }
-        self.change_action(name, spec)
+        set_headers(spec, "request", &self.set_request_header)?;
+        set_headers(spec, "response", &self.set_response_header)?;
+
+        self.change_action(name, spec)?;
+        self.change_redirect_status(spec)
     }
 
     fn change_upstream(&self, upstream: &mut Value) -> Result<bool, Failure> {
@@ -189,12 +188,11 @@ Examples:
     }
 
     fn check(spec: &Value) -> Result<(), Failure> {
-        match ACTIONS.into_iter().any(|action| spec.get(action).is_some()) {
-            true => Ok(()),
-            false => Err(Failure::usage("the route has no action").hint(
-                "use --to URL, --upstream NAME, --redirect URL, --respond STATUS or -f FILE",
-            )),
+        if ACTIONS.into_iter().any(|action| spec.get(action).is_some()) {
+            return Ok(());
         }
+        let hint = "use --to URL, --upstream NAME, --redirect URL, --respond STATUS or -f FILE";
+        Err(Failure::usage("the route has no action").hint(hint))
     }
 
     fn cells(spec: &Value) -> Vec<String> {
@@ -202,21 +200,26 @@ Examples:
     }
 }
 
-/// The fields for the action of a route. A route has exactly one action.
-const ACTIONS: [&str; 5] = ["upstream", "upstreams", "redirect", "respond", "compose"];
-
 impl RouteSpec {
-    /// Applies the options for the match of the route. Fails if the route has several matches.
-    fn change_match(&self, name: &str, spec: &mut Value) -> Result<(), Failure> {
+    /// Returns the condition for the path. clap accepts at most one such option.
+    fn path_condition(&self) -> Option<Value> {
         let paths = [
             ("prefix", &self.path),
             ("exact", &self.exact),
             ("regex", &self.regex),
             ("template", &self.template),
         ];
-        let path = paths
-            .into_iter()
-            .find_map(|(kind, path)| path.as_ref().map(|path| json!({ kind: path })));
+        for (kind, path) in paths {
+            if let Some(path) = path {
+                return Some(json!({ kind: path }));
+            }
+        }
+        None
+    }
+
+    /// Applies the options for the match of the route. Fails if the route has several matches.
+    fn change_match(&self, name: &str, spec: &mut Value) -> Result<(), Failure> {
+        let path = self.path_condition();
         if path.is_none() && self.method.is_empty() && self.header.is_empty() {
             return Ok(());
         }
@@ -232,41 +235,48 @@ impl RouteSpec {
             )));
         }
 
-        let mut matched = matches.pop().unwrap_or_else(|| json!({}));
-        field::put_option(&mut matched, &["path"], path);
-        field::put_option(&mut matched, &["methods"], &self.method);
+        let mut matcher = matches.pop().unwrap_or_else(|| json!({}));
+        field::put_option(&mut matcher, &["path"], path);
+        field::put_option(&mut matcher, &["methods"], &self.method);
         for header in &self.header {
-            let (name, value) = split(header)?;
-            field::put(&mut matched, &["headers", name], json!({ "exact": value }));
+            let (name, value) = field::split_option(header)?;
+            field::put(&mut matcher, &["headers", name], json!({ "exact": value }));
         }
-        field::put(spec, &["match"], json!([matched]));
+        field::put(spec, &["match"], json!([matcher]));
         Ok(())
     }
 
-    /// Applies the options for the action of the route.
+    /// Applies the options that rewrite the host and the path of a request.
+    fn change_rewrites(&self, spec: &mut Value) {
+        field::put_option(spec, &["request", "host"], &self.host_rewrite);
+        if let Some(path) = &self.rewrite_path {
+            field::put(spec, &["request", "path"], json!({"full": path}));
+        } else if let Some(prefix) = &self.rewrite_prefix {
+            field::put(spec, &["request", "path"], json!({"prefix": prefix}));
+        }
+    }
+
+    /// Replaces the action of the route, if an option names one.
     fn change_action(&self, name: &str, spec: &mut Value) -> Result<(), Failure> {
-        let (action, value) = if !self.to.is_empty() {
-            ("upstream", json!(name))
+        if !self.to.is_empty() {
+            // `change_upstream` writes the targets to the upstream with the name of the route.
+            set_action(spec, "upstream", json!(name));
         } else if let [upstream] = &self.upstream[..]
             && !upstream.contains(':')
         {
-            ("upstream", json!(upstream))
+            set_action(spec, "upstream", json!(upstream));
         } else if !self.upstream.is_empty() {
-            ("upstreams", parse_weighted(&self.upstream)?)
+            set_action(spec, "upstreams", parse_weighted(&self.upstream)?);
         } else if let Some(url) = &self.redirect {
             // Keep the current status of a redirect, unless an option sets a new one.
-            let status = spec["redirect"]["status"].as_u64().unwrap_or(302);
-            ("redirect", redirect(url, status)?)
+            let status = spec["redirect"]["status"].as_u64();
+            let redirect = parse_redirect(url, status.unwrap_or(DEFAULT_REDIRECT_STATUS))?;
+            set_action(spec, "redirect", redirect);
         } else if let Some(text) = &self.respond {
-            ("respond", respond(text, &spec["respond"])?)
-        } else {
-            return self.change_redirect_status(spec);
-        };
-        for other in ACTIONS {
-            field::drop_field(spec, other);
+            let response = parse_respond(text, &spec["respond"])?;
+            set_action(spec, "respond", response);
         }
-        field::put(spec, &[action], value);
-        self.change_redirect_status(spec)
+        Ok(())
     }
 
     fn change_redirect_status(&self, spec: &mut Value) -> Result<(), Failure> {
@@ -281,7 +291,28 @@ impl RouteSpec {
     }
 }
 
-/// Parses upstreams with weights.
+fn set_action(spec: &mut Value, action: &str, value: Value) {
+    for previous in ACTIONS {
+        field::drop_field(spec, previous);
+    }
+    field::put(spec, &[action], value);
+}
+
+/// Applies `NAME=VALUE` options to the headers of `message`, which is `request` or `response`.
+fn set_headers(spec: &mut Value, message: &str, options: &[String]) -> Result<(), Failure> {
+    for option in options {
+        let (name, text) = field::split_option(option)?;
+        // `{secret: NAME}` refers to a secret. Any other value is text, even if it looks like JSON.
+        let value = match field::pair(option) {
+            Ok((_, parsed)) if parsed.get("secret").is_some() => parsed,
+            _ => Value::from(text),
+        };
+        field::put(spec, &[message, "headers", "set", name], value);
+    }
+    Ok(())
+}
+
+/// Parses options of the form `NAME[:WEIGHT]`. Either all have a weight, or none.
 pub(crate) fn parse_weighted(upstreams: &[String]) -> Result<Value, Failure> {
     let weights = upstreams
         .iter()
@@ -294,31 +325,29 @@ pub(crate) fn parse_weighted(upstreams: &[String]) -> Result<Value, Failure> {
         );
     }
 
-    let weighted = |text: &String| match text.split_once(':') {
-        None => Ok(json!({ "upstream": text, "weight": 1 })),
-        Some((name, weight)) => match weight.parse::<u16>() {
-            Ok(weight) => Ok(json!({ "upstream": name, "weight": weight })),
-            Err(_) => Err(Failure::usage(format!(
-                "{text:?}: the weight must be a number from 0 to 65535"
-            ))),
-        },
-    };
-    upstreams.iter().map(weighted).collect()
+    upstreams.iter().map(|text| parse_upstream(text)).collect()
 }
 
-pub(super) fn split(pair: &str) -> Result<(&str, &str), Failure> {
-    pair.split_once('=')
-        .ok_or_else(|| Failure::usage(format!("{pair:?} must have the form NAME=VALUE")))
+fn parse_upstream(text: &str) -> Result<Value, Failure> {
+    let (name, weight) = text.split_once(':').unwrap_or((text, "1"));
+    let Ok(weight) = weight.parse::<u16>() else {
+        return Err(Failure::usage(format!(
+            "{text:?}: the weight must be a number from 0 to 65535"
+        )));
+    };
+    Ok(json!({ "upstream": name, "weight": weight }))
 }
 
 /// Parses a fixed response (`STATUS[:BODY]`). Other fields are taken from `before`.
-fn respond(text: &str, before: &Value) -> Result<Value, Failure> {
-    let (status, body) = text
-        .split_once(':')
-        .map_or((text, None), |(status, body)| (status, Some(body)));
+fn parse_respond(text: &str, before: &Value) -> Result<Value, Failure> {
+    let (status, body) = match text.split_once(':') {
+        Some((status, body)) => (status, Some(body)),
+        None => (text, None),
+    };
     let status: u16 = status
         .parse()
         .map_err(|_| Failure::usage(format!("{status:?} is not a status")))?;
+
     let mut respond = if before.is_object() {
         before.clone()
     } else {
@@ -331,36 +360,33 @@ fn respond(text: &str, before: &Value) -> Result<Value, Failure> {
     Ok(respond)
 }
 
-fn redirect(url: &str, status: u64) -> Result<Value, Failure> {
-    let bad = || {
-        Failure::usage(format!("{url:?} is not a URL to redirect to"))
-            .hint("write https://HOST/PATH or /PATH")
-    };
+/// Parses the destination of a redirect: a URL, or a path on the same host.
+fn parse_redirect(url: &str, status: u64) -> Result<Value, Failure> {
     if url.starts_with('/') {
         return Ok(json!({"status": status, "path": {"full": url}}));
     }
 
-    let (scheme, rest) = url.split_once("://").ok_or_else(bad)?;
-    let authority: http::uri::Authority = rest
-        .split('/')
-        .next()
-        .unwrap_or_default()
-        .parse()
-        .map_err(|_| bad())?;
+    let invalid = || {
+        Failure::usage(format!("{url:?} is not a URL to redirect to"))
+            .hint("write https://HOST/PATH or /PATH")
+    };
+    let (scheme, rest) = url.split_once("://").ok_or_else(invalid)?;
+    let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+    let authority: Authority = authority.parse().map_err(|_| invalid())?;
+
     let mut redirect = json!({"status": status, "scheme": scheme, "host": authority.host()});
     if let Some(port) = authority.port_u16() {
         redirect["port"] = json!(port);
     }
-
     // Without a path in the URL, the redirect keeps the path of the request.
-    if let Some(at) = rest.find('/') {
-        redirect["path"] = json!({"full": rest[at..]});
+    if !path.is_empty() {
+        redirect["path"] = json!({"full": path});
     }
     Ok(redirect)
 }
 
 /// Reads `on`, `off` or an expression.
-fn access_log(text: &str) -> Result<Value, std::convert::Infallible> {
+fn parse_access_log(text: &str) -> Result<Value, std::convert::Infallible> {
     Ok(match text.to_ascii_lowercase().as_str() {
         "on" | "true" | "yes" | "1" => Value::Bool(true),
         "off" | "false" | "no" | "0" => Value::Bool(false),

@@ -67,31 +67,18 @@ impl Command {
 fn collect_files(paths: &[String]) -> Result<BTreeMap<String, String>, Failure> {
     let mut files = BTreeMap::new();
     for path in paths {
-        if [".tar.gz", ".tgz"]
-            .iter()
-            .any(|ending| path.ends_with(ending))
-        {
-            let archive =
-                std::fs::read(path).map_err(|error| Failure::usage(format!("{path}: {error}")))?;
-            let unpacked = Files::from_archive(&archive)
-                .map_err(|problem| Failure::usage(format!("{path}: {}", problem.message)))?;
-            for (name, text) in unpacked.iter() {
-                let text = String::from_utf8(text.to_vec())
-                    .map_err(|_| Failure::usage(format!("{path}: {name} is not valid UTF-8")))?;
-                files.insert(name.to_owned(), text);
-            }
+        if path.ends_with(".tar.gz") || path.ends_with(".tgz") {
+            add_archive(path, &mut files)?;
         } else if path.ends_with(".zip") {
             let message =
                 format!("{path}: ZIP archives can't be read; download the .tar.gz of the release");
             return Err(Failure::usage(message));
         } else {
-            let mut found = BTreeMap::new();
-            files::add(path, is_rule_file, &mut found)?;
-            files.extend(
-                found
-                    .into_iter()
-                    .map(|(name, text)| (Files::name_of(&name).unwrap_or(name), text)),
-            );
+            let mut unpacked = BTreeMap::new();
+            files::add(path, is_rule_file, &mut unpacked)?;
+            for (name, text) in unpacked {
+                files.insert(Files::name_of(&name).unwrap_or(name), text);
+            }
         }
     }
 
@@ -104,6 +91,20 @@ fn collect_files(paths: &[String]) -> Result<BTreeMap<String, String>, Failure> 
     Ok(files)
 }
 
+fn add_archive(path: &str, files: &mut BTreeMap<String, String>) -> Result<(), Failure> {
+    let archive =
+        std::fs::read(path).map_err(|error| Failure::usage(format!("{path}: {error}")))?;
+    let unpacked = Files::from_archive(&archive)
+        .map_err(|problem| Failure::usage(format!("{path}: {}", problem.message)))?;
+
+    for (name, text) in unpacked.iter() {
+        let text = String::from_utf8(text.to_vec())
+            .map_err(|_| Failure::usage(format!("{path}: {name} is not valid UTF-8")))?;
+        files.insert(name.to_owned(), text);
+    }
+    Ok(())
+}
+
 /// True for rule files and the word lists that they refer to. CRS directories also contain
 /// unrelated files.
 fn is_rule_file(name: &str) -> bool {
@@ -114,20 +115,23 @@ fn is_rule_file(name: &str) -> bool {
 /// Disables all unsupported rules, and returns a problem for each.
 fn disable_unsupported(texts: &mut BTreeMap<String, String>) -> Result<Vec<Problem>, Failure> {
     let mut files = Files::default();
-    texts
-        .iter()
-        .for_each(|(name, text)| files.insert(name.clone(), text.clone()));
+    for (name, text) in &*texts {
+        files.insert(name.clone(), text.clone());
+    }
 
+    // The last phase and the highest paranoia level include all rules.
     let settings = Settings {
         last_phase: Phase::ResponseBody,
         skips_unsupported: true,
         ..Settings::new(4)
     };
-    let program = RuleSet::parse(&files).and_then(|rules| Program::compile(&rules, &settings));
-    let program = program.map_err(|problems| {
-        let problems: Vec<String> = problems.iter().map(Problem::to_string).collect();
-        Failure::refused(problems.join("\n"))
-    })?;
+    let program = RuleSet::parse(&files)
+        .and_then(|rules| Program::compile(&rules, &settings))
+        .map_err(|problems| {
+            let problems: Vec<String> = problems.iter().map(Problem::to_string).collect();
+            Failure::refused(problems.join("\n"))
+        })?;
+
     let ids: Vec<String> = program
         .skipped()
         .iter()

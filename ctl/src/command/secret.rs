@@ -62,9 +62,8 @@ impl Command {
                 };
                 let value = read_value(&name, &file)?;
                 let spec = ObjectSpec(json!({"value": value}));
-                let applied = client
-                    .send(Call::new(&put, &spec, &wait.parameters(global)))
-                    .await?;
+                let call = Call::new(&put, &spec, &wait.parameters(global));
+                let applied = client.send(call).await?;
                 report(global, &applied).await
             }
             Self::List => {

@@ -85,7 +85,13 @@ pub(crate) struct SinkSpec {
     #[arg(long, value_name = "PERCENT")]
     traces: Option<f64>,
     /// Send access logs, of all requests or only of those for which an expression is true.
-    #[arg(long, value_name = "WHEN", num_args = 0..=1, require_equals = true, default_missing_value = "")]
+    #[arg(
+        long,
+        value_name = "WHEN",
+        num_args = 0..=1,
+        require_equals = true,
+        default_missing_value = ""
+    )]
     logs: Option<String>,
     /// Send the audit log.
     #[arg(long)]
@@ -111,28 +117,23 @@ Examples:
 
     fn change(&self, _name: &str, spec: &mut Value) -> Result<(), Failure> {
         if self.kind.is_some() || spec.get("type").is_none() {
-            field::put(
-                spec,
-                &["type"],
-                json!(self.kind.as_deref().unwrap_or("otlp")),
-            );
+            let kind = self.kind.as_deref().unwrap_or("otlp");
+            field::put(spec, &["type"], json!(kind));
         }
         field::put_option(spec, &["upstream"], &self.upstream);
         field::put_option(spec, &["path"], &self.path);
-        field::put_option(
-            spec,
-            &["path"],
-            self.path_secret
-                .as_ref()
-                .map(|secret| json!({"secret": secret})),
-        );
+        if let Some(secret) = &self.path_secret {
+            field::put(spec, &["path"], json!({"secret": secret}));
+        }
         field::put_option(spec, &["format"], &self.format);
         field::put_option(spec, &["ignore"], &self.ignore);
+
         if let Some(percent) = self.traces {
             field::put(spec, &["traces", "percent"], json!(percent));
         }
         match self.logs.as_deref() {
             None => {}
+            // Without an expression, all requests are logged. The other fields of `logs` stay.
             Some("") => {
                 let mut logs = spec["logs"].as_object().cloned().unwrap_or_default();
                 logs.remove("when");
@@ -147,10 +148,17 @@ Examples:
     }
 
     fn cells(spec: &Value) -> Vec<String> {
-        let parts = ["traces", "logs", "audit"].into_iter();
-        let parts = parts.filter(|part| spec.get(part).is_some_and(|value| *value != false));
-        let parts = parts.chain((spec["type"] == "webhook").then_some("notifications"));
+        let mut signals = Vec::new();
+        for signal in ["traces", "logs", "audit"] {
+            if spec.get(signal).is_some_and(|value| *value != false) {
+                signals.push(signal.to_owned());
+            }
+        }
+        if spec["type"] == "webhook" {
+            signals.push("notifications".to_owned());
+        }
+
         let upstream = spec["upstream"].as_str().unwrap_or_default().to_owned();
-        vec![upstream, join_items(parts.map(str::to_owned))]
+        vec![upstream, join_items(signals)]
     }
 }

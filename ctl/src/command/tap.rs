@@ -5,6 +5,7 @@ use std::{
     time::Duration,
 };
 
+use bytes::BytesMut;
 use clap::Args;
 use jiff::{Timestamp, tz::TimeZone};
 use model::{
@@ -15,7 +16,7 @@ use model::{
 use serde_json::Value;
 
 use crate::{
-    client::NodeNames,
+    client::{Download, NodeNames},
     failure::Failure,
     global::Global,
     output::{self, Format, fit::terminal_width},
@@ -24,6 +25,9 @@ use crate::{
 
 /// The maximum width of the column with the names of nodes.
 const NODE_WIDTH_MAX: usize = 20;
+const ROUTE_WIDTH: usize = 12;
+/// Wide enough for an IPv4 address.
+const CALLER_WIDTH: usize = 15;
 /// The indent of the detail lines below a request.
 const INDENT: &str = "  ";
 /// The fields shown below a request that failed or is printed with its content.
@@ -53,7 +57,12 @@ pub(crate) struct Tap {
     #[arg(long, value_name = "NAME")]
     consumer: Option<Name>,
     /// How long to watch, at most 10m.
-    #[arg(long = "for", value_name = "DURATION", default_value = "1m", value_parser = duration::parse)]
+    #[arg(
+        long = "for",
+        value_name = "DURATION",
+        default_value = "1m",
+        value_parser = duration::parse
+    )]
     duration: Duration,
     /// Show headers, without credentials. Needs the operator role, and is recorded in the audit
     /// log.
@@ -94,25 +103,20 @@ impl Tap {
         let client = global.client()?;
         // Check the names first: with a typo, the tap would silently show nothing.
         for (kind, name) in self.objects() {
-            client
-                .call(&GetObject {
-                    kind,
-                    name: name.clone(),
-                })
-                .await?;
+            let name = name.clone();
+            client.call(&GetObject { kind, name }).await?;
         }
 
-        let when = self.condition();
-        let body = self.body.unwrap_or_default();
         let tap = StartTap {
-            when,
+            when: self.condition(),
             duration: Some(self.duration),
             headers: self.headers,
-            body,
+            body: self.body.unwrap_or_default(),
         };
         let layout = Layout::new(client.node_names().await, terminal_width());
         let mut legend = client.legend(global.output).await;
-        let mut download = client.download(&tap).await?;
+        let mut lines = LineReader::new(client.download(&tap).await?);
+
         let duration = duration::format(self.duration);
         output::note(&format!(
             "Watching all nodes for {duration}. Press Ctrl-C to stop."
@@ -123,46 +127,65 @@ impl Tap {
             ]))?;
         }
 
-        let mut pending = Vec::new();
         let mut count = 0_u64;
-        let explain = |failure: Failure| {
-            failure.hint("try again. A tap also stops when its admin token is deleted")
-        };
-        while let Some(part) = download.next().await.map_err(explain)? {
-            pending.extend_from_slice(&part);
-            let end = pending
-                .iter()
-                .rposition(|byte| *byte == b'\n')
-                .map_or(0, |last| last + 1);
-            for line in pending[..end]
-                .split(|byte| *byte == b'\n')
-                .filter(|line| !line.is_empty())
-            {
-                let line = serde_json::from_slice(line).map_err(|error| {
-                    Failure::refused(format!("the node's response is invalid: {error}"))
-                })?;
-                match line {
-                    TapLine::Notice(notice) => output::note(&sanitize(&notice.notice)),
-                    TapLine::Request(request) if print(&request, global.output, &layout)? => {
-                        count += 1;
-                        let reason = request.line.get("reason").and_then(Value::as_str);
-                        legend
-                            .explain(reason)
-                            .trim_start()
-                            .lines()
-                            .for_each(output::note);
+        while let Some(line) = lines.next().await? {
+            match line {
+                TapLine::Notice(notice) => output::note(&sanitize(&notice.notice)),
+                TapLine::Request(request) => {
+                    let is_pipe_open = print(&request, global.output, &layout)?;
+                    if !is_pipe_open {
+                        return Ok(());
                     }
-                    TapLine::Request(_) => return Ok(()),
+                    count += 1;
+                    let reason = request.line.get("reason").and_then(Value::as_str);
+                    output::note_lines(legend.explain(reason).trim_start());
                 }
             }
-            pending.drain(..end);
         }
 
-        output::note(&format!(
-            "{count} {} in {duration}.",
-            if count == 1 { "request" } else { "requests" }
-        ));
+        let noun = if count == 1 { "request" } else { "requests" };
+        output::note(&format!("{count} {noun} in {duration}."));
         Ok(())
+    }
+}
+
+/// Parses the response of a tap, which has one JSON value in each line.
+struct LineReader {
+    download: Download,
+    /// The received bytes that are not parsed yet.
+    pending: BytesMut,
+}
+
+impl LineReader {
+    fn new(download: Download) -> Self {
+        Self {
+            download,
+            pending: BytesMut::new(),
+        }
+    }
+
+    /// Returns the next line that is not empty, or `None` at the end of the tap.
+    async fn next(&mut self) -> Result<Option<TapLine>, Failure> {
+        loop {
+            while let Some(length) = self.pending.iter().position(|byte| *byte == b'\n') {
+                let line = self.pending.split_to(length + 1);
+                if length > 0 {
+                    let parsed = serde_json::from_slice(&line[..length]).map_err(|error| {
+                        Failure::refused(format!("the node's response is invalid: {error}"))
+                    })?;
+                    return Ok(Some(parsed));
+                }
+            }
+
+            match self.download.next().await {
+                Ok(Some(chunk)) => self.pending.extend_from_slice(&chunk),
+                Ok(None) => return Ok(None),
+                Err(failure) => {
+                    let hint = "try again. A tap also stops when its admin token is deleted";
+                    return Err(failure.hint(hint));
+                }
+            }
+        }
     }
 }
 
@@ -197,80 +220,86 @@ impl Layout {
         }
     }
 
+    /// Pads a text to `width`. On a terminal, a longer text is cut.
+    fn cell(&self, text: &str, width: usize) -> String {
+        match self.width {
+            Some(_) => format!("{:<width$}", shorten_cell(text, width)),
+            None => format!("{text:<width$}"),
+        }
+    }
+
     fn row(&self, [time, node, status, took, route, caller, request]: [&str; 7]) -> String {
-        let cell = |text: &str, width: usize| {
-            format!(
-                "{:<width$}",
-                if self.width.is_some() {
-                    shorten_cell(text, width)
-                } else {
-                    text.to_owned()
-                }
-            )
-        };
-        let node = cell(node, self.node_width);
-        let route = cell(route, 12);
-        let caller = cell(caller, 15);
+        let node = self.cell(node, self.node_width);
+        let route = self.cell(route, ROUTE_WIDTH);
+        let caller = self.cell(caller, CALLER_WIDTH);
         let row =
             format!("{time:<8}  {node}  {status:<6}  {took:>7}  {route}  {caller}  {request}");
         shorten(&sanitize(&row), self.width.unwrap_or(usize::MAX)) + "\n"
     }
 }
 
-fn describe(request: &TappedRequest, zone: TimeZone, layout: &Layout) -> String {
-    let field = |name: &str| match request.line.get(name) {
-        Some(Value::String(text)) => Some(text.clone()),
-        other => other.filter(|value| **value != 0).map(ToString::to_string),
-    };
-    let cell = |name: &str| field(name).unwrap_or_else(|| "-".to_owned());
-    let took = match request
-        .line
-        .get("duration_ms")
-        .and_then(Value::as_f64)
-        .unwrap_or_default()
-    {
+/// Returns a field of the log record as text, or `None` if it is missing or 0.
+fn log_field(request: &TappedRequest, name: &str) -> Option<String> {
+    match request.line.get(name)? {
+        Value::String(text) => Some(text.clone()),
+        value if *value == 0 => None,
+        value => Some(value.to_string()),
+    }
+}
+
+fn format_duration(request: &TappedRequest) -> String {
+    let duration_ms = request.line.get("duration_ms").and_then(Value::as_f64);
+    match duration_ms.unwrap_or_default() {
         ms if ms < 10.0 => format!("{ms:.1} ms"),
         ms if ms < 10_000.0 => format!("{ms:.0} ms"),
         ms => format!("{:.0} s", ms / 1e3),
+    }
+}
+
+fn is_from_policy(field: &str) -> bool {
+    let mut proxy_fields = DETAILS.split(' ').chain(OTHER_FIELDS.split(' '));
+    proxy_fields.all(|name| name != field)
+}
+
+/// Formats [`DETAILS`] and the fields of policies as `NAME=VALUE`.
+fn format_details(request: &TappedRequest, width: usize) -> String {
+    let policy_fields = request
+        .line
+        .keys()
+        .map(String::as_str)
+        .filter(|name| is_from_policy(name));
+    let details = DETAILS.split(' ').chain(policy_fields).filter_map(|name| {
+        let value = log_field(request, name)?;
+        Some(sanitize(&format!("{name}={value}")))
+    });
+    wrap(details, width)
+}
+
+fn describe(request: &TappedRequest, zone: TimeZone, layout: &Layout) -> String {
+    let cell = |name: &str| log_field(request, name).unwrap_or_else(|| "-".to_owned());
+    let time = match cell("timestamp").parse::<Timestamp>() {
+        Ok(time) => time.to_zoned(zone).strftime("%T").to_string(),
+        Err(_) => "-".to_owned(),
     };
-    let asked = format!("{} {}", cell("method"), cell("path"));
-    let node = layout.names.name(request.node_id);
-    let caller = field("consumer").unwrap_or_else(|| cell("client"));
-    let time = cell("timestamp").parse::<Timestamp>();
-    let time = time.map_or_else(
-        |_| "-".to_owned(),
-        |time| time.to_zoned(zone).strftime("%T").to_string(),
-    );
+    let caller = log_field(request, "consumer").unwrap_or_else(|| cell("client"));
+    let request_line = format!("{} {}", cell("method"), cell("path"));
     let mut text = layout.row([
         &time,
-        &node,
+        &layout.names.name(request.node_id),
         &cell("status"),
-        &took,
+        &format_duration(request),
         &cell("route"),
         &caller,
-        &asked,
+        &request_line,
     ]);
+
     let has_failed = request.line.contains_key("reason") || cell("status").starts_with('5');
     if has_failed || request.request.is_some() {
-        let is_known = |name: &str| {
-            DETAILS
-                .split(' ')
-                .chain(OTHER_FIELDS.split(' '))
-                .any(|known| known == name)
-        };
-        let names = DETAILS.split(' ').chain(
-            request
-                .line
-                .keys()
-                .map(String::as_str)
-                .filter(|name| !is_known(name)),
-        );
-        let details = names.filter_map(|name| Some(sanitize(&format!("{name}={}", field(name)?))));
-        text.push_str(&wrap(details, layout.width.unwrap_or(LINE_WIDTH)));
+        text.push_str(&format_details(request, layout.width.unwrap_or(LINE_WIDTH)));
     }
 
     if let Some(message) = &request.request {
-        text.push_str(&describe_message('>', Some(&asked), message));
+        text.push_str(&describe_message('>', Some(&request_line), message));
     }
     if let Some(message) = &request.response {
         text.push_str(&describe_message('<', None, message));
@@ -283,12 +312,9 @@ fn describe(request: &TappedRequest, zone: TimeZone, layout: &Layout) -> String 
 fn wrap(words: impl Iterator<Item = String>, width: usize) -> String {
     let mut lines: Vec<String> = Vec::new();
     for word in words {
-        match lines
-            .last_mut()
-            .filter(|line| line.len() + word.len() < width)
-        {
-            Some(line) => *line = format!("{line} {word}"),
-            None => lines.push(format!("{INDENT}{word}")),
+        match lines.last_mut() {
+            Some(line) if line.len() + word.len() < width => *line = format!("{line} {word}"),
+            _ => lines.push(format!("{INDENT}{word}")),
         }
     }
     lines.into_iter().map(|line| line + "\n").collect()
@@ -310,22 +336,16 @@ fn describe_message(mark: char, first: Option<&str>, message: &TappedMessage) ->
     if !lines.is_empty() && (!message.body.is_empty() || remark.is_some()) {
         lines.push(String::new());
     }
-    lines.extend(
-        message
-            .body
-            .lines()
-            .chain(remark)
-            .map(|line| line.replace('\t', "    ")),
-    );
-    lines
-        .iter()
-        .map(|line| {
-            format!("{INDENT}{mark} {}", sanitize(line))
-                .trim_end()
-                .to_owned()
-                + "\n"
-        })
-        .collect()
+    for line in message.body.lines().chain(remark) {
+        lines.push(line.replace('\t', "    "));
+    }
+
+    let mut text = String::new();
+    for line in &lines {
+        text.push_str(format!("{INDENT}{mark} {}", sanitize(line)).trim_end());
+        text.push('\n');
+    }
+    text
 }
 
 #[cfg(test)]

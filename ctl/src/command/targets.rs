@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::Args;
 use model::{
     Name,
-    api::{EmptySource, GetTargetHealth, TargetHealth, TargetHealthReport},
+    api::{GetTargetHealth, TargetHealth, TargetHealthReport},
     duration,
 };
 
@@ -31,12 +31,11 @@ impl Targets {
     /// Runs the command.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
         let client = global.client()?;
-        let health = client
-            .call(&GetTargetHealth {
-                upstream: self.upstream,
-                target: None,
-            })
-            .await?;
+        let request = GetTargetHealth {
+            upstream: self.upstream,
+            target: None,
+        };
+        let health = client.call(&request).await?;
         let names = client.node_names().await;
         output::print(global.output, &health, |health| {
             format_health(health, &names)
@@ -44,15 +43,16 @@ impl Targets {
     }
 }
 
-fn format_health(health: &TargetHealthReport, names: &NodeNames) -> String {
-    let items = &health.items;
+/// Formats the targets. Columns without information are left out.
+fn format_table(items: &[TargetHealth], names: &NodeNames) -> String {
+    let has_dynamic_source = items
+        .iter()
+        .any(|item| !matches!(item.source.as_str(), "" | "config" | "dns"));
+
     let mut table = Columns::new(items)
         .column("UPSTREAM", |item| &item.upstream)
         .column("TARGET", |item| &item.target);
-    if items
-        .iter()
-        .any(|item| !matches!(item.source.as_str(), "" | "config" | "dns"))
-    {
+    if has_dynamic_source {
         table = table.column("SOURCE", |item| &item.source);
     }
     table = table
@@ -62,18 +62,20 @@ fn format_health(health: &TargetHealthReport, names: &NodeNames) -> String {
     if items.iter().any(|item| item.checked) {
         table = table.column("CHECKS", |item| format_checks(item, names));
     }
+    table
+        .column("WHY", |item| item.why.as_deref().unwrap_or_default())
+        .with_optional(&["CHECKS", "WEIGHT"])
+        .text()
+}
 
-    let table = table.column("WHY", |item| item.why.as_deref().unwrap_or_default());
-    let mut text = table.with_optional(&["CHECKS", "WEIGHT"]).text();
+fn format_health(health: &TargetHealthReport, names: &NodeNames) -> String {
+    let items = &health.items;
+    let mut text = format_table(items, names);
     text.push_str(&omitted_rows(health.targets.saturating_sub(items.len())));
-    for EmptySource {
-        upstream,
-        target,
-        why,
-    } in &health.empty
-    {
+    for source in &health.empty {
         text.push_str(&format!(
-            "upstream {upstream} has no target from {target}: {why}\n"
+            "upstream {} has no target from {}: {}\n",
+            source.upstream, source.target, source.why
         ));
     }
 
@@ -95,11 +97,8 @@ fn format_health(health: &TargetHealthReport, names: &NodeNames) -> String {
 fn format_state(item: &TargetHealth) -> String {
     match item.back_in_ms {
         Some(ms) if item.summary == item.state => {
-            format!(
-                "{} for {}",
-                item.state,
-                duration::format(Duration::from_secs(ms.div_ceil(1_000)))
-            )
+            let left = Duration::from_secs(ms.div_ceil(1_000));
+            format!("{} for {}", item.state, duration::format(left))
         }
         _ => item.summary.clone(),
     }
@@ -107,21 +106,23 @@ fn format_state(item: &TargetHealth) -> String {
 
 /// Formats the results of health checks by node.
 fn format_checks(item: &TargetHealth, names: &NodeNames) -> String {
-    let by = |is_healthy: bool| {
-        let found = item
+    if item.checked && item.found.is_empty() {
+        return "not yet".to_owned();
+    }
+
+    let mut parts = Vec::new();
+    for (verb, is_healthy) in [("fail", false), ("pass", true)] {
+        let nodes: Vec<_> = item
             .found
             .iter()
-            .filter(|found| found.healthy == is_healthy);
-        let nodes: Vec<_> = found.map(|found| found.node_id).collect();
-        let word = if is_healthy { "pass" } else { "fail" };
-        (!nodes.is_empty()).then(|| format!("{word} on {}", names.list(&nodes)))
-    };
-    let found: Vec<String> = [by(false), by(true)].into_iter().flatten().collect();
-    if item.checked && found.is_empty() {
-        "not yet".to_owned()
-    } else {
-        found.join("; ")
+            .filter(|check| check.healthy == is_healthy)
+            .map(|check| check.node_id)
+            .collect();
+        if !nodes.is_empty() {
+            parts.push(format!("{verb} on {}", names.list(&nodes)));
+        }
     }
+    parts.join("; ")
 }
 
 #[cfg(test)]

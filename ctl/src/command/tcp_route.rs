@@ -82,6 +82,7 @@ Examples:
     fn change(&self, name: &str, spec: &mut Value) -> Result<(), Failure> {
         field::put_option(spec, &["listeners"], &self.listener);
         field::put_option(spec, &["hosts"], &self.host);
+
         let (action, value) = match &self.upstream[..] {
             _ if !self.to.is_empty() => ("upstream", json!(name)),
             [] => return Ok(()),
@@ -100,11 +101,11 @@ Examples:
     }
 
     fn check(spec: &Value) -> Result<(), Failure> {
-        match spec["upstream"].is_null() && spec["upstreams"].is_null() {
-            true => Err(Failure::usage("the TCP route has no upstream")
-                .hint("use --to HOST:PORT, --upstream NAME or -f FILE")),
-            false => Ok(()),
+        if spec["upstream"].is_null() && spec["upstreams"].is_null() {
+            return Err(Failure::usage("the TCP route has no upstream")
+                .hint("use --to HOST:PORT, --upstream NAME or -f FILE"));
         }
+        Ok(())
     }
 
     fn cells(spec: &Value) -> Vec<String> {
@@ -133,11 +134,11 @@ impl Explain {
             host: self.host,
         };
         let explanation = global.client()?.call_with(&ExplainTcp {}, &request).await?;
-        output::print(global.output, &explanation, text)
+        output::print(global.output, &explanation, format_explanation)
     }
 }
 
-fn text(explanation: &TcpExplanation) -> String {
+fn format_explanation(explanation: &TcpExplanation) -> String {
     let table = Columns::new(&explanation.candidates)
         .column("TCP ROUTE", |candidate| &candidate.route)
         .column("HOST", |candidate| &candidate.host)
@@ -149,13 +150,13 @@ fn text(explanation: &TcpExplanation) -> String {
         Some(route) => format!("{route} -> {}", explanation.action),
         None => explanation.action.clone(),
     };
-    let here = if explanation.has_listener {
+    let warning = if explanation.has_listener {
         ""
     } else {
         "this node does not have this listener\n"
     };
     format!(
-        "{} on {} at revision {}\n{here}{}\n\n{}{}",
+        "{} on {} at revision {}\n{warning}{}\n\n{}{}",
         sanitize(host),
         sanitize(&explanation.listener),
         explanation.revision,

@@ -56,8 +56,9 @@ impl Top {
 
         let mut state = State::new(global.context_name(), self.view);
         state.show(Ok(load::Loaded::Snapshot(first)), Instant::now());
-        let watched = watch(&client, state).await;
-        watched.map_err(|error| Failure::refused(format!("the terminal can't be used: {error}")))
+        watch(&client, state)
+            .await
+            .map_err(|error| Failure::refused(format!("the terminal can't be used: {error}")))
     }
 }
 

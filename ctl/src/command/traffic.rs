@@ -57,13 +57,29 @@ pub(crate) struct Traffic {
     #[arg(long, conflicts_with_all = ["compare", "unused"])]
     node: Option<String>,
     /// Count only requests that are newer than this, such as `1h` or `90d`.
-    #[arg(long, default_value = "5m", value_name = "DURATION", value_parser = duration::parse, conflicts_with_all = ["compare", "unused"])]
+    #[arg(
+        long,
+        default_value = "5m",
+        value_name = "DURATION",
+        value_parser = duration::parse,
+        conflicts_with_all = ["compare", "unused"]
+    )]
     since: Duration,
     /// Count the requests from this time on, such as `2026-12-24T14:00`.
-    #[arg(long, value_name = "TIME", value_parser = parse_time, conflicts_with_all = ["compare", "unused", "since"])]
+    #[arg(
+        long,
+        value_name = "TIME",
+        value_parser = parse_time,
+        conflicts_with_all = ["compare", "unused", "since"]
+    )]
     from: Option<u64>,
     /// Count the requests before this time.
-    #[arg(long, value_name = "TIME", value_parser = parse_time, conflicts_with_all = ["compare", "unused"])]
+    #[arg(
+        long,
+        value_name = "TIME",
+        value_parser = parse_time,
+        conflicts_with_all = ["compare", "unused"]
+    )]
     to: Option<u64>,
     /// Number of rows to show, the busiest first.
     #[arg(long, default_value_t = 20, value_name = "NUMBER")]
@@ -72,7 +88,12 @@ pub(crate) struct Traffic {
     #[arg(long, value_name = "REVISION")]
     compare: Option<u64>,
     /// Show the routes without a request in this time.
-    #[arg(long, value_name = "DURATION", value_parser = duration::parse, conflicts_with = "compare")]
+    #[arg(
+        long,
+        value_name = "DURATION",
+        value_parser = duration::parse,
+        conflicts_with = "compare"
+    )]
     unused: Option<Duration>,
 }
 

@@ -55,7 +55,13 @@ pub(crate) struct Confirm {
     guard: Option<GuardChoice>,
     /// Guard the change on one node, and then on all. By default, the node with the most requests.
     /// To name a node, write `=`, as in `--one-node-first=gw-2`.
-    #[arg(long, value_name = "NODE", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(
+        long,
+        value_name = "NODE",
+        num_args = 0..=1,
+        require_equals = true,
+        default_missing_value = "true"
+    )]
     one_node_first: Option<String>,
     /// Do not wait for the verdict of the guard.
     #[arg(long)]

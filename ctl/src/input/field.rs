@@ -300,6 +300,12 @@ fn last_key(path: &str) -> &str {
     path.rsplit('.').next().unwrap_or(path)
 }
 
+/// Splits an option of the form `NAME=VALUE`. Unlike [`pair`], it does not parse the value.
+pub(crate) fn split_option(text: &str) -> Result<(&str, &str), Failure> {
+    text.split_once('=')
+        .ok_or_else(|| Failure::usage(format!("{text:?} must have the form NAME=VALUE")))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -62,7 +62,12 @@ pub(crate) struct Join {
     #[arg(long, value_name = "HOST:PORT")]
     advertise: Option<String>,
     /// How long to wait until the node is a voter or non-voter.
-    #[arg(long, default_value = "2m", value_name = "DURATION", value_parser = model::duration::parse)]
+    #[arg(
+        long,
+        default_value = "2m",
+        value_name = "DURATION",
+        value_parser = model::duration::parse
+    )]
     within: Duration,
 }
 

@@ -18,28 +18,30 @@ use crate::{
 
 /// Describes the open change, the canaries and the default guard.
 pub(super) fn status(status: &RolloutStatus) -> String {
-    let change = status
-        .change
-        .as_ref()
-        .map_or_else(|| "No open change\n".to_owned(), open_change);
-    let canaries = match &status.canaries[..] {
-        [] => "No canaries\n".to_owned(),
-        canaries => {
-            let sides = canaries
-                .iter()
-                .map(|one| (one.route.to_string(), [one.stable, one.canary]));
-            let traffic = comparison(["ROUTE", "VERSION"], ["stable", "canary"], sides);
-            let notes: String = canaries
-                .iter()
-                .map(|one| detail(one.route.as_str(), one.note.as_deref()))
-                .collect();
-            format!("{}{notes}\n{traffic}", canary_states(canaries))
-        }
+    let change = match &status.change {
+        Some(change) => open_change(change),
+        None => "No open change\n".to_owned(),
     };
-    format!(
-        "{change}\n{canaries}\n{}",
-        default_guard(status.default_guard)
-    )
+    let canaries = describe_canaries(&status.canaries);
+    let guard = default_guard(status.default_guard);
+    format!("{change}\n{canaries}\n{guard}")
+}
+
+/// Formats the states of the canaries, their notes, and their traffic.
+fn describe_canaries(canaries: &[CanaryStatus]) -> String {
+    if canaries.is_empty() {
+        return "No canaries\n".to_owned();
+    }
+
+    let mut text = canary_states(canaries);
+    let mut traffic = comparison_table("ROUTE", "VERSION");
+    for status in canaries {
+        let route = status.route.as_str();
+        text += &detail(route, status.note.as_deref().unwrap_or_default());
+        traffic.row(comparison_row(route, "stable", status.stable));
+        traffic.row(comparison_row(route, "canary", status.canary));
+    }
+    format!("{text}\n{}", traffic.text())
 }
 
 fn open_change(change: &OpenChange) -> String {
@@ -51,47 +53,48 @@ fn open_change(change: &OpenChange) -> String {
         note,
         ..
     } = change;
-    let place = place(change);
+    let nodes = serving_nodes(change);
     let left = format_time(change.left_ms);
     let state = match change.guard_ms {
-        Some(_) => format!("is guarded on {place}: {left} left"),
+        Some(_) => format!("is guarded on {nodes}: {left} left"),
         None => format!("is reverted in {left}, unless somebody confirms it"),
     };
-    paragraph(
-        "",
-        &format!("Revision {revision} by {author} {state}"),
-        line_width(),
-    ) + &detail("Message", Some(message.as_str()))
-        + &detail("Objects", Some(objects.join(", ").as_str()))
-        + &detail("Note", note.as_deref())
-        + &format!(
-            "{}To keep it: gwctl confirm. To undo it: gwctl revert {revision}\n",
-            rows(&change.rows)
-        )
+    let headline = format!("Revision {revision} by {author} {state}");
+
+    let mut text = paragraph("", &headline, line_width());
+    text += &detail("Message", message);
+    text += &detail("Objects", &objects.join(", "));
+    text += &detail("Note", note.as_deref().unwrap_or_default());
+    text += &rows(&change.rows);
+    text += &format!("To keep it: gwctl confirm. To undo it: gwctl revert {revision}\n");
+    text
 }
 
-/// Formats an indented line with a label. Returns nothing if the text is missing or empty.
-fn detail(label: &str, text: Option<&str>) -> String {
-    let text = text.filter(|text| !text.is_empty());
-    optional(text.map(|text| paragraph("  ", &format!("{label}: {text}"), line_width())))
+/// Formats an indented line with a label. Returns nothing if the text is empty.
+fn detail(label: &str, text: &str) -> String {
+    if text.is_empty() {
+        return String::new();
+    }
+    paragraph("  ", &format!("{label}: {text}"), line_width())
 }
 
 /// Announces a phase of a guard. Has no statistics, because the line is never updated.
 pub(super) fn phase(change: &OpenChange) -> String {
     let time = format_time(change.guard_ms.unwrap_or(change.left_ms));
-    sanitize(&format!("Guard on {} for {time}", place(change)))
+    sanitize(&format!("Guard on {} for {time}", serving_nodes(change)))
 }
 
 /// Describes the progress of a guard in one line, with the first row: a worse one, or the busiest.
 pub(super) fn progress(change: &OpenChange) -> String {
     let mut line = format!(
         "Guard on {}: {} left",
-        place(change),
+        serving_nodes(change),
         format_time(change.left_ms)
     );
-    if let Some(row @ GuardRow { after, .. }) =
-        change.rows.first().filter(|row| row.after.requests > 0)
+    if let Some(row) = change.rows.first()
+        && row.after.requests > 0
     {
+        let after = row.after;
         let requests = count(after.requests);
         let errors = part(after.errors, after.requests);
         let client_errors = part(after.client_errors, after.requests);
@@ -104,7 +107,7 @@ pub(super) fn progress(change: &OpenChange) -> String {
 }
 
 /// Names the nodes that serve the change.
-fn place(change: &OpenChange) -> String {
+fn serving_nodes(change: &OpenChange) -> String {
     match (change.phase, &change.node) {
         (RolloutPhase::OneNode, Some(node)) => format!("node {node}"),
         (RolloutPhase::OneNode, None) => "one node".to_owned(),
@@ -130,39 +133,32 @@ pub(crate) fn rows(rows: &[GuardRow]) -> String {
     if rows.is_empty() {
         return String::new();
     }
-    let sides = rows
-        .iter()
-        .map(|row| (routes(row), [row.before, row.after]));
-    comparison(["ROUTES", "WHEN"], ["before", "after"], sides)
-}
 
-/// Formats a table with a line for each of the two sides of each item.
-fn comparison(
-    [key, side]: [&str; 2],
-    sides: [&str; 2],
-    items: impl Iterator<Item = (String, [ResponseCounts; 2])>,
-) -> String {
-    let head = [key, side, "REQUESTS", "ERRORS", "4XX", "REDIRECTS", "SLOW"];
-    let mut table = Table::new(&head).with_numbers(2..7);
-    for (name, counts) in items {
-        for (side, counts) in sides.into_iter().zip(counts) {
-            let ResponseCounts {
-                requests,
-                errors,
-                client_errors,
-                redirects,
-                slow,
-                ..
-            } = counts;
-            let shares = [errors, client_errors, redirects, slow].map(|some| part(some, requests));
-            table.row(
-                [name.clone(), side.to_owned(), count(requests)]
-                    .into_iter()
-                    .chain(shares),
-            );
-        }
+    let mut table = comparison_table("ROUTES", "WHEN");
+    for row in rows {
+        let routes = routes(row);
+        table.row(comparison_row(&routes, "before", row.before));
+        table.row(comparison_row(&routes, "after", row.after));
     }
     table.text()
+}
+
+/// Starts a table for [`comparison_row`]. The parameters are the headings of its first columns.
+fn comparison_table(name: &str, side: &str) -> Table {
+    let head = [name, side, "REQUESTS", "ERRORS", "4XX", "REDIRECTS", "SLOW"];
+    Table::new(&head).with_numbers(2..head.len())
+}
+
+fn comparison_row(name: &str, side: &str, counts: ResponseCounts) -> [String; 7] {
+    [
+        name.to_owned(),
+        side.to_owned(),
+        count(counts.requests),
+        part(counts.errors, counts.requests),
+        part(counts.client_errors, counts.requests),
+        part(counts.redirects, counts.requests),
+        part(counts.slow, counts.requests),
+    ]
 }
 
 /// Formats a table with the state of each canary.
@@ -186,9 +182,10 @@ pub(super) fn default_guard(guard: Option<DefaultGuard>) -> String {
         return "No default guard\n".to_owned();
     };
     let time = duration::format(guard.duration);
-    match guard.one_node_first {
-        true => format!("Default guard: {time} on one node, then {time} on all nodes\n"),
-        false => format!("Default guard: {time}\n"),
+    if guard.one_node_first {
+        format!("Default guard: {time} on one node, then {time} on all nodes\n")
+    } else {
+        format!("Default guard: {time}\n")
     }
 }
 
@@ -197,10 +194,11 @@ pub(crate) fn verdict(event: &Event) -> Option<&'static str> {
     let report = event.action.guard.as_ref()?;
     match report.verdict {
         // A revert also has the report of the change that it has undone.
-        Verdict::Reverted => report
-            .message
-            .starts_with(&format!("revision {} ", event.revision?))
-            .then_some("reverted"),
+        Verdict::Reverted => {
+            let own_prefix = format!("revision {} ", event.revision?);
+            let is_own_report = report.message.starts_with(&own_prefix);
+            is_own_report.then_some("reverted")
+        }
         Verdict::Passed => Some("passed"),
         Verdict::Undecided => Some("undecided"),
         Verdict::Confirmed => Some("confirmed"),

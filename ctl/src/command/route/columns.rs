@@ -6,24 +6,28 @@ use crate::output::table::{join_items, join_strings};
 
 /// Returns the cells for hosts, paths, methods, policies and the action.
 pub(super) fn cells(spec: &Value) -> Vec<String> {
-    let matches = || spec["match"].as_array().into_iter().flatten();
+    let matches = items(&spec["match"]);
     let mut methods: Vec<String> = Vec::new();
-    for method in matches().flat_map(|one| one["methods"].as_array().into_iter().flatten()) {
-        methods.extend(
-            method
-                .as_str()
-                .map(str::to_owned)
-                .filter(|method| !methods.contains(method)),
-        );
+    for matcher in matches {
+        for method in items(&matcher["methods"]).iter().filter_map(Value::as_str) {
+            if !methods.iter().any(|listed| listed == method) {
+                methods.push(method.to_owned());
+            }
+        }
     }
 
     vec![
         join_strings(&spec["hosts"]),
-        join_items(matches().map(|one| path(&one["path"]))),
+        join_items(matches.iter().map(|matcher| path(&matcher["path"]))),
         join_items(methods),
         join_strings(&spec["policies"]),
         action(spec) + &origin(&spec["kubernetes"]).unwrap_or_default(),
     ]
+}
+
+/// Returns the items of a list. A missing list has none.
+fn items(list: &Value) -> &[Value] {
+    list.as_array().map(Vec::as_slice).unwrap_or_default()
 }
 
 /// Names the object in Kubernetes from which a route was generated.
@@ -50,7 +54,6 @@ fn path(path: &Value) -> String {
 }
 
 fn action(spec: &Value) -> String {
-    let redirect = &spec["redirect"];
     if let Some(status) = spec["respond"]["status"].as_u64() {
         return format!("response {status}");
     }
@@ -67,9 +70,13 @@ fn action(spec: &Value) -> String {
         );
     }
 
-    if redirect.is_null() {
-        return upstreams(spec);
+    match &spec["redirect"] {
+        Value::Null => upstreams(spec),
+        redirect => format_redirect(redirect),
     }
+}
+
+fn format_redirect(redirect: &Value) -> String {
     let path = &redirect["path"];
     let path = path["full"]
         .as_str()
@@ -97,23 +104,21 @@ pub(crate) fn upstreams(spec: &Value) -> String {
             None => upstream.to_owned(),
         };
     }
-    join_items(
-        spec["upstreams"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .map(|one| {
-                let name = one["upstream"]
-                    .as_str()
-                    .map_or_else(|| action(one), str::to_owned);
-                let note = if one["when"].is_string() {
-                    " (conditional)"
-                } else {
-                    ""
-                };
-                format!("{name}:{}{note}", one["weight"].as_u64().unwrap_or(1))
-            }),
-    )
+    join_items(items(&spec["upstreams"]).iter().map(format_weighted))
+}
+
+/// Formats an entry of `upstreams`, such as `shop:90`.
+fn format_weighted(entry: &Value) -> String {
+    let name = match entry["upstream"].as_str() {
+        Some(name) => name.to_owned(),
+        None => action(entry),
+    };
+    let weight = entry["weight"].as_u64().unwrap_or(1);
+    if entry["when"].is_string() {
+        format!("{name}:{weight} (conditional)")
+    } else {
+        format!("{name}:{weight}")
+    }
 }
 
 #[cfg(test)]

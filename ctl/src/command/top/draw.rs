@@ -32,6 +32,12 @@ const PROBLEMS_MAX: usize = 3;
 const PROBLEM_LINES_MAX: usize = 2;
 /// The width for the state of a target or node, before long names get more room.
 const STATE_WIDTH: usize = 20;
+/// The room for the marks and the gaps around the name.
+const MARGIN_WIDTH: usize = 4;
+/// The room for the sparkline and its gap.
+const TREND_WIDTH: usize = TREND_LENGTH + 1;
+/// The position of the sparkline: after the mark, the name and the request rate.
+const TREND_COLUMN: usize = 3;
 const BOLD: Style = Style::new().add_modifier(Modifier::BOLD);
 const SELECTED: Style = Style::new().add_modifier(Modifier::REVERSED);
 const BAD: Style = Style::new().fg(Color::Red);
@@ -44,6 +50,37 @@ struct Column {
 }
 
 impl Column {
+    const REQUESTS: Self = Self {
+        heading: "REQUESTS/S",
+        sort: Some(Sort::Requests),
+        cell: |row| Some(rate(row.requests_per_s)),
+    };
+    const CLIENT_ERRORS: Self = Self {
+        heading: "4XX",
+        sort: None,
+        cell: |row| row.client_errors.map(share),
+    };
+    const ERRORS: Self = Self {
+        heading: "ERRORS",
+        sort: Some(Sort::Errors),
+        cell: |row| row.errors.map(share),
+    };
+    const AVERAGE: Self = Self {
+        heading: "AVERAGE",
+        sort: Some(Sort::Duration),
+        cell: |row| row.average_ms.map(duration),
+    };
+    const P50: Self = Self {
+        heading: "P50",
+        sort: None,
+        cell: |row| row.p50_ms.map(duration),
+    };
+    const P99: Self = Self {
+        heading: "P99",
+        sort: Some(Sort::Duration),
+        cell: |row| row.p99_ms.map(duration),
+    };
+
     /// The width, with room for the mark of the sort order.
     fn width(&self) -> usize {
         self.heading.len().max(6) + 1
@@ -51,27 +88,11 @@ impl Column {
 }
 
 fn columns(scope: &Scope) -> Vec<Column> {
-    let column = |heading, sort, cell: fn(&Row) -> Option<String>| Column {
-        heading,
-        sort,
-        cell,
-    };
-    let mut columns = vec![column("REQUESTS/S", Some(Sort::Requests), |row| {
-        Some(rate(row.requests_per_s))
-    })];
-    columns.push(column("4XX", None, |row| row.client_errors.map(share)));
-    columns.push(column("ERRORS", Some(Sort::Errors), |row| {
-        row.errors.map(share)
-    }));
+    let mut columns = vec![Column::REQUESTS, Column::CLIENT_ERRORS, Column::ERRORS];
     if scope.has_averages() {
-        columns.push(column("AVERAGE", Some(Sort::Duration), |row| {
-            row.average_ms.map(duration)
-        }));
+        columns.push(Column::AVERAGE);
     } else {
-        columns.push(column("P50", None, |row| row.p50_ms.map(duration)));
-        columns.push(column("P99", Some(Sort::Duration), |row| {
-            row.p99_ms.map(duration)
-        }));
+        columns.extend([Column::P50, Column::P99]);
     }
     columns
 }
@@ -107,25 +128,22 @@ fn summary(snapshot: &Snapshot) -> String {
         format!("revision {revision}"),
         format!("{}/s", rate(snapshot.requests_per_s)),
     ];
-    parts.extend(
-        snapshot
-            .errors
-            .map(|errors| format!("{} errors", share(errors))),
-    );
-    parts.extend(snapshot.p99_ms.map(|ms| format!("p99 {}", duration(ms))));
+    if let Some(errors) = snapshot.errors {
+        parts.push(format!("{} errors", share(errors)));
+    }
+    if let Some(ms) = snapshot.p99_ms {
+        parts.push(format!("p99 {}", duration(ms)));
+    }
     parts.join("  ")
 }
 
 fn describe(problem: &FoundProblem) -> String {
-    format!(
-        "{}{}",
-        if problem.ended_ms.is_some() {
-            "ended: "
-        } else {
-            ""
-        },
-        sanitize(&problem.what)
-    )
+    let text = sanitize(&problem.what);
+    if problem.ended_ms.is_some() {
+        format!("ended: {text}")
+    } else {
+        text
+    }
 }
 
 fn silent_nodes(snapshot: &Snapshot) -> Option<String> {
@@ -133,44 +151,70 @@ fn silent_nodes(snapshot: &Snapshot) -> Option<String> {
     (!nodes.is_empty()).then(|| format!("node {nodes}: no response, so its requests are missing"))
 }
 
+/// Whether a line needs the user's attention.
+#[derive(Clone, Copy)]
+enum Tone {
+    Normal,
+    Alert,
+}
+
+impl Tone {
+    fn style(self) -> Style {
+        match self {
+            Self::Normal => Style::new(),
+            Self::Alert => BAD,
+        }
+    }
+
+    fn mark(self) -> &'static str {
+        match self {
+            Self::Normal => "",
+            Self::Alert => "!",
+        }
+    }
+}
+
+/// Wraps a warning into at most [`PROBLEM_LINES_MAX`] lines.
+fn wrap_warning(text: &str, tone: Tone, width: usize) -> Vec<Line<'static>> {
+    let mut parts = wrap(text, width);
+    if parts.len() > PROBLEM_LINES_MAX {
+        let rest = parts.split_off(PROBLEM_LINES_MAX - 1).join(" ");
+        parts.push(rest);
+    }
+
+    let mut lines = Vec::new();
+    for part in &parts {
+        let mark = if lines.is_empty() { tone.mark() } else { "" };
+        let text = format!(" {mark:1} {}", shorten(part, width));
+        lines.push(Line::styled(text, tone.style()));
+    }
+    lines
+}
+
 /// Returns the lines above the table: the first problems, and gaps in the statistics. `width` is
 /// the room for their texts.
 fn warnings(state: &State, width: usize) -> Vec<Line<'static>> {
     let mut lines = Vec::new();
-    let mut add = |text: &str, is_bad: bool| {
-        let mut parts = wrap(text, width);
-        if parts.len() > PROBLEM_LINES_MAX {
-            let rest = parts.split_off(PROBLEM_LINES_MAX - 1).join(" ");
-            parts.push(rest);
-        }
-        for (number, part) in parts.iter().enumerate() {
-            let mark = if is_bad && number == 0 { '!' } else { ' ' };
-            let style = if is_bad { BAD } else { Style::new() };
-            lines.push(Line::styled(
-                format!(" {mark} {}", shorten(part, width)),
-                style,
-            ));
-        }
-    };
     if let Some(failure) = &state.failure {
-        add(
-            &format!("these statistics are stale: {}", sanitize(failure)),
-            true,
-        );
+        let text = format!("these statistics are stale: {}", sanitize(failure));
+        lines.extend(wrap_warning(&text, Tone::Alert, width));
     }
 
     let problems = &state.snapshot.problems;
     for problem in problems.iter().take(PROBLEMS_MAX) {
-        add(&describe(problem), problem.ended_ms.is_none());
+        let tone = match problem.ended_ms {
+            Some(_) => Tone::Normal,
+            None => Tone::Alert,
+        };
+        lines.extend(wrap_warning(&describe(problem), tone, width));
     }
     if problems.len() > PROBLEMS_MAX {
-        add(
-            &format!("{} more: gwctl doctor", problems.len() - PROBLEMS_MAX),
-            false,
-        );
+        let text = format!("{} more: gwctl doctor", problems.len() - PROBLEMS_MAX);
+        lines.extend(wrap_warning(&text, Tone::Normal, width));
     }
-    if let Some(silent) = silent_nodes(&state.snapshot) {
-        add(&silent, true);
+
+    if let Some(text) = silent_nodes(&state.snapshot) {
+        lines.extend(wrap_warning(&text, Tone::Alert, width));
     }
     lines
 }
@@ -179,23 +223,23 @@ fn warnings(state: &State, width: usize) -> Vec<Line<'static>> {
 pub(super) fn as_text(snapshot: &Snapshot, scope: &Scope) -> String {
     let columns = columns(scope);
     let name = scope.view.singular().to_uppercase();
-    let note = Some(note_heading(scope)).filter(|heading| !heading.is_empty());
-    let numbers = columns.iter().map(|column| column.heading);
-    let mut table = Table::new(
-        &std::iter::once(name.as_str())
-            .chain(numbers)
-            .chain(note)
-            .collect::<Vec<_>>(),
-    );
+    let note = note_heading(scope);
+    let mut headings = vec![name.as_str()];
+    headings.extend(columns.iter().map(|column| column.heading));
+    if !note.is_empty() {
+        headings.push(note);
+    }
+
+    let mut table = Table::new(&headings);
     for row in &snapshot.rows {
-        let numbers = columns
-            .iter()
-            .map(|column| (column.cell)(row).unwrap_or_default());
-        table.row(
-            std::iter::once(row.name.clone())
-                .chain(numbers)
-                .chain(note.map(|_| row.note.clone())),
-        );
+        let mut cells = vec![row.name.clone()];
+        for column in &columns {
+            cells.push((column.cell)(row).unwrap_or_default());
+        }
+        if !note.is_empty() {
+            cells.push(row.note.clone());
+        }
+        table.row(cells);
     }
 
     let head: String = std::iter::once(summary(snapshot))
@@ -217,10 +261,8 @@ pub(super) fn screen(frame: &mut Frame<'_>, state: &mut State) {
         Line::styled(format!(" {context}{}", summary(&state.snapshot)), BOLD),
         tabs(state),
     ];
-    head.extend(warnings(
-        state,
-        usize::from(frame.area().width).saturating_sub(3),
-    ));
+    let text_width = usize::from(frame.area().width).saturating_sub(" ! ".len());
+    head.extend(warnings(state, text_width));
 
     let height = u16::try_from(head.len() + 1).unwrap_or(u16::MAX);
     let areas = [
@@ -229,6 +271,7 @@ pub(super) fn screen(frame: &mut Frame<'_>, state: &mut State) {
         Constraint::Length(1),
     ];
     let [top, middle, bottom] = Layout::vertical(areas).areas(frame.area());
+
     frame.render_widget(Paragraph::new(head), top);
     frame.render_widget(Line::raw(keys(state)), bottom);
     match &state.overlay {
@@ -249,11 +292,13 @@ fn tabs(state: &State) -> Line<'static> {
     let mut spans = Vec::new();
     for (index, view) in View::ALL.into_iter().enumerate() {
         let name = format!("{} {}s", index + 1, view.singular());
-        spans.push(match view == state.tab() {
-            true => Span::styled(format!("[{name}]"), BOLD),
-            false => Span::raw(format!(" {name} ")),
-        });
+        if view == state.tab() {
+            spans.push(Span::styled(format!("[{name}]"), BOLD));
+        } else {
+            spans.push(Span::raw(format!(" {name} ")));
+        }
     }
+
     if state.is_paused {
         spans.push(Span::styled("  PAUSED", BOLD));
     }
@@ -264,14 +309,15 @@ fn tabs(state: &State) -> Line<'static> {
 }
 
 fn keys(state: &State) -> String {
-    match (&state.overlay, &state.filter) {
-        (Some(_), _) => " up, down scroll  esc back  q quit".to_owned(),
-        (None, filter) if state.is_typing => format!(" filter: {filter}_  enter keep  esc clear"),
-        (None, filter) if !filter.is_empty() => {
-            format!(" filter: {filter}  esc clear  ? help  q quit")
-        }
-        _ => " / filter  s sort  enter details  d last change  space pause  ? help  q quit"
-            .to_owned(),
+    let filter = &state.filter;
+    if state.overlay.is_some() {
+        " up, down scroll  esc back  q quit".to_owned()
+    } else if state.is_typing {
+        format!(" filter: {filter}_  enter keep  esc clear")
+    } else if !filter.is_empty() {
+        format!(" filter: {filter}  esc clear  ? help  q quit")
+    } else {
+        " / filter  s sort  enter details  d last change  space pause  ? help  q quit".to_owned()
     }
 }
 
@@ -300,35 +346,28 @@ struct Widths {
 impl Widths {
     /// Hides P50, then the sparkline, then the busiest consumer, until the names fit.
     fn fit(scope: &Scope, rows: &[&Row], width: usize) -> Self {
-        let longest =
-            |text: fn(&Row) -> &str| rows.iter().map(|row| text(row).chars().count()).max();
-        let name_heading = scope.view.singular().len() + 1;
         let heading = note_heading(scope).len();
-        let name = longest(|row| row.name.as_str())
-            .unwrap_or(0)
-            .max(name_heading);
-        let note = match heading {
-            0 => 0,
-            _ => longest(|row| row.note.as_str()).unwrap_or(0).max(heading),
-        };
-        let mut numbers = columns(scope);
-
-        // The marks and the gaps around the name need 4 characters.
-        let room = |numbers: &[Column]| {
-            width.saturating_sub(
-                4 + numbers
-                    .iter()
-                    .map(|column| column.width() + 1)
-                    .sum::<usize>(),
-            )
-        };
-        let wanted = name + note + TREND_LENGTH + 1;
-        if room(&numbers) < wanted {
-            numbers.retain(|column| column.heading != "P50");
+        let mut name = scope.view.singular().len() + 1;
+        let mut note = heading;
+        for row in rows {
+            name = name.max(row.name.chars().count());
+            if heading > 0 {
+                note = note.max(row.note.chars().count());
+            }
         }
 
-        let has_trend = room(&numbers) >= wanted;
-        let room = room(&numbers) - if has_trend { TREND_LENGTH + 1 } else { 0 };
+        let wanted = name + note + TREND_WIDTH;
+        let mut numbers = columns(scope);
+        if room_beside(&numbers, width) < wanted {
+            numbers.retain(|column| column.heading != Column::P50.heading);
+        }
+        let mut room = room_beside(&numbers, width);
+        let has_trend = room >= wanted;
+        if has_trend {
+            room -= TREND_WIDTH;
+        }
+
+        // Long names may displace the busiest consumer, but not the state.
         let has_state = matches!(scope.view, View::Upstreams | View::Nodes);
         let reserved = if has_state {
             note.min(STATE_WIDTH).min(room / 2)
@@ -350,85 +389,97 @@ impl Widths {
     }
 }
 
+/// Returns the part of `width` that the margins and these columns leave free.
+fn room_beside(numbers: &[Column], width: usize) -> usize {
+    let used: usize = numbers.iter().map(|column| column.width() + 1).sum();
+    width.saturating_sub(MARGIN_WIDTH + used)
+}
+
+fn constraints(fitted: &Widths) -> Vec<Constraint> {
+    let mut widths = vec![1, fitted.name];
+    widths.extend(fitted.numbers.iter().map(Column::width));
+    if fitted.has_trend {
+        widths.insert(TREND_COLUMN, TREND_LENGTH);
+    }
+    if fitted.note > 0 {
+        widths.push(fitted.note);
+    }
+    widths
+        .into_iter()
+        .map(|width| Constraint::Length(u16::try_from(width).unwrap_or(u16::MAX)))
+        .collect()
+}
+
+/// Returns the headings. A star marks the column by which the rows are sorted.
+fn header_row(state: &State, widths: &Widths) -> widgets::Row<'static> {
+    let heading = |text: &str, sort: Option<Sort>| {
+        let mark = if sort == Some(state.sort) { "*" } else { "" };
+        Line::raw(format!("{mark}{text}"))
+    };
+
+    let name = state.scope.view.singular().to_uppercase();
+    let mut cells = vec![Line::default(), heading(&name, Some(Sort::Name))];
+    for column in &widths.numbers {
+        cells.push(heading(column.heading, column.sort).right_aligned());
+    }
+    if widths.has_trend {
+        cells.insert(TREND_COLUMN, Line::default());
+    }
+    if widths.note > 0 {
+        cells.push(Line::raw(note_heading(&state.scope)));
+    }
+    widgets::Row::new(cells).style(BOLD)
+}
+
+fn body_row(row: &Row, state: &State, widths: &Widths) -> widgets::Row<'static> {
+    let is_bad = row.is_unhealthy || row.errors.is_some_and(|errors| errors >= ERROR_THRESHOLD);
+    let tone = if is_bad { Tone::Alert } else { Tone::Normal };
+
+    let name = shorten_cell(&sanitize(&row.name), widths.name);
+    let mut cells = vec![Line::raw(tone.mark()), Line::raw(name)];
+    for column in &widths.numbers {
+        let number = (column.cell)(row).unwrap_or_else(|| "-".to_owned());
+        cells.push(Line::raw(number).right_aligned());
+    }
+    if widths.has_trend {
+        let rates = state.trends.get(&row.name);
+        let sparkline = rates.map(format_sparkline).unwrap_or_default();
+        cells.insert(TREND_COLUMN, Line::raw(sparkline).right_aligned());
+    }
+    if widths.note > 0 {
+        cells.push(Line::raw(shorten_cell(&sanitize(&row.note), widths.note)));
+    }
+    widgets::Row::new(cells).style(tone.style())
+}
+
+/// Says why the table has no rows.
+fn placeholder(state: &State) -> &'static str {
+    if !state.has_rows {
+        " Loading …"
+    } else if !state.snapshot.rows.is_empty() {
+        " No rows match the filter."
+    } else if state.scope.view == View::Upstreams {
+        " There are no upstreams."
+    } else {
+        " There were no requests in the last 10 s."
+    }
+}
+
 fn table(frame: &mut Frame<'_>, area: Rect, state: &mut State) {
     let rows = state.rows();
     if rows.is_empty() {
-        let text = match (
-            state.has_rows,
-            state.snapshot.rows.is_empty(),
-            state.scope.view,
-        ) {
-            (false, ..) => " Loading …",
-            (_, false, _) => " No rows match the filter.",
-            (_, true, View::Upstreams) => " There are no upstreams.",
-            _ => " There were no requests in the last 10 s.",
-        };
-        return frame.render_widget(Line::raw(text), area);
+        frame.render_widget(Line::raw(placeholder(state)), area);
+        return;
     }
 
-    let right = |text: String| Line::raw(text).right_aligned();
-    let marked = |heading: &str, sort: Option<Sort>| match sort == Some(state.sort) {
-        true => format!("*{heading}"),
-        false => heading.to_owned(),
-    };
-    let fitted = Widths::fit(&state.scope, &rows, usize::from(area.width));
-    let name = marked(
-        &state.scope.view.singular().to_uppercase(),
-        Some(Sort::Name),
-    );
-    let mut head = vec![Line::default(), Line::raw(name)];
-    let mut widths = vec![1, fitted.name];
-    head.extend(
-        fitted
-            .numbers
-            .iter()
-            .map(|column| right(marked(column.heading, column.sort))),
-    );
-    widths.extend(fitted.numbers.iter().map(Column::width));
-    if fitted.has_trend {
-        head.insert(3, Line::default());
-        widths.insert(3, TREND_LENGTH);
-    }
-    if fitted.note > 0 {
-        head.push(Line::raw(note_heading(&state.scope)));
-        widths.push(fitted.note);
-    }
-
-    let lines = rows.iter().map(|row| {
-        let is_bad = row.is_unhealthy || row.errors.is_some_and(|errors| errors >= ERROR_THRESHOLD);
-        let text = |text: &str, width: usize| Line::raw(shorten_cell(&sanitize(text), width));
-        let mut cells = vec![
-            Line::raw(if is_bad { "!" } else { "" }),
-            text(&row.name, fitted.name),
-        ];
-        let number = |column: &Column| right((column.cell)(row).unwrap_or_else(|| "-".to_owned()));
-        cells.extend(fitted.numbers.iter().map(number));
-        if fitted.has_trend {
-            cells.insert(
-                3,
-                right(
-                    state
-                        .trends
-                        .get(&row.name)
-                        .map(format_sparkline)
-                        .unwrap_or_default(),
-                ),
-            );
-        }
-
-        if fitted.note > 0 {
-            cells.push(text(&row.note, fitted.note));
-        }
-        widgets::Row::new(cells).style(if is_bad { BAD } else { Style::new() })
-    });
-    let widths = widths
-        .into_iter()
-        .map(|width| Constraint::Length(u16::try_from(width).unwrap_or(u16::MAX)));
-    let table = widgets::Table::new(lines.collect::<Vec<_>>(), widths)
-        .header(widgets::Row::new(head).style(BOLD))
+    let widths = Widths::fit(&state.scope, &rows, usize::from(area.width));
+    let body = rows.iter().map(|row| body_row(row, state, &widths));
+    let table = widgets::Table::new(body, constraints(&widths))
+        .header(header_row(state, &widths))
         .row_highlight_style(SELECTED)
         .highlight_symbol(">")
         .highlight_spacing(HighlightSpacing::Always);
+
     let selection = state.selection();
     state.table.select(Some(selection));
     frame.render_stateful_widget(table, area, &mut state.table);

@@ -23,6 +23,9 @@ use crate::{
 
 /// The request timeout. It is short, because stale statistics look current until it expires.
 const TIMEOUT: Duration = Duration::from_secs(8);
+/// The recent period whose traffic is shown.
+const PERIOD: Duration = Duration::from_secs(10);
+const ROWS_MAX: usize = 1_000;
 
 /// The kind of object that the table lists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
@@ -74,19 +77,17 @@ impl Scope {
         } else {
             self.view.singular()
         };
-        let only = |wanted| {
-            self.only
-                .clone()
-                .filter(|(view, _)| *view == wanted)
-                .map(|(_, id)| id)
+        let only = |wanted: View| match &self.only {
+            Some((view, id)) if *view == wanted => Some(id.clone()),
+            _ => None,
         };
         Ok(GetTraffic {
             period: TrafficPeriod {
-                since: Some(Duration::from_secs(10)),
+                since: Some(PERIOD),
                 ..TrafficPeriod::default()
             },
             by: Some(by.to_owned()),
-            limit: Some(1_000),
+            limit: Some(ROWS_MAX),
             route: only(View::Routes),
             consumer: only(View::Consumers),
             upstream: None,
@@ -172,19 +173,16 @@ pub(super) async fn fetch(client: &Client, request: &Request) -> Result<Loaded, 
 /// Fetches the data for a table.
 pub(super) async fn snapshot(client: &Client, scope: &Scope) -> Result<Snapshot, Failure> {
     let status = client.call(&GetCluster {}).await?;
-    let report = client
-        .call(&scope.operation(&NodeNames::from(&status))?)
-        .await?;
+    let traffic = scope.operation(&NodeNames::from(&status))?;
+    let report = client.call(&traffic).await?;
     let problems = client.call(&ListProblems {}).await?.problems;
     let targets = match scope.view {
         View::Upstreams => {
-            client
-                .call(&GetTargetHealth {
-                    upstream: None,
-                    target: None,
-                })
-                .await?
-                .items
+            let health = GetTargetHealth {
+                upstream: None,
+                target: None,
+            };
+            client.call(&health).await?.items
         }
         _ => Vec::new(),
     };
@@ -195,12 +193,11 @@ pub(super) async fn snapshot(client: &Client, scope: &Scope) -> Result<Snapshot,
 }
 
 async fn upstream(client: &Client, name: &str) -> Result<String, Failure> {
-    let object = client
-        .call(&GetObject {
-            kind: Kind::Upstream,
-            name: parse_name(name)?,
-        })
-        .await?;
+    let get = GetObject {
+        kind: Kind::Upstream,
+        name: parse_name(name)?,
+    };
+    let object = client.call(&get).await?;
     Ok(format!(
         "upstream {name}, last changed at revision {}\n\n{}",
         object.changed,
@@ -209,11 +206,9 @@ async fn upstream(client: &Client, name: &str) -> Result<String, Failure> {
 }
 
 async fn last_change(client: &Client, object: Option<&(Kind, String)>) -> Result<String, Failure> {
-    let only = |wanted| {
-        object
-            .filter(|(kind, _)| *kind == wanted)
-            .map(|(_, name)| parse_name(name))
-            .transpose()
+    let only = |wanted: Kind| match object {
+        Some((kind, name)) if *kind == wanted => parse_name(name).map(Some),
+        _ => Ok(None),
     };
     let list = ListChanges {
         filter: EventFilter {
@@ -225,6 +220,7 @@ async fn last_change(client: &Client, object: Option<&(Kind, String)>) -> Result
         upstream: only(Kind::Upstream)?,
         ..ListChanges::default()
     };
+
     let history = client.call(&list).await?;
     match history.items.first().and_then(|event| event.revision) {
         Some(revision) => change(client, revision).await,
@@ -244,8 +240,10 @@ async fn change(client: &Client, revision: Revision) -> Result<String, Failure> 
 }
 
 fn share(part: Option<u64>, all: u64) -> Option<f64> {
-    part.filter(|_| all > 0)
-        .map(|part| part as f64 / all as f64)
+    if all == 0 {
+        return None;
+    }
+    Some(part? as f64 / all as f64)
 }
 
 /// Merges the API responses into a snapshot without problems. Targets and nodes get a row even
@@ -258,12 +256,11 @@ pub(super) fn combine(
 ) -> Snapshot {
     let names = NodeNames::from(status);
     let seconds = report.to_s.saturating_sub(report.from_s).max(1) as f64;
-    let traffic = |keys: &[&str]| {
-        let found = report.rows.iter().find(|row| row.keys == keys);
-        found
-            .map(|found| traffic_row(found, seconds))
-            .unwrap_or_default()
+    let traffic = |keys: &[&str]| match report.rows.iter().find(|row| row.keys == keys) {
+        Some(row) => traffic_row(row, seconds),
+        None => Row::default(),
     };
+
     let rows = match view {
         View::Routes | View::Consumers => report
             .rows
@@ -273,24 +270,20 @@ pub(super) fn combine(
         View::Upstreams => targets
             .iter()
             .map(|target| {
-                target_row(
-                    target,
-                    traffic(&[target.target.as_str(), target.upstream.as_str()]),
-                )
+                let keys = [target.target.as_str(), target.upstream.as_str()];
+                target_row(target, traffic(&keys))
             })
             .collect(),
         View::Nodes => status
             .members
             .iter()
             .map(|node| {
-                node_row(
-                    node,
-                    names.name(node.id),
-                    traffic(&[node.id.to_string().as_str()]),
-                )
+                let key = node.id.to_string();
+                node_row(node, names.name(node.id), traffic(&[key.as_str()]))
             })
             .collect(),
     };
+
     Snapshot {
         nodes: status.expected_members().count(),
         healthy_nodes: status
@@ -330,14 +323,14 @@ fn traffic_row(row: &TrafficRow, seconds: f64) -> Row {
 }
 
 fn target_row(target: &TargetHealth, traffic: Row) -> Row {
-    let state = target.summary.clone();
+    let note = match &target.why {
+        Some(reason) => format!("{}: {reason}", target.summary),
+        None => target.summary.clone(),
+    };
     Row {
         name: format!("{} {}", target.upstream, target.target),
         id: target.upstream.to_string(),
-        note: target
-            .why
-            .as_ref()
-            .map_or_else(|| state.clone(), |why| format!("{state}: {why}")),
+        note,
         is_unhealthy: !matches!(target.state.as_str(), "in_use" | "drained" | "terminating"),
         ..traffic
     }
