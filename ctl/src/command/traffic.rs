@@ -11,13 +11,13 @@ use model::{
     Name, NodeId, Revision,
     api::{
         CompareTraffic, FoundProblem, GetTraffic, ListProblems, ListUnusedRoutes, ProblemKind,
-        Severity, TrafficPeriod,
+        Severity, TrafficPeriod, TrafficReport,
     },
     duration,
 };
 
 use crate::{
-    client::Client,
+    client::{Client, NodeNames},
     command::doctor,
     failure::Failure,
     global::Global,
@@ -104,10 +104,12 @@ fn parse_time(text: &str) -> Result<u64, String> {
             .to_zoned(TimeZone::system())
             .map(|time| time.timestamp())
     };
-    let time = text.parse::<Timestamp>().or_else(|_| local());
-    let time = time.map_err(|_| {
-        format!("{text:?} is not a time: write 2026-12-24T14:00 or 2026-12-24T14:00Z")
-    })?;
+    let time = text
+        .parse::<Timestamp>()
+        .or_else(|_| local())
+        .map_err(|_| {
+            format!("{text:?} is not a time: write 2026-12-24T14:00 or 2026-12-24T14:00Z")
+        })?;
     u64::try_from(time.as_second()).map_err(|_| format!("{text:?} is before 1970"))
 }
 
@@ -122,25 +124,31 @@ impl Traffic {
         let client = global.client()?;
         let names = client.node_names().await;
         if let Some(revision) = self.compare {
-            let compared = client
-                .call(&CompareTraffic {
-                    revision: Revision(revision),
-                })
-                .await?;
+            let revision = Revision(revision);
+            let compared = client.call(&CompareTraffic { revision }).await?;
             return output::print(global.output, &compared, |compared| {
                 format::comparison(compared, &names)
             });
         }
 
         if let Some(since) = self.unused {
-            let unused = client
-                .call(&ListUnusedRoutes { since: Some(since) })
-                .await?;
+            let request = ListUnusedRoutes { since: Some(since) };
+            let unused = client.call(&request).await?;
             return output::print(global.output, &unused, |unused| {
                 format::unused(unused, since.as_secs(), &names)
             });
         }
 
+        self.show_report(global, &client, names).await
+    }
+
+    async fn show_report(
+        self,
+        global: &Global,
+        client: &Client,
+        names: NodeNames,
+    ) -> Result<(), Failure> {
+        let node = self.node.map(|node| names.id(&node)).transpose()?;
         let traffic = GetTraffic {
             period: TrafficPeriod {
                 since: Some(self.since),
@@ -152,45 +160,43 @@ impl Traffic {
             route: self.route.as_ref().map(Name::to_string),
             consumer: self.consumer.as_ref().map(Name::to_string),
             upstream: self.upstream.as_ref().map(Name::to_string),
-            node: self
-                .node
-                .as_deref()
-                .map(|node| names.id(node))
-                .transpose()?,
+            node,
         };
         let mut report = client.call(&traffic).await?;
+
         let names = names.with_former(&report.former);
         if report.by == "node" {
-            for key in report.rows.iter_mut().flat_map(|row| &mut row.keys) {
-                if let Ok(id) = key.parse() {
-                    *key = names.name(NodeId(id));
-                }
-            }
+            replace_node_ids(&mut report, &names);
         }
         if global.output == Format::Csv {
-            format::omissions(&report, &names)
-                .lines()
-                .for_each(output::note);
+            output::note_lines(&format::omissions(&report, &names));
             return output::write(&csv::report(&report));
         }
 
         let mut problems = String::new();
         if global.output != Format::Json && self.to.is_none() {
-            let found = related_problems(&client, traffic).await?;
-            problems = found
-                .iter()
-                .map(|one| doctor::headline(one, line_width()))
-                .collect();
+            for problem in related_problems(client, traffic).await? {
+                problems += &doctor::headline(&problem, line_width());
+            }
         }
 
         let mut legend = String::new();
         if report.by.starts_with("reason") {
-            let mut all = client.legend(global.output).await;
-            legend = all.explain(report.rows.iter().filter_map(|row| row.keys.first()));
+            let reasons = report.rows.iter().filter_map(|row| row.keys.first());
+            legend = client.legend(global.output).await.explain(reasons);
         }
         output::print(global.output, &report, |report| {
             format::report(report, &names, &problems) + &legend
         })
+    }
+}
+
+/// Replaces the keys of a report by node with the names of the nodes.
+fn replace_node_ids(report: &mut TrafficReport, names: &NodeNames) {
+    for key in report.rows.iter_mut().flat_map(|row| &mut row.keys) {
+        if let Ok(id) = key.parse() {
+            *key = names.name(NodeId(id));
+        }
     }
 }
 
@@ -199,7 +205,8 @@ async fn related_problems(
     client: &Client,
     traffic: GetTraffic,
 ) -> Result<Vec<FoundProblem>, Failure> {
-    let mut found = client.call(&ListProblems {}).await?.problems;
+    let mut problems = client.call(&ListProblems {}).await?.problems;
+
     let upstream = traffic.upstream.clone();
     let routes: BTreeSet<String> = if let Some(route) = &traffic.route {
         BTreeSet::from([route.clone()])
@@ -209,32 +216,28 @@ async fn related_problems(
             limit: Some(ROUTES_MAX),
             ..traffic
         };
-        client
-            .call(&by_route)
-            .await?
-            .rows
-            .into_iter()
-            .flat_map(|row| row.keys)
-            .collect()
+        let report = client.call(&by_route).await?;
+        report.rows.into_iter().flat_map(|row| row.keys).collect()
     } else {
-        found.retain(|one| one.severity == Severity::Critical);
-        return Ok(found);
+        problems.retain(|problem| problem.severity == Severity::Critical);
+        return Ok(problems);
     };
-    found.retain(|one| is_related(one, &routes, upstream.as_deref()));
-    Ok(found)
+
+    problems.retain(|problem| is_related(problem, &routes, upstream.as_deref()));
+    Ok(problems)
 }
 
 /// True if the problem affects any of the routes. But if `upstream` is selected, a problem of an
 /// upstream must have that name, because a route can have several upstreams.
-fn is_related(found: &FoundProblem, routes: &BTreeSet<String>, upstream: Option<&str>) -> bool {
-    let blamed = if found.problem == ProblemKind::TargetsOut {
-        Some(found.subject.as_str())
+fn is_related(problem: &FoundProblem, routes: &BTreeSet<String>, upstream: Option<&str>) -> bool {
+    let blamed = if problem.problem == ProblemKind::TargetsOut {
+        Some(problem.subject.as_str())
     } else {
-        found.subject.strip_prefix("upstream ")
+        problem.subject.strip_prefix("upstream ")
     };
     match (upstream, blamed) {
         (Some(upstream), Some(blamed)) => upstream == blamed,
-        _ => found
+        _ => problem
             .routes
             .iter()
             .any(|route| routes.contains(route.as_str())),

@@ -4,8 +4,7 @@ use std::path::Path;
 
 use clap::Args;
 use model::api::{
-    ExplainRequest, Trial, TrialCall, TrialMessage, TrialRequest, TrialResponse, TrialSource,
-    TryRequest,
+    Trial, TrialCall, TrialMessage, TrialRequest, TrialResponse, TrialSource, TryRequest,
 };
 
 use crate::{
@@ -36,43 +35,37 @@ pub(crate) struct Try {
 impl Try {
     /// Runs the command.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
-        let (
-            ExplainRequest {
-                method,
-                url,
-                headers,
-                body,
-                document,
-                ..
-            },
-            origins,
-        ) = self.request.read()?;
+        let (sample, origins) = self.request.read()?;
         let responses = self
             .response
             .iter()
-            .map(|text| response(text))
+            .map(|text| read_response(text))
             .collect::<Result<_, Failure>>()?;
         let request = TrialRequest {
-            method,
-            url,
-            headers,
-            body,
+            method: sample.method,
+            url: sample.url,
+            headers: sample.headers,
+            body: sample.body,
             responses,
             write: self.write,
-            document,
+            document: sample.document,
         };
+
         let client = global.client()?;
-        let trial = client.call_with(&TryRequest {}, &request).await;
-        let trial = trial.map_err(|failure| failure.locate(&origins))?;
+        let trial = client
+            .call_with(&TryRequest {}, &request)
+            .await
+            .map_err(|failure| failure.locate(&origins))?;
+
         let mut legend = client.legend(global.output).await;
         output::print(global.output, &trial, |trial| {
-            text(trial) + &legend.explain(reason(trial))
+            format_trial(trial) + &legend.explain(reason(trial))
         })
     }
 }
 
-/// Reads `FILE` or `STEP=FILE`.
-fn response(argument: &str) -> Result<(String, TrialResponse), Failure> {
+/// Reads `FILE` or `STEP=FILE`. Returns the step, which is empty for `FILE`, and its response.
+fn read_response(argument: &str) -> Result<(String, TrialResponse), Failure> {
     let (step, path) = match argument.split_once('=') {
         // A file name may also contain `=`.
         Some((step, path)) if !step.contains(['/', '.']) && !Path::new(argument).exists() => {
@@ -80,9 +73,9 @@ fn response(argument: &str) -> Result<(String, TrialResponse), Failure> {
         }
         _ => ("", argument),
     };
-    let read = parse(&input::read(path)?);
-    read.map(|response| (step.to_owned(), response))
-        .map_err(|problem| Failure::usage(format!("{path}: {problem}")))
+    let text = input::read(path)?;
+    let response = parse(&text).map_err(|problem| Failure::usage(format!("{path}: {problem}")))?;
+    Ok((step.to_owned(), response))
 }
 
 /// Parses a bare body, or a full response including its head.
@@ -100,17 +93,19 @@ fn parse(text: &str) -> Result<TrialResponse, String> {
     let mut lines = head.lines();
     let status = lines
         .next()
-        .and_then(|line| line.split(' ').nth(1)?.parse().ok());
-    let status = status.ok_or("the first line has no status: write HTTP/1.1 200 OK")?;
-    let headers = lines.map(|line| {
+        .and_then(|line| line.split(' ').nth(1)?.parse().ok())
+        .ok_or("the first line has no status: write HTTP/1.1 200 OK")?;
+
+    let mut headers = Vec::new();
+    for line in lines {
         let (name, value) = line
             .split_once(':')
             .ok_or_else(|| format!("{line:?} is not a header"))?;
-        Ok((name.trim().to_owned(), value.trim().to_owned()))
-    });
+        headers.push((name.trim().to_owned(), value.trim().to_owned()));
+    }
     Ok(TrialResponse {
         status,
-        headers: headers.collect::<Result<_, String>>()?,
+        headers,
         body: body.to_owned(),
     })
 }
@@ -125,53 +120,51 @@ fn is_sent(trial: &Trial) -> bool {
 
 /// Returns the reason, unless it only comes from a request that was held back.
 fn reason(trial: &Trial) -> Option<&str> {
-    trial
-        .reason
-        .as_deref()
-        .filter(|_| trial.policy.is_some() || is_sent(trial))
+    if trial.policy.is_none() && !is_sent(trial) {
+        return None;
+    }
+    trial.reason.as_deref()
 }
 
-fn text(trial: &Trial) -> String {
+fn format_refusal(trial: &Trial, reason: &str) -> String {
+    let reason = sanitize(reason);
+    let Some(policy) = &trial.policy else {
+        return format!("Refused or failed by the gateway ({reason})\n");
+    };
+
+    let mut text = format!("Refused by the policy {} ({reason})", sanitize(policy));
+    if let Some(cause) = &trial.cause {
+        text += &format!(": {}", sanitize(cause));
+    }
+    text + "\n"
+}
+
+fn format_trial(trial: &Trial) -> String {
     let mut text = match &trial.route {
         Some(route) => format!("Route {route}\n"),
         None => "No route matches this request.\n".to_owned(),
     };
-    if let Some((policy, reason)) = trial.policy.as_ref().zip(reason(trial)) {
-        let cause = trial
-            .cause
-            .as_ref()
-            .map(|cause| format!(": {}", sanitize(cause)))
-            .unwrap_or_default();
-        text.push_str(&format!(
-            "Refused by the policy {} ({}){cause}\n",
-            sanitize(policy),
-            sanitize(reason)
-        ));
-    } else if let Some(reason) = reason(trial) {
-        text.push_str(&format!(
-            "Refused or failed by the gateway ({})\n",
-            sanitize(reason)
-        ));
+    if let Some(reason) = reason(trial) {
+        text.push_str(&format_refusal(trial, reason));
     }
 
     for call in &trial.calls {
-        text.push_str(&call_text(call));
+        text.push_str(&format_call(call));
     }
     if !trial.problems.is_empty() {
         text.push_str("\nProblems:\n");
-        trial
-            .problems
-            .iter()
-            .for_each(|problem| text.push_str(&format!("  {}\n", sanitize(problem))));
+        for problem in &trial.problems {
+            text.push_str(&format!("  {}\n", sanitize(problem)));
+        }
     }
     if is_sent(trial) {
         text.push_str("\nThe client gets:\n");
-        text.push_str(&message(&trial.response));
+        text.push_str(&format_message(&trial.response));
     }
     text
 }
 
-fn call_text(call: &TrialCall) -> String {
+fn format_call(call: &TrialCall) -> String {
     let step = if call.step.is_empty() {
         String::new()
     } else {
@@ -179,7 +172,7 @@ fn call_text(call: &TrialCall) -> String {
     };
     let mut text = format!("\n{step}the upstream {} gets:\n", call.upstream);
     text.push_str(&format!("  {}\n", sanitize(&call.target)));
-    text.push_str(&message(&call.sent));
+    text.push_str(&format_message(&call.sent));
 
     let from = if call.source == TrialSource::Request {
         "the given file"
@@ -192,7 +185,7 @@ fn call_text(call: &TrialCall) -> String {
                 "and {from} responds after {} ms:\n",
                 call.duration_ms
             ));
-            text.push_str(&message(received));
+            text.push_str(&format_message(received));
         }
         (None, TrialSource::NotSent) => text.push_str(
             "Not sent, because it may change something. To continue, add --response or --write.\n",
@@ -202,7 +195,7 @@ fn call_text(call: &TrialCall) -> String {
     text
 }
 
-fn message(message: &TrialMessage) -> String {
+fn format_message(message: &TrialMessage) -> String {
     let mut text = message
         .status
         .map(|status| format!("  {status}\n"))
@@ -212,10 +205,9 @@ fn message(message: &TrialMessage) -> String {
     }
     if !message.body.is_empty() {
         text.push('\n');
-        message
-            .body
-            .lines()
-            .for_each(|line| text.push_str(&format!("  {}\n", sanitize(line))));
+        for line in message.body.lines() {
+            text.push_str(&format!("  {}\n", sanitize(line)));
+        }
     } else if message.body_bytes > 0 {
         text.push_str(&format!(
             "\n  ({} bytes that are not text)\n",
@@ -240,7 +232,7 @@ mod tests {
             "calls": [],
             "response": response,
         });
-        let text = text(&serde_json::from_value(trial).unwrap());
+        let text = format_trial(&serde_json::from_value(trial).unwrap());
         assert!(
             text.starts_with("Route r\nRefused by the policy office (address_denied)\n"),
             "{text}"

@@ -12,6 +12,7 @@ use self::{
     register::{Host, Register},
 };
 use crate::{
+    client,
     command::object::{Spec, Verbs},
     failure::Failure,
     global::Global,
@@ -119,20 +120,15 @@ Examples:
         set_targets(spec, &self.to)?;
         field::put_option(spec, &["balance"], &self.balance);
         field::put_option(spec, &["protocol"], &self.protocol);
-        field::put_option(
-            spec,
-            &["tls", "ca"],
-            self.tls_ca.as_deref().map(read).transpose()?,
-        );
+        if let Some(file) = &self.tls_ca {
+            field::put(spec, &["tls", "ca"], read(file)?.into());
+        }
         field::put_option(spec, &["retry", "attempts"], self.retries);
         field::put_option(spec, &["timeout", "connect"], &self.connect_timeout);
         field::put_option(spec, &["timeout", "request"], &self.request_timeout);
-        field::put_option(
-            spec,
-            &["health", "active", "http", "path"],
-            &self.health_path,
-        );
-        if self.health_path.is_some() {
+
+        if let Some(path) = &self.health_path {
+            field::put(spec, &["health", "active", "http", "path"], json!(path));
             // An upstream can only have one kind of health check.
             let active = field::object(field::object(spec, "health"), "active");
             field::drop_field(active, "tcp");
@@ -142,24 +138,15 @@ Examples:
     }
 
     fn check(spec: &Value) -> Result<(), Failure> {
-        match spec["targets"].is_null() {
-            true => {
-                Err(Failure::usage("the upstream has no target").hint("use --to URL or -f FILE"))
-            }
-            false => Ok(()),
+        if spec["targets"].is_null() {
+            let hint = "use --to URL or -f FILE";
+            return Err(Failure::usage("the upstream has no target").hint(hint));
         }
+        Ok(())
     }
 
     fn cells(spec: &Value) -> Vec<String> {
-        let target = |target: &Value| {
-            let Ok(target) = serde_json::from_value::<Target>(target.clone()) else {
-                return String::new();
-            };
-            match target.weight {
-                1 => target.label().into_owned(),
-                weight => format!("{} (weight {weight})", target.label()),
-            }
-        };
+        let targets = spec["targets"].as_array().into_iter().flatten();
         let protocol = spec["protocol"].as_str().unwrap_or("http1");
         let tls = if spec["tls"].is_null() {
             ""
@@ -170,63 +157,77 @@ Examples:
             Value::Object(hashing) => hashing.keys().next().map_or("", String::as_str),
             other => other.as_str().unwrap_or("round_robin"),
         };
-        let active = &spec["health"]["active"];
-        let check = match (&active["http"], &active["tcp"], &active["grpc"]) {
-            (Value::Object(http), ..) => http.get("path").and_then(Value::as_str).unwrap_or("/"),
-            (_, Value::Object(_), _) => "tcp",
-            (.., Value::Object(_)) => "grpc",
-            _ => "",
-        };
         vec![
-            join_items(spec["targets"].as_array().into_iter().flatten().map(target)),
+            join_items(targets.map(format_target)),
             format!("{protocol}{tls}"),
             balance.to_owned(),
-            check.to_owned(),
+            describe_health_check(&spec["health"]["active"]).to_owned(),
         ]
+    }
+}
+
+fn format_target(target: &Value) -> String {
+    let Ok(target) = serde_json::from_value::<Target>(target.clone()) else {
+        return String::new();
+    };
+    match target.weight {
+        1 => target.label().into_owned(),
+        weight => format!("{} (weight {weight})", target.label()),
+    }
+}
+
+/// Returns the path of an HTTP health check, or the protocol of another check.
+fn describe_health_check(active: &Value) -> &str {
+    if active["http"].is_object() {
+        active["http"]["path"].as_str().unwrap_or("/")
+    } else if active["tcp"].is_object() {
+        "tcp"
+    } else if active["grpc"].is_object() {
+        "grpc"
+    } else {
+        ""
     }
 }
 
 /// Sets the targets of an upstream, and turns on TLS for `https` URLs. Existing targets keep their
 /// weight, priority and zone.
 pub(crate) fn set_targets(spec: &mut Value, urls: &[String]) -> Result<(), Failure> {
-    let with = |scheme: &str| urls.iter().filter(|url| url.starts_with(scheme)).count();
-    let https = with("https://");
-    let http = with("http://");
-    let is_tls = spec.get("tls").is_some_and(|tls| !tls.is_null());
-    if https != 0 && https != urls.len() {
+    let has_https = urls.iter().any(|url| url.starts_with("https://"));
+    if has_https && !urls.iter().all(|url| url.starts_with("https://")) {
         let failure = Failure::usage("some targets are https:// and others are not");
         return Err(failure.hint("create one upstream for each scheme"));
     }
-    if is_tls && http != 0 {
-        return Err(
-            Failure::usage("the upstream uses TLS, but a target is http://")
-                .hint("write https://, or first turn TLS off with --remove tls"),
-        );
+
+    let uses_tls = !spec["tls"].is_null();
+    if uses_tls && urls.iter().any(|url| url.starts_with("http://")) {
+        let failure = Failure::usage("the upstream uses TLS, but a target is http://");
+        return Err(failure.hint("write https://, or first turn TLS off with --remove tls"));
     }
 
-    let default_port = if is_tls || https != 0 { 443 } else { 80 };
-    let addresses: Result<Vec<String>, Failure> =
-        urls.iter().map(|url| address(url, default_port)).collect();
-    put_targets(spec, &addresses?);
-    if https != 0 && !is_tls {
+    let default_port = if uses_tls || has_https { 443 } else { 80 };
+    let addresses = urls
+        .iter()
+        .map(|url| address(url, default_port))
+        .collect::<Result<Vec<_>, _>>()?;
+    put_targets(spec, &addresses);
+    if has_https && !uses_tls {
         field::put(spec, &["tls"], json!({}));
     }
     Ok(())
 }
 
 /// Sets the targets of an upstream for TCP connections. Each address needs a port.
-pub(crate) fn set_tcp_targets(spec: &mut Value, addresses: &[String]) -> Result<(), Failure> {
-    let read = |text: &String| {
-        let address = text.strip_prefix("tcp://").unwrap_or(text);
-        if address.contains('/') || crate::client::host(address).is_none() {
-            return Err(
-                Failure::usage(format!("{text:?} is not an address")).hint("write HOST:PORT")
-            );
+pub(crate) fn set_tcp_targets(spec: &mut Value, targets: &[String]) -> Result<(), Failure> {
+    let mut addresses = Vec::new();
+    for target in targets {
+        let address = target.strip_prefix("tcp://").unwrap_or(target);
+        if address.contains('/') || client::host(address).is_none() {
+            let failure = Failure::usage(format!("{target:?} is not an address"));
+            return Err(failure.hint("write HOST:PORT"));
         }
-        Ok(address.to_owned())
-    };
-    let addresses: Result<Vec<String>, Failure> = addresses.iter().map(read).collect();
-    put_targets(spec, &addresses?);
+        addresses.push(address.to_owned());
+    }
+    put_targets(spec, &addresses);
     Ok(())
 }
 
@@ -235,43 +236,47 @@ fn put_targets(spec: &mut Value, addresses: &[String]) {
     if addresses.is_empty() {
         return;
     }
-    let known = spec["targets"].as_array().cloned().unwrap_or_default();
-    let target = |address: &String| {
-        let same = known
-            .iter()
-            .find(|target| target["address"] == address.as_str());
-        same.cloned()
-            .unwrap_or_else(|| json!({ "address": address }))
-    };
-    field::put(spec, &["targets"], addresses.iter().map(target).collect());
+
+    let existing = spec["targets"].as_array().cloned().unwrap_or_default();
+    let mut targets = Vec::new();
+    for address in addresses {
+        match existing.iter().find(|target| target["address"] == *address) {
+            Some(target) => targets.push(target.clone()),
+            None => targets.push(json!({ "address": address })),
+        }
+    }
+    field::put(spec, &["targets"], Value::Array(targets));
 }
 
 /// Returns the address in a target URL. `default_port` is used if the URL has no port.
 fn address(url: &str, default_port: u16) -> Result<String, Failure> {
-    let bad =
-        |what: &str| Failure::usage(format!("{url:?}: {what}")).hint("write http://HOST:PORT");
+    let invalid =
+        |reason: &str| Failure::usage(format!("{url:?}: {reason}")).hint("write http://HOST:PORT");
     let rest = url
         .strip_prefix("https://")
         .or_else(|| url.strip_prefix("http://"))
         .unwrap_or(url);
     if rest.contains("://") {
-        return Err(bad("only http and https are supported"));
+        return Err(invalid("only http and https are supported"));
     }
 
     let rest = rest.strip_suffix('/').unwrap_or(rest);
     if rest.contains('/') {
-        return Err(bad(
+        return Err(invalid(
             "the URL of a target cannot have a path; see --rewrite-prefix",
         ));
     }
 
     // An IPv6 address has colons within its brackets.
-    let with_port = if rest.rsplit(']').next().is_some_and(|end| end.contains(':')) {
+    let has_port = rest.rsplit(']').next().is_some_and(|end| end.contains(':'));
+    let with_port = if has_port {
         rest.to_owned()
     } else {
         format!("{rest}:{default_port}")
     };
-    crate::client::host(&with_port).ok_or_else(|| bad("not an address"))?;
+    if client::host(&with_port).is_none() {
+        return Err(invalid("not an address"));
+    }
     Ok(with_port)
 }
 

@@ -70,46 +70,37 @@ impl Usage {
 
     /// Runs the command.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
-        let Self {
-            month,
-            limit,
-            policy,
-            consumer,
-            command,
-        } = self;
         let client = global.client()?;
-        if let Some(Command::Reset(options)) = command {
+        if let Some(Command::Reset(options)) = self.command {
             let (selection, parameters) = options.into_request();
-            return reset::print(
-                global,
-                &client
-                    .send(Call::new(&ResetQuotas {}, &selection, &parameters))
-                    .await?,
-            );
+            let call = Call::new(&ResetQuotas {}, &selection, &parameters);
+            let result = client.send(call).await?;
+            return reset::print(global, &result);
+        }
+        if let Some(month) = self.month {
+            return month.run(global, &client, self.consumer).await;
         }
 
-        if let Some(month) = month {
-            return month.run(global, &client, consumer).await;
-        }
-        let used = client
-            .call(&GetQuotas {
-                limit: Some(limit),
-                policy,
-                consumer,
-            })
-            .await?;
+        let request = GetQuotas {
+            limit: Some(self.limit),
+            policy: self.policy,
+            consumer: self.consumer,
+        };
+        let report = client.call(&request).await?;
         if global.output == Format::Csv {
-            omitted_rows(used.keys.saturating_sub(used.items.len()))
-                .lines()
-                .for_each(output::note);
-            return output::write(&format_csv(&used));
+            let omitted = report.keys.saturating_sub(report.items.len());
+            output::note_lines(&omitted_rows(omitted));
+            return output::write(&format_csv(&report));
         }
+
         let names = client.node_names().await;
-        output::print(global.output, &used, |used| format_usage(used, &names))
+        output::print(global.output, &report, |report| {
+            format_usage(report, &names)
+        })
     }
 }
 
-fn format_csv(used: &QuotaReport) -> String {
+fn format_csv(report: &QuotaReport) -> String {
     let head = [
         "policy",
         "limit",
@@ -121,7 +112,12 @@ fn format_csv(used: &QuotaReport) -> String {
         "unit",
     ]
     .map(str::to_owned);
-    let rows = used.items.iter().map(|item| {
+    let rows = report.items.iter().map(|item| {
+        let unit = if item.counts_tokens {
+            "tokens"
+        } else {
+            "requests"
+        };
         vec![
             item.policy.clone(),
             item.limit.clone(),
@@ -130,23 +126,21 @@ fn format_csv(used: &QuotaReport) -> String {
             item.requests.to_string(),
             optional(item.previous),
             item.ends_at_s.to_string(),
-            if item.counts_tokens {
-                "tokens"
-            } else {
-                "requests"
-            }
-            .to_owned(),
+            unit.to_owned(),
         ]
     });
     csv::text([head.to_vec()].into_iter().chain(rows))
 }
 
-fn format_usage(used: &QuotaReport, names: &NodeNames) -> String {
-    let period_end = |item: &QuotaReportItem| match item.over {
-        true => "ended".to_owned(),
-        false => format_expiry(item.ends_at_s.saturating_mul(1_000)),
+fn format_usage(report: &QuotaReport, names: &NodeNames) -> String {
+    let period_end = |item: &QuotaReportItem| {
+        if item.over {
+            "ended".to_owned()
+        } else {
+            format_expiry(item.ends_at_s.saturating_mul(1_000))
+        }
     };
-    let table = Columns::new(&used.items)
+    let table = Columns::new(&report.items)
         .column("POLICY", |item| {
             reset::format_policy(&item.policy, &item.limit)
         })
@@ -163,8 +157,8 @@ fn format_usage(used: &QuotaReport, names: &NodeNames) -> String {
     format!(
         "{}{} of {} keys\n",
         table.text(),
-        used.items.len(),
-        used.keys
+        report.items.len(),
+        report.keys
     )
 }
 

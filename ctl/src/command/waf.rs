@@ -49,17 +49,16 @@ impl Command {
         match self {
             Self::Explain { id } => {
                 let id = id.trim().to_owned();
-                if !id
-                    .bytes()
-                    .all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
-                {
+                let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+                if !id.bytes().all(is_allowed) {
                     return Err(Failure::usage(
                         "the id of a request has only letters, digits, -, _ and .",
                     ));
                 }
-                let found = client.call(&ExplainAttack { id }).await?;
+
+                let attacks = client.call(&ExplainAttack { id }).await?;
                 let names = client.node_names().await;
-                output::print(global.output, &found, |found| describe(found, &names))
+                output::print(global.output, &attacks, |attacks| describe(attacks, &names))
             }
             Self::Tune { policy } => {
                 let suggested = client.call(&ListWafExceptions { policy }).await?;
@@ -72,17 +71,17 @@ impl Command {
     }
 }
 
-fn describe(found: &AttackReports, names: &NodeNames) -> String {
+fn describe(attacks: &AttackReports, names: &NodeNames) -> String {
     let mut text = String::new();
-    for (node, reports) in &found.nodes {
+    for (node, reports) in &attacks.nodes {
         for report in reports {
-            text.push_str(&describe_one(&names.name(*node), report));
+            text.push_str(&describe_attack(&names.name(*node), report));
         }
     }
     text
 }
 
-fn describe_one(node: &str, report: &AttackReport) -> String {
+fn describe_attack(node: &str, report: &AttackReport) -> String {
     let AttackReport {
         policy,
         route,
@@ -96,53 +95,66 @@ fn describe_one(node: &str, report: &AttackReport) -> String {
         WafOutcome::Passed => "allowed by",
     };
     let age = format_span(Timestamp::now().as_millis().saturating_sub(report.at_ms) / 1_000);
+
     let mut table = Table::new(&["RULE", "TARGET", "VALUE", "MATCHED", "SCORE", "FINDS"])
         .with_optional(&["VALUE", "SCORE"]);
-    let mut exceptions: Vec<SuggestedException> = Vec::new();
     for finding in &report.findings {
-        let rule = finding.rule;
-        let target = finding.target.clone();
         table.row([
-            rule.to_string(),
-            target.clone(),
+            finding.rule.to_string(),
+            finding.target.clone(),
             finding.value.clone(),
             finding.matched.clone(),
             finding.score.to_string(),
             finding.message.clone(),
         ]);
-
-        match exceptions.iter_mut().find(|one| one.target == target) {
-            Some(known) => {
-                known.rules.insert(rule);
-            }
-            None => {
-                let policy = policy.clone();
-                let rules = [rule].into();
-                let descriptions = BTreeMap::new();
-                exceptions.push(SuggestedException {
-                    policy,
-                    target,
-                    rules,
-                    descriptions,
-                    requests: 1,
-                });
-            }
-        }
     }
 
-    let (sizes, exceptions): (Vec<_>, Vec<_>) =
-        exceptions.iter().partition(|one| hit_inspection_limit(one));
-    let mut advice: Vec<String> = sizes.into_iter().map(format_exception).collect();
-    if !exceptions.is_empty() {
-        let exceptions: Vec<String> = exceptions.into_iter().map(format_exception).collect();
-        advice.push(format!("except: [{}]", exceptions.join(", ")));
-    }
+    let advice = format_advice(&suggest_exceptions(report));
     format!(
         "{outcome} {policy} on node {node}, {age} ago, route {route}: score {score}, threshold \
          {threshold}\n{}To let it pass: {}\n",
         table.text(),
-        sanitize(&advice.join(", and "))
+        sanitize(&advice)
     )
+}
+
+/// Returns one exception for each target of the findings, with all rules that have matched it.
+fn suggest_exceptions(report: &AttackReport) -> Vec<SuggestedException> {
+    let mut exceptions: Vec<SuggestedException> = Vec::new();
+    for finding in &report.findings {
+        let existing = exceptions
+            .iter_mut()
+            .find(|exception| exception.target == finding.target);
+        if let Some(exception) = existing {
+            exception.rules.insert(finding.rule);
+        } else {
+            exceptions.push(SuggestedException {
+                policy: report.policy.clone(),
+                target: finding.target.clone(),
+                rules: [finding.rule].into(),
+                descriptions: BTreeMap::new(),
+                requests: 1,
+            });
+        }
+    }
+    exceptions
+}
+
+/// Lists the changes of a policy that let a request pass: larger limits first, then `except`.
+fn format_advice(exceptions: &[SuggestedException]) -> String {
+    let mut advice = Vec::new();
+    let mut entries = Vec::new();
+    for exception in exceptions {
+        if hit_inspection_limit(exception) {
+            advice.push(format_exception(exception));
+        } else {
+            entries.push(format_exception(exception));
+        }
+    }
+    if !entries.is_empty() {
+        advice.push(format!("except: [{}]", entries.join(", ")));
+    }
+    advice.join(", and ")
 }
 
 /// True if the request was too large or too slow to inspect. Such requests are allowed through
@@ -187,13 +199,14 @@ fn offer_field(exception: &SuggestedException) -> Option<String> {
         ..
     } = exception;
     let count = rules.range(CRS_RULES).count();
-    (count >= FREE_TEXT_RULES && target.contains(':')).then(|| {
-        let exception = format!("{{tag: OWASP_CRS, target: {}}}", quote(target));
-        let offer = format!(
-            "{policy}: {count} rules match one field. If it has free text, use {exception}"
-        );
-        format!("{}\n", sanitize(&offer))
-    })
+    if count < FREE_TEXT_RULES || !target.contains(':') {
+        return None;
+    }
+
+    let exception = format!("{{tag: OWASP_CRS, target: {}}}", quote(target));
+    let offer =
+        format!("{policy}: {count} rules match one field. If it has free text, use {exception}");
+    Some(format!("{}\n", sanitize(&offer)))
 }
 
 fn list(suggested: &SuggestedExceptions, names: &NodeNames) -> String {
@@ -203,11 +216,11 @@ fn list(suggested: &SuggestedExceptions, names: &NodeNames) -> String {
     }
 
     let mut table = Table::new(&["POLICY", "REQUESTS", "EXCEPTION"]);
-    for one in &suggested.items {
+    for exception in &suggested.items {
         table.row([
-            one.policy.to_string(),
-            one.requests.to_string(),
-            format_exception(one),
+            exception.policy.to_string(),
+            exception.requests.to_string(),
+            format_exception(exception),
         ]);
     }
 

@@ -23,19 +23,19 @@ pub(crate) fn identifier(list: &str) -> Option<&'static str> {
 
 /// Returns the object in this field. Creates it if the field is missing or has another type.
 pub(crate) fn object<'a>(parent: &'a mut Value, name: &str) -> &'a mut Value {
-    let field = &mut fields(parent)[name];
-    fields(field);
-    field
+    ensure_object(&mut ensure_object(parent)[name])
 }
 
 /// Sets the field at this path. Missing objects on the path are created.
 pub(crate) fn put(spec: &mut Value, path: &[&str], value: Value) {
-    if let Some((name, parents)) = path.split_last() {
-        let parent = parents
-            .iter()
-            .fold(spec, |parent, name| object(parent, name));
-        fields(parent)[*name] = value;
+    let Some((name, parents)) = path.split_last() else {
+        return;
+    };
+    let mut parent = spec;
+    for key in parents {
+        parent = object(parent, key);
     }
+    ensure_object(parent)[*name] = value;
 }
 
 /// Sets the field at this path to the value of a command line option. Does nothing if the option is
@@ -54,8 +54,8 @@ pub(crate) fn drop_field(spec: &mut Value, name: &str) {
     }
 }
 
-/// Returns the fields of an object. Any other value is replaced by an empty object.
-fn fields(value: &mut Value) -> &mut Value {
+/// Replaces a value by an empty object, unless it is an object already.
+fn ensure_object(value: &mut Value) -> &mut Value {
     if !value.is_object() {
         *value = Value::Object(Map::new());
     }
@@ -64,19 +64,14 @@ fn fields(value: &mut Value) -> &mut Value {
 
 /// Parses `FIELD=VALUE` like [`pair`], but `FIELD=@FILE` has the text of that file as its value.
 pub(crate) fn pair_or_file(text: &str) -> Result<(&str, Value), Failure> {
-    match text
-        .split_once('=')
-        .and_then(|(field, value)| Some((field, value.strip_prefix('@')?)))
+    if let Some((field, value)) = text.split_once('=')
+        && let Some(file) = value.strip_prefix('@')
     {
-        Some((field, file)) => {
-            let hint = format!("for a text that begins with @, write {field}='\"@…\"'");
-            Ok((
-                field,
-                json!(super::read(file).map_err(|failure| failure.hint(hint))?),
-            ))
-        }
-        None => pair(text),
+        let hint = format!("for a text that begins with @, write {field}='\"@…\"'");
+        let content = super::read(file).map_err(|failure| failure.hint(hint))?;
+        return Ok((field, Value::String(content)));
     }
+    pair(text)
 }
 
 /// Parses `FIELD=VALUE`. A value is JSON, a YAML map or list such as `{secret: NAME}`, or else a
@@ -85,27 +80,31 @@ pub(crate) fn pair(text: &str) -> Result<(&str, Value), Failure> {
     let (field, value) = text
         .split_once('=')
         .ok_or_else(|| Failure::usage(format!("{text:?} must have the form FIELD=VALUE")))?;
-    let read = scalar(value);
-    if read.is_object() || read.is_array() || is_yaml_map(value) || is_yaml_list(field, value) {
+
+    let parsed = scalar(value);
+    let is_json_collection = parsed.is_object() || parsed.is_array();
+    if is_json_collection || is_yaml_map(value) || is_yaml_list(field, value) {
         // This parser also refuses duplicate keys.
-        let strict = model::document::parse(value);
-        let strict = strict
+        let strict = model::document::parse(value)
             .map_err(|violation| Failure::usage(format!("{field}: {}", violation.message)))?;
         return Ok((field, strict));
     }
-    Ok((field, read))
+    Ok((field, parsed))
 }
 
 /// Parses JSON, and returns any other text as a string. A number that would be written differently,
 /// such as `1.10`, also stays a string, because it may be a version or an id.
 pub(crate) fn scalar(text: &str) -> Value {
-    let is_exact = |read: &Value| {
-        !read.is_number() || serde_json::to_string(read).is_ok_and(|own| own == text)
+    let Ok(value) = serde_json::from_str::<Value>(text) else {
+        return json!(text);
     };
-    serde_json::from_str(text)
-        .ok()
-        .filter(is_exact)
-        .unwrap_or_else(|| json!(text))
+    if value.is_number() {
+        let canonical = value.to_string();
+        if canonical != text {
+            return json!(text);
+        }
+    }
+    value
 }
 
 /// True if a text is in braces and begins with a plain key, unlike a text with an expression.
@@ -150,39 +149,47 @@ pub(crate) fn add(spec: &mut Value, path: &str, value: Value) -> Result<(), Fail
 /// Removes the field at `path`, or only `value` from the list at `path`.
 pub(crate) fn remove(spec: &mut Value, path: &str, value: Option<&Value>) -> Result<(), Failure> {
     let missing = || Failure::not_found(format!("there is no {path} to remove"));
-    let mut at = &mut *spec;
-    let mut rest = path;
-    loop {
-        let (part, next) = split_first_key(at, rest);
-        let index = index(at, part);
-        if next.is_empty() && value.is_none() {
-            return match (at, index) {
-                (Value::Object(fields), _) => fields.remove(part).map(drop).ok_or_else(missing),
-                (Value::Array(items), Some(index)) if index < items.len() => {
-                    items.remove(index);
-                    check_not_empty(
-                        items,
-                        path.trim_end_matches(']')
-                            .trim_end_matches(part)
-                            .trim_end_matches(['[', '.']),
-                    )
-                }
-                _ => Err(missing()),
-            };
-        }
-
-        at = match index {
-            Some(index) => at.get_mut(index),
-            None => at.get_mut(part),
-        }
-        .ok_or_else(missing)?;
-        if next.is_empty() {
-            break;
-        }
-        rest = next;
+    let mut parent = spec;
+    let (mut key, mut rest) = split_first_key(parent, path);
+    while !rest.is_empty() {
+        parent = child(parent, key).ok_or_else(missing)?;
+        (key, rest) = split_first_key(parent, rest);
     }
 
-    let (Value::Array(items), Some(value)) = (at, value) else {
+    if let Some(value) = value {
+        let list = child(parent, key).ok_or_else(missing)?;
+        return remove_value(list, path, value);
+    }
+
+    let position = index(parent, key);
+    match (parent, position) {
+        (Value::Object(fields), _) => {
+            fields.remove(key).ok_or_else(missing)?;
+            Ok(())
+        }
+        (Value::Array(items), Some(position)) if position < items.len() => {
+            items.remove(position);
+            let list_path = path
+                .trim_end_matches(']')
+                .trim_end_matches(key)
+                .trim_end_matches(['[', '.']);
+            check_not_empty(items, list_path)
+        }
+        _ => Err(missing()),
+    }
+}
+
+/// Returns a field of an object, or an item of a list by its name or number.
+fn child<'a>(parent: &'a mut Value, key: &str) -> Option<&'a mut Value> {
+    match index(parent, key) {
+        Some(index) => parent.get_mut(index),
+        None => parent.get_mut(key),
+    }
+}
+
+/// Removes a value from `list`, which is the field at `path`.
+fn remove_value(list: &mut Value, path: &str, value: &Value) -> Result<(), Failure> {
+    let Value::Array(items) = list else {
         return Err(
             Failure::usage(format!("{path} is not a list")).hint(format!("use --remove {path}"))
         );
@@ -190,9 +197,10 @@ pub(crate) fn remove(spec: &mut Value, path: &str, value: Option<&Value>) -> Res
 
     let before = items.len();
     // A list of texts has the number 7 as "7".
-    let text = value
-        .as_str()
-        .map_or_else(|| value.to_string(), str::to_owned);
+    let text = match value {
+        Value::String(text) => text.clone(),
+        _ => value.to_string(),
+    };
     items.retain(|item| !is_item(path, item, value) && *item != text);
     if items.len() == before {
         return Err(Failure::not_found(format!(
@@ -210,17 +218,17 @@ fn is_item(path: &str, item: &Value, value: &Value) -> bool {
 /// Fails if the last value of a list was removed. A route without hosts matches all hosts, and a
 /// route without policies admits all clients. Users who remove a single value rarely want that.
 fn check_not_empty(items: &[Value], list: &str) -> Result<(), Failure> {
-    match items.is_empty() {
-        true => Err(Failure::usage(format!("this is the last value of {list}"))
-            .hint(format!("to remove the whole list: --remove {list}"))),
-        false => Ok(()),
+    if items.is_empty() {
+        return Err(Failure::usage(format!("this is the last value of {list}"))
+            .hint(format!("to remove the whole list: --remove {list}")));
     }
+    Ok(())
 }
 
 /// Returns the field at `path`, and creates it if it is missing. `whole` is the complete path for
 /// error messages.
-fn find<'a>(at: &'a mut Value, path: &str, whole: &str) -> Result<&'a mut Value, Failure> {
-    let (name, rest) = split_first_key(at, path);
+fn find<'a>(parent: &'a mut Value, path: &str, whole: &str) -> Result<&'a mut Value, Failure> {
+    let (name, rest) = split_first_key(parent, path);
     if name.is_empty() {
         return Err(
             Failure::usage(format!("{whole:?} is not the path of a field"))
@@ -228,51 +236,53 @@ fn find<'a>(at: &'a mut Value, path: &str, whole: &str) -> Result<&'a mut Value,
         );
     }
 
-    let found = if let Some(length) = at.as_array().map(Vec::len) {
-        let index = index(at, name)
+    let field = if let Some(length) = parent.as_array().map(Vec::len) {
+        let index = index(parent, name)
             .filter(|index| *index < length)
             .ok_or_else(|| {
                 Failure::usage(format!("{whole}: the list has no item {name}")).hint(format!(
                     "the list has {length} items, numbered from 0; to add an item, use --add"
                 ))
             })?;
-        &mut at[index]
+        &mut parent[index]
     } else if path.starts_with('[') {
         return Err(Failure::usage(format!(
             "{whole}: there is no list with an item {name}"
         )));
     } else {
-        &mut fields(at)[name]
+        &mut ensure_object(parent)[name]
     };
     if rest.is_empty() {
-        Ok(found)
+        Ok(field)
     } else {
-        find(found, rest, whole)
+        find(field, rest, whole)
     }
 }
 
 /// Splits a path into its first key and the rest. Keys such as header names and target addresses
 /// may contain dots, so the longest existing key wins.
-fn split_first_key<'a>(at: &Value, path: &'a str) -> (&'a str, &'a str) {
+fn split_first_key<'a>(parent: &Value, path: &'a str) -> (&'a str, &'a str) {
     if let Some((name, rest)) = path.strip_prefix('[').and_then(|path| path.split_once(']')) {
         return (name, rest.strip_prefix('.').unwrap_or(rest));
     }
-    let fits = |name: &str| {
+
+    let begins_path = |name: &str| {
         path.strip_prefix(name)
             .is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
     };
-    let existing = match at {
+    let existing = match parent {
         Value::Object(fields) => fields
             .keys()
-            .filter(|name| fits(name))
+            .filter(|name| begins_path(name))
             .map(String::len)
             .max(),
         Value::Array(items) => {
             let names = items.iter().filter_map(name_of_item);
-            names.filter(|name| fits(name)).map(str::len).max()
+            names.filter(|name| begins_path(name)).map(str::len).max()
         }
         _ => None,
     };
+
     let end = existing.unwrap_or_else(|| path.find(['.', '[']).unwrap_or(path.len()));
     let (name, rest) = path.split_at(end);
     (name, rest.strip_prefix('.').unwrap_or(rest))

@@ -1,10 +1,14 @@
 //! Compares objects field by field.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-use crate::{input::field::identifier, output::table::join_items, text::sanitize};
+use crate::{
+    input::field::identifier,
+    output::table::join_items,
+    text::{join, sanitize},
+};
 
 /// The maximum length of an untruncated value, in characters.
 const VALUE_CHARS_MAX: usize = 200;
@@ -41,11 +45,7 @@ impl Change<'_> {
             (before, after) => {
                 let before = before.map(text).unwrap_or_default();
                 let after = after.map(text).unwrap_or_default();
-                let common = before
-                    .chars()
-                    .zip(after.chars())
-                    .take_while(|(one, other)| one == other)
-                    .count();
+                let common = common_prefix_len(before.chars(), after.chars());
                 format!(
                     "~ {path}: {} -> {}",
                     shorten(&before, common),
@@ -59,19 +59,19 @@ impl Change<'_> {
 /// Formats the fields of an object for a table cell, for example `limit.per=1s,
 /// limit.requests=100`. The field `except` is omitted.
 pub(crate) fn summary(spec: &Value, except: &str) -> String {
-    let fields = changes(None, Some(spec));
-    join_items(
-        fields
-            .into_iter()
-            .filter(|field| field.path != except)
-            .map(|field| {
-                let value = match field.after {
-                    Some(Value::Array(items)) => join_items(items.iter().map(shorten_value)),
-                    other => other.map(shorten_value).unwrap_or_default(),
-                };
-                format!("{}={value}", field.path)
-            }),
-    )
+    let mut parts = Vec::new();
+    for field in changes(None, Some(spec)) {
+        if field.path == except {
+            continue;
+        }
+        let value = match field.after {
+            Some(Value::Array(items)) => join_items(items.iter().map(shorten_value)),
+            Some(value) => shorten_value(value),
+            None => String::new(),
+        };
+        parts.push(format!("{}={value}", field.path));
+    }
+    join_items(parts)
 }
 
 /// Formats a value for a table cell. Only the length of a long value is shown.
@@ -97,47 +97,43 @@ fn compare<'a>(
     if before == after {
         return;
     }
-    if let (Some(Value::Array(old)), Some(Value::Array(new))) = (before, after)
+
+    if let Some(Value::Array(old)) = before
+        && let Some(Value::Array(new)) = after
         && old.iter().chain(new).all(Value::is_object)
     {
-        let known = changes.len();
+        let count_before = changes.len();
         compare_lists(path, old, new, changes);
-        if changes.len() == known {
+        // If only the order differs, the whole list is shown.
+        if changes.len() == count_before {
             changes.push(changed());
         }
         return;
     }
 
-    let fields = |side: Option<&'a Value>| match side {
-        None => Some(None),
-        // An empty object is shown as a value, except at the top level.
-        Some(Value::Object(fields)) if !fields.is_empty() || path.is_empty() => Some(Some(fields)),
-        Some(_) => None,
-    };
+    let mut names = BTreeSet::<&String>::new();
+    for side in before.into_iter().chain(after) {
+        match side {
+            // An empty object is shown as a value, except at the top level.
+            Value::Object(fields) if !fields.is_empty() || path.is_empty() => {
+                names.extend(fields.keys())
+            }
+            _ => {
+                changes.push(changed());
+                return;
+            }
+        }
+    }
 
-    // Compare the fields one by one, unless one side is not an object or is empty.
-    let (Some(old), Some(new)) = (fields(before), fields(after)) else {
-        changes.push(changed());
-        return;
-    };
-
-    let names: BTreeSet<&String> = old
-        .into_iter()
-        .chain(new)
-        .flat_map(|fields| fields.keys())
-        .collect();
     for name in names {
         let path = if path.is_empty() {
             name.clone()
         } else {
             format!("{path}.{name}")
         };
-        compare(
-            &path,
-            old.and_then(|old| old.get(name)),
-            new.and_then(|new| new.get(name)),
-            changes,
-        );
+        let old = before.and_then(|object| object.get(name));
+        let new = after.and_then(|object| object.get(name));
+        compare(&path, old, new, changes);
     }
 }
 
@@ -149,64 +145,102 @@ fn compare_lists<'a>(
     new: &'a [Value],
     changes: &mut Vec<Change<'a>>,
 ) {
-    let name = |item: &'a Value| {
-        identifier(path.rsplit('.').next()?).and_then(|field| item[field].as_str())
-    };
-    let names = |items: &'a [Value]| items.iter().map(name).collect::<Option<BTreeSet<&str>>>();
-    if let (Some(olds), Some(news)) = (names(old), names(new))
-        && (olds.len(), news.len()) == (old.len(), new.len())
+    if let Some(old) = NamedItems::new(path, old)
+        && let Some(new) = NamedItems::new(path, new)
     {
-        // An item at the same index whose identifier has changed, such as a target with a new
-        // address.
-        let is_renamed = |(old, new): (&'a Value, &'a Value)| {
-            name(old).is_some_and(|old| !news.contains(old))
-                && name(new).is_some_and(|new| !olds.contains(new))
-        };
-        let is_in_place =
-            |(old, new): (&'a Value, &'a Value)| name(old) == name(new) || is_renamed((old, new));
-        if old.len() == new.len() && old.iter().zip(new).all(is_in_place) {
-            for (at, (old, new)) in old.iter().zip(new).enumerate() {
-                let key = match name(old).filter(|_| !is_renamed((old, new))) {
-                    Some(name) => name.to_owned(),
-                    None => at.to_string(),
-                };
-                compare_items(&format!("{path}[{key}]"), Some(old), Some(new), changes);
-            }
-            return;
-        }
+        compare_by_name(path, &old, &new, changes);
+    } else {
+        compare_by_position(path, old, new, changes);
+    }
+}
 
-        for one in olds.union(&news) {
-            let find = |items: &'a [Value]| items.iter().find(|item| name(item) == Some(*one));
-            compare_items(&format!("{path}[{one}]"), find(old), find(new), changes);
+/// A list in which each item has a unique name in its identifying field.
+struct NamedItems<'a> {
+    /// The names, in the order of the list.
+    names: Vec<&'a str>,
+    by_name: BTreeMap<&'a str, &'a Value>,
+}
+
+impl<'a> NamedItems<'a> {
+    /// Returns `None` if a name is missing or repeated.
+    fn new(path: &str, items: &'a [Value]) -> Option<Self> {
+        let field = identifier(path.rsplit('.').next()?)?;
+        let names: Vec<&str> = items
+            .iter()
+            .map(|item| item[field].as_str())
+            .collect::<Option<_>>()?;
+        let by_name: BTreeMap<_, _> = names.iter().copied().zip(items).collect();
+        if by_name.len() < items.len() {
+            return None;
+        }
+        Some(Self { names, by_name })
+    }
+
+    fn get(&self, name: &str) -> Option<&'a Value> {
+        self.by_name.get(name).copied()
+    }
+}
+
+/// True if no item was added, removed or moved. An item may have a new name, such as a target with
+/// a new address.
+fn keeps_positions(old: &NamedItems<'_>, new: &NamedItems<'_>) -> bool {
+    if old.names.len() != new.names.len() {
+        return false;
+    }
+    old.names.iter().zip(&new.names).all(|(before, after)| {
+        let is_renamed = new.get(before).is_none() && old.get(after).is_none();
+        before == after || is_renamed
+    })
+}
+
+fn compare_by_name<'a>(
+    path: &str,
+    old: &NamedItems<'a>,
+    new: &NamedItems<'a>,
+    changes: &mut Vec<Change<'a>>,
+) {
+    if keeps_positions(old, new) {
+        for (index, (before, after)) in old.names.iter().zip(&new.names).enumerate() {
+            let path = if before == after {
+                format!("{path}[{before}]")
+            } else {
+                format!("{path}[{index}]")
+            };
+            compare_items(&path, old.get(before), new.get(after), changes);
         }
         return;
     }
 
+    let names: BTreeSet<&str> = old.names.iter().chain(&new.names).copied().collect();
+    for name in names {
+        let path = format!("{path}[{name}]");
+        compare_items(&path, old.get(name), new.get(name), changes);
+    }
+}
+
+fn compare_by_position<'a>(
+    path: &str,
+    old: &'a [Value],
+    new: &'a [Value],
+    changes: &mut Vec<Change<'a>>,
+) {
     // Skip equal items at the beginning and end, so that an inserted item does not look like a
     // change of all following items.
-    let start = old
-        .iter()
-        .zip(new)
-        .take_while(|(old, new)| old == new)
-        .count();
+    let start = common_prefix_len(old.iter(), new.iter());
     let old = &old[start..];
     let new = &new[start..];
-    let end = old
-        .iter()
-        .rev()
-        .zip(new.iter().rev())
-        .take_while(|(old, new)| old == new)
-        .count();
+    let end = common_prefix_len(old.iter().rev(), new.iter().rev());
     let old = &old[..old.len() - end];
     let new = &new[..new.len() - end];
-    for at in 0..old.len().max(new.len()) {
-        compare_items(
-            &format!("{path}[{}]", start + at),
-            old.get(at),
-            new.get(at),
-            changes,
-        );
+
+    for index in 0..old.len().max(new.len()) {
+        let path = format!("{path}[{}]", start + index);
+        compare_items(&path, old.get(index), new.get(index), changes);
     }
+}
+
+fn common_prefix_len<I: Iterator<Item: PartialEq>>(old: I, new: I) -> usize {
+    old.zip(new).take_while(|(old, new)| old == new).count()
 }
 
 /// Compares two items of a list. An added or removed item is shown completely.
@@ -231,15 +265,12 @@ fn compare_items<'a>(
 fn text(value: &Value) -> String {
     match value {
         Value::String(text) => yaml::word(text),
-        Value::Array(items) => format!(
-            "[{}]",
-            items.iter().map(text).collect::<Vec<_>>().join(", ")
-        ),
+        Value::Array(items) => format!("[{}]", join(items.iter().map(text), ", ")),
         Value::Object(fields) => {
             let fields = fields
                 .iter()
                 .map(|(name, value)| format!("{}: {}", yaml::word(name), text(value)));
-            format!("{{{}}}", fields.collect::<Vec<_>>().join(", "))
+            format!("{{{}}}", join(fields, ", "))
         }
         other => other.to_string(),
     }
@@ -251,6 +282,7 @@ fn shorten(text: &str, common: usize) -> String {
     if length <= VALUE_CHARS_MAX {
         return sanitize(text);
     }
+
     let start = common.saturating_sub(CONTEXT_CHARS);
     let part: String = text.chars().skip(start).take(VALUE_CHARS_MAX / 2).collect();
     let before = if start > 0 { "…" } else { "" };

@@ -18,18 +18,20 @@ static WIDTH: OnceLock<Option<usize>> = OnceLock::new();
 /// Makes all further tables fit `COLUMNS`, or else the terminal. Does nothing for a pipe without
 /// `COLUMNS`.
 pub(crate) fn use_terminal_width() {
-    WIDTH.get_or_init(|| {
-        let given = std::env::var("COLUMNS")
-            .ok()
-            .and_then(|text| text.parse::<usize>().ok());
-        let measured = || {
-            let size = ratatui::termion::terminal_size()
-                .ok()
-                .filter(|_| std::io::stdout().is_terminal());
-            size.map(|(columns, _)| usize::from(columns))
-        };
-        given.or_else(measured).filter(|width| *width > 0)
-    });
+    WIDTH.get_or_init(|| detect_width().filter(|width| *width > 0));
+}
+
+fn detect_width() -> Option<usize> {
+    if let Ok(text) = std::env::var("COLUMNS")
+        && let Ok(columns) = text.parse()
+    {
+        return Some(columns);
+    }
+    if !std::io::stdout().is_terminal() {
+        return None;
+    }
+    let (columns, _) = ratatui::termion::terminal_size().ok()?;
+    Some(usize::from(columns))
 }
 
 /// The maximum width of a table. `None` if nothing may be cut.
@@ -54,53 +56,53 @@ pub(super) struct Column {
     pub(super) is_key: bool,
 }
 
+impl Column {
+    fn is_long(&self) -> bool {
+        if self.is_key {
+            self.width > KEY_WIDTH_MIN
+        } else {
+            self.width > COMFORTABLE_WIDTH
+        }
+    }
+}
+
+/// Returns the width of a row with cells of these widths.
+pub(super) fn row_width(widths: impl Iterator<Item = usize>) -> usize {
+    let with_gaps: usize = widths.map(|width| width + GAP).sum();
+    with_gaps.saturating_sub(GAP)
+}
+
+/// Returns the width of a row if keys and other texts are cut to these widths.
+fn narrowed_width(columns: &[Column], key_width: usize, text_width: usize) -> usize {
+    row_width(columns.iter().map(|column| {
+        let wanted = if column.is_key { key_width } else { text_width };
+        column.width.min(wanted.max(column.width_min))
+    }))
+}
+
 /// Returns the columns that fit into `width`. `optional` has the indexes of the columns to hide
 /// first. After them, columns are hidden from the right.
 pub(super) fn fit(mut columns: Vec<Column>, optional: &[usize], width: usize) -> Vec<Column> {
-    let is_too_wide = |columns: &[Column], key_width: usize, text_width: usize| {
-        let narrowed = |column: &Column| {
-            let wanted = if column.is_key { key_width } else { text_width };
-            column.width.min(wanted.max(column.width_min))
-        };
-        columns
-            .iter()
-            .map(|column| narrowed(column) + GAP)
-            .sum::<usize>()
-            > width + GAP
-    };
     for index in optional {
-        if is_too_wide(&columns, usize::MAX, COMFORTABLE_WIDTH) {
+        if narrowed_width(&columns, usize::MAX, COMFORTABLE_WIDTH) > width {
             columns.retain(|column| column.index != *index);
         }
     }
-    while is_too_wide(&columns, KEY_WIDTH_MIN, WIDTH_MIN)
+    while narrowed_width(&columns, KEY_WIDTH_MIN, WIDTH_MIN) > width
         && let Some(last) = columns.iter().rposition(|column| !column.is_key)
     {
         columns.remove(last);
     }
 
-    let mut excess = columns
-        .iter()
-        .map(|column| column.width + GAP)
-        .sum::<usize>()
-        .saturating_sub(width + GAP);
-    while excess > 0 {
-        let reducible = columns
-            .iter_mut()
-            .filter(|column| column.width > WIDTH_MIN.max(column.width_min));
+    let excess = row_width(columns.iter().map(|column| column.width)).saturating_sub(width);
+    for _ in 0..excess {
         // Long texts are cut first, then long keys, then short texts.
-        let widest = reducible.max_by_key(|column| {
-            let is_long = column.width
-                > if column.is_key {
-                    KEY_WIDTH_MIN
-                } else {
-                    COMFORTABLE_WIDTH
-                };
-            (is_long, !column.is_key, column.width)
-        });
+        let widest = columns
+            .iter_mut()
+            .filter(|column| column.width > WIDTH_MIN.max(column.width_min))
+            .max_by_key(|column| (column.is_long(), !column.is_key, column.width));
         let Some(widest) = widest else { break };
         widest.width -= 1;
-        excess -= 1;
     }
     columns
 }

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use serde_json::Value;
 
-use super::fit::{Column, GAP, fit, terminal_width};
+use super::fit::{Column, GAP, fit, row_width, terminal_width};
 use crate::text::{LINE_WIDTH, sanitize, shorten_cell, wrap};
 
 /// The maximum number of list items in a table cell.
@@ -22,13 +22,8 @@ pub(crate) fn join_items(items: impl IntoIterator<Item = String>) -> String {
 
 /// Formats a JSON array of strings for a table cell.
 pub(crate) fn join_strings(list: &Value) -> String {
-    join_items(
-        list.as_array()
-            .into_iter()
-            .flatten()
-            .filter_map(Value::as_str)
-            .map(str::to_owned),
-    )
+    let items = list.as_array().into_iter().flatten();
+    join_items(items.filter_map(Value::as_str).map(str::to_owned))
 }
 
 /// Returns a line with the number of omitted rows, or nothing if there are none.
@@ -69,12 +64,8 @@ impl<'i, T> Columns<'i, T> {
             .items
             .iter()
             .map(|item| format_cell(cell(item).to_string()));
-        for (row, cell) in self
-            .table
-            .rows
-            .iter_mut()
-            .zip([heading.to_owned()].into_iter().chain(cells))
-        {
+        let column = std::iter::once(heading.to_owned()).chain(cells);
+        for (row, cell) in self.table.rows.iter_mut().zip(column) {
             row.push(cell);
         }
         self
@@ -118,6 +109,7 @@ const CODES: [&str; 3] = ["ID", "REASON", "REQUEST ID"];
 /// A table with headings. Each column is as wide as its widest cell, if the terminal has room.
 #[derive(Debug, Default)]
 pub(crate) struct Table {
+    /// The first row has the headings.
     rows: Vec<Vec<String>>,
     /// The range of right-aligned columns.
     numbers: Range<usize>,
@@ -164,13 +156,15 @@ impl Table {
         if let Some(width) = terminal_width() {
             return self.fitted_text(width, columns);
         }
+
         let mut widths = self.widths();
-        while widths.iter().map(|width| width + GAP).sum::<usize>() > LINE_WIDTH + GAP
+        while row_width(widths.iter().copied()) > LINE_WIDTH
             && let Some(widest) = columns.iter().copied().max_by_key(|column| widths[*column])
             && widths[widest] > WRAPPED_WIDTH_MIN
         {
             widths[widest] -= 1;
         }
+
         let shown: Vec<usize> = (0..widths.len()).collect();
         self.select(&shown, |column, cell| wrap(cell, widths[column]))
             .whole_text()
@@ -179,34 +173,51 @@ impl Table {
     /// Formats the table. If it is too wide for the terminal, columns are cut or hidden, and the
     /// last column wraps onto further lines.
     pub(crate) fn text(&self) -> String {
-        terminal_width().map_or_else(|| self.whole_text(), |width| self.fitted_text(width, &[]))
+        match terminal_width() {
+            Some(width) => self.fitted_text(width, &[]),
+            None => self.whole_text(),
+        }
+    }
+
+    fn headings(&self) -> &[String] {
+        self.rows.first().map(Vec::as_slice).unwrap_or_default()
+    }
+
+    /// Chooses the columns to show in a line of `line_width`. `widths` are their uncut widths.
+    fn fit_columns(&self, widths: &[usize], line_width: usize) -> Vec<Column> {
+        let headings = self.headings();
+        let code_width_max = line_width.saturating_sub(GAP) / 2;
+        let mut columns = Vec::new();
+        for (index, (heading, &width)) in headings.iter().zip(widths).enumerate() {
+            let width_min = if self.numbers.contains(&index) {
+                width
+            } else if CODES.contains(&heading.as_str()) {
+                width.min(code_width_max)
+            } else {
+                heading.chars().count()
+            };
+            columns.push(Column {
+                index,
+                width,
+                width_min,
+                is_key: index == 0 || KEYS.contains(&heading.as_str()),
+            });
+        }
+
+        let optional: Vec<usize> = self
+            .optional
+            .iter()
+            .filter_map(|optional| headings.iter().position(|heading| heading == optional))
+            .collect();
+        fit(columns, &optional, line_width)
     }
 
     /// Formats the table with lines of at most `width` characters.
     fn fitted_text(&self, width: usize, wrapped: &[usize]) -> String {
+        let head = self.headings();
         let mut widths = self.widths();
-        let head = self.rows.first().map_or(&[][..], Vec::as_slice);
-        let code_width_max = width.saturating_sub(GAP) / 2;
-        let columns = head
-            .iter()
-            .zip(&widths)
-            .enumerate()
-            .map(|(index, (heading, &width))| Column {
-                index,
-                width,
-                width_min: if self.numbers.contains(&index) {
-                    width
-                } else if CODES.contains(&heading.as_str()) {
-                    width.min(code_width_max)
-                } else {
-                    heading.chars().count()
-                },
-                is_key: index == 0 || KEYS.contains(&heading.as_str()),
-            });
-        let position = |heading: &&str| head.iter().position(|known| known == heading);
-        let optional: Vec<usize> = self.optional.iter().filter_map(position).collect();
         let mut shown = Vec::new();
-        for column in fit(columns.collect(), &optional, width) {
+        for column in self.fit_columns(&widths, width) {
             widths[column.index] = column.width;
             shown.push(column.index);
         }
@@ -237,13 +248,12 @@ impl Table {
         for row in &self.rows {
             let cell = |column: &usize| lines(*column, row.get(*column).map_or("", String::as_str));
             let cells: Vec<Vec<String>> = columns.iter().map(cell).collect();
-            for line in 0..cells.iter().map(Vec::len).max().unwrap_or(0) {
-                rows.push(
-                    cells
-                        .iter()
-                        .map(|cell| cell.get(line).cloned().unwrap_or_default())
-                        .collect(),
-                );
+            let height = cells.iter().map(Vec::len).max().unwrap_or(0);
+            for line in 0..height {
+                let parts = cells
+                    .iter()
+                    .map(|cell| cell.get(line).cloned().unwrap_or_default());
+                rows.push(parts.collect());
             }
         }
 

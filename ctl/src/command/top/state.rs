@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use model::{Kind, Name};
+use model::{Kind, Name, Revision};
 use ratatui::{termion::event::Key, widgets::TableState};
 use tokio::time::Instant;
 
@@ -100,11 +100,12 @@ impl State {
 
     /// Returns the request for the data to display next.
     pub(super) fn request(&self) -> Request {
-        let of_overlay = self
-            .overlay
-            .as_ref()
-            .and_then(|overlay| overlay.request.clone());
-        of_overlay.unwrap_or_else(|| Request::Table(self.scope.clone()))
+        if let Some(overlay) = &self.overlay
+            && let Some(request) = &overlay.request
+        {
+            return request.clone();
+        }
+        Request::Table(self.scope.clone())
     }
 
     /// False while the screen is paused, or shows an overlay that has already loaded.
@@ -130,6 +131,20 @@ impl State {
         let old = std::mem::replace(&mut self.snapshot, snapshot);
         self.has_rows = true;
         self.failure = None;
+        self.record_trends();
+
+        self.sort_rows();
+        if let Some(sorted_at) = self.sorted_at
+            && now.duration_since(sorted_at) < RESORT_INTERVAL
+        {
+            self.restore_order(&old.rows);
+        } else {
+            self.sorted_at = Some(now);
+        }
+    }
+
+    /// Adds the current rate to the trend of each row, and forgets rows that are gone.
+    fn record_trends(&mut self) {
         let mut old_trends = std::mem::take(&mut self.trends);
         for row in &self.snapshot.rows {
             let mut trend = old_trends.remove(&row.name).unwrap_or_default();
@@ -139,28 +154,19 @@ impl State {
             trend.push_back(row.requests_per_s);
             self.trends.insert(row.name.clone(), trend);
         }
+    }
 
-        self.sort_rows();
-        if self
-            .sorted_at
-            .is_some_and(|at| now.duration_since(at) < RESORT_INTERVAL)
-        {
-            let positions: HashMap<&str, usize> = old
-                .rows
-                .iter()
-                .map(|row| row.name.as_str())
-                .zip(0..)
-                .collect();
-            let position = |row: &Row| {
-                positions
-                    .get(row.name.as_str())
-                    .copied()
-                    .unwrap_or(usize::MAX)
-            };
-            self.snapshot.rows.sort_by_key(position);
-        } else {
-            self.sorted_at = Some(now);
-        }
+    /// Puts the rows into their previous order. New rows follow at the end.
+    fn restore_order(&mut self, previous: &[Row]) {
+        let positions: HashMap<&str, usize> = previous
+            .iter()
+            .enumerate()
+            .map(|(position, row)| (row.name.as_str(), position))
+            .collect();
+        self.snapshot.rows.sort_by_key(|row| {
+            let position = positions.get(row.name.as_str());
+            position.copied().unwrap_or(usize::MAX)
+        });
     }
 
     fn sort_rows(&mut self) {
@@ -171,24 +177,24 @@ impl State {
             Sort::Duration => row.p99_ms.or(row.average_ms).unwrap_or_default(),
             Sort::Name => 0.0,
         };
-        self.snapshot.rows.sort_by(|one, other| {
+        self.snapshot.rows.sort_by(|left, right| {
             // Unhealthy targets have no requests, but must stay visible at the top.
-            let by_state = other.is_unhealthy.cmp(&one.is_unhealthy);
+            let by_state = right.is_unhealthy.cmp(&left.is_unhealthy);
             by_state
-                .then(size(other).total_cmp(&size(one)))
-                .then_with(|| one.name.cmp(&other.name))
+                .then(size(right).total_cmp(&size(left)))
+                .then_with(|| left.name.cmp(&right.name))
         });
     }
 
     /// The rows that match the filter.
     pub(super) fn rows(&self) -> Vec<&Row> {
         let filter = self.filter.to_lowercase();
-        let fits = |row: &&Row| {
-            [&row.name, &row.note]
-                .iter()
-                .any(|text| text.to_lowercase().contains(&filter))
-        };
-        self.snapshot.rows.iter().filter(fits).collect()
+        let matches = |text: &str| text.to_lowercase().contains(&filter);
+        self.snapshot
+            .rows
+            .iter()
+            .filter(|row| matches(&row.name) || matches(&row.note))
+            .collect()
     }
 
     /// The index of the selected row in [`State::rows`].
@@ -214,6 +220,7 @@ impl State {
             self.type_filter(key);
             return Reaction::Draw;
         }
+
         match key {
             Key::Char('q') => return Reaction::Quit,
             Key::Up | Key::Char('k') => self.step(-1),
@@ -357,17 +364,23 @@ impl State {
             View::Nodes => return Request::LastChange(None),
         };
 
-        // The cause is often a change of another object, such as the upstream of the route.
-        let is_selected = |route: &Name| id.as_deref() == Some(route.as_str());
-        let problems = self
-            .snapshot
+        if kind == Kind::Route
+            && let Some(route) = &id
+            && let Some(revision) = self.blamed_revision(route)
+        {
+            return Request::Change(revision);
+        }
+        Request::LastChange(id.map(|id| (kind, id)))
+    }
+
+    /// Returns the revision that has caused an open problem of this route. It is often a change of
+    /// another object, such as the route's upstream.
+    fn blamed_revision(&self, route: &str) -> Option<Revision> {
+        self.snapshot
             .problems
             .iter()
-            .filter(|problem| problem.ended_ms.is_none());
-        let mut problems = problems.filter(|problem| problem.routes.iter().any(is_selected));
-        match problems.find_map(|problem| problem.revision) {
-            Some(revision) if kind == Kind::Route => Request::Change(revision),
-            _ => Request::LastChange(id.map(|id| (kind, id))),
-        }
+            .filter(|problem| problem.ended_ms.is_none())
+            .filter(|problem| problem.routes.iter().any(|name| name.as_str() == route))
+            .find_map(|problem| problem.revision)
     }
 }

@@ -51,11 +51,11 @@ impl Screen {
 
         // Restore in a panic hook: by `drop`, the panic message would be lost with the alternate
         // screen.
-        let report = std::panic::take_hook();
+        let previous_hook = std::panic::take_hook();
         let raw_of_hook = raw.clone();
         std::panic::set_hook(Box::new(move |panic| {
             restore(&raw_of_hook);
-            report(panic);
+            previous_hook(panic);
         }));
 
         let (pressed, keys) = mpsc::channel(KEYS_MAX);
@@ -68,12 +68,7 @@ impl Screen {
         };
         std::thread::Builder::new()
             .name("keys".into())
-            .spawn(move || {
-                io::stdin()
-                    .keys()
-                    .map_while(Result::ok)
-                    .try_for_each(|key| pressed.blocking_send(key))
-            })?;
+            .spawn(move || forward_keys(&pressed))?;
 
         write!(
             io::stdout(),
@@ -101,6 +96,15 @@ impl Screen {
 impl Drop for Screen {
     fn drop(&mut self) {
         restore(&self.raw);
+    }
+}
+
+/// Reads keys until standard input ends or the screen is closed.
+fn forward_keys(pressed: &mpsc::Sender<Key>) {
+    for key in io::stdin().keys().map_while(Result::ok) {
+        if pressed.blocking_send(key).is_err() {
+            return;
+        }
     }
 }
 

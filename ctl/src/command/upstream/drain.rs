@@ -6,8 +6,8 @@ use clap::Args;
 use model::{
     Name,
     api::{
-        CommonParameters, DrainRequest, DrainTarget, GetTargetHealth, TargetHealthReport,
-        UndrainTarget,
+        CommonParameters, DrainRequest, DrainTarget, GetTargetHealth, Operation,
+        TargetHealthReport, UndrainTarget,
     },
     drain::canonical_address,
     duration,
@@ -49,25 +49,15 @@ impl Drain {
     /// Drains the target, and waits until it is idle.
     pub(super) async fn begin(self, global: &Global) -> Result<(), Failure> {
         let client = global.client()?;
-        let (body, common) = self.request();
-        client
-            .send(Call::new(
-                &DrainTarget {
-                    name: self.upstream.clone(),
-                },
-                &body,
-                &common,
-            ))
-            .await?;
+        let name = self.upstream.clone();
+        client.send(self.request(&DrainTarget { name })).await?;
 
         let all = GetTargetHealth {
             upstream: Some(self.upstream.clone()),
             target: None,
         };
-        if client
-            .call(&all)
-            .await
-            .is_ok_and(|all| all.targets == all.out)
+        if let Ok(health) = client.call(&all).await
+            && health.targets == health.out
         {
             output::note(&format!(
                 "warning: no other target of upstream {} is in use",
@@ -85,16 +75,9 @@ impl Drain {
     /// Ends the drain, and waits until the nodes know that.
     pub(super) async fn end(self, global: &Global) -> Result<(), Failure> {
         let client = global.client()?;
-        let (body, common) = self.request();
-        let result = client
-            .send(Call::new(
-                &UndrainTarget {
-                    name: self.upstream.clone(),
-                },
-                &body,
-                &common,
-            ))
-            .await?;
+        let name = self.upstream.clone();
+        let result = client.send(self.request(&UndrainTarget { name })).await?;
+
         let address = canonical_address(&self.target);
         let pending = |report: &TargetHealthReport, names: &NodeNames| {
             pending_undrain(report, names, &address)
@@ -102,6 +85,7 @@ impl Drain {
         let report = self
             .wait(global, &client, "undrained on all nodes", pending)
             .await?;
+
         let target = sanitize(&self.target);
         let mut text = if result.was_drained {
             format!("the drain of {target} has ended\n")
@@ -109,31 +93,25 @@ impl Drain {
             format!("{target} was not drained, so nothing was changed\n")
         };
         for item in report.items.iter().filter(|item| item.state != "in_use") {
-            let why = item
-                .why
-                .as_ref()
-                .map(|why| format!(": {why}"))
-                .unwrap_or_default();
-            text.push_str(&sanitize(&format!(
-                "{} is still {}{why}",
-                item.target, item.summary
-            )));
+            let mut line = format!("{} is still {}", item.target, item.summary);
+            if let Some(reason) = &item.why {
+                line += &format!(": {reason}");
+            }
+            text.push_str(&sanitize(&line));
             text.push('\n');
         }
         output::print(global.output, &report, |_| text)
     }
 
-    fn request(&self) -> (DrainRequest, CommonParameters) {
+    fn request<O: Operation<Body = DrainRequest>>(&self, operation: &O) -> Call<O::Response> {
         let common = CommonParameters {
             message: self.message.clone(),
             ..CommonParameters::default()
         };
-        (
-            DrainRequest {
-                target: self.target.clone(),
-            },
-            common,
-        )
+        let body = DrainRequest {
+            target: self.target.clone(),
+        };
+        Call::new(operation, &body, &common)
     }
 
     /// Polls the state of the target for at most `--timeout`. `pending` returns the reasons to wait
@@ -171,24 +149,18 @@ impl Drain {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         });
-        let waited = tokio::time::timeout(global.timeout, polling).await;
-        waited.unwrap_or_else(|_| {
-            let text = format!(
-                "{} is not {goal} after {}",
-                self.target,
-                duration::format(global.timeout)
-            );
-            let hint =
-                "the change stays. To wait longer, repeat the command with a longer --timeout";
-            Err(Failure {
-                lines,
-                ..Failure::unknown(text).hint(hint)
-            })
-        })
+        if let Ok(result) = tokio::time::timeout(global.timeout, polling).await {
+            return result;
+        }
+
+        let waited = duration::format(global.timeout);
+        let text = format!("{} is not {goal} after {waited}", self.target);
+        let hint = "the change stays. To wait longer, repeat the command with a longer --timeout";
+        Err(Failure::unknown(text).with_lines(lines).hint(hint))
     }
 }
 
-/// A node that does not answer may be partitioned, and still send requests to the target.
+/// Returns the reasons why the target is not idle yet.
 fn pending_drain(report: &TargetHealthReport, names: &NodeNames) -> Vec<String> {
     let mut lines = Vec::new();
     for item in &report.items {
@@ -204,24 +176,22 @@ fn pending_drain(report: &TargetHealthReport, names: &NodeNames) -> Vec<String> 
         }
     }
 
-    lines.extend(
-        report
-            .silent
-            .iter()
-            .map(|id| format!("{} does not answer", names.name(*id))),
-    );
+    // A node that does not answer may be partitioned, and still send requests to the target.
+    for id in &report.silent {
+        lines.push(format!("{} does not answer", names.name(*id)));
+    }
     lines
 }
 
-/// Other drains can also match the target, and these stay.
+/// Returns a line for each node that still has the drain of `address`. Other drains that match the
+/// target stay.
 fn pending_undrain(report: &TargetHealthReport, names: &NodeNames, address: &str) -> Vec<String> {
-    let drained = report
+    report
         .items
         .iter()
-        .filter(|item| item.drain.as_deref() == Some(address));
-    let late = drained
+        .filter(|item| item.drain.as_deref() == Some(address))
         .flat_map(|item| &item.nodes)
-        .filter(|node| node.has_drain);
-    late.map(|node| format!("{} still has the drain", names.name(node.node_id)))
+        .filter(|node| node.has_drain)
+        .map(|node| format!("{} still has the drain", names.name(node.node_id)))
         .collect()
 }

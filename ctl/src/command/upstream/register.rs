@@ -96,13 +96,18 @@ impl Register {
         let limit = (self.ttl / 3).clamp(ATTEMPT_TIMEOUT_MIN, ATTEMPT_TIMEOUT_MAX);
         let client = global.client()?.without_status().with_timeout(limit);
         Box::pin(self.renew_until(&client, &mut stop)).await?;
+
         let client = client.with_timeout(ATTEMPT_TIMEOUT_MAX);
         tokio::select! {
             result = Box::pin(self.host.wait_until_idle(global, &client, None)) => result,
-            () = stop.requested() => Err(Failure::unknown("interrupted while the target may still have requests")),
+            () = stop.requested() => {
+                Err(Failure::unknown("interrupted while the target may still have requests"))
+            }
         }
     }
 
+    /// Renews the lease until a signal arrives.
+    ///
     /// A signal does not cancel a renewal, which could otherwise overtake the deregistration. Fails
     /// at the signal if no request has reached a node, because there is nothing to deregister then.
     async fn renew_until(&self, client: &Client, stop: &mut Stop) -> Result<(), Failure> {
@@ -113,13 +118,11 @@ impl Register {
             name: upstream.clone(),
             address: target.clone(),
         };
-        let call = Call::new(
-            &operation,
-            &Registration {
-                ttl: Some(self.ttl),
-            },
-            &self.host.common(),
-        );
+        let registration = Registration {
+            ttl: Some(self.ttl),
+        };
+        let call = Call::new(&operation, &registration, &self.host.common());
+
         let mut may_have_arrived = false;
         let mut has_registered = false;
         let mut is_failing = false;
@@ -130,9 +133,8 @@ impl Register {
             let next = match result {
                 Ok(_) => {
                     if is_failing || !has_registered {
-                        output::note(&sanitize(&format!(
-                            "{target} is registered in upstream {upstream}"
-                        )));
+                        let note = format!("{target} is registered in upstream {upstream}");
+                        output::note(&sanitize(&note));
                     }
                     has_registered = true;
                     is_failing = false;
@@ -159,12 +161,11 @@ impl Register {
             }
         }
 
-        match may_have_arrived {
-            true => Ok(()),
-            false => Err(Failure::unavailable(format!(
-                "{target} was not registered: no node was reached"
-            ))),
+        if !may_have_arrived {
+            let text = format!("{target} was not registered: no node was reached");
+            return Err(Failure::unavailable(text));
         }
+        Ok(())
     }
 }
 
@@ -172,7 +173,7 @@ impl Host {
     /// Ends the lease, and waits until the target is idle.
     pub(super) async fn deregister(self, global: &Global) -> Result<(), Failure> {
         let client = global.client()?.without_status();
-        let result = client.send(self.deregistration(false)).await?;
+        let result = client.send(self.deregistration(None)).await?;
         Box::pin(self.wait_until_idle(global, &client, Some(result))).await
     }
 
@@ -190,10 +191,11 @@ impl Host {
             .unwrap_or_default();
         let polling = Box::pin(async {
             while result.is_none() || !lines.is_empty() {
-                // A dry run does not end the lease of a host that has registered again.
-                lines = match client.send(self.deregistration(result.is_some())).await {
+                lines = match client.send(self.deregistration(result.as_ref())).await {
                     Ok(answer) => {
-                        result.get_or_insert_with(|| answer.clone());
+                        if result.is_none() {
+                            result = Some(answer.clone());
+                        }
                         answer.pending
                     }
                     Err(failure) if is_temporary(&failure) => {
@@ -211,7 +213,14 @@ impl Host {
             Ok(())
         });
         let waited = timeout(global.timeout, polling).await;
-        waited.unwrap_or_else(|_| Err(self.timed_out(global.timeout, result.is_some(), lines)))?;
+        match waited {
+            Ok(outcome) => outcome?,
+            Err(_) => {
+                return Err(self
+                    .timed_out(global.timeout, result.as_ref())
+                    .with_lines(lines));
+            }
+        }
 
         let result = DeregisterResult {
             pending: Vec::new(),
@@ -228,11 +237,11 @@ impl Host {
         })
     }
 
-    fn timed_out(&self, limit: Duration, is_deregistered: bool, lines: Vec<String>) -> Failure {
+    fn timed_out(&self, limit: Duration, result: Option<&DeregisterResult>) -> Failure {
         let Self {
             upstream, target, ..
         } = self;
-        let state = if is_deregistered {
+        let state = if result.is_some() {
             "is deregistered, but not idle"
         } else {
             "may still be registered"
@@ -240,19 +249,16 @@ impl Host {
         let text = format!("{target} {state} after {}", duration::format(limit));
         let hint =
             format!("to wait longer: gwctl upstream deregister {upstream} {target} --timeout 10m");
-        Failure {
-            lines,
-            ..Failure::unknown(text).hint(hint)
-        }
+        Failure::unknown(text).hint(hint)
     }
 
-    fn deregistration(&self, is_dry_run: bool) -> Call<DeregisterResult> {
-        let name = self.upstream.clone();
-        let address = self.target.clone();
+    /// Returns the request that ends the lease. After an `earlier` success it is a dry run, which
+    /// does not end the lease of a host that has registered again.
+    fn deregistration(&self, earlier: Option<&DeregisterResult>) -> Call<DeregisterResult> {
         let operation = DeregisterTarget {
-            name,
-            address,
-            dry_run: is_dry_run.then_some(true),
+            name: self.upstream.clone(),
+            address: self.target.clone(),
+            dry_run: earlier.is_some().then_some(true),
         };
         Call::new(&operation, &NoBody, &self.common())
     }

@@ -16,6 +16,9 @@ use crate::{
     output::{self, Format, csv, number::count, table::Table},
 };
 
+/// The headings of the columns before the labels.
+const HEADINGS: [&str; 4] = ["consumer", "admitted", "refused", "failed"];
+
 /// A calendar month in UTC, because the nodes store the statistics of days in UTC.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Month {
@@ -36,19 +39,19 @@ impl Month {
                 .checked_sub(1.month()),
             _ => format!("{text}-01").parse::<Date>(),
         };
-        let start_s = |day: Date| {
-            u64::try_from(day.to_zoned(TimeZone::UTC).ok()?.timestamp().as_second()).ok()
-        };
-        let month = first_day.ok().and_then(|day| {
-            let from_s = start_s(day)?;
-            let to_s = start_s(day.checked_add(1.month()).ok()?)?;
-            Some(Self {
-                name: day.strftime("%Y-%m").to_string(),
-                from_s,
-                to_s,
-            })
-        });
-        month.ok_or_else(|| format!("{text:?} is not a month: write 2026-11 or last"))
+        first_day
+            .ok()
+            .and_then(Self::from_first_day)
+            .ok_or_else(|| format!("{text:?} is not a month: write 2026-11 or last"))
+    }
+
+    fn from_first_day(day: Date) -> Option<Self> {
+        let next_month = day.checked_add(1.month()).ok()?;
+        Some(Self {
+            name: day.strftime("%Y-%m").to_string(),
+            from_s: start_of_day_s(day)?,
+            to_s: start_of_day_s(next_month)?,
+        })
     }
 
     /// Prints the report. Fails with the exit code for findings if requests may be missing.
@@ -72,24 +75,20 @@ impl Month {
             _ => self.table(report),
         })?;
 
-        let begins = report.from_s.filter(|from_s| *from_s > self.from_s);
-        if let Some(begins) =
-            begins.and_then(|from_s| Timestamp::from_second(from_s.try_into().ok()?).ok())
+        if let Some(from_s) = report.from_s
+            && from_s > self.from_s
+            && let Ok(Ok(start)) = i64::try_from(from_s).map(Timestamp::from_second)
         {
-            output::note(&format!(
-                "Note: the statistics begin at {}.",
-                begins.strftime("%Y-%m-%d %H:%M UTC")
-            ));
+            let start = start.strftime("%Y-%m-%d %H:%M UTC");
+            output::note(&format!("Note: the statistics begin at {start}."));
         }
-
         if clock::Timestamp::now().as_secs() < self.to_s {
             output::note(&format!("Note: {} has not ended yet.", self.name));
         }
-        let gaps = gaps(
-            &report,
-            &client.node_names().await.with_former(&report.former),
-        );
-        for gap in gaps.iter() {
+
+        let names = client.node_names().await.with_former(&report.former);
+        let gaps = gaps(&report, &names);
+        for gap in &gaps {
             output::note(&format!("Warning: {gap}"));
         }
         if gaps.is_empty() {
@@ -101,21 +100,19 @@ impl Month {
 
     fn table(&self, report: &AdmittedReport) -> String {
         let labels = label_names(report);
-        let head = ["consumer", "admitted", "refused", "failed"]
+        let headings: Vec<String> = HEADINGS
             .into_iter()
-            .chain(labels.iter().copied());
-        let head: Vec<String> = head.map(str::to_uppercase).collect();
-        let mut table =
-            Table::new(&head.iter().map(String::as_str).collect::<Vec<_>>()).with_numbers(1..4);
-        report
-            .items
-            .iter()
-            .for_each(|item| table.row(cells(item, &labels, count)));
+            .chain(labels.iter().copied())
+            .map(str::to_uppercase)
+            .collect();
+        let head: Vec<&str> = headings.iter().map(String::as_str).collect();
 
-        let admitted = report
-            .items
-            .iter()
-            .fold(0, |sum: u64, item| sum.saturating_add(item.admitted));
+        let mut table = Table::new(&head).with_numbers(1..HEADINGS.len());
+        let mut admitted = 0_u64;
+        for item in &report.items {
+            table.row(cells(item, &labels, count));
+            admitted = admitted.saturating_add(item.admitted);
+        }
         format!(
             "{}Admitted in {} (UTC): {}\n",
             table.text(),
@@ -126,11 +123,10 @@ impl Month {
 
     fn csv(&self, report: &AdmittedReport) -> String {
         let labels = label_names(report);
-        let mut head = ["consumer", "admitted", "refused", "failed"]
-            .map(str::to_owned)
-            .to_vec();
+        let mut head = vec!["month".to_owned()];
+        head.extend(HEADINGS.map(str::to_owned));
         head.extend(labels.iter().map(|name| format!("label:{name}")));
-        head.insert(0, "month".to_owned());
+
         let rows = report.items.iter().map(|item| {
             let mut row = cells(item, &labels, |number| number.to_string());
             row.insert(0, self.name.clone());
@@ -138,6 +134,12 @@ impl Month {
         });
         csv::text([head].into_iter().chain(rows))
     }
+}
+
+/// Returns the start of a day (UTC) in seconds since the Unix epoch.
+fn start_of_day_s(day: Date) -> Option<u64> {
+    let midnight = day.to_zoned(TimeZone::UTC).ok()?;
+    u64::try_from(midnight.timestamp().as_second()).ok()
 }
 
 /// Returns the names of the labels that any consumer has.
@@ -157,11 +159,9 @@ fn cells(
 ) -> Vec<String> {
     let mut cells = vec![item.consumer.clone()];
     cells.extend([item.admitted, item.refused, item.failed].map(number));
-    cells.extend(
-        labels
-            .iter()
-            .map(|name| item.labels.get(*name).cloned().unwrap_or_default()),
-    );
+    for name in labels {
+        cells.push(item.labels.get(*name).cloned().unwrap_or_default());
+    }
     cells
 }
 
