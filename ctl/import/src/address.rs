@@ -4,6 +4,8 @@ use serde_json::{Value, json};
 
 /// The maximum connect and response timeout of an upstream, in milliseconds.
 pub(crate) const TIMEOUT_MS_MAX: u64 = 3_600_000;
+/// The maximum `retry.attempts` of an upstream.
+pub(crate) const RETRIES_MAX: u64 = 10;
 
 /// The URL of a server.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -17,13 +19,12 @@ pub(crate) struct Address {
 }
 
 impl Address {
-    /// Parses `scheme://host:port/path`. A missing port defaults to that of the scheme.
+    /// Parses `scheme://host:port/path`. A missing port defaults to the port of the scheme.
     pub(crate) fn parse(url: &str) -> Option<Self> {
         let (scheme, rest) = url.split_once("://")?;
         let scheme = scheme.to_ascii_lowercase();
         let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
-        let default = if is_tls(&scheme) { 443 } else { 80 };
-        let (host, port) = split_port(authority, default)?;
+        let (host, port) = split_port(authority, default_port(&scheme))?;
         Some(Self {
             scheme,
             host: host.to_ascii_lowercase(),
@@ -56,13 +57,16 @@ impl Address {
 
     /// Returns the `Host` header for this server, omitting a default port.
     pub(crate) fn authority(&self) -> String {
-        let default = if is_tls(&self.scheme) { 443 } else { 80 };
-        if self.port == default {
+        if self.port == default_port(&self.scheme) {
             self.host.clone()
         } else {
             self.target()
         }
     }
+}
+
+fn default_port(scheme: &str) -> u16 {
+    if is_tls(scheme) { 443 } else { 80 }
 }
 
 /// Splits `host:port`. Returns `None` if this is not an address.
@@ -73,6 +77,7 @@ pub(crate) fn split_port(authority: &str, default: u16) -> Option<(&str, u16)> {
         }
         _ => (authority, default),
     };
+
     let is_host = |char: char| char.is_ascii_alphanumeric() || "-_.".contains(char);
     let address = host
         .strip_prefix('[')

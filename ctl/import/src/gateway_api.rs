@@ -44,12 +44,12 @@ pub fn gateway_api(file: &str, text: &str, options: &Options) -> Result<Imported
         .filter_map(|object| Some((object.text("kind")?, object)))
         .collect();
     if !objects.iter().any(|(kind, _)| kind.ends_with("Route")) {
-        let message = match objects.iter().any(|(kind, _)| *kind == "Ingress") {
-            true => {
-                "an Ingress can't be imported directly. Convert it to the Gateway API with \
-                 `ingress2gateway print`"
-            }
-            false => "there is no HTTPRoute or other route of the Gateway API",
+        let has_ingress = objects.iter().any(|(kind, _)| *kind == "Ingress");
+        let message = if has_ingress {
+            "an Ingress can't be imported directly. Convert it to the Gateway API with \
+             `ingress2gateway print`"
+        } else {
+            "there is no HTTPRoute or other route of the Gateway API"
         };
         return Err(Error::in_file(file, message));
     }
@@ -107,12 +107,30 @@ fn namespace(object: &Node) -> Option<&str> {
 /// True if `reference`, which is in the object `from`, points to the object `to`.
 fn refers_to(reference: &Node, from: &Node, to: &Node) -> bool {
     let wanted = reference.text("namespace").or_else(|| namespace(from));
-    let namespaces = wanted.zip(namespace(to));
-    reference.text("name") == Some(name(to))
-        && namespaces.is_none_or(|(wanted, actual)| wanted == actual)
+    let is_same_namespace = match (wanted, namespace(to)) {
+        (Some(wanted), Some(actual)) => wanted == actual,
+        _ => true,
+    };
+    reference.text("name") == Some(name(to)) && is_same_namespace
+}
+
+/// Returns a list in the `spec` of an object.
+fn spec_list<'n>(object: &'n Node, key: &str) -> &'n [Node] {
+    match object.get("spec") {
+        Some(spec) => spec.list(key),
+        None => &[],
+    }
 }
 
 impl<'m> Manifests<'m> {
+    fn gateways(&self) -> Vec<&'m Node> {
+        self.objects
+            .iter()
+            .filter(|(kind, _)| *kind == "Gateway")
+            .map(|&(_, gateway)| gateway)
+            .collect()
+    }
+
     /// Returns a rule for each match of a route.
     fn route(&mut self, kind: ResourceKind, route: &'m Node) -> Vec<Rule> {
         let Some(spec) = route.get("spec") else {
@@ -131,26 +149,23 @@ impl<'m> Manifests<'m> {
             (false, true) => Some("https"),
             _ => None,
         };
+
         let hosts = hosts(spec, &listeners);
-        let all = spec.list("rules");
+        let nodes = spec.list("rules");
         let mut rules = Vec::new();
-        for (at, node) in all.iter().enumerate() {
-            let named = || {
-                if all.len() > 1 {
-                    format!("{}-{}", name(route), at + 1)
-                } else {
-                    name(route).to_owned()
-                }
+        for (rule_index, node) in nodes.iter().enumerate() {
+            let name = match node.text("name") {
+                Some(rule) => format!("{}-{rule}", name(route)),
+                None if nodes.len() > 1 => format!("{}-{}", name(route), rule_index + 1),
+                None => name(route).to_owned(),
             };
-            let name = node
-                .text("name")
-                .map_or_else(named, |rule| format!("{}-{rule}", name(route)));
             let mut rule = Rule::new(&name, &node.position);
             let Some(hosts) = &hosts else {
                 self.output.skip(&route.position, &name, NO_COMMON_HOST);
                 continue;
             };
             rule.hosts.clone_from(hosts);
+
             Translator {
                 output: &mut self.output,
                 route,
@@ -159,6 +174,7 @@ impl<'m> Manifests<'m> {
             }
             .translate(kind);
             self.check_attached(route, node, &listeners, &mut rule);
+
             for (index, condition) in std::mem::take(&mut rule.conditions).into_iter().enumerate() {
                 let conditions = vec![Condition {
                     scheme,
@@ -184,12 +200,13 @@ fn hosts(spec: &Node, listeners: &[&Node]) -> Option<Vec<String>> {
         .iter()
         .map(|host| host::normalize(host))
         .collect();
-    let names = listeners
+    let mut names: Vec<String> = listeners
         .iter()
-        .map(|listener| host::normalize(listener.text("hostname").unwrap_or_default()));
-    // If the file lacks the gateway, nothing restricts the hosts.
-    let names: Vec<String> = names
-        .chain(listeners.is_empty().then(String::new))
+        .map(|listener| host::normalize(listener.text("hostname").unwrap_or_default()))
         .collect();
+    // If the file lacks the gateway, nothing restricts the hosts.
+    if names.is_empty() {
+        names.push(String::new());
+    }
     hostname::route_hosts(&own, &Vec::from_iter(names.iter().map(String::as_str)))
 }

@@ -4,6 +4,10 @@
 /// The pattern for all hosts.
 pub(crate) const ANY: &str = "*";
 
+// RFC 1035, section 2.3.4.
+const LABEL_BYTES_MAX: usize = 63;
+const NAME_BYTES_MAX: usize = 253;
+
 /// True if `pattern` matches every host that `other` matches.
 pub(crate) fn covers(pattern: &str, other: &str) -> bool {
     match pattern.strip_prefix('*') {
@@ -13,24 +17,29 @@ pub(crate) fn covers(pattern: &str, other: &str) -> bool {
 }
 
 /// Returns the more specific of two patterns, or `None` if no host matches both.
-pub(crate) fn intersect<'h>(one: &'h str, other: &'h str) -> Option<&'h str> {
-    match () {
-        () if covers(one, other) => Some(other),
-        () if covers(other, one) => Some(one),
-        () => None,
+pub(crate) fn intersect<'h>(left: &'h str, right: &'h str) -> Option<&'h str> {
+    if covers(left, right) {
+        Some(right)
+    } else if covers(right, left) {
+        Some(left)
+    } else {
+        None
     }
 }
 
-/// Returns the precedence of a host pattern in Phalanx routing. Higher ranks win.
-pub(crate) fn rank(pattern: &str) -> (bool, usize) {
-    (
-        !pattern.starts_with('*'),
-        if pattern.starts_with('*') {
-            pattern.len()
-        } else {
-            0
-        },
-    )
+/// The precedence of a host pattern in Phalanx routing, in ascending order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Rank {
+    Wildcard { len: usize },
+    Exact,
+}
+
+pub(crate) fn rank(pattern: &str) -> Rank {
+    if pattern.starts_with('*') {
+        Rank::Wildcard { len: pattern.len() }
+    } else {
+        Rank::Exact
+    }
 }
 
 /// Converts a host to lower case and strips the port.
@@ -49,17 +58,16 @@ pub(crate) fn normalize(host: &str) -> String {
 /// True for a host pattern that Phalanx supports.
 pub(crate) fn is_valid(host: &str) -> bool {
     let name = host.strip_prefix("*.").unwrap_or(host);
-    let is_label = |label: &str| {
-        !label.is_empty()
-            && label.len() <= 63
-            && !label.starts_with('-')
-            && !label.ends_with('-')
-            && label
-                .bytes()
-                .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
-    };
-    host.len() <= 253
-        && (name.split('.').all(is_label) || name.starts_with('[') && name.ends_with(']'))
+    let is_ipv6 = name.starts_with('[') && name.ends_with(']');
+    host.len() <= NAME_BYTES_MAX && (name.split('.').all(is_label) || is_ipv6)
+}
+
+fn is_label(label: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+    let has_outer_hyphen = label.starts_with('-') || label.ends_with('-');
+    (1..=LABEL_BYTES_MAX).contains(&label.len())
+        && !has_outer_hyphen
+        && label.bytes().all(is_allowed)
 }
 
 #[cfg(test)]

@@ -22,6 +22,9 @@ use crate::{
     rule::Rule,
 };
 
+/// The fields by which other objects refer to an object.
+const NAME_FIELDS: [&str; 3] = ["name", "username", "id"];
+
 /// The state of a translation.
 struct Kong<'k> {
     root: &'k Node,
@@ -51,6 +54,7 @@ pub fn kong(file: &str, text: &str, options: &Options) -> Result<Imported, Error
     let root = Node::single(&documents)?
         .filter(is_config)
         .ok_or_else(|| Error::in_file(file, message))?;
+
     let mut kong = Kong {
         root,
         plugins: plugin::collect(root),
@@ -62,37 +66,8 @@ pub fn kong(file: &str, text: &str, options: &Options) -> Result<Imported, Error
     };
     kong.consumers();
 
-    let mut rules: Vec<(route::Priority, Rule)> = Vec::new();
-    for service in root.list("services") {
-        let is_own = |route: &&Node| is_named(service, reference(route, "service"));
-        for route in service
-            .list("routes")
-            .iter()
-            .chain(root.list("routes").iter().filter(is_own))
-        {
-            rules.extend(kong.route(route, Some(service)));
-        }
-    }
-
-    let has_service = |route: &Node| {
-        root.list("services")
-            .iter()
-            .any(|one| is_named(one, reference(route, "service")))
-    };
-    for route in root
-        .list("routes")
-        .iter()
-        .filter(|route| !has_service(route))
-    {
-        rules.extend(kong.route(route, None));
-    }
-
-    // A stable sort, because Kong prefers the oldest of equal routes.
-    rules.sort_by(|(one, _), (other, _)| other.cmp(one));
-    let rules = order::settle(
-        rules.into_iter().map(|(_, rule)| rule).collect(),
-        &mut kong.output,
-    );
+    let rules = kong.translate_routes();
+    let rules = order::settle(rules, &mut kong.output);
     kong.output.add_rules(rules, Source::Kong);
     kong.apply_consumer_plugins();
     kong.certificates();
@@ -103,21 +78,14 @@ pub fn kong(file: &str, text: &str, options: &Options) -> Result<Imported, Error
 /// Returns the name or id that a field refers to. The field is a string or a map.
 fn reference<'n>(node: &'n Node, key: &str) -> Option<&'n str> {
     let value = node.get(key)?;
-    let of_map = || {
-        ["name", "username", "id"]
-            .iter()
-            .find_map(|key| value.text(key))
-    };
-    value.as_text().or_else(of_map)
+    value
+        .as_text()
+        .or_else(|| NAME_FIELDS.iter().find_map(|key| value.text(key)))
 }
 
 /// True if the object has this name or id.
 fn is_named(node: &Node, name: Option<&str>) -> bool {
-    name.is_some_and(|name| {
-        ["name", "username", "id"]
-            .iter()
-            .any(|key| node.text(key) == Some(name))
-    })
+    name.is_some() && NAME_FIELDS.iter().any(|key| node.text(key) == name)
 }
 
 /// Identifies a node by its memory address. Line numbers are not unique in single-line JSON.
@@ -126,6 +94,35 @@ fn identity(node: &Node) -> usize {
 }
 
 impl Kong<'_> {
+    /// Returns the rules of all routes in the order in which Kong tries them.
+    fn translate_routes(&mut self) -> Vec<Rule> {
+        let root = self.root;
+        let services = root.list("services");
+        let top_routes = root.list("routes");
+
+        let mut rules: Vec<(route::Priority, Rule)> = Vec::new();
+        for service in services {
+            let referring = top_routes
+                .iter()
+                .filter(|route| is_named(service, reference(route, "service")));
+            for route in service.list("routes").iter().chain(referring) {
+                rules.extend(self.route(route, Some(service)));
+            }
+        }
+        for route in top_routes {
+            let has_service = services
+                .iter()
+                .any(|service| is_named(service, reference(route, "service")));
+            if !has_service {
+                rules.extend(self.route(route, None));
+            }
+        }
+
+        // A stable sort, because Kong prefers the oldest of equal routes.
+        rules.sort_by(|(left, _), (right, _)| right.cmp(left));
+        rules.into_iter().map(|(_, rule)| rule).collect()
+    }
+
     /// Records that a rule uses an object, so that reports on the object can name the route.
     fn record_use(&mut self, object: &Node, rule: &Rule) {
         self.users
@@ -155,33 +152,32 @@ impl Kong<'_> {
             .iter()
             .flat_map(|service| service.list("routes"))
             .chain(root.list("routes"));
-        let objects = services.iter().map(|service| ("the service", service));
-        let objects = objects.chain(routes.map(|route| ("the route", route)));
-        let objects = objects.chain(
-            root.list("upstreams")
-                .iter()
-                .map(|upstream| ("the upstream", upstream)),
-        );
+        let upstreams = root.list("upstreams").iter();
+        let objects = services
+            .iter()
+            .map(|service| ("the service", service))
+            .chain(routes.map(|route| ("the route", route)))
+            .chain(upstreams.map(|upstream| ("the upstream", upstream)));
+
         let users = |object: &Node| {
             self.users
                 .get(&identity(object))
                 .cloned()
                 .unwrap_or_default()
         };
-        for (what, object) in objects {
+        for (subject, object) in objects {
             self.output
-                .report_unread(what, object, &IGNORED, &users(object));
+                .report_unread(subject, object, &IGNORED, &users(object));
         }
+
         for plugin in &self.plugins {
             // Plugins without a translation are reported as a whole.
-            if let Some(config) = plugin
-                .node
-                .get("config")
-                .filter(|config| config.is_searched())
+            if let Some(config) = plugin.node.get("config")
+                && config.is_searched()
             {
-                let what = format!("the plugin `{}`", plugin.name);
+                let subject = format!("the plugin `{}`", plugin.name);
                 self.output
-                    .report_unread(&what, config, &[], &users(plugin.node));
+                    .report_unread(&subject, config, &[], &users(plugin.node));
             }
         }
     }

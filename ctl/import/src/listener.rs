@@ -21,6 +21,26 @@ pub(crate) enum Reach {
     Public,
 }
 
+impl Reach {
+    fn from_ip(ip: IpAddr) -> Self {
+        let is_private = match ip {
+            IpAddr::V4(ip) => {
+                // 100.64.0.0/10 (RFC 6598) is common in VPNs.
+                let is_shared = matches!(ip.octets(), [100, 64..=127, ..]);
+                ip.is_private() || ip.is_link_local() || is_shared
+            }
+            IpAddr::V6(ip) => ip.is_unique_local() || ip.is_unicast_link_local(),
+        };
+        if ip.is_loopback() {
+            Self::Local
+        } else if is_private {
+            Self::Private
+        } else {
+            Self::Public
+        }
+    }
+}
+
 /// An address on which the old gateway accepts clients.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Listener {
@@ -34,14 +54,10 @@ pub(crate) struct Listener {
 impl Listener {
     /// Parses `host:port`, `host`, `:port` or `port`. Text that is none of these counts as local.
     pub(crate) fn parse(address: &str) -> Self {
-        let port = address.trim_start_matches(['*', ':']).parse::<u16>().ok();
-        let parts = port
-            .map(|port| ("0.0.0.0", port))
-            .or_else(|| split_port(address, 80));
-        let (host, port) = if address == "*" {
-            ("0.0.0.0", 80)
-        } else {
-            parts.unwrap_or(("localhost", 80))
+        let (host, port) = match address.trim_start_matches(['*', ':']).parse::<u16>() {
+            Ok(port) => ("0.0.0.0", port),
+            Err(_) if address == "*" => ("0.0.0.0", 80),
+            Err(_) => split_port(address, 80).unwrap_or(("localhost", 80)),
         };
         let ip = host
             .trim_matches(['[', ']'])
@@ -49,19 +65,9 @@ impl Listener {
             .ok()
             .map(|ip| ip.to_canonical());
 
-        // 100.64.0.0/10 (RFC 6598) is common in VPNs.
-        let is_shared = |[first, second, ..]: [u8; 4]| first == 100 && (64..128).contains(&second);
         let reach = match ip {
-            _ if host == "localhost" || ip.is_some_and(|ip| ip.is_loopback()) => Reach::Local,
-            Some(IpAddr::V4(ip))
-                if ip.is_private() || ip.is_link_local() || is_shared(ip.octets()) =>
-            {
-                Reach::Private
-            }
-            Some(IpAddr::V6(ip)) if ip.is_unique_local() || ip.is_unicast_link_local() => {
-                Reach::Private
-            }
-            Some(_) => Reach::Public,
+            Some(ip) => Reach::from_ip(ip),
+            None if host == "localhost" => Reach::Local,
             None => Reach::Private,
         };
         let host = if ip.is_some_and(|ip| ip.is_unspecified()) {

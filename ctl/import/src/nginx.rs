@@ -21,7 +21,11 @@ mod value;
 mod variable;
 
 pub use self::include::{Files, IncludedFile, matches};
-use self::{scope::Scope, server::Server, syntax::Directive};
+use self::{
+    scope::Scope,
+    server::Server,
+    syntax::{Directive, named},
+};
 use crate::{
     Error, Imported, Options, order,
     output::{Output, Source},
@@ -50,25 +54,20 @@ pub fn nginx(
     options: &Options,
 ) -> Result<Imported, Error> {
     let directives = include::read(file, text, files)?;
-    let is_http = |directive: &&Directive| directive.name == "http";
     // Files in `conf.d` have no enclosing `http` block.
-    let mut http: Vec<Directive> = match directives.iter().any(|directive| directive.name == "http")
-    {
-        true => directives
-            .iter()
-            .filter(is_http)
+    let mut http: Vec<Directive> = if named(&directives, "http").next().is_some() {
+        named(&directives, "http")
             .flat_map(|http| http.block.clone())
-            .collect(),
-        false => directives.clone(),
+            .collect()
+    } else {
+        directives.clone()
     };
-    if !http.iter().any(|directive| directive.name == "server") {
+    if named(&http, "server").next().is_none() {
         let message = "this config has no `server`. To import everything: `nginx -T > all.conf`";
         return Err(Error::in_file(file, message));
     }
-    for server in http
-        .iter_mut()
-        .filter(|directive| directive.name == "server")
-    {
+
+    for server in http.iter_mut().filter(|block| block.name == "server") {
         listen::keep_most_public(server);
         server::replace_own_name(server);
         rewrite::number_groups(server);
@@ -80,7 +79,7 @@ pub fn nginx(
         output: Output::new(file, options),
         map_routes: 0,
     };
-    for missing in http.iter().filter(|directive| directive.name == "include") {
+    for missing in named(&http, "include") {
         let text = format!(
             "the file `{}` is missing. To import everything: `nginx -T > all.conf`",
             missing.first()
@@ -88,10 +87,7 @@ pub fn nginx(
         nginx.output.report_change(&missing.position, text);
     }
     include::report_missing(&http, &mut nginx.output);
-    for stream in directives
-        .iter()
-        .filter(|directive| directive.name == "stream")
-    {
+    for stream in named(&directives, "stream") {
         for server in stream.all("server") {
             let text = "TCP needs a listener on each node, which must be no more public than \
                         `listen`: see `gwctl tcp-route add`";

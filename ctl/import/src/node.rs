@@ -120,12 +120,15 @@ impl Node {
         let mut unread = Vec::new();
         for (name, value) in self.fields().filter(|(name, _)| !ignored.contains(name)) {
             if !value.usage.is_read.get() {
-                unread.extend(value.has_value().then(|| (name.to_owned(), value)));
+                if value.has_value() {
+                    unread.push((name.to_owned(), value));
+                }
                 continue;
             }
             for nested in self.list(name).iter().filter(|nested| nested.is_searched()) {
-                let found = nested.unread(ignored).into_iter();
-                unread.extend(found.map(|(path, node)| (format!("{name}.{path}"), node)));
+                for (path, node) in nested.unread(ignored) {
+                    unread.push((format!("{name}.{path}"), node));
+                }
             }
         }
         unread
@@ -231,20 +234,21 @@ impl Node {
     pub(crate) fn has_same_value(&self, other: &Self) -> bool {
         match (&self.content, &other.content) {
             (Content::Null, Content::Null) => true,
-            (Content::Scalar(one), Content::Scalar(two)) => one == two,
-            (Content::List(one), Content::List(two)) => {
-                one.len() == two.len()
-                    && one
+            (Content::Scalar(left), Content::Scalar(right)) => left == right,
+            (Content::List(left), Content::List(right)) => {
+                left.len() == right.len()
+                    && left
                         .iter()
-                        .zip(two)
-                        .all(|(one, two)| one.has_same_value(two))
+                        .zip(right)
+                        .all(|(left, right)| left.has_same_value(right))
             }
-            (Content::Map(one), Content::Map(two)) => {
+            (Content::Map(left), Content::Map(right)) => {
                 let is_in_both = |(key, value): &(String, Self)| {
-                    two.iter()
+                    right
+                        .iter()
                         .any(|(name, other)| name == key && value.has_same_value(other))
                 };
-                one.len() == two.len() && one.iter().all(is_in_both)
+                left.len() == right.len() && left.iter().all(is_in_both)
             }
             _ => false,
         }
@@ -275,14 +279,13 @@ impl Node {
         let Content::Map(fields) = &mut self.content else {
             return;
         };
-        let at = fields
-            .iter()
-            .position(|(name, _)| name == key)
-            .unwrap_or_else(|| {
-                fields.push(((*key).to_owned(), Self::null(&value.position)));
-                fields.len() - 1
-            });
-        fields[at].1.insert(rest, value);
+        if let Some((_, child)) = fields.iter_mut().find(|(name, _)| name.as_str() == *key) {
+            child.insert(rest, value);
+        } else {
+            let mut child = Self::null(&value.position);
+            child.insert(rest, value);
+            fields.push(((*key).to_owned(), child));
+        }
     }
 
     /// Converts all keys to lower case.
@@ -357,19 +360,21 @@ impl YamlConverter {
 
 /// Expands the YAML merge key `<<`. The map's own fields take precedence.
 fn merge(fields: &mut Vec<(String, Node)>) {
-    while let Some(at) = fields.iter().position(|(key, _)| key == "<<") {
-        let (_, merged) = fields.remove(at);
+    while let Some(index) = fields.iter().position(|(key, _)| key == "<<") {
+        let (_, merged) = fields.remove(index);
         let maps = if let Content::List(maps) = merged.content {
             maps
         } else {
             vec![merged]
         };
-        for (key, value) in maps.into_iter().flat_map(|map| match map.content {
-            Content::Map(fields) => fields,
-            _ => Vec::new(),
-        }) {
-            if !fields.iter().any(|(known, _)| *known == key) {
-                fields.push((key, value));
+        for map in maps {
+            let Content::Map(inherited) = map.content else {
+                continue;
+            };
+            for (key, value) in inherited {
+                if !fields.iter().any(|(name, _)| *name == key) {
+                    fields.push((key, value));
+                }
             }
         }
     }

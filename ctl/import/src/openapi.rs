@@ -1,7 +1,6 @@
 //! Translates OpenAPI documents (3.x and 2.0): a route for each path.
 
 use model::{Kind, Name};
-use serde_json::json;
 
 use crate::{
     Effect, Error, Imported, Options,
@@ -37,6 +36,7 @@ pub fn openapi(
     let root = Node::single(&documents)?
         .filter(is_api)
         .ok_or_else(|| Error::in_file(file, message))?;
+
     let mut output = Output::new(file, options);
     output.refer(Kind::Upstream, upstream.as_str());
 
@@ -46,6 +46,7 @@ pub fn openapi(
         if !template.starts_with('/') {
             continue;
         }
+
         let methods: Vec<&str> = METHODS
             .into_iter()
             .filter(|method| item.get(method).is_some())
@@ -74,49 +75,13 @@ pub fn openapi(
         }
 
         for (own, methods) in group_by_servers(item, &methods, &all_servers, &mut output) {
-            let operation =
-                |method: &&str| item.at(&[method, "operationId"]).and_then(Node::as_text);
-            let name = match &methods[..] {
-                [method] => operation(method).unwrap_or(described),
-                _ => described,
-            };
-            let mut rule = Rule::new(
-                if text::name(name).is_empty() {
-                    "root"
-                } else {
-                    name
-                },
-                &item.position,
-            );
-            rule.is_draft = true;
-            rule.treatment
-                .action
-                .insert("upstream".to_owned(), json!(upstream.as_str()));
-            for server in &own {
-                let path = format!("{}{template}", server.path);
-                let condition = Condition {
-                    methods: methods
-                        .iter()
-                        .map(|method| method.to_ascii_uppercase())
-                        .collect(),
-                    ..Condition::new(condition(&path))
-                };
-                if !rule.conditions.contains(&condition) {
-                    rule.conditions.push(condition);
-                }
-            }
-
-            let hosts = own.iter().filter_map(|server| server.host.clone());
-            rule.hosts = hosts.collect();
-            rule.hosts.dedup();
-            if own.iter().any(|server| server.host.is_none()) {
-                rule.hosts.clear();
-            }
+            let mut rule = draft_rule(item, described, template, &own, &methods);
+            rule.treatment.forward_to(upstream.as_str());
             rules.push((specificity(template), rule));
         }
     }
 
-    rules.sort_by(|(one, _), (other, _)| one.cmp(other));
+    rules.sort_by(|(left, _), (right, _)| left.cmp(right));
     let rules = order::settle(
         rules.into_iter().map(|(_, rule)| rule).collect(),
         &mut output,
@@ -124,6 +89,47 @@ pub fn openapi(
     output.add_rules(rules, Source::OpenApi);
     report_security(root, &mut output);
     Ok(output.finish())
+}
+
+/// Returns the rule for these methods of a path. `described` is the key of the path item, and
+/// `template` is that key without a vendor's suffix.
+fn draft_rule(
+    item: &Node,
+    described: &str,
+    template: &str,
+    servers: &[Server],
+    methods: &[&str],
+) -> Rule {
+    let operation_id = match methods {
+        [method] => item.at(&[*method, "operationId"]).and_then(Node::as_text),
+        _ => None,
+    };
+    let mut name = operation_id.unwrap_or(described);
+    if text::name(name).is_empty() {
+        name = "root";
+    }
+    let mut rule = Rule::new(name, &item.position);
+    rule.is_draft = true;
+
+    for server in servers {
+        let path = format!("{}{template}", server.path);
+        let condition = Condition {
+            methods: methods
+                .iter()
+                .map(|method| method.to_ascii_uppercase())
+                .collect(),
+            ..Condition::new(condition(&path))
+        };
+        if !rule.conditions.contains(&condition) {
+            rule.conditions.push(condition);
+        }
+    }
+
+    // A server without a host stands for all hosts.
+    let hosts: Option<Vec<String>> = servers.iter().map(|server| server.host.clone()).collect();
+    rule.hosts = hosts.unwrap_or_default();
+    rule.hosts.dedup();
+    rule
 }
 
 /// The host and base path of the API.
@@ -147,12 +153,12 @@ impl Server {
     }
 }
 
-/// Groups the methods of a path by their servers. Those of an operation override those of the path,
-/// which override those of the document (OpenAPI 3.0, Operation Object).
+/// Groups the methods of a path by their servers. An operation overrides the servers of its path,
+/// which overrides the servers of the document (OpenAPI 3.0, Operation Object).
 fn group_by_servers<'m>(
     item: &Node,
     methods: &[&'m str],
-    of_document: &[Server],
+    document_servers: &[Server],
     output: &mut Output,
 ) -> Vec<(Vec<Server>, Vec<&'m str>)> {
     let mut groups: Vec<(Vec<Server>, Vec<&'m str>)> = Vec::new();
@@ -162,8 +168,11 @@ fn group_by_servers<'m>(
             .into_iter()
             .chain([item])
             .find(|node| !node.list("servers").is_empty());
-        let own = owner.map_or_else(|| of_document.to_vec(), |node| servers(node, output));
-        match groups.iter_mut().find(|(known, _)| *known == own) {
+        let own = match owner {
+            Some(node) => servers(node, output),
+            None => document_servers.to_vec(),
+        };
+        match groups.iter_mut().find(|(servers, _)| *servers == own) {
             Some((_, group)) => group.push(method),
             None => groups.push((own, vec![method])),
         }
@@ -229,33 +238,25 @@ fn condition(template: &str) -> Path {
         return Path::Regex(template_to_regex(template));
     }
 
-    let segment = |segment: &str| match segment.strip_prefix('{') {
-        Some(name) => {
-            let valid = |char: char| {
-                if char.is_ascii_alphanumeric() {
-                    char
-                } else {
-                    '_'
-                }
-            };
-            format!(
-                "{{{}}}",
-                name.trim_end_matches('}')
-                    .chars()
-                    .map(valid)
-                    .collect::<String>()
-            )
-        }
-        None => segment.to_owned(),
-    };
-    let segments: Vec<String> = template.split('/').map(segment).collect();
-    let is_ambiguous = |(at, segment): (usize, &String)| {
-        segment == "{}" || segment.starts_with('{') && segments[..at].contains(segment)
+    let segments: Vec<String> = template.split('/').map(sanitize_variable).collect();
+    let is_ambiguous = |(index, segment): (usize, &String)| {
+        segment == "{}" || segment.starts_with('{') && segments[..index].contains(segment)
     };
     if segments.iter().enumerate().any(is_ambiguous) {
         return Path::Regex(template_to_regex(template));
     }
     Path::Template(segments.join("/"))
+}
+
+/// Replaces the characters that the name of a variable can't have. Other segments are unchanged.
+fn sanitize_variable(segment: &str) -> String {
+    let Some(variable) = segment.strip_prefix('{') else {
+        return segment.to_owned();
+    };
+    let name = variable
+        .trim_end_matches('}')
+        .replace(|char: char| !char.is_ascii_alphanumeric(), "_");
+    format!("{{{name}}}")
 }
 
 /// Returns a regex for a path whose variables cover only part of a segment: `/{name}.json`.

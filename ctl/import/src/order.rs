@@ -35,6 +35,7 @@ pub(crate) fn settle(mut rules: Vec<Rule>, output: &mut Output) -> Vec<Rule> {
             rule.conditions.push(Condition::new(Path::ANY));
         }
     }
+
     boundary::resolve(&mut rules, output);
     for rule in &mut rules {
         literals::preserve(rule, output);
@@ -66,29 +67,25 @@ pub(crate) fn settle(mut rules: Vec<Rule>, output: &mut Output) -> Vec<Rule> {
 /// Merges rules that come from the same route and differ only in their conditions.
 fn merge(rules: Vec<Rule>) -> Vec<Rule> {
     let mut merged: Vec<Rule> = Vec::new();
-    for rule in rules {
-        let is_same = |other: &&mut Rule| {
-            (&other.name, &other.position, &other.hosts, &other.refused)
-                == (&rule.name, &rule.position, &rule.hosts, &rule.refused)
-                && other.problems == rule.problems
-                && other.treatment == rule.treatment
+    for mut rule in rules {
+        let Some(earlier) = merged.iter_mut().find(|earlier| can_merge(earlier, &rule)) else {
+            merged.push(rule);
+            continue;
         };
-        match merged.iter_mut().find(is_same) {
-            Some(other) => {
-                other.is_synthetic &= rule.is_synthetic;
-                let new = rule
-                    .conditions
-                    .into_iter()
-                    .filter(|condition| !other.conditions.contains(condition));
-                let new: Vec<Condition> = new.collect();
-                other.conditions.extend(new);
-                other.notes.extend(rule.notes);
-                other.notes.dedup();
-            }
-            None => merged.push(rule),
-        }
+
+        rule.conditions
+            .retain(|condition| !earlier.conditions.contains(condition));
+        earlier.conditions.extend(rule.conditions);
+        earlier.is_synthetic &= rule.is_synthetic;
+        earlier.notes.extend(rule.notes);
+        earlier.notes.dedup();
     }
     merged
+}
+
+fn can_merge(left: &Rule, right: &Rule) -> bool {
+    let has_same_origin = left.name == right.name && left.position == right.position;
+    has_same_origin && left.hosts == right.hosts && left.has_same_handling(right)
 }
 
 /// Two overlapping rules, of which Phalanx would pick the wrong one.
@@ -96,7 +93,8 @@ struct Conflict {
     winner: usize,
     loser: usize,
     /// The indexes of the overlapping conditions in the winner and the loser.
-    conditions: (usize, usize),
+    winner_condition: usize,
+    loser_condition: usize,
     /// The intersection of both host patterns.
     host: String,
     /// True if Phalanx prefers the loser because its host is more specific.
@@ -104,47 +102,52 @@ struct Conflict {
 }
 
 impl Conflict {
+    /// Returns an unsolved conflict between the rules with these indexes.
     fn find(rules: &[Rule], winner: usize, loser: usize, solved: &HashSet<String>) -> Option<Self> {
-        let one = &rules[winner];
-        let other = &rules[loser];
-        if winner == loser
-            || one.rank >= other.rank && other.excluded.is_empty()
-            || one.treats_alike(other)
-        {
+        let winning = &rules[winner];
+        let losing = &rules[loser];
+        let is_earlier = winning.rank < losing.rank;
+        let can_win = is_earlier || !losing.excluded.is_empty();
+        if winner == loser || !can_win || winning.treats_alike(losing) {
             return None;
         }
 
-        let hosts = one
-            .patterns()
-            .flat_map(|a| other.patterns().map(move |b| (a, b)));
-        let hosts: Vec<_> = hosts
-            .filter_map(|(a, b)| Some((a, b, host::intersect(a, b)?)))
-            .collect();
-        for (at, condition) in one
-            .conditions
-            .iter()
-            .enumerate()
-            .filter(|_| !hosts.is_empty())
-        {
-            for (other_at, other_condition) in other.conditions.iter().enumerate() {
+        let mut shared_hosts = Vec::new();
+        for winning_host in winning.patterns() {
+            for losing_host in losing.patterns() {
+                if let Some(shared) = host::intersect(winning_host, losing_host) {
+                    let host_order = host::rank(winning_host).cmp(&host::rank(losing_host));
+                    shared_hosts.push((shared, host_order));
+                }
+            }
+        }
+        if shared_hosts.is_empty() {
+            return None;
+        }
+
+        for (winner_condition, condition) in winning.conditions.iter().enumerate() {
+            for (loser_condition, rival) in losing.conditions.iter().enumerate() {
                 // A rule never wins on the paths that it excludes, regardless of its rank.
-                let wins = match one.rank < other.rank {
-                    true => !one.excludes(&other_condition.path),
-                    false => other.excludes(&condition.path) && !condition.path.is_regex(),
+                let wins = if is_earlier {
+                    !winning.excludes(&rival.path)
+                } else {
+                    losing.excludes(&condition.path) && !condition.path.is_regex()
                 };
-                if !wins || !condition.may_overlap(other_condition) {
+                if !wins || !condition.may_overlap(rival) {
                     continue;
                 }
-                for (a, b, both) in &hosts {
+
+                for &(host, host_order) in &shared_hosts {
                     let conflict = Self {
                         winner,
                         loser,
-                        conditions: (at, other_at),
-                        host: (*both).to_owned(),
-                        by_host: host::rank(a) < host::rank(b),
+                        winner_condition,
+                        loser_condition,
+                        host: host.to_owned(),
+                        by_host: host_order.is_lt(),
                     };
-                    let is_right = host::rank(a) > host::rank(b)
-                        || !conflict.by_host && is_preferred(condition, other_condition);
+                    let is_right = host_order.is_gt()
+                        || (host_order.is_eq() && is_preferred(condition, rival));
                     if !is_right && !solved.contains(&conflict.key(rules)) {
                         return Some(conflict);
                     }
@@ -156,15 +159,16 @@ impl Conflict {
 
     fn conditions<'r>(&self, rules: &'r [Rule]) -> (&'r Condition, &'r Condition) {
         (
-            &rules[self.winner].conditions[self.conditions.0],
-            &rules[self.loser].conditions[self.conditions.1],
+            &rules[self.winner].conditions[self.winner_condition],
+            &rules[self.loser].conditions[self.loser_condition],
         )
     }
 
+    /// Identifies the conflict, so that it is solved only once.
     fn key(&self, rules: &[Rule]) -> String {
-        let (one, other) = self.conditions(rules);
+        let (winner, loser) = self.conditions(rules);
         format!(
-            "{} {} {} {} {one:?} {other:?}",
+            "{} {} {} {} {winner:?} {loser:?}",
             rules[self.winner].rank, self.loser, self.host, self.by_host
         )
     }
@@ -180,16 +184,17 @@ impl Conflict {
             rules.push(copy);
             return;
         }
+
         if loser.path.is_regex() && loser.path.rank() > Rank::LOWEST_REGEX {
-            regexes::lower(&mut rules[self.loser], self.conditions.1);
+            regexes::lower(&mut rules[self.loser], self.loser_condition);
             return;
         }
         if winner.path.is_regex() || loser.path.is_regex() {
             // Two regexes can be put into any order.
             let converted = if winner.path.is_regex() {
-                regexes::convert(&mut rules[self.loser], self.conditions.1)
+                regexes::convert(&mut rules[self.loser], self.loser_condition)
             } else {
-                regexes::convert(&mut rules[self.winner], self.conditions.0)
+                regexes::convert(&mut rules[self.winner], self.winner_condition)
             };
             if converted.is_none() {
                 self.refuse(rules, &winner, findings);
@@ -206,7 +211,7 @@ impl Conflict {
                 path: Path::Exact(below.clone()),
                 ..loser.clone()
             };
-            rules[self.loser].conditions.remove(self.conditions.1);
+            rules[self.loser].conditions.remove(self.loser_condition);
             if let Some(mut copy) = narrow(&rules[self.loser], &loser, exact) {
                 copy.is_synthetic =
                     rules[self.loser].is_synthetic || !rules[self.loser].conditions.is_empty();
@@ -215,39 +220,53 @@ impl Conflict {
             return;
         }
 
-        match intersect_conditions(&winner, &loser) {
-            Some(condition) if condition == loser => self.remove(rules, findings),
-            Some(condition) if condition.rank() > loser.rank() => {
-                match narrow(&rules[self.winner], &winner, condition) {
-                    Some(mut copy) => {
-                        copy.hosts = if self.host == host::ANY {
-                            Vec::new()
-                        } else {
-                            vec![self.host.clone()]
-                        };
-                        rules.push(copy);
-                    }
-                    None => self.refuse(rules, &winner, findings),
-                }
-            }
+        self.solve_overlap(rules, &winner, &loser, findings);
+    }
+
+    /// Gives the requests that match both conditions to the winner.
+    fn solve_overlap(
+        &self,
+        rules: &mut Vec<Rule>,
+        winner: &Condition,
+        loser: &Condition,
+        findings: &mut Report,
+    ) {
+        let Some(shared) = intersect_conditions(winner, loser) else {
+            return self.refuse(rules, winner, findings);
+        };
+        if shared == *loser {
+            return self.remove(rules, findings);
+        }
+
+        if shared.rank() > loser.rank() {
+            let Some(mut copy) = narrow(&rules[self.winner], winner, shared) else {
+                return self.refuse(rules, winner, findings);
+            };
+            copy.hosts = if self.host == host::ANY {
+                Vec::new()
+            } else {
+                vec![self.host.clone()]
+            };
+            rules.push(copy);
+            return;
+        }
+
+        let with_shared_methods = Condition {
+            methods: shared.methods.clone(),
+            ..loser.clone()
+        };
+        if shared == with_shared_methods {
             // Both list methods, so they tie in Phalanx. Remove the shared methods from the loser.
-            Some(condition)
-                if condition
-                    == (Condition {
-                        methods: condition.methods.clone(),
-                        ..loser
-                    }) =>
-            {
-                let methods = &mut rules[self.loser].conditions[self.conditions.1].methods;
-                methods.retain(|method| !condition.methods.contains(method));
-            }
-            _ => self.refuse(rules, &winner, findings),
+            let methods = &mut rules[self.loser].conditions[self.loser_condition].methods;
+            methods.retain(|method| !shared.methods.contains(method));
+        } else {
+            self.refuse(rules, winner, findings);
         }
     }
 
     /// Removes a condition from the loser, because the winner shadows it on this host.
     fn remove(&self, rules: &mut Vec<Rule>, findings: &mut Report) {
-        let condition = rules[self.loser].conditions.remove(self.conditions.1);
+        let condition = rules[self.loser].conditions.remove(self.loser_condition);
         let winner = &rules[self.winner];
         let loser = &rules[self.loser];
         let mut rest = Rule {
@@ -283,13 +302,12 @@ impl Conflict {
     }
 }
 
-/// True if Phalanx prefers `one` over `other` on the same host, or if a later step can make it do
-/// so.
-fn is_preferred(one: &Condition, other: &Condition) -> bool {
-    match (&one.path, &other.path) {
-        (one, other) if one.is_regex() && other.is_regex() => one.rank() >= other.rank(),
+/// True if Phalanx prefers `winner` on the same host, or if a later step can make it do so.
+fn is_preferred(winner: &Condition, loser: &Condition) -> bool {
+    match (&winner.path, &loser.path) {
+        (winner, loser) if winner.is_regex() && loser.is_regex() => winner.rank() >= loser.rank(),
         (Path::Template(_), Path::Template(_)) => true,
-        _ => one.rank() > other.rank(),
+        _ => winner.rank() > loser.rank(),
     }
 }
 
@@ -309,6 +327,7 @@ fn narrow(rule: &Rule, from: &Condition, to: Condition) -> Option<Rule> {
     if needs_path && to.path != from.path {
         return None;
     }
+
     if let Rewrite::Prefix(prefix) = rule.rewrite() {
         let (Path::Below(old) | Path::Inside(old)) = &from.path else {
             return None;
@@ -317,14 +336,7 @@ fn narrow(rule: &Rule, from: &Condition, to: Condition) -> Option<Rule> {
             Path::Below(path) | Path::Inside(path) => {
                 Rewrite::Prefix(prefix.clone() + path.strip_prefix(old)?)
             }
-            Path::Exact(path) => {
-                let full = prefix.clone() + path.strip_prefix(old)?;
-                Rewrite::Full(if full.is_empty() {
-                    "/".to_owned()
-                } else {
-                    full
-                })
-            }
+            Path::Exact(path) => Rewrite::full_or_root(prefix.clone() + path.strip_prefix(old)?),
             _ => return None,
         };
     }
@@ -336,7 +348,7 @@ fn narrow(rule: &Rule, from: &Condition, to: Condition) -> Option<Rule> {
 /// specific.
 fn intersect_conditions(winner: &Condition, specific: &Condition) -> Option<Condition> {
     let is_within = match (&winner.path, &specific.path) {
-        (one, other) if one == other => true,
+        _ if winner.path == specific.path => true,
         (Path::Below(_) | Path::Inside(_), Path::Below(path) | Path::Exact(path)) => {
             winner.path.matches(path)
         }
@@ -345,6 +357,7 @@ fn intersect_conditions(winner: &Condition, specific: &Condition) -> Option<Cond
         }
         _ => false,
     };
+
     let mut both = specific.clone();
     if both.methods.is_empty() {
         both.methods.clone_from(&winner.methods);
@@ -353,15 +366,14 @@ fn intersect_conditions(winner: &Condition, specific: &Condition) -> Option<Cond
             .retain(|method| winner.methods.contains(method));
     }
     both.scheme = both.scheme.or(winner.scheme);
+
     for (from, to) in [
         (&winner.headers, &mut both.headers),
         (&winner.query, &mut both.query),
     ] {
         for (name, value) in from {
-            if to
-                .insert(name.clone(), value.clone())
-                .is_some_and(|old| old != *value)
-            {
+            let old = to.insert(name.clone(), value.clone());
+            if old.is_some_and(|old| old != *value) {
                 return None;
             }
         }

@@ -14,7 +14,7 @@ use serde_json::{Map, Value, json};
 pub(crate) use self::forwarding::Source;
 use crate::{
     Imported, Options, SourcePosition,
-    report::{Effect, Report},
+    report::{Effect, Finding, Report},
     rule::Rule,
     text,
 };
@@ -27,6 +27,16 @@ const KINDS: [Kind; 6] = [
     Kind::Consumer,
     Kind::Route,
     Kind::TcpRoute,
+];
+
+/// The types of policies that restrict no access.
+const HARMLESS_POLICIES: [&str; 6] = [
+    "cors",
+    "compress",
+    "error-pages",
+    "request-id",
+    "grpc-web",
+    "transform",
 ];
 
 /// An object with the comment above it.
@@ -75,12 +85,14 @@ impl Output {
             name if name.is_empty() => kind.singular().replace('_', "-"),
             name => name,
         };
-        let is_free = |name: &String| !self.objects.contains_key(&(kind, name.clone()));
-        let more = (2..).map(|number| format!("{name}-{number}"));
-        std::iter::once(name.clone())
-            .chain(more)
-            .find(is_free)
-            .unwrap_or(name)
+
+        let mut candidate = name.clone();
+        let mut number = 1;
+        while self.get(kind, &candidate).is_some() {
+            number += 1;
+            candidate = format!("{name}-{number}");
+        }
+        candidate
     }
 
     /// Adds an object and returns its name. A name that is taken gets a numeric suffix.
@@ -143,9 +155,8 @@ impl Output {
         policy: Value,
         position: &SourcePosition,
     ) {
-        rule.treatment
-            .policies
-            .push(self.share(Kind::Policy, preferred_name, policy, position));
+        let name = self.share(Kind::Policy, preferred_name, policy, position);
+        rule.treatment.policies.push(name);
     }
 
     /// Adds an object, or reuses an equal one with the same base name. Returns the name of the
@@ -158,13 +169,12 @@ impl Output {
         position: &SourcePosition,
     ) -> String {
         let start = text::name(preferred_name);
-        let same = |((of, name), object): &(&(Kind, String), &Object)| {
-            *of == kind && name.starts_with(&start) && object.value == value
-        };
-        match self.objects.iter().find(same) {
-            Some(((_, name), _)) => name.clone(),
-            None => self.add(kind, preferred_name, value, vec![position.to_string()]),
+        for ((object_kind, name), object) in &self.objects {
+            if *object_kind == kind && name.starts_with(&start) && object.value == value {
+                return name.clone();
+            }
         }
+        self.add(kind, preferred_name, value, vec![position.to_string()])
     }
 
     /// Adds an empty group or consumer unless it exists. Returns its name. `Admin` and `admin` get
@@ -201,27 +211,23 @@ impl Output {
 
     /// True if `rule` lacks a check that `than` has.
     pub(crate) fn is_weaker(&self, rule: &Rule, than: &Rule) -> bool {
-        let harmless = [
-            "cors",
-            "compress",
-            "error-pages",
-            "request-id",
-            "grpc-web",
-            "transform",
-        ];
-        let is_check = |name: &&String| !harmless.iter().any(|kind| self.has_policy(name, kind));
-        let is_missing = |name: &String| !rule.treatment.policies.contains(name);
-        let refuses = |rule: &Rule| {
-            !rule.problems.is_empty() || rule.treatment.action.contains_key("respond")
-        };
-        !refuses(rule)
-            && (refuses(than)
-                || than
-                    .treatment
-                    .policies
-                    .iter()
-                    .filter(is_check)
-                    .any(is_missing))
+        if rule.refuses_all() {
+            return false;
+        }
+        if than.refuses_all() {
+            return true;
+        }
+        than.treatment
+            .policies
+            .iter()
+            .any(|name| self.is_check(name) && !rule.treatment.policies.contains(name))
+    }
+
+    /// True if the policy with this name can restrict access.
+    fn is_check(&self, policy: &str) -> bool {
+        !HARMLESS_POLICIES
+            .iter()
+            .any(|kind| self.has_policy(policy, kind))
     }
 
     /// Records a reference to an object outside the document.
@@ -231,9 +237,7 @@ impl Output {
 
     /// True if the document already refers to this outside object.
     pub(crate) fn refers_to(&self, kind: Kind, name: &str) -> bool {
-        self.outside
-            .iter()
-            .any(|(of, known)| *of == kind && known == name)
+        self.outside.contains(&(kind, name.to_owned()))
     }
 
     /// Adds a command to the script that stores credentials. `input` is its standard input.
@@ -258,7 +262,20 @@ impl Output {
             let text = format!("`gwctl apply` refuses {violation}");
             self.findings.add(Effect::Invalid, &position, text);
         }
+        self.report_credentials();
 
+        let findings = std::mem::take(&mut self.findings).into_sorted();
+        Imported {
+            document: self.write_document(&findings),
+            value,
+            routes: self.routes,
+            closed: self.closed,
+            findings,
+            credentials: self.write_script(),
+        }
+    }
+
+    fn report_credentials(&mut self) {
         let count = self
             .script
             .iter()
@@ -275,61 +292,55 @@ impl Output {
             );
             self.findings.add(Effect::Step, &self.start, text);
         }
+    }
 
-        let findings = std::mem::take(&mut self.findings).into_sorted();
+    fn write_document(&self, findings: &[Finding]) -> String {
         let mut document = String::new();
         let title = format!(
             "Imported from {}. To see the changes: gwctl plan -f FILE",
             self.start.file
         );
         write_comment("", &title, &mut document);
-        for finding in findings
-            .iter()
-            .filter(|finding| finding.effect != Effect::Closed)
-        {
-            write_comment("", &format!("- {finding:#}"), &mut document);
+        for finding in findings {
+            if finding.effect != Effect::Closed {
+                write_comment("", &format!("- {finding:#}"), &mut document);
+            }
         }
+
         document.push_str("version: 1\n");
         for kind in KINDS {
-            let objects = self.objects.iter().filter(|((of, _), _)| *of == kind);
-            for (at, ((_, name), object)) in objects.enumerate() {
-                if at == 0 {
+            let objects = self
+                .objects
+                .iter()
+                .filter(|((object_kind, _), _)| *object_kind == kind);
+            for (index, ((_, name), object)) in objects.enumerate() {
+                if index == 0 {
                     document.push_str(&format!("\n{}:\n", kind.plural()));
                 }
                 write_object(name, object, &mut document);
             }
         }
+        document
+    }
 
-        let mut credentials = String::new();
-        if !self.script.is_empty() {
-            credentials.push_str(
-                "#!/bin/sh\n# Stores keys and certificates. Run this after `gwctl apply`.\n\
-                 set -eu\n",
-            );
-            self.script
-                .iter()
-                .for_each(|line| credentials.push_str(&format!("{line}\n")));
+    fn write_script(&self) -> String {
+        if self.script.is_empty() {
+            return String::new();
         }
-
-        Imported {
-            document,
-            value,
-            routes: self.routes,
-            closed: self.closed,
-            findings,
-            credentials,
-        }
+        format!(
+            "#!/bin/sh\n# Stores keys and certificates. Run this after `gwctl apply`.\n\
+             set -eu\n{}\n",
+            self.script.join("\n")
+        )
     }
 
     fn value(&self) -> Value {
         let mut top = Map::from_iter([("version".to_owned(), json!(1))]);
-        for ((kind, name), object) in self
-            .objects
-            .iter()
-            .filter(|((kind, _), _)| KINDS.contains(kind))
-        {
-            let kind = top.entry(kind.plural()).or_insert_with(|| json!({}));
-            kind[name.as_str()] = object.value.clone();
+        for ((kind, name), object) in &self.objects {
+            if KINDS.contains(kind) {
+                let section = top.entry(kind.plural()).or_insert_with(|| json!({}));
+                section[name.as_str()] = object.value.clone();
+            }
         }
         Value::Object(top)
     }
@@ -353,11 +364,9 @@ impl Output {
             base: Revision::default(),
             ops: outside.collect(),
         });
-        violations.extend(check::check(
-            &config,
-            &document.change(&config, false),
-            &NoPolicyTypes,
-        ));
+
+        let change = document.change(&config, false);
+        violations.extend(check::check(&config, &change, &NoPolicyTypes));
         violations
     }
 

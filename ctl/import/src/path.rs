@@ -88,18 +88,18 @@ impl Path {
 
     /// True if the path matches.
     pub(crate) fn matches(&self, path: &str) -> bool {
-        let rest = |start: &str| {
-            path.strip_prefix(start)
-                .map(|rest| (rest.is_empty(), rest.starts_with('/')))
-        };
         match self {
             Self::Exact(exact) => exact == path,
             Self::Start(start) => path.starts_with(start),
-            Self::Below(start) => {
-                rest(start).is_some_and(|(is_equal, is_below)| is_equal || is_below)
-            }
-            Self::Inside(start) => rest(start) == Some((false, true)),
-            Self::Longer(start) => rest(start) == Some((false, false)),
+            Self::Below(start) => path
+                .strip_prefix(start)
+                .is_some_and(|rest| rest.is_empty() || rest.starts_with('/')),
+            Self::Inside(start) => path
+                .strip_prefix(start)
+                .is_some_and(|rest| rest.starts_with('/')),
+            Self::Longer(start) => path
+                .strip_prefix(start)
+                .is_some_and(|rest| !rest.is_empty() && !rest.starts_with('/')),
             Self::Template(_) | Self::Regex(_) => {
                 regex::Regex::new(&format!(r"\A(?:{})\z", self.to_regex()))
                     .is_ok_and(|regex| regex.is_match(path))
@@ -149,15 +149,15 @@ impl Path {
     /// False if no path matches both conditions. False positives are possible.
     pub(crate) fn may_overlap(&self, other: &Self) -> bool {
         // Every pair of routes is compared, so decide most pairs without parsing a regex.
-        let one = self.plain_start();
-        let two = other.plain_start();
+        let left = self.plain_start();
+        let right = other.plain_start();
         match (self, other) {
-            _ if !one.starts_with(two) && !two.starts_with(one) => false,
+            _ if !left.starts_with(right) && !right.starts_with(left) => false,
             (Self::Exact(path), condition) | (condition, Self::Exact(path)) => {
                 condition.matches(path)
             }
-            (Self::Below(one) | Self::Inside(one), Self::Below(two) | Self::Inside(two)) => {
-                Self::Below(one.clone()).matches(two) || Self::Below(two.clone()).matches(one)
+            (Self::Below(left) | Self::Inside(left), Self::Below(right) | Self::Inside(right)) => {
+                Self::Below(left.clone()).matches(right) || Self::Below(right.clone()).matches(left)
             }
             (Self::Longer(longer), Self::Below(below) | Self::Inside(below))
             | (Self::Below(below) | Self::Inside(below), Self::Longer(longer)) => {
@@ -165,9 +165,9 @@ impl Path {
                 Self::Below(below.clone()).matches(longer) && below != longer || longer_matches
             }
             _ => {
-                let one = self.start();
-                let two = other.start();
-                one.starts_with(&two) || two.starts_with(&one)
+                let left = self.start();
+                let right = other.start();
+                left.starts_with(&right) || right.starts_with(&left)
             }
         }
     }
@@ -211,12 +211,12 @@ impl Rank {
 
 /// True if path normalization leaves this path unchanged.
 pub(crate) fn is_normal(path: &str) -> bool {
-    path.starts_with('/')
-        && !path.contains("//")
-        && path
-            .chars()
-            .all(|char| char.is_ascii_graphic() && !"?#\\\"<>^`|".contains(char))
-        && !path.split('/').any(|segment| matches!(segment, "." | ".."))
+    let has_plain_chars = path
+        .chars()
+        .all(|char| char.is_ascii_graphic() && !"?#\\\"<>^`|".contains(char));
+    let has_redundant_segment =
+        path.contains("//") || path.split('/').any(|segment| matches!(segment, "." | ".."));
+    path.starts_with('/') && has_plain_chars && !has_redundant_segment
 }
 
 #[cfg(test)]
@@ -241,7 +241,11 @@ mod tests {
 
     proptest! {
         #[test]
-        fn paths_that_fit_both_conditions_overlap(one in path(), other in path(), text in "(/[ab]{1,3}){1,3}/?") {
+        fn paths_that_fit_both_conditions_overlap(
+            one in path(),
+            other in path(),
+            text in "(/[ab]{1,3}){1,3}/?",
+        ) {
             if one.matches(&text) && other.matches(&text) {
                 prop_assert!(one.may_overlap(&other), "{:?} {:?} {}", one, other, text);
             }

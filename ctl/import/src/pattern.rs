@@ -1,20 +1,18 @@
 //! Regex translation. Other gateways search for a match anywhere in a string, but Phalanx matches
 //! the whole string.
 
-use std::borrow::Cow;
-
-/// Converts an unanchored regex, as in nginx, to one that matches the whole path. Returns `None` if
-/// the `regex` crate does not support the syntax.
-pub(crate) fn whole(found: &str, ignores_case: bool) -> Option<String> {
-    regex::Regex::new(found).ok()?;
+/// Converts an unanchored regex, as in nginx, to a regex for the whole path. Returns `None` if the
+/// `regex` crate does not support the syntax.
+pub(crate) fn whole(pattern: &str, ignores_case: bool) -> Option<String> {
+    regex::Regex::new(pattern).ok()?;
     let flags = if ignores_case { "(?i)" } else { "" };
-    if has_alternation(found) {
-        return Some(format!("{flags}.*(?:{found}).*"));
+    if has_alternation(pattern) {
+        return Some(format!("{flags}.*(?:{pattern}).*"));
     }
 
-    let (start, rest) = match found.strip_prefix('^') {
+    let (start, rest) = match pattern.strip_prefix('^') {
         Some(rest) => ("", rest),
-        None => (".*", found),
+        None => (".*", pattern),
     };
     let is_end = rest.ends_with('$') && !is_escaped(rest, rest.len() - 1);
     let (rest, end) = if is_end {
@@ -40,16 +38,13 @@ pub(crate) fn whole(found: &str, ignores_case: bool) -> Option<String> {
 }
 
 /// Like `whole`, for a regex that is anchored only at the start, as in Kong.
-pub(crate) fn from_start(found: &str) -> Option<String> {
-    let anchored = if found.starts_with('^') {
-        Cow::Borrowed(found)
+pub(crate) fn from_start(pattern: &str) -> Option<String> {
+    if has_alternation(pattern) {
+        whole(&format!("^(?:{pattern})"), false)
+    } else if pattern.starts_with('^') {
+        whole(pattern, false)
     } else {
-        Cow::Owned(format!("^{found}"))
-    };
-    if has_alternation(found) {
-        whole(&format!("^(?:{found})"), false)
-    } else {
-        whole(&anchored, false)
+        whole(&format!("^{pattern}"), false)
     }
 }
 
@@ -74,15 +69,10 @@ fn has_alternation(pattern: &str) -> bool {
     false
 }
 
-/// True if the byte at `at` follows an odd number of backslashes.
-fn is_escaped(text: &str, at: usize) -> bool {
-    text[..at]
-        .bytes()
-        .rev()
-        .take_while(|byte| *byte == b'\\')
-        .count()
-        % 2
-        == 1
+/// True if the byte at `offset` follows an odd number of backslashes.
+fn is_escaped(text: &str, offset: usize) -> bool {
+    let backslashes = offset - text[..offset].trim_end_matches('\\').len();
+    backslashes % 2 == 1
 }
 
 /// Removes the leading `^` and `^?`, which only change the rank of a regex.
@@ -133,23 +123,35 @@ fn append_literals(hir: &regex_syntax::hir::Hir, to: &mut String) -> bool {
 /// if the result is still unsupported.
 pub(crate) fn without_look_around(pattern: &str) -> Option<String> {
     let mut rest = pattern.to_owned();
-    while let Some(start) = ["(?=", "(?!", "(?<=", "(?<!"]
-        .iter()
-        .filter_map(|look| rest.find(look))
-        .min()
-    {
-        let mut depth = 0_usize;
-        let end = rest[start..].char_indices().find_map(|(at, char)| {
-            match char {
-                '(' if !is_escaped(&rest, start + at) => depth += 1,
-                ')' if !is_escaped(&rest, start + at) => depth -= 1,
-                _ => {}
-            }
-            (depth == 0).then_some(start + at + 1)
-        })?;
+    while let Some(start) = find_look_around(&rest) {
+        let end = find_group_end(&rest, start)?;
         rest.replace_range(start..end, "");
     }
     regex::Regex::new(&rest).is_ok().then_some(rest)
+}
+
+fn find_look_around(pattern: &str) -> Option<usize> {
+    ["(?=", "(?!", "(?<=", "(?<!"]
+        .iter()
+        .filter_map(|opening| pattern.find(opening))
+        .min()
+}
+
+/// Returns the offset after the group that opens at `start`.
+fn find_group_end(pattern: &str, start: usize) -> Option<usize> {
+    let mut depth = 0_usize;
+    for (offset, char) in pattern[start..].char_indices() {
+        let offset = start + offset;
+        match char {
+            '(' if !is_escaped(pattern, offset) => depth += 1,
+            ')' if !is_escaped(pattern, offset) => depth -= 1,
+            _ => {}
+        }
+        if depth == 0 {
+            return Some(offset + 1);
+        }
+    }
+    None
 }
 
 #[cfg(test)]

@@ -1,10 +1,8 @@
 //! The report on the parts of a config that were not translated exactly.
 
-use std::{
-    collections::{BTreeMap, HashSet},
-    fmt,
-    sync::Arc,
-};
+use std::{collections::BTreeMap, fmt, sync::Arc};
+
+use crate::text::remove_repeats;
 
 /// A line of a file.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -59,11 +57,17 @@ pub(crate) struct Origin {
     pub(crate) position: SourcePosition,
 }
 
+/// A finding with the rules that it is about.
+#[derive(Debug)]
+struct Entry {
+    finding: Finding,
+    rules: Vec<Origin>,
+}
+
 /// Collects findings. Duplicates are merged into one finding with several positions.
 #[derive(Debug, Default)]
 pub(crate) struct Report {
-    /// Each finding with the rules that it is about.
-    findings: Vec<(Finding, Vec<Origin>)>,
+    entries: Vec<Entry>,
     /// The final names of the routes that were made from each rule.
     routes: BTreeMap<Origin, Vec<String>>,
 }
@@ -86,10 +90,8 @@ impl Report {
         text: &str,
         route: &str,
     ) {
-        self.entry(effect, position, text.to_owned())
-            .0
-            .routes
-            .push(route.to_owned());
+        let entry = self.entry(effect, position, text.to_owned());
+        entry.finding.routes.push(route.to_owned());
     }
 
     /// Adds a finding about all routes that are made from a rule.
@@ -100,7 +102,8 @@ impl Report {
         text: &str,
         rule: Origin,
     ) {
-        self.entry(effect, position, text.to_owned()).1.push(rule);
+        let entry = self.entry(effect, position, text.to_owned());
+        entry.rules.push(rule);
     }
 
     /// Records the final name of a route that was made from a rule.
@@ -108,31 +111,29 @@ impl Report {
         self.routes.entry(rule).or_default().push(route.to_owned());
     }
 
-    fn entry(
-        &mut self,
-        effect: Effect,
-        position: &SourcePosition,
-        text: String,
-    ) -> &mut (Finding, Vec<Origin>) {
-        let known = self
-            .findings
+    /// Finds or adds the entry with this effect and text, and adds the position to it.
+    fn entry(&mut self, effect: Effect, position: &SourcePosition, text: String) -> &mut Entry {
+        let existing = self
+            .entries
             .iter()
-            .position(|(other, _)| other.effect == effect && other.text == text);
-        let at = known.unwrap_or_else(|| {
-            self.findings.push((
-                Finding {
-                    effect,
-                    text,
-                    positions: Vec::new(),
-                    routes: Vec::new(),
-                },
-                Vec::new(),
-            ));
-            self.findings.len() - 1
-        });
-        let entry = &mut self.findings[at];
-        if !entry.0.positions.contains(position) {
-            entry.0.positions.push(position.clone());
+            .position(|entry| entry.finding.effect == effect && entry.finding.text == text);
+        let index = existing.unwrap_or(self.entries.len());
+        if existing.is_none() {
+            let finding = Finding {
+                effect,
+                text,
+                positions: Vec::new(),
+                routes: Vec::new(),
+            };
+            self.entries.push(Entry {
+                finding,
+                rules: Vec::new(),
+            });
+        }
+
+        let entry = &mut self.entries[index];
+        if !entry.finding.positions.contains(position) {
+            entry.finding.positions.push(position.clone());
         }
         entry
     }
@@ -140,7 +141,7 @@ impl Report {
     /// Returns the findings sorted by severity, then by first position.
     pub(crate) fn into_sorted(self) -> Vec<Finding> {
         let mut findings = Vec::new();
-        for (mut finding, rules) in self.findings {
+        for Entry { mut finding, rules } in self.entries {
             for rule in rules {
                 match self.routes.get(&rule) {
                     Some(routes) => finding.routes.extend_from_slice(routes),
@@ -148,14 +149,13 @@ impl Report {
                     None => finding.routes.push(rule.name),
                 }
             }
-            let mut seen = HashSet::new();
-            finding.routes.retain(|route| seen.insert(route.clone()));
+            remove_repeats(&mut finding.routes);
             finding.positions.sort();
             findings.push(finding);
         }
 
-        findings.sort_by(|one, other| {
-            (one.effect, &one.positions).cmp(&(other.effect, &other.positions))
+        findings.sort_by(|left, right| {
+            (left.effect, &left.positions).cmp(&(right.effect, &right.positions))
         });
         findings
     }

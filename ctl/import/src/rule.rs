@@ -7,6 +7,9 @@ use serde_json::{Map, Value, json};
 
 use crate::{SourcePosition, field::put, host, path::Path, report::Origin, text::literal};
 
+/// The maximum `max_age` of the policy `cors`, in seconds.
+pub(crate) const CORS_AGE_MAX_S: u64 = 86_400;
+
 /// A route of another gateway.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Rule {
@@ -34,7 +37,7 @@ pub(crate) struct Rule {
     /// True if the importer added this route, so it is left out of the route count.
     pub(crate) is_synthetic: bool,
     /// True if the user will edit the route later. No other route may then stand in for it, even
-    /// one that currently behaves the same.
+    /// if both currently behave the same.
     pub(crate) is_draft: bool,
     /// True if nginx sends the decoded path to the target, even without a rewrite.
     pub(crate) is_path_decoded: bool,
@@ -101,7 +104,22 @@ pub(crate) enum Rewrite {
     Parts(String),
 }
 
+impl Rewrite {
+    /// Replaces the whole path. An empty path becomes `/`.
+    pub(crate) fn full_or_root(path: String) -> Self {
+        if path.is_empty() {
+            Self::Full("/".to_owned())
+        } else {
+            Self::Full(path)
+        }
+    }
+}
+
 impl Treatment {
+    pub(crate) fn forward_to(&mut self, upstream: &str) {
+        self.action.insert("upstream".to_owned(), json!(upstream));
+    }
+
     /// Replaces the action. `field` is `respond` or `redirect`.
     pub(crate) fn answer(&mut self, field: &str, value: Value) {
         self.action = Map::from_iter([(field.to_owned(), value)]);
@@ -176,7 +194,7 @@ impl Rule {
 
     /// Adds a note for the comment above the route, unless the rule has it already.
     pub(crate) fn add_note(&mut self, note: &str) {
-        if !self.notes.iter().any(|known| known == note) {
+        if !self.notes.iter().any(|existing| existing == note) {
             self.notes.push(note.to_owned());
         }
     }
@@ -191,10 +209,10 @@ impl Rule {
 
     /// True if some host matches both rules.
     pub(crate) fn shares_host(&self, other: &Self) -> bool {
-        self.patterns().any(|one| {
+        self.patterns().any(|left| {
             other
                 .patterns()
-                .any(|two| host::intersect(one, two).is_some())
+                .any(|right| host::intersect(left, right).is_some())
         })
     }
 
@@ -228,12 +246,21 @@ impl Rule {
     /// True if both rules treat requests in the same way.
     pub(crate) fn treats_alike(&self, other: &Self) -> bool {
         // The same replacement gives different paths if the matched prefixes differ.
-        let uses_match = matches!(self.rewrite(), Rewrite::Prefix(_) | Rewrite::Parts(_));
-        !self.is_draft
-            && !uses_match
-            && !self.rewrites_prefix_for_one_upstream()
-            && (&self.problems, &self.refused, &self.treatment)
-                == (&other.problems, &other.refused, &other.treatment)
+        let uses_match = matches!(self.rewrite(), Rewrite::Prefix(_) | Rewrite::Parts(_))
+            || self.rewrites_prefix_for_one_upstream();
+        !self.is_draft && !uses_match && self.has_same_handling(other)
+    }
+
+    /// True if the fields that handle a matched request are equal.
+    pub(crate) fn has_same_handling(&self, other: &Self) -> bool {
+        self.problems == other.problems
+            && self.refused == other.refused
+            && self.treatment == other.treatment
+    }
+
+    /// True if the route is closed, or has a fixed response.
+    pub(crate) fn refuses_all(&self) -> bool {
+        !self.problems.is_empty() || self.treatment.action.contains_key("respond")
     }
 }
 
@@ -262,31 +289,22 @@ impl Condition {
     /// The same condition in the expression language.
     pub(crate) fn to_expression(&self) -> String {
         let mut parts: Vec<String> = self.path.to_expression().into_iter().collect();
-        parts.extend(
-            self.scheme
-                .map(|scheme| format!("request.scheme == '{scheme}'")),
-        );
+        if let Some(scheme) = self.scheme {
+            parts.push(format!("request.scheme == '{scheme}'"));
+        }
         if !self.methods.is_empty() {
             let methods: Vec<String> = self.methods.iter().map(|method| literal(method)).collect();
             parts.push(format!("request.method in [{}]", methods.join(", ")));
         }
-        for (position, values) in [("headers", &self.headers), ("query", &self.query)] {
-            for (name, value) in values {
-                let name = literal(&if position == "headers" {
-                    name.to_ascii_lowercase()
-                } else {
-                    name.clone()
-                });
-                let actual = format!("request.{position}[?{name}].orValue('')");
-                parts.push(match (value["exact"].as_str(), value["regex"].as_str()) {
-                    (Some(text), _) => format!("{actual} == {}", literal(text)),
-                    (_, Some(pattern)) => {
-                        format!("{actual}.matches({})", literal(&format!("^(?:{pattern})$")))
-                    }
-                    _ if value["present"] == false => format!("!({name} in request.{position})"),
-                    _ => format!("{name} in request.{position}"),
-                });
-            }
+        for (name, matcher) in &self.headers {
+            parts.push(value_expression(
+                "headers",
+                &name.to_ascii_lowercase(),
+                matcher,
+            ));
+        }
+        for (name, matcher) in &self.query {
+            parts.push(value_expression("query", name, matcher));
         }
 
         if parts.is_empty() {
@@ -298,35 +316,29 @@ impl Condition {
 
     /// True if both have the same conditions apart from the path.
     pub(crate) fn equals_except_path(&self, other: &Self) -> bool {
-        Self {
-            path: Path::ANY,
+        let with_same_path = Self {
+            path: other.path.clone(),
             ..self.clone()
-        } == Self {
-            path: Path::ANY,
-            ..other.clone()
-        }
+        };
+        with_same_path == *other
     }
 
     /// False if no request matches both conditions. False positives are possible.
     pub(crate) fn may_overlap(&self, other: &Self) -> bool {
-        let methods = self.methods.is_empty()
+        let shares_method = self.methods.is_empty()
             || other.methods.is_empty()
             || self
                 .methods
                 .iter()
                 .any(|method| other.methods.contains(method));
-        let differ = |one: &BTreeMap<String, Value>, two: &BTreeMap<String, Value>| {
-            one.iter().any(|(name, value)| {
-                let exact = |value: &Value| value["exact"].as_str().map(str::to_owned);
-                two.get(name).is_some_and(|other| {
-                    exact(value).is_some() && exact(other).is_some() && value != other
-                })
-            })
-        };
-        methods
-            && (self.scheme.is_none() || other.scheme.is_none() || self.scheme == other.scheme)
-            && !differ(&self.headers, &other.headers)
-            && !differ(&self.query, &other.query)
+        let shares_scheme =
+            self.scheme.is_none() || other.scheme.is_none() || self.scheme == other.scheme;
+        if !shares_method || !shares_scheme {
+            return false;
+        }
+
+        !values_conflict(&self.headers, &other.headers)
+            && !values_conflict(&self.query, &other.query)
             && self.path.may_overlap(&other.path)
     }
 
@@ -340,6 +352,31 @@ impl Condition {
         );
         (self.path.rank(), others)
     }
+}
+
+/// Returns the expression for a condition on an entry of `request.headers` or `request.query`.
+fn value_expression(map: &str, name: &str, matcher: &Value) -> String {
+    let name = literal(name);
+    let actual = format!("request.{map}[?{name}].orValue('')");
+    if let Some(text) = matcher["exact"].as_str() {
+        format!("{actual} == {}", literal(text))
+    } else if let Some(pattern) = matcher["regex"].as_str() {
+        format!("{actual}.matches({})", literal(&format!("^(?:{pattern})$")))
+    } else if matcher["present"] == false {
+        format!("!({name} in request.{map})")
+    } else {
+        format!("{name} in request.{map}")
+    }
+}
+
+/// True if both sides require different exact values for the same name.
+fn values_conflict(left: &BTreeMap<String, Value>, right: &BTreeMap<String, Value>) -> bool {
+    left.iter().any(|(name, matcher)| {
+        let Some(rival) = right.get(name) else {
+            return false;
+        };
+        matcher["exact"].is_string() && rival["exact"].is_string() && matcher != rival
+    })
 }
 
 impl Headers {

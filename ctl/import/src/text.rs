@@ -1,6 +1,6 @@
 //! String conversions: object names, durations and expression literals.
 
-use std::time::Duration;
+use std::{collections::HashSet, time::Duration};
 
 use model::{duration, template};
 
@@ -25,6 +25,12 @@ pub(crate) fn name(text: &str) -> String {
     name.trim_end_matches(['-', '_', '.']).to_owned()
 }
 
+/// Keeps only the first occurrence of each text.
+pub(crate) fn remove_repeats(texts: &mut Vec<String>) {
+    let mut seen = HashSet::new();
+    texts.retain(|text| seen.insert(text.clone()));
+}
+
 /// Formats milliseconds, for example `15s`.
 pub(crate) fn milliseconds(number: u64) -> String {
     duration::format(Duration::from_millis(number))
@@ -33,13 +39,16 @@ pub(crate) fn milliseconds(number: u64) -> String {
 /// Quotes a string as a literal of the expression language.
 pub(crate) fn literal(text: &str) -> String {
     let has_escapes = text.contains(['\'', '\n', '\r']);
-    match text.contains('\\') && !has_escapes {
-        true => format!("r'{text}'"),
-        false => {
-            let text = text.replace('\\', "\\\\").replace('\'', "\\'");
-            format!("'{}'", text.replace('\n', "\\n").replace('\r', "\\r"))
-        }
+    if text.contains('\\') && !has_escapes {
+        return format!("r'{text}'");
     }
+
+    let escaped = text
+        .replace('\\', "\\\\")
+        .replace('\'', "\\'")
+        .replace('\n', "\\n")
+        .replace('\r', "\\r");
+    format!("'{escaped}'")
 }
 
 /// Returns the expression for a numbered or named capture group of the route's regex.
@@ -54,7 +63,9 @@ pub(crate) fn translate_replacement(path: &str) -> Option<String> {
     let mut text = template::escape(parts.next().filter(|start| start.starts_with('/'))?);
     for part in parts {
         let (number, rest) = part.split_at_checked(1)?;
-        number.parse::<u8>().ok().filter(|number| *number > 0)?;
+        if !matches!(number.as_bytes(), [b'1'..=b'9']) {
+            return None;
+        }
         text.push_str(&group(number));
         text.push_str(&rest.replace('{', "{{").replace('}', "}}"));
     }
@@ -69,9 +80,10 @@ pub(crate) fn burst(wanted: u64, requests: u64, per_ms: u64) -> u64 {
 /// Quotes a word for a shell if necessary.
 pub(crate) fn shell(word: &str) -> String {
     let is_plain = |char: char| char.is_ascii_alphanumeric() || "/._-+:@%".contains(char);
-    match !word.is_empty() && word.chars().all(is_plain) {
-        true => word.to_owned(),
-        false => format!("'{}'", word.replace('\'', r"'\''")),
+    if !word.is_empty() && word.chars().all(is_plain) {
+        word.to_owned()
+    } else {
+        format!("'{}'", word.replace('\'', r"'\''"))
     }
 }
 

@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 
 use self::{
     entry_point::{EntryPoint, Exposure},
+    rule::Alternative,
     sources::{Sources, qualify, unqualified},
 };
 use crate::{
@@ -24,12 +25,16 @@ use crate::{
     node::Node,
     order,
     output::{Output, Source},
-    rule::{Condition, Rule},
+    rule::Rule,
     text::milliseconds,
 };
 
 /// The response timeout of imported routes. Traefik has none.
 const RESPONSE_TIMEOUT: &str = "1h";
+/// The minimum interval and timeout of a health check, in milliseconds.
+const CHECK_MS_MIN: u64 = 100;
+/// Replaces an interval or timeout of a health check that overflows, in milliseconds.
+const CHECK_MS_FALLBACK: u64 = 5_000;
 
 /// The advice for routers in `tcp` and `udp`.
 const TCP_ADVICE: &str = "only routers for HTTP are imported. For TCP, see `gwctl tcp-route add`";
@@ -82,12 +87,33 @@ pub fn traefik(
     let file = files
         .iter()
         .map(|(file, _)| *file)
-        .find(|file| !variables::is_env_file(file));
-    let file = file.unwrap_or("the folder");
+        .find(|file| !variables::is_env_file(file))
+        .unwrap_or("the folder");
     let mut output = Output::new(file, options);
     let sources = Sources::read(files, environment, &mut output)?;
-    let routers = sources.http.entries("routers");
-    let routers: Vec<_> = routers
+
+    let mut traefik = Traefik {
+        sources: &sources,
+        output,
+    };
+    let rules = translate_routers(&mut traefik);
+    let rules = order::settle(rules, &mut traefik.output);
+    traefik.output.add_rules(rules, Source::Traefik);
+
+    let imported = traefik.output.finish();
+    if imported.routes == 0 && imported.findings.is_empty() {
+        let message = "this config has no routers in `http`, and no labels of Traefik";
+        return Err(Error::in_file(file, message));
+    }
+    Ok(imported)
+}
+
+/// Returns the rules of all public routers in the order in which Traefik tries them.
+fn translate_routers(traefik: &mut Traefik<'_>) -> Vec<Rule> {
+    let sources = traefik.sources;
+    let routers: Vec<_> = sources
+        .http
+        .entries("routers")
         .map(|(name, router)| (name, router, Exposure::new(router, &sources.settings)))
         .collect();
     let has_plain = routers.iter().any(|(.., exposure)| exposure.accepts_http());
@@ -97,13 +123,9 @@ pub fn traefik(
         .iter()
         .any(|(_, router, exposure)| !exposure.entry_points.is_empty() && !is_internal(router));
     if has_public {
-        entry_point::report_redirections(&sources.settings, &mut output);
+        entry_point::report_redirections(&sources.settings, &mut traefik.output);
     }
 
-    let mut traefik = Traefik {
-        sources: &sources,
-        output,
-    };
     let mut rules: Vec<(i64, Rule)> = Vec::new();
     for (name, router, mut exposure) in routers {
         if exposure.is_redirected {
@@ -132,30 +154,36 @@ pub fn traefik(
             continue;
         }
 
-        let length = router.text("rule").map_or(0, str::len);
-        let priority = router
-            .text("priority")
-            .and_then(|number| number.parse::<i64>().ok());
-        let priority = priority
-            .filter(|priority| *priority != 0)
-            .unwrap_or(i64::try_from(length).unwrap_or(0));
+        let priority = priority(router);
         let translated = traefik.router(name, router, &exposure, has_plain);
         rules.extend(translated.into_iter().map(|rule| (priority, rule)));
     }
 
     rules.sort_by_key(|(priority, _)| std::cmp::Reverse(*priority));
-    let rules = repeats::remove(rules.into_iter().map(|(_, rule)| rule), &mut traefik.output);
-    let rules = order::settle(rules, &mut traefik.output);
-    traefik.output.add_rules(rules, Source::Traefik);
+    repeats::remove(rules.into_iter().map(|(_, rule)| rule), &mut traefik.output)
+}
 
-    let imported = traefik.output.finish();
-    if imported.routes == 0 && imported.findings.is_empty() {
-        return Err(Error::in_file(
-            file,
-            "this config has no routers in `http`, and no labels of Traefik",
-        ));
+/// Returns the priority of a router. The default is the length of its rule.
+fn priority(router: &Node) -> i64 {
+    let length = router.text("rule").map_or(0, str::len);
+    match router.text("priority").map(str::parse::<i64>) {
+        Some(Ok(priority)) if priority != 0 => priority,
+        _ => i64::try_from(length).unwrap_or(0),
     }
-    Ok(imported)
+}
+
+/// Explains why the rule of a router can't be read. `part` is the error of the parser.
+fn describe_unreadable_rule(router: &Node, part: &str) -> String {
+    if let Some((_, text)) = unset_variable(router) {
+        return text;
+    }
+    if router.get("rule").is_none() {
+        return "the router has no `rule`. Give it one".to_owned();
+    }
+    format!(
+        "{part} in the rule of the router has no equivalent. Set its variables, or write the rule \
+         without it"
+    )
 }
 
 /// Returns the position and the message for a variable in the object that is not set.
@@ -184,7 +212,7 @@ fn texts(node: &Node, key: &str) -> Vec<String> {
 
 impl<'t> Traefik<'t> {
     /// Reports each option of an object that was not read. An unknown option counts as breaking.
-    fn report_unread(&mut self, what: &str, object: &Node, ignored: &[&str], rule: &Rule) {
+    fn report_unread(&mut self, subject: &str, object: &Node, ignored: &[&str], rule: &Rule) {
         for (path, option) in object.unread(ignored) {
             let is_harmless = path
                 .split('.')
@@ -194,7 +222,7 @@ impl<'t> Traefik<'t> {
             } else {
                 Effect::Breaking
             };
-            let text = format!("an option of {what} is left out: `{path}`");
+            let text = format!("an option of {subject} is left out: `{path}`");
             self.output.report(effect, &option.position, &text, rule);
         }
     }
@@ -224,25 +252,15 @@ impl<'t> Traefik<'t> {
         has_plain: bool,
     ) -> Vec<Rule> {
         let mut base = Rule::new(unqualified(name), &router.position);
-        let unset = unset_variable(router);
         let alternatives = match rule::parse(router.text("rule").unwrap_or_default()) {
             Ok(alternatives) => alternatives,
             Err(part) => {
-                let text = match unset {
-                    Some((_, text)) => text,
-                    None if router.get("rule").is_none() => {
-                        "the router has no `rule`. Give it one".to_owned()
-                    }
-                    None => format!(
-                        "{part} in the rule of the router has no equivalent. Set its variables, \
-                         or write the rule without it"
-                    ),
-                };
+                let text = describe_unreadable_rule(router, &part);
                 self.output.skip(&router.position, &base.name, &text);
                 return Vec::new();
             }
         };
-        if let Some((position, text)) = unset {
+        if let Some((position, text)) = unset_variable(router) {
             base.close(position, text);
         }
         exposure.report_listeners(&self.sources.settings, &base, &mut self.output);
@@ -259,6 +277,41 @@ impl<'t> Traefik<'t> {
             self.check_tls(name, &Node::null(&router.position), &mut base);
         }
 
+        let middlewares = self.middleware_names(name, router, exposure, &base);
+        let mut rules: Vec<Rule> = Vec::new();
+        for mut alternative in alternatives {
+            if exposure.has_certificate_resolver() {
+                self.output
+                    .order_certificate(&alternative.hosts, &router.position);
+            }
+
+            let mut rule = Rule {
+                is_synthetic: !rules.is_empty(),
+                ..base.clone()
+            };
+            alternative.condition.scheme = scheme;
+            self.set_conditions(alternative, router, &mut rule);
+            self.set_treatment(name, router, &middlewares, &mut rule);
+            rules.push(rule);
+        }
+
+        self.report_unread("the router", router, &[], &base);
+        for entry_point in &exposure.entry_points {
+            if let Some(config) = entry_point.config {
+                self.report_unread("the entry point", config, &["asdefault", "tls"], &base);
+            }
+        }
+        rules
+    }
+
+    /// Returns the qualified names of the middlewares of the entry points, and then of the router.
+    fn middleware_names(
+        &mut self,
+        name: &str,
+        router: &Node,
+        exposure: &Exposure<'_>,
+        base: &Rule,
+    ) -> Vec<String> {
         let mut defaults: Vec<_> = exposure
             .entry_points
             .iter()
@@ -269,90 +322,74 @@ impl<'t> Traefik<'t> {
             let text =
                 "the `middlewares` of all entry points of the router apply to both HTTP and HTTPS";
             self.output
-                .report(Effect::Breaking, &router.position, text, &base);
+                .report(Effect::Breaking, &router.position, text, base);
         }
 
-        let middlewares = defaults
+        defaults
             .concat()
             .into_iter()
-            .chain(texts(router, "middlewares"));
-        let middlewares: Vec<String> = middlewares
+            .chain(texts(router, "middlewares"))
             .map(|middleware| qualify(&middleware, name))
-            .collect();
-        let mut rules: Vec<Rule> = Vec::new();
-        for alternative in alternatives {
-            let condition = Condition {
-                scheme,
-                ..alternative.condition
-            };
-            let mut rule = Rule {
-                hosts: alternative.hosts,
-                is_synthetic: !rules.is_empty(),
-                ..base.clone()
-            };
-            rule.conditions = vec![condition];
-            if exposure.tls.iter().any(|tls| {
-                tls.text("certresolver")
-                    .is_some_and(|name| !name.is_empty())
-            }) {
-                self.output.order_certificate(&rule.hosts, &router.position);
-            }
-            for path in alternative.excluded {
-                rule.refused.extend(path.to_expression());
-                rule.excluded.push(path);
-                let text =
-                    "paths that the rule excludes with `!` get 403, unless a route names them";
-                self.output
-                    .report(Effect::Changed, &router.position, text, &rule);
-            }
+            .collect()
+    }
 
-            if rule.hosts.iter().any(|host| host.contains('*')) {
-                let text = "`HostRegexp` has become a wildcard, which takes all subdomains";
-                self.output
-                    .report(Effect::Changed, &router.position, text, &rule);
-            }
-            if !alternative.addresses.is_empty() {
-                let text = "`ClientIP` in the rule of the router: use the policy `ip`";
-                rule.close_without_fallback(&router.position, text);
-            }
-
-            let before = rule.problems.len();
-            if let Some(service) = router.text("service") {
-                self.service(&qualify(service, name), &mut rule);
-            }
-
-            let of_service = before..rule.problems.len();
-            self.apply(middlewares.clone(), &mut rule);
-            // No request reaches the service of a router that only redirects.
-            if rule.treatment.responds_directly() && scheme == Some("http") {
-                rule.problems.drain(of_service);
-            }
-            if rule.treatment.https_redirect {
-                let text = "requests over HTTP are redirected to HTTPS with status 308";
-                self.output
-                    .report(Effect::Changed, &router.position, text, &rule);
-            }
-            if rule.treatment.action.is_empty() && rule.problems.is_empty() {
-                rule.close(&router.position, "the router has no service");
-            }
-            if !rule.treatment.responds_directly() {
-                rule.treatment.request.describe_client();
-                let text = "targets no longer get `X-Forwarded-Server`, the host name of Traefik";
-                self.output
-                    .report(Effect::Changed, &router.position, text, &rule);
-            }
-            rules.push(rule);
+    /// Restricts a rule to the requests of an alternative.
+    fn set_conditions(&mut self, alternative: Alternative, router: &Node, rule: &mut Rule) {
+        rule.hosts = alternative.hosts;
+        rule.conditions = vec![alternative.condition];
+        for path in alternative.excluded {
+            rule.refused.extend(path.to_expression());
+            rule.excluded.push(path);
+            let text = "paths that the rule excludes with `!` get 403, unless a route names them";
+            self.output
+                .report(Effect::Changed, &router.position, text, rule);
         }
 
-        self.report_unread("the router", router, &[], &base);
-        for config in exposure
-            .entry_points
-            .iter()
-            .filter_map(|entry_point| entry_point.config)
-        {
-            self.report_unread("the entry point", config, &["asdefault", "tls"], &base);
+        if rule.hosts.iter().any(|host| host.contains('*')) {
+            let text = "`HostRegexp` has become a wildcard, which takes all subdomains";
+            self.output
+                .report(Effect::Changed, &router.position, text, rule);
         }
-        rules
+        if !alternative.addresses.is_empty() {
+            let text = "`ClientIP` in the rule of the router: use the policy `ip`";
+            rule.close_without_fallback(&router.position, text);
+        }
+    }
+
+    /// Applies the service and the middlewares of a router to a rule with one condition.
+    fn set_treatment(
+        &mut self,
+        name: &str,
+        router: &Node,
+        middlewares: &[String],
+        rule: &mut Rule,
+    ) {
+        let earlier_problems = rule.problems.len();
+        if let Some(service) = router.text("service") {
+            self.service(&qualify(service, name), rule);
+        }
+        let service_problems = earlier_problems..rule.problems.len();
+
+        self.apply(middlewares.to_vec(), rule);
+        // No request reaches the service of a router that only redirects.
+        if rule.treatment.responds_directly() && rule.conditions[0].scheme == Some("http") {
+            rule.problems.drain(service_problems);
+        }
+
+        if rule.treatment.https_redirect {
+            let text = "requests over HTTP are redirected to HTTPS with status 308";
+            self.output
+                .report(Effect::Changed, &router.position, text, rule);
+        }
+        if rule.treatment.action.is_empty() && rule.problems.is_empty() {
+            rule.close(&router.position, "the router has no service");
+        }
+        if !rule.treatment.responds_directly() {
+            rule.treatment.request.describe_client();
+            let text = "targets no longer get `X-Forwarded-Server`, the host name of Traefik";
+            self.output
+                .report(Effect::Changed, &router.position, text, rule);
+        }
     }
 
     /// Closes the rule if its TLS options ask for client certificates.
@@ -389,22 +426,25 @@ impl<'t> Traefik<'t> {
         let Some(service) = self.find("services", name, rule) else {
             return;
         };
+
         if let Some(weighted) = service.get("weighted") {
-            let upstreams = weighted.list("services").iter().filter_map(|part| {
+            let mut upstreams = Vec::new();
+            for part in weighted.list("services") {
                 let name = qualify(part.text("name").unwrap_or_default(), name);
                 let weight = part.number("weight").unwrap_or(1);
-                let service = self.find("services", &name, rule)?;
-                Some(json!({"upstream": self.upstream(&name, service, rule)?, "weight": weight}))
-            });
-            let upstreams = Value::Array(upstreams.collect());
+                let Some(service) = self.find("services", &name, rule) else {
+                    continue;
+                };
+                if let Some(upstream) = self.upstream(&name, service, rule) {
+                    upstreams.push(json!({"upstream": upstream, "weight": weight}));
+                }
+            }
             rule.treatment
                 .action
-                .insert("upstreams".to_owned(), upstreams);
+                .insert("upstreams".to_owned(), upstreams.into());
             self.report_unread("the service", service, &[], rule);
         } else if let Some(upstream) = self.upstream(name, service, rule) {
-            rule.treatment
-                .action
-                .insert("upstream".to_owned(), json!(upstream));
+            rule.treatment.forward_to(&upstream);
         }
     }
 
@@ -418,27 +458,21 @@ impl<'t> Traefik<'t> {
             return None;
         };
 
-        let servers = balancer.list("servers").iter();
+        let servers = balancer.list("servers");
         let addresses: Vec<Address> = servers
+            .iter()
             .filter_map(|server| Address::parse(server.text("url")?))
             .collect();
-        let Some(first) = addresses
-            .first()
-            .filter(|_| addresses.len() == balancer.list("servers").len())
-        else {
-            rule.close(
-                &balancer.position,
-                "the `url` of a server can't be read. Replace variables before the import",
-            );
+        if addresses.is_empty() || addresses.len() != servers.len() {
+            let text = "the `url` of a server can't be read. Replace variables before the import";
+            rule.close(&balancer.position, text);
             return None;
-        };
+        }
+        let first = &addresses[0];
 
-        let transport = match balancer
-            .text("serverstransport")
-            .filter(|name| *name != "default@internal")
-        {
+        let transport = match balancer.text("serverstransport") {
+            None | Some("default@internal") => self.sources.settings.get("serverstransport"),
             Some(transport) => self.find("serverstransports", &qualify(transport, name), rule),
-            None => self.sources.settings.get("serverstransport"),
         };
         let skips_check = transport.is_some_and(|transport| transport.is_on("insecureskipverify"));
         let mut upstream = first.upstream(!skips_check);
@@ -446,30 +480,15 @@ impl<'t> Traefik<'t> {
             Some(weight) => json!({"address": address.target(), "weight": weight}),
             None => json!({"address": address.target()}),
         };
-        upstream["targets"] = addresses
-            .iter()
-            .zip(balancer.list("servers"))
-            .map(target)
-            .collect();
+        upstream["targets"] = addresses.iter().zip(servers).map(target).collect();
         upstream["timeout"] = json!({"response": RESPONSE_TIMEOUT});
         if let Some(transport) = transport {
             self.report_unread("`serversTransport`", transport, &[], rule);
         }
-        if let Some(check) = balancer.get("healthcheck") {
-            let mut active = json!({"http": {"path": check.text("path").unwrap_or("/")}});
-            for field in ["interval", "timeout"] {
-                if let Some(time) = check
-                    .text(field)
-                    .and_then(|time| model::duration::parse(time).ok())
-                {
-                    active[field] = json!(milliseconds(
-                        u64::try_from(time.as_millis()).unwrap_or(5_000).max(100)
-                    ));
-                }
-            }
-            upstream["health"] = json!({"active": active});
-        }
 
+        if let Some(check) = balancer.get("healthcheck") {
+            upstream["health"] = json!({"active": active_check(check)});
+        }
         if let Some(cookie) = balancer.at(&["sticky", "cookie"]) {
             let name = cookie.text("name").unwrap_or("phalanx-target");
             upstream["sticky"] = json!({"cookie": name});
@@ -479,11 +498,7 @@ impl<'t> Traefik<'t> {
         }
 
         // Without this option, Traefik ignores the path in a URL.
-        if balancer
-            .list("servers")
-            .iter()
-            .any(|server| server.is_on("preservepath"))
-        {
+        if servers.iter().any(|server| server.is_on("preservepath")) {
             rule.close(
                 &balancer.position,
                 "`preservePath` has no equivalent. Use `request.path` of the route",
@@ -498,4 +513,17 @@ impl<'t> Traefik<'t> {
             &service.position,
         ))
     }
+}
+
+fn active_check(check: &Node) -> Value {
+    let mut active = json!({"http": {"path": check.text("path").unwrap_or("/")}});
+    for field in ["interval", "timeout"] {
+        if let Some(text) = check.text(field)
+            && let Ok(time) = model::duration::parse(text)
+        {
+            let time_ms = u64::try_from(time.as_millis()).unwrap_or(CHECK_MS_FALLBACK);
+            active[field] = json!(milliseconds(time_ms.max(CHECK_MS_MIN)));
+        }
+    }
+    active
 }

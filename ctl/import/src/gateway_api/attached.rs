@@ -1,21 +1,17 @@
 //! Translates the other objects that affect a route: gateways, listeners and attached policies.
 
-use super::{Manifests, name, refers_to};
+use super::{Manifests, name, refers_to, spec_list};
 use crate::{Effect, node::Node, rule::Rule};
 
 impl Manifests<'_> {
     /// Reports the setup that gateways need besides routes.
     pub(super) fn report_gateways(&mut self) {
-        let gateways = self.objects.iter().filter(|(kind, _)| *kind == "Gateway");
-        for (_, gateway) in gateways {
-            let listeners = gateway
-                .get("spec")
-                .into_iter()
-                .flat_map(|spec| spec.list("listeners"));
-            for secret in listeners
+        for gateway in self.gateways() {
+            let secrets = spec_list(gateway, "listeners")
+                .iter()
                 .filter_map(|listener| listener.get("tls"))
-                .flat_map(|tls| tls.list("certificateRefs"))
-            {
+                .flat_map(|tls| tls.list("certificateRefs"));
+            for secret in secrets {
                 let name = secret.text("name").unwrap_or_default();
                 let text = format!(
                     "store the certificate in the secret `{name}` with `gwctl certificate add`"
@@ -34,40 +30,33 @@ impl Manifests<'_> {
         listeners: &[&Node],
         rule: &mut Rule,
     ) {
-        let parents = route
-            .get("spec")
-            .map_or(&[][..], |spec| spec.list("parentRefs"));
-        let gateways = self.objects.iter().filter(|(kind, gateway)| {
-            *kind == "Gateway"
-                && parents
-                    .iter()
-                    .any(|parent| refers_to(parent, route, gateway))
+        let parents = spec_list(route, "parentRefs");
+        let mut gateways = self.gateways();
+        let gateway_count = gateways.len();
+        gateways.retain(|gateway| {
+            parents
+                .iter()
+                .any(|parent| refers_to(parent, route, gateway))
         });
-        let gateways: Vec<&Node> = gateways.map(|(_, gateway)| *gateway).collect();
-        if self
-            .objects
-            .iter()
-            .filter(|(kind, _)| *kind == "Gateway")
-            .count()
-            > gateways.len()
-        {
+        if gateways.len() < gateway_count {
             let text = "the routes of all gateways have the same addresses here. Protect internal \
                         ones with a policy `ip`";
             self.output
                 .report(Effect::Breaking, &route.position, text, rule);
         }
 
-        let of_gateways = gateways
+        let gateway_checks = gateways
             .iter()
             .filter_map(|gateway| gateway.at(&["spec", "tls", "frontend"]));
-        let of_listeners = listeners
+        let listener_checks = listeners
             .iter()
             .filter_map(|listener| listener.at(&["tls", "frontendValidation"]));
-        for check in of_gateways.chain(of_listeners) {
+        for check in gateway_checks.chain(listener_checks) {
             let text = "for client certificates, use `gwctl certificate set --client-ca` and the \
                         policy `client-certificate`";
             rule.close_without_fallback(&check.position, text);
         }
+
         for (kind, policy) in &self.objects {
             let Some(spec) = policy.get("spec") else {
                 continue;
@@ -82,12 +71,8 @@ impl Manifests<'_> {
                     .any(|backend| backend.text("name") == target.text("name")),
                 _ => refers_to(target, policy, route),
             };
-            if spec
-                .list("targetRefs")
-                .iter()
-                .chain(spec.list("targetRef"))
-                .any(applies)
-            {
+            let mut targets = spec.list("targetRefs").iter().chain(spec.list("targetRef"));
+            if targets.any(applies) {
                 let text = format!(
                     "the {kind} `{}` is not imported. Use a policy, or `tls` of the upstream",
                     name(policy)

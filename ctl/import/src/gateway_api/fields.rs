@@ -6,6 +6,18 @@ use serde_json::{Value, json};
 
 use crate::node::Node;
 
+const NUMBER_FIELDS: [&str; 9] = [
+    "port",
+    "weight",
+    "attempts",
+    "codes",
+    "statusCode",
+    "percent",
+    "numerator",
+    "denominator",
+    "maxAge",
+];
+
 /// Returns the names of the fields of an object, separated by spaces. `key` leads to the object.
 fn fields(key: &str) -> &'static str {
     match key {
@@ -37,19 +49,17 @@ fn fields(key: &str) -> &'static str {
 /// Returns a value with the types that the API server would give it. `key` leads to the value.
 pub(super) fn to_json(key: &str, node: &Node) -> Value {
     if let Some(text) = node.as_text() {
-        let numbers = "port weight attempts codes statusCode percent numerator denominator maxAge";
-        let number = text
-            .parse::<u64>()
-            .ok()
-            .filter(|_| numbers.split(' ').any(|name| name == key));
-        return number.map_or_else(|| json!(text), Value::from);
+        return match text.parse::<u64>() {
+            Ok(number) if NUMBER_FIELDS.contains(&key) => json!(number),
+            _ => json!(text),
+        };
     }
 
     let mut object = json!({});
-    for (field, value) in fields(key)
-        .split(' ')
-        .filter_map(|field| Some((field, node.get(field)?)))
-    {
+    for field in fields(key).split(' ') {
+        let Some(value) = node.get(field) else {
+            continue;
+        };
         object[field] = match field {
             "allowCredentials" => json!(node.is_on(field)),
             "matches" | "filters" | "backendRefs" | "headers" | "queryParams" | "set" | "add"

@@ -1,15 +1,18 @@
-//! The listeners of a route, without those that may be internal.
+//! The listeners of a route, except for listeners that may be internal.
 
 use std::net::{IpAddr, SocketAddr};
 
 use kubernetes::Reference;
 
-use super::{Manifests, fields::to_json, hosts, name, refers_to};
+use super::{Manifests, fields::to_json, hosts, name, refers_to, spec_list};
 use crate::{
     listener::{self, INTERNAL, Listener, Reach},
     node::Node,
     rule::Rule,
 };
+
+/// Words by which users and cloud providers mark an internal load balancer.
+const PRIVATE_WORDS: [&str; 4] = ["internal", "private", "intranet", "rilb"];
 
 fn is_http(listener: &Node) -> bool {
     matches!(listener.text("protocol"), Some("HTTP" | "HTTPS"))
@@ -28,8 +31,6 @@ fn selects(parent: &Node, listener: &Node) -> bool {
 
 /// True if the name, the class or an annotation of a gateway asks for an internal load balancer.
 fn is_private(gateway: &Node) -> bool {
-    let words = ["internal", "private", "intranet", "rilb"];
-    let has_word = |text: &str| words.into_iter().any(|word| text.contains(word));
     let class = gateway
         .at(&["spec", "gatewayClassName"])
         .and_then(Node::as_text)
@@ -42,26 +43,32 @@ fn is_private(gateway: &Node) -> bool {
         .into_iter()
         .flatten()
         .flat_map(|owner| owner.entries("annotations"));
-    let is_marker = |(key, value): (&str, &Node)| {
-        let key = key.rsplit('/').next().unwrap_or(key);
-        let value = value.as_text().unwrap_or_default().to_ascii_lowercase();
-        words.contains(&value.as_str())
-            || key.contains("balancer") && has_word(key) && value != "false"
-    };
-    has_word(name(gateway)) || has_word(class) || annotations.any(is_marker)
+    has_private_word(name(gateway))
+        || has_private_word(class)
+        || annotations.any(|(key, value)| is_private_annotation(key, value))
+}
+
+fn is_private_annotation(key: &str, value: &Node) -> bool {
+    let key = key.rsplit('/').next().unwrap_or(key);
+    let value = value.as_text().unwrap_or_default().to_ascii_lowercase();
+    let is_private_switch = key.contains("balancer") && has_private_word(key);
+    PRIVATE_WORDS.contains(&value.as_str()) || (is_private_switch && value != "false")
+}
+
+fn has_private_word(text: &str) -> bool {
+    PRIVATE_WORDS.into_iter().any(|word| text.contains(word))
 }
 
 /// Returns the addresses of a listener of a gateway.
 fn addresses(gateway: &Node, listener: &Node) -> Vec<Listener> {
     // A TCP route keeps a port of its own.
-    let port = listener.number("port").filter(|_| is_http(listener));
-    let port = port.and_then(|port| u16::try_from(port).ok()).unwrap_or(80);
-    let given = gateway
-        .get("spec")
-        .into_iter()
-        .flat_map(|spec| spec.list("addresses"));
-    let ips = given.filter_map(|address| address.text("value")?.parse::<IpAddr>().ok());
-    let mut all: Vec<Listener> = ips
+    let port = match listener.number("port") {
+        Some(port) if is_http(listener) => u16::try_from(port).unwrap_or(80),
+        _ => 80,
+    };
+    let mut all: Vec<Listener> = spec_list(gateway, "addresses")
+        .iter()
+        .filter_map(|address| address.text("value")?.parse::<IpAddr>().ok())
         .map(|ip| Listener::parse(&SocketAddr::new(ip, port).to_string()))
         .collect();
 
@@ -82,8 +89,8 @@ fn addresses(gateway: &Node, listener: &Node) -> Vec<Listener> {
 }
 
 impl<'m> Manifests<'m> {
-    /// Returns the listeners to which a route is attached, without those that are less public than
-    /// the others. Reports the route and returns `None` if it may be internal.
+    /// Returns the most public listeners to which a route is attached. Reports the route and
+    /// returns `None` if it may be internal.
     pub(super) fn listeners(&mut self, route: &Node, spec: &Node) -> Option<Vec<&'m Node>> {
         let is_http_route = matches!(route.text("kind"), Some("HTTPRoute" | "GRPCRoute"));
         let fits = |listener: &Node| {
@@ -91,18 +98,16 @@ impl<'m> Manifests<'m> {
         };
         let mut attached: Vec<(&'m Node, Listener)> = Vec::new();
         let mut all = Vec::<Listener>::new();
-        for &(_, gateway) in self.objects.iter().filter(|(kind, _)| *kind == "Gateway") {
-            for listener in gateway
-                .get("spec")
-                .into_iter()
-                .flat_map(|spec| spec.list("listeners"))
-            {
+        for gateway in self.gateways() {
+            for listener in spec_list(gateway, "listeners") {
                 let is_parent =
                     |parent: &Node| refers_to(parent, route, gateway) && selects(parent, listener);
-                let found = addresses(gateway, listener);
-                all.extend(found.iter().filter(|_| is_http(listener)).cloned());
+                let addresses = addresses(gateway, listener);
+                if is_http(listener) {
+                    all.extend_from_slice(&addresses);
+                }
                 if spec.list("parentRefs").iter().any(is_parent) {
-                    attached.extend(found.into_iter().map(|address| (listener, address)));
+                    attached.extend(addresses.into_iter().map(|address| (listener, address)));
                 }
             }
         }
@@ -119,7 +124,7 @@ impl<'m> Manifests<'m> {
             }
         }
 
-        kept.dedup_by(|one, other| std::ptr::eq(*one, *other));
+        kept.dedup_by(|left, right| std::ptr::eq(*left, *right));
         if !own.is_empty() && !kept.iter().copied().any(fits) {
             let text = format!(
                 "this route {INTERNAL}. To open it, import it in a file with only its own gateway \

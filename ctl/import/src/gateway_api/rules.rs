@@ -37,6 +37,7 @@ impl Translator<'_> {
             .iter()
             .map(|entry| condition(entry, self.rule))
             .collect();
+
         match kubernetes::rule::action(kind, &value, self) {
             Ok(action) => treat(self.rule, &action.to_json()),
             Err(error) => self.rule.close_itself(error.to_string()),
@@ -56,8 +57,7 @@ impl References for Translator<'_> {
             .find(|node| node.text("name") == Some(name.as_str()));
         let position = &node.unwrap_or(self.node).position;
         if let Some(kind) = kind
-            .as_deref()
-            .filter(|kind| !matches!(*kind, "Service" | "ServiceImport"))
+            && !matches!(kind.as_str(), "Service" | "ServiceImport")
         {
             self.rule.close(
                 position,
@@ -116,13 +116,14 @@ fn treat(rule: &mut Rule, action: &Value) {
     treatment.request = from_value(request["headers"].clone()).unwrap_or_default();
     treatment.response = from_value(action["response"]["headers"].clone()).unwrap_or_default();
     treatment.host = request["host"].as_str().map(str::to_ascii_lowercase);
-    treatment.rewrite = match (
-        request["path"]["prefix"].as_str(),
-        request["path"]["full"].as_str(),
-    ) {
-        (Some(prefix), _) => Rewrite::Prefix(prefix.trim_end_matches('/').to_owned()),
-        (None, full) => full.map_or(Rewrite::None, |full| Rewrite::Full(full.to_owned())),
+    treatment.rewrite = if let Some(prefix) = request["path"]["prefix"].as_str() {
+        Rewrite::Prefix(prefix.trim_end_matches('/').to_owned())
+    } else if let Some(full) = request["path"]["full"].as_str() {
+        Rewrite::Full(full.to_owned())
+    } else {
+        Rewrite::None
     };
+
     treatment.action = action.as_object().cloned().unwrap_or_default();
     treatment
         .action

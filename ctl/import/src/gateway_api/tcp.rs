@@ -21,11 +21,10 @@ impl<'m> Manifests<'m> {
                 .skip(&route.position, name(route), NO_COMMON_HOST);
         };
 
-        let backends = spec
+        let backends: Value = spec
             .list("rules")
             .iter()
-            .flat_map(|rule| rule.list("backendRefs"));
-        let backends: Value = backends
+            .flat_map(|rule| rule.list("backendRefs"))
             .map(|backend| to_json("backendRefs", backend))
             .collect();
         let node = spec.list("rules").first().unwrap_or(spec);
@@ -44,14 +43,30 @@ impl<'m> Manifests<'m> {
         .map_err(|error| error.to_string());
 
         // A TCP route can't be closed.
-        let mut object = match rule
-            .problems
-            .pop()
-            .map_or(action, |problem| Err(problem.text))
-        {
+        if let Some(problem) = rule.problems.last() {
+            return self
+                .output
+                .skip(&route.position, name(route), &problem.text);
+        }
+        let mut object = match action {
             Ok(action) => action.to_json(),
             Err(error) => return self.output.skip(&route.position, name(route), &error),
         };
+
+        self.set_tcp_listeners(kind, route, &listeners, &mut object);
+        put(&mut object, "hosts", hosts);
+        self.output
+            .add_tcp_route(name(route), object, &route.position);
+    }
+
+    /// Sets `listeners` of a TCP route, and reports the listeners that the nodes need.
+    fn set_tcp_listeners(
+        &mut self,
+        kind: &str,
+        route: &Node,
+        listeners: &[&Node],
+        object: &mut Value,
+    ) {
         let names: Vec<String> = listeners
             .iter()
             .filter_map(|listener| listener.text("name").map(crate::text::name))
@@ -79,8 +94,5 @@ impl<'m> Manifests<'m> {
             self.output.report_step(&route.position, text);
             object["listeners"] = json!([listener]);
         }
-        put(&mut object, "hosts", hosts);
-        self.output
-            .add_tcp_route(name(route), object, &route.position);
     }
 }

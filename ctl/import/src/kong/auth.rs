@@ -4,7 +4,7 @@ use model::Kind;
 use serde_json::{Value, json};
 
 use super::{Kong, identity, is_named, reference};
-use crate::{Effect, SourcePosition, field::put, node::Node, rule::Rule};
+use crate::{Effect, SourcePosition, node::Node, rule::Rule};
 
 /// The credentials that a route accepts.
 #[derive(Debug, Default)]
@@ -22,11 +22,11 @@ impl AuthPlugins {
     /// Adds a plugin with its policies. A single accepted credential is enough.
     pub(super) fn add(&mut self, policies: Vec<String>, config: &Node) {
         self.plugins.push(policies);
-        self.anonymous.extend(
-            reference(config, "anonymous")
-                .filter(|name| !name.is_empty())
-                .map(str::to_owned),
-        );
+        if let Some(name) = reference(config, "anonymous")
+            && !name.is_empty()
+        {
+            self.anonymous.push(name.to_owned());
+        }
         self.position.get_or_insert_with(|| config.position.clone());
     }
 }
@@ -47,14 +47,16 @@ impl Kong<'_> {
         let hide = config.is_on("hide_credentials");
         let mut policies = Vec::new();
         for (from, field) in [("header", "key_in_header"), ("query", "key_in_query")] {
-            for name in names.iter().filter(|_| config.flag(field) != Some(false)) {
+            if config.flag(field) == Some(false) {
+                continue;
+            }
+            let policy_name = format!("key-in-{from}");
+            for name in &names {
                 let policy = json!({"type": "api-key", "in": {from: name}, "hide": hide});
-                policies.push(self.output.share(
-                    Kind::Policy,
-                    &format!("key-in-{from}"),
-                    policy,
-                    position,
-                ));
+                let policy = self
+                    .output
+                    .share(Kind::Policy, &policy_name, policy, position);
+                policies.push(policy);
             }
         }
 
@@ -89,16 +91,16 @@ impl Kong<'_> {
                 .root
                 .list("consumers")
                 .iter()
-                .find(|one| is_named(one, Some(name.as_str())))?;
+                .find(|consumer| is_named(consumer, Some(name.as_str())))?;
             let own: Vec<_> = self
                 .plugins
                 .iter()
                 .filter(|plugin| plugin.is_for(consumer))
                 .collect();
-            if own
+            let is_terminated = own
                 .iter()
-                .any(|plugin| plugin.name == "request-termination" && plugin.scope().is_none())
-            {
+                .any(|plugin| plugin.name == "request-termination" && plugin.scope().is_none());
+            if is_terminated {
                 accepts = false;
             } else if !own.is_empty() || !self.credentials(consumer, "acls").is_empty() {
                 return None;
@@ -124,44 +126,35 @@ impl Kong<'_> {
             return rule.close(&position, text);
         };
 
-        let optional = anonymous.len();
-        if let ([kind], false, true) = (&keys[..], allows_anonymous, self.has_passwords_and_keys())
+        if self.has_passwords_and_keys()
+            && !allows_anonymous
+            && let [kind] = &keys[..]
         {
             let only = json!({"type": "authorize", "allow": [{"groups": [kind]}]});
             self.output
                 .attach(rule, &format!("only-{kind}"), only, &position);
         }
 
-        let policies = &mut rule.treatment.policies;
         // If all plugins allow anonymous access, one credential is enough. Otherwise, all are
         // needed.
-        let groups = match optional {
-            0 => plugins,
-            _ if optional == plugins.len() => vec![plugins.concat()],
-            _ => {
-                return rule.close(
-                    &position,
-                    "some plugins for credentials are optional, and others are not",
-                );
-            }
+        let groups = if anonymous.is_empty() {
+            plugins
+        } else if anonymous.len() == plugins.len() {
+            vec![plugins.concat()]
+        } else {
+            let text = "some plugins for credentials are optional, and others are not";
+            return rule.close(&position, text);
         };
         for group in groups {
-            match &group[..] {
-                [only] if !allows_anonymous => policies.push(only.clone()),
-                _ => {
-                    let name = if allows_anonymous {
-                        "optional-credentials"
-                    } else {
-                        "credentials"
-                    };
-                    let mut policy = json!({"type": "any-of", "policies": group});
-                    put(
-                        &mut policy,
-                        "otherwise",
-                        allows_anonymous.then_some("anonymous"),
-                    );
-                    policies.push(self.output.share(Kind::Policy, name, policy, &position));
-                }
+            if allows_anonymous {
+                let policy = json!({"type": "any-of", "policies": group, "otherwise": "anonymous"});
+                self.output
+                    .attach(rule, "optional-credentials", policy, &position);
+            } else if let [only] = &group[..] {
+                rule.treatment.policies.push(only.clone());
+            } else {
+                let policy = json!({"type": "any-of", "policies": group});
+                self.output.attach(rule, "credentials", policy, &position);
             }
         }
 
@@ -175,16 +168,13 @@ impl Kong<'_> {
     pub(super) fn acl(&mut self, position: &SourcePosition, config: &Node, rule: &mut Rule) {
         let mut policy = json!({"type": "authorize"});
         for (field, old) in [("allow", "whitelist"), ("deny", "blacklist")] {
-            let groups = [config.texts(field), config.texts(old)].concat();
-            let groups: Vec<String> = groups
-                .iter()
-                .map(|group| self.output.ensure(Kind::Group, group))
-                .collect();
-            put(
-                &mut policy,
-                field,
-                (!groups.is_empty()).then(|| json!([{"groups": groups}])),
-            );
+            let mut groups = Vec::new();
+            for group in [config.texts(field), config.texts(old)].concat() {
+                groups.push(self.output.ensure(Kind::Group, &group));
+            }
+            if !groups.is_empty() {
+                policy[field] = json!([{"groups": groups}]);
+            }
         }
 
         self.output.attach(rule, "acl", policy, position);
@@ -208,11 +198,9 @@ impl Kong<'_> {
                 .root
                 .list("consumers")
                 .iter()
-                .find(|one| plugin.is_for(one));
-            let Some(name) = node
-                .and_then(|node| self.consumers.get(&identity(node)))
-                .cloned()
-            else {
+                .find(|node| plugin.is_for(node));
+            let name = node.and_then(|node| self.consumers.get(&identity(node)));
+            let Some(name) = name.cloned() else {
                 let text = format!(
                     "the plugin `{}` for `{consumer}` is left out. Use a group",
                     plugin.name
@@ -222,31 +210,13 @@ impl Kong<'_> {
             };
 
             let config = plugin.config();
-            let is_short = plugin.name == "rate-limiting"
+            let is_rate_limit = plugin.name == "rate-limiting"
                 && config.get("month").or(config.get("year")).is_none();
-            let limits = self.limit_fields(&config).filter(|_| is_short);
-            if let Some(limits) = limits.filter(|_| !self.limits.is_empty()) {
-                let text = "the limit of a consumer replaces the limits of all routes that have \
-                            one, and of no others";
-                self.output.report_change(position, text);
-                let is_rate = |name: &&String| self.output.has_policy(name, "rate-limit");
-                let policies = self.limits.values().flatten().filter(is_rate);
-                let policies: Value = policies
-                    .map(|policy| (policy.clone(), limits.clone()))
-                    .collect();
-                let preferred_name = format!("{name}-limits");
-                let group = json!({"policies": policies});
-                let group = self.output.add(
-                    Kind::Group,
-                    &preferred_name,
-                    group,
-                    vec![position.to_string()],
-                );
-                self.output.edit(Kind::Consumer, &name, |consumer| {
-                    // Prepend the group, because the first group with a limit wins.
-                    let groups = consumer["groups"].as_array().cloned().unwrap_or_default();
-                    consumer["groups"] = std::iter::once(json!(group)).chain(groups).collect();
-                });
+            if let Some(limits) = self.limit_fields(&config)
+                && is_rate_limit
+                && !self.limits.is_empty()
+            {
+                self.override_limits(&name, &limits, position);
                 continue;
             }
 
@@ -262,5 +232,31 @@ impl Kong<'_> {
                 self.output.findings.add(Effect::Breaking, position, text);
             }
         }
+    }
+
+    /// Gives a consumer a group that replaces the limits of all policies `rate-limit`.
+    fn override_limits(&mut self, consumer: &str, limits: &Value, position: &SourcePosition) {
+        let text = "the limit of a consumer replaces the limits of all routes that have one, and \
+                    of no others";
+        self.output.report_change(position, text);
+
+        let policies: Value = self
+            .limits
+            .values()
+            .flatten()
+            .filter(|policy| self.output.has_policy(policy, "rate-limit"))
+            .map(|policy| (policy.clone(), limits.clone()))
+            .collect();
+        let group = self.output.add(
+            Kind::Group,
+            &format!("{consumer}-limits"),
+            json!({"policies": policies}),
+            vec![position.to_string()],
+        );
+        self.output.edit(Kind::Consumer, consumer, |consumer| {
+            // Prepend the group, because the first group with a limit wins.
+            let groups = consumer["groups"].as_array().cloned().unwrap_or_default();
+            consumer["groups"] = std::iter::once(json!(group)).chain(groups).collect();
+        });
     }
 }

@@ -9,49 +9,60 @@ use crate::{
     Effect, SourcePosition,
     field::put,
     node::Node,
-    rule::{Headers, Rewrite, Rule},
+    rule::{CORS_AGE_MAX_S, Headers, Rewrite, Rule},
     text::{literal, milliseconds},
 };
 
-/// Splits `name:value`.
-fn pairs(node: &Node, verb: &str, part: &str) -> Vec<(String, String)> {
-    let texts = node
+/// The default methods of the plugin `cors`, without `CONNECT`.
+const CORS_METHODS: [&str; 8] = [
+    "GET", "HEAD", "PUT", "PATCH", "POST", "DELETE", "OPTIONS", "TRACE",
+];
+
+/// Returns the entries of a transformer's list, such as `remove.headers`.
+fn entries(config: &Node, verb: &str, part: &str) -> Vec<String> {
+    config
         .get(verb)
         .map(|verb| verb.texts(part))
-        .unwrap_or_default();
-    let pairs = texts.iter().filter_map(|text| text.split_once(':'));
-    pairs
+        .unwrap_or_default()
+}
+
+/// Returns the entries of the form `name:value`, with names in lower case.
+fn pairs(config: &Node, verb: &str, part: &str) -> Vec<(String, String)> {
+    entries(config, verb, part)
+        .iter()
+        .filter_map(|text| text.split_once(':'))
         .map(|(name, value)| (name.trim().to_ascii_lowercase(), value.trim().to_owned()))
         .collect()
+}
+
+/// Returns the expression for each header of a verb. Headers without one are added to `unknown`.
+fn header_expressions(
+    config: &Node,
+    verb: &str,
+    unknown: &mut BTreeSet<String>,
+) -> BTreeMap<String, String> {
+    let mut expressions = BTreeMap::new();
+    for (name, value) in pairs(config, verb, "headers") {
+        if let Some(expression) = template::translate(&value) {
+            expressions.insert(name, expression);
+        } else {
+            unknown.insert(name);
+        }
+    }
+    expressions
 }
 
 /// Translates header changes. Returns the headers whose values can't be translated. These headers
 /// are also removed, so that clients can't spoof them.
 fn change_headers(config: &Node, message: &str, headers: &mut Headers) -> BTreeSet<String> {
-    let removed = config
-        .get("remove")
-        .map(|remove| remove.texts("headers"))
-        .unwrap_or_default();
-    headers
-        .remove
-        .extend(removed.iter().map(|name| name.to_ascii_lowercase()));
+    for name in entries(config, "remove", "headers") {
+        headers.remove.push(name.to_ascii_lowercase());
+    }
 
     let mut unknown = BTreeSet::new();
-    let mut values = |verb: &str| {
-        let mut values = BTreeMap::new();
-        for (name, value) in pairs(config, verb, "headers") {
-            match template::translate(&value) {
-                Some(expression) => {
-                    values.insert(name, expression);
-                }
-                None => unknown.extend([name]),
-            }
-        }
-        values
-    };
-    let added = values("add");
-    let replaced = values("replace");
-    let appended = values("append");
+    let added = header_expressions(config, "add", &mut unknown);
+    let replaced = header_expressions(config, "replace", &mut unknown);
+    let appended = header_expressions(config, "append", &mut unknown);
 
     // Kong adds a header only if it is missing, and replaces it only if it is there.
     for name in added.keys().chain(replaced.keys()) {
@@ -59,14 +70,16 @@ fn change_headers(config: &Node, message: &str, headers: &mut Headers) -> BTreeS
         let key = literal(name);
         let expression = match (replaced.get(name), added.get(name)) {
             (_, Some(new)) if headers.remove.contains(name) => new.clone(),
-            (Some(other), Some(new)) if other == new => new.clone(),
-            (Some(other), Some(new)) => format!("{key} in {all} ? {other} : {new}"),
+            (Some(replacement), Some(new)) if replacement == new => new.clone(),
+            (Some(replacement), Some(new)) => format!("{key} in {all} ? {replacement} : {new}"),
             // `orValue` would fail if the template fails, even if the header is there.
             (None, Some(new)) if new.contains("request.") || new.contains("caller.") => {
                 format!("{key} in {all} ? {all}[{key}] : {new}")
             }
             (None, Some(new)) => format!("{all}[?{key}].orValue({new})"),
-            (Some(other), None) => format!("{all}[?{key}].optMap(old, {other}).value()"),
+            (Some(replacement), None) => {
+                format!("{all}[?{key}].optMap(old, {replacement}).value()")
+            }
             (None, None) => continue,
         };
         headers
@@ -74,16 +87,12 @@ fn change_headers(config: &Node, message: &str, headers: &mut Headers) -> BTreeS
             .insert(name.clone(), format!("{{{expression}}}"));
     }
 
-    headers.add.extend(
-        appended
-            .into_iter()
-            .map(|(name, value)| (name, format!("{{{value}}}"))),
-    );
-    unknown.extend(
-        pairs(config, "rename", "headers")
-            .into_iter()
-            .map(|(name, _)| name),
-    );
+    for (name, value) in appended {
+        headers.add.insert(name, format!("{{{value}}}"));
+    }
+    for (name, _) in pairs(config, "rename", "headers") {
+        unknown.insert(name);
+    }
     headers.remove.extend(unknown.iter().cloned());
     unknown
 }
@@ -139,32 +148,7 @@ impl Kong<'_> {
             );
         }
         if changes_part(config, "querystring") {
-            let removed = config
-                .get("remove")
-                .map(|remove| remove.texts("querystring"))
-                .unwrap_or_default();
-            let added = pairs(config, "add", "querystring")
-                .into_iter()
-                .map(|(name, value)| {
-                    let text = format!(
-                        "{{request.query[?{}].orValue({})}}",
-                        literal(&name),
-                        literal(&value)
-                    );
-                    (name, Value::from(text))
-                });
-            let query = json!({"remove": removed, "set": Value::Object(added.collect())});
-            let policy = json!({"type": "transform", "request": {"query": query}});
-            self.output.attach(rule, "query", policy, position);
-            if ["append", "rename", "replace"]
-                .iter()
-                .any(|verb| !pairs(config, verb, "querystring").is_empty())
-            {
-                rule.close(
-                    position,
-                    "this change of the query: use the policy `transform`",
-                );
-            }
+            self.change_query(position, config, rule);
         }
 
         match config.at(&["replace", "uri"]).and_then(Node::as_text) {
@@ -183,6 +167,27 @@ impl Kong<'_> {
             rule.close(
                 position,
                 "the gateway can't change methods. Let the service accept the client's",
+            );
+        }
+    }
+
+    fn change_query(&mut self, position: &SourcePosition, config: &Node, rule: &mut Rule) {
+        let mut query = json!({"remove": entries(config, "remove", "querystring"), "set": {}});
+        for (name, value) in pairs(config, "add", "querystring") {
+            let key = literal(&name);
+            let default = literal(&value);
+            query["set"][name] = format!("{{request.query[?{key}].orValue({default})}}").into();
+        }
+        let policy = json!({"type": "transform", "request": {"query": query}});
+        self.output.attach(rule, "query", policy, position);
+
+        let has_other_changes = ["append", "rename", "replace"]
+            .iter()
+            .any(|verb| !pairs(config, verb, "querystring").is_empty());
+        if has_other_changes {
+            rule.close(
+                position,
+                "this change of the query: use the policy `transform`",
             );
         }
     }
@@ -218,33 +223,24 @@ impl Kong<'_> {
             .iter()
             .map(|text| translate_origin(text, credentials))
             .collect();
-        let methods = match config.texts("methods") {
-            methods if methods.is_empty() => [
-                "GET", "HEAD", "PUT", "PATCH", "POST", "DELETE", "OPTIONS", "TRACE",
-            ]
-            .map(str::to_owned)
-            .to_vec(),
-            methods => methods
-                .into_iter()
-                .filter(|method| method != "CONNECT")
-                .collect(),
-        };
-        let headers = match config.texts("headers") {
+        let mut methods = config.texts("methods");
+        if methods.is_empty() {
+            methods.extend(CORS_METHODS.map(str::to_owned));
+        }
+        methods.retain(|method| method != "CONNECT");
+        let mut headers = config.texts("headers");
+        if headers.is_empty() {
             // By default, Kong allows all headers that the preflight requests.
-            headers if headers.is_empty() => vec!["*".to_owned(), "authorization".to_owned()],
-            headers => headers,
-        };
+            headers = vec!["*".to_owned(), "authorization".to_owned()];
+        }
+
         let mut policy =
             json!({"type": "cors", "origins": origins, "methods": methods, "headers": headers});
         put(&mut policy, "credentials", credentials.then_some(true));
         put(&mut policy, "expose", config.texts("exposed_headers"));
-        put(
-            &mut policy,
-            "max_age",
-            config
-                .number("max_age")
-                .map(|age| milliseconds(age.min(86_400) * 1_000)),
-        );
+        if let Some(age_s) = config.number("max_age") {
+            policy["max_age"] = milliseconds(age_s.min(CORS_AGE_MAX_S) * 1_000).into();
+        }
         if config.is_on("preflight_continue") {
             let text = "the gateway answers preflights itself (`preflight_continue`)";
             self.output.report(Effect::Changed, position, text, rule);

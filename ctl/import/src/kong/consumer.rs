@@ -8,6 +8,8 @@ use crate::{Effect, field::put, node::Node, text};
 
 /// The minimum length of an imported API key.
 const KEY_CHARS_MIN: usize = 8;
+/// The length of a password digest in an export: SHA-1 in hexadecimal.
+const DIGEST_CHARS: usize = 40;
 
 impl<'k> Kong<'k> {
     /// Returns a consumer's credentials of one kind, whether nested or at the top level.
@@ -16,7 +18,7 @@ impl<'k> Kong<'k> {
             .root
             .list(kind)
             .iter()
-            .filter(|one| is_named(consumer, reference(one, "consumer")));
+            .filter(|credential| is_named(consumer, reference(credential, "consumer")));
         consumer.list(kind).iter().chain(own).collect()
     }
 
@@ -31,87 +33,89 @@ impl<'k> Kong<'k> {
     pub(super) fn consumers(&mut self) {
         let root = self.root;
         for consumer in root.list("consumers") {
-            let Some(old) = consumer
+            let old = consumer
                 .text("username")
-                .or_else(|| consumer.text("custom_id"))
-            else {
+                .or_else(|| consumer.text("custom_id"));
+            if let Some(old) = old {
+                self.add_consumer(consumer, old);
+            }
+        }
+    }
+
+    /// Adds a consumer with its credentials. `old` is its name in Kong.
+    fn add_consumer(&mut self, consumer: &'k Node, old: &str) {
+        let name = self.output.add(
+            Kind::Consumer,
+            old,
+            json!({}),
+            vec![consumer.position.to_string()],
+        );
+        self.consumers.insert(identity(consumer), name.clone());
+
+        let mut groups = Vec::new();
+        for acl in self.credentials(consumer, "acls") {
+            let Some(group) = acl.text("group") else {
                 continue;
             };
+            let group = self.output.ensure(Kind::Group, group);
+            if !groups.contains(&group) {
+                groups.push(group);
+            }
+        }
 
-            let name = self.output.add(
-                Kind::Consumer,
-                old,
-                json!({}),
-                vec![consumer.position.to_string()],
-            );
-            self.consumers.insert(identity(consumer), name.clone());
-
-            let mut groups = Vec::new();
-            for group in self
-                .credentials(consumer, "acls")
-                .iter()
-                .filter_map(|acl| acl.text("group"))
-            {
-                let group = self.output.ensure(Kind::Group, group);
-                if !groups.contains(&group) {
+        let logins = self.credentials(consumer, "basicauth_credentials");
+        let keys = self.credentials(consumer, "keyauth_credentials");
+        if self.has_passwords_and_keys() {
+            for (kind, credentials) in [("key-auth", &keys), ("basic-auth", &logins)] {
+                let group = self.output.ensure(Kind::Group, kind);
+                if !credentials.is_empty() {
                     groups.push(group);
                 }
             }
+        }
 
-            let logins = self.credentials(consumer, "basicauth_credentials");
-            let keys = self.credentials(consumer, "keyauth_credentials");
-            if self.has_passwords_and_keys() {
-                for (kind, is_empty) in [
-                    ("key-auth", keys.is_empty()),
-                    ("basic-auth", logins.is_empty()),
-                ] {
-                    let group = self.output.ensure(Kind::Group, kind);
-                    groups.extend((!is_empty).then_some(group));
-                }
-            }
+        let users = logins.iter().filter_map(|login| login.text("username"));
+        let mut aliases: Vec<&str> = users.filter(|user| *user != name).collect();
+        aliases.dedup();
+        let mut object = json!({});
+        put(&mut object, "groups", groups);
+        put(&mut object, "aliases", aliases);
+        self.output
+            .edit(Kind::Consumer, &name, |empty| *empty = object);
 
-            let users = logins.iter().filter_map(|login| login.text("username"));
-            let mut aliases: Vec<&str> = users.filter(|user| *user != name).collect();
-            aliases.dedup();
-            let mut object = json!({});
-            put(&mut object, "groups", groups);
-            put(&mut object, "aliases", aliases);
-            if name != old {
-                let text = format!(
-                    "the consumer `{old}` is now `{name}`, also in the header `X-Consumer-Username`"
-                );
-                self.output
-                    .findings
-                    .add(Effect::Breaking, &consumer.position, text);
-            }
-
+        if name != old {
+            let text = format!(
+                "the consumer `{old}` is now `{name}`, also in the header `X-Consumer-Username`"
+            );
             self.output
-                .edit(Kind::Consumer, &name, |empty| *empty = object);
-            let keys = keys.iter().filter_map(|key| Some((*key, key.text("key")?)));
-            let passwords = logins
-                .iter()
-                .filter_map(|login| Some((*login, login.text("password")?)));
-            for (node, key) in keys.chain(passwords).collect::<Vec<_>>() {
-                self.key(node, &name, key);
+                .findings
+                .add(Effect::Breaking, &consumer.position, text);
+        }
+
+        for (credentials, field) in [(keys, "key"), (logins, "password")] {
+            for credential in credentials {
+                if let Some(key) = credential.text(field) {
+                    self.import_key(credential, &name, key);
+                }
             }
         }
     }
 
     /// Imports an API key or a password.
-    fn key(&mut self, node: &Node, consumer: &str, key: &str) {
+    fn import_key(&mut self, node: &Node, consumer: &str, key: &str) {
         // Exports contain password hashes instead of passwords.
         let is_digest = node.get("username").is_some()
-            && key.len() == 40
+            && key.len() == DIGEST_CHARS
             && key.bytes().all(|byte| byte.is_ascii_hexdigit());
         if is_digest || key.chars().count() < KEY_CHARS_MIN {
+            let reason = if is_digest {
+                "only a digest"
+            } else {
+                "shorter than 8 characters"
+            };
             let text = format!(
-                "a credential of {consumer} can't be imported, because it is {}: issue a new one \
-                 with `gwctl key create --consumer {consumer}`",
-                if is_digest {
-                    "only a digest"
-                } else {
-                    "shorter than 8 characters"
-                }
+                "a credential of {consumer} can't be imported, because it is {reason}: issue a \
+                 new one with `gwctl key create --consumer {consumer}`"
             );
             return self.output.report_step(&node.position, text);
         }
@@ -125,28 +129,23 @@ impl<'k> Kong<'k> {
     }
 
     pub(super) fn certificates(&mut self) {
-        for (at, certificate) in self.root.list("certificates").iter().enumerate() {
-            let (Some(chain), Some(key)) = (certificate.text("cert"), certificate.text("key"))
-            else {
+        for (index, certificate) in self.root.list("certificates").iter().enumerate() {
+            let Some(chain) = certificate.text("cert") else {
+                continue;
+            };
+            let Some(key) = certificate.text("key") else {
                 continue;
             };
 
-            let hosts: Vec<String> = certificate
+            let first_host = certificate
                 .list("snis")
                 .iter()
-                .filter_map(|sni| {
-                    sni.text("name")
-                        .or_else(|| sni.as_text())
-                        .map(str::to_owned)
-                })
-                .collect();
-            let name = hosts
-                .first()
-                .map(|host| text::name(host))
-                .filter(|name| !name.is_empty());
-            let name = self
-                .output
-                .certificate_name(&name.unwrap_or_else(|| format!("certificate-{}", at + 1)));
+                .find_map(|sni| sni.text("name").or_else(|| sni.as_text()));
+            let mut preferred_name = text::name(first_host.unwrap_or_default());
+            if preferred_name.is_empty() {
+                preferred_name = format!("certificate-{}", index + 1);
+            }
+            let name = self.output.certificate_name(&preferred_name);
             self.output.report_no_renewal(&certificate.position);
 
             // The chain needs a temporary file, because standard input carries the key.

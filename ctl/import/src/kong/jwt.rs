@@ -27,22 +27,19 @@ impl Kong<'_> {
     ) {
         let position = &plugin.position;
         let root = self.root;
-        let consumers = root.list("consumers").iter().flat_map(|consumer| {
-            self.credentials(consumer, "jwt_secrets")
-                .into_iter()
-                .map(move |credential| (consumer, credential))
-        });
-        let named = |(consumer, credential)| {
-            Some((self.consumers.get(&identity(consumer))?.clone(), credential))
-        };
-        let credentials: Vec<(String, &Node)> = consumers.filter_map(named).collect();
+        let mut credentials = Vec::new();
+        for consumer in root.list("consumers") {
+            for credential in self.credentials(consumer, "jwt_secrets") {
+                if let Some(name) = self.consumers.get(&identity(consumer)) {
+                    credentials.push((name.clone(), credential));
+                }
+            }
+        }
+
         if credentials.is_empty() {
             return self.provider(position, config, rule, auth_plugins);
         }
-        if config
-            .text("key_claim_name")
-            .is_some_and(|claim| claim != "iss")
-        {
+        if config.text("key_claim_name").unwrap_or("iss") != "iss" {
             return rule.close(
                 position,
                 "tokens are only recognised by their issuer (`iss`). Use the policy `jwt`",
@@ -51,15 +48,12 @@ impl Kong<'_> {
 
         let mut policies = Vec::new();
         for (name, credential) in credentials {
-            match self.credential_policy(&name, credential, config) {
-                Ok(policy) => policies.push(self.output.share(
-                    Kind::Policy,
-                    &format!("jwt-{name}"),
-                    policy,
-                    position,
-                )),
+            let policy = match self.credential_policy(&name, credential, config) {
+                Ok(policy) => policy,
                 Err(reason) => return rule.close(&credential.position, reason),
-            }
+            };
+            let name = format!("jwt-{name}");
+            policies.push(self.output.share(Kind::Policy, &name, policy, position));
         }
         auth_plugins.add(policies, config);
     }
@@ -86,10 +80,8 @@ impl Kong<'_> {
         self.output.report(Effect::Breaking, position, &text, rule);
 
         let policy = self.token_policy(&issuer, config, position);
-        auth_plugins.add(
-            vec![self.output.share(Kind::Policy, "jwt", policy, position)],
-            config,
-        );
+        let name = self.output.share(Kind::Policy, "jwt", policy, position);
+        auth_plugins.add(vec![name], config);
     }
 
     /// Returns the policy for the tokens of one credential.
@@ -130,6 +122,7 @@ impl Kong<'_> {
                 json!({"secret": name})
             }
         };
+
         let mut policy = self.token_policy(issuer, config, &credential.position);
         policy["keys"] = keys;
         policy["consumer"] = json!(literal(consumer));
@@ -138,40 +131,48 @@ impl Kong<'_> {
 
     /// Returns a policy for the tokens of this issuer, with the same token sources as the plugin.
     fn token_policy(&mut self, issuer: &str, config: &Node, position: &SourcePosition) -> Value {
-        let audience = self.output.options.audience.clone().unwrap_or_else(|| {
+        if self.output.options.audience.is_none() {
             let text = "access tokens need an audience, which Kong does not check: import again \
                         with `--audience NAME`. Until then, all tokens are refused";
             self.output.report_step(position, text);
-            "unknown".to_owned()
-        });
-        let from = |field: &str, default: &[&str]| match config.texts(field) {
-            names if names.is_empty() => default.iter().map(|name| (*name).to_owned()).collect(),
-            names => names,
-        };
-        let headers = from("header_names", &["authorization"]).into_iter();
-        let header = |name: String| match name.eq_ignore_ascii_case("authorization") {
-            true => json!("bearer"),
-            false => json!({"header": name}),
-        };
-        let mut positions: Vec<Value> = headers.map(header).collect();
-        positions.extend(
-            from("uri_param_names", &["jwt"])
-                .iter()
-                .map(|name| json!({"query": name})),
-        );
-        positions.extend(
-            from("cookie_names", &[])
-                .iter()
-                .map(|name| json!({"cookie": name})),
-        );
+        }
+
+        let audience = self.output.options.audience.as_deref().unwrap_or("unknown");
         json!({
             "type": "jwt",
             "issuer": issuer,
             "audience": [audience],
-            "in": positions,
+            "in": token_sources(config),
             "hide": false,
         })
     }
+}
+
+/// Returns the parts of a request in which the plugin looks for a token.
+fn token_sources(config: &Node) -> Vec<Value> {
+    let mut sources = Vec::new();
+    for name in names_or(config, "header_names", "authorization") {
+        if name.eq_ignore_ascii_case("authorization") {
+            sources.push(json!("bearer"));
+        } else {
+            sources.push(json!({"header": name}));
+        }
+    }
+    for name in names_or(config, "uri_param_names", "jwt") {
+        sources.push(json!({"query": name}));
+    }
+    for name in config.texts("cookie_names") {
+        sources.push(json!({"cookie": name}));
+    }
+    sources
+}
+
+fn names_or(config: &Node, field: &str, default: &str) -> Vec<String> {
+    let mut names = config.texts(field);
+    if names.is_empty() {
+        names.push(default.to_owned());
+    }
+    names
 }
 
 /// Converts a public key in PEM to a JSON Web Key (RFC 7518, section 6).
@@ -182,7 +183,8 @@ fn public_key(pem: &str) -> Option<Value> {
     match info.parsed().ok()? {
         PublicKey::RSA(key) => {
             let number = |bytes: &[u8]| {
-                encode(&bytes[bytes.iter().take_while(|byte| **byte == 0).count()..])
+                let leading_zeros = bytes.iter().take_while(|byte| **byte == 0).count();
+                encode(&bytes[leading_zeros..])
             };
             Some(json!({"kty": "RSA", "n": number(key.modulus), "e": number(key.exponent)}))
         }

@@ -18,13 +18,13 @@ impl Kong<'_> {
     /// Returns the fields that define the limits of a `rate-limit` policy, or `None` if the config
     /// sets no limit.
     pub(super) fn limit_fields(&self, config: &Node) -> Option<Value> {
-        let limits = PERIODS.iter().filter_map(|(period, per)| {
-            Some((
-                (*period).to_owned(),
-                json!({"requests": config.number(period)?, "per": per}),
-            ))
-        });
-        let limits: Map<String, Value> = limits.collect();
+        let mut limits = Map::new();
+        for (period, per) in PERIODS {
+            if let Some(requests) = config.number(period) {
+                limits.insert(period.to_owned(), json!({"requests": requests, "per": per}));
+            }
+        }
+
         match limits.len() {
             0 => None,
             1 => limits
@@ -69,8 +69,9 @@ impl Kong<'_> {
                 );
             }
         };
+
         let mut names = Vec::new();
-        for (kind, end, fields) in kinds {
+        for (kind, suffix, fields) in kinds {
             let Some(mut policy) = fields else { continue };
             policy["type"] = json!(kind);
             policy["by"] = by.clone();
@@ -80,12 +81,11 @@ impl Kong<'_> {
             if let Some(status) = config.number("error_code").filter(|status| *status != 429) {
                 policy["refusal"] = json!({"status": status});
             }
-            let name = format!("{}-{end}", plugin.scope().unwrap_or("all"));
-            names.push(
-                self.output
-                    .add(Kind::Policy, &name, policy, vec![position.to_string()]),
-            );
+            let name = format!("{}-{suffix}", plugin.scope().unwrap_or("all"));
+            let comments = vec![position.to_string()];
+            names.push(self.output.add(Kind::Policy, &name, policy, comments));
         }
+
         rule.treatment.policies.extend(names.iter().cloned());
         self.limits.insert(identity(plugin.node), names);
     }
@@ -109,11 +109,8 @@ impl Kong<'_> {
     ) {
         let mut policy = json!({"type": "ip"});
         for (field, old) in [("allow", "whitelist"), ("deny", "blacklist")] {
-            put(
-                &mut policy,
-                field,
-                [config.texts(field), config.texts(old)].concat(),
-            );
+            let ranges = [config.texts(field), config.texts(old)].concat();
+            put(&mut policy, field, ranges);
         }
         self.output.attach(rule, "ip", policy, position);
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::json;
 
-use super::{Kong, auth::AuthPlugins, is_named, reference};
+use super::{Kong, NAME_FIELDS, auth::AuthPlugins, is_named, reference};
 use crate::{Effect, node::Node, rule::Rule};
 
 /// The object that a plugin is attached to.
@@ -31,9 +31,7 @@ impl<'k> Owner<'k> {
     fn name(self) -> Option<&'k str> {
         match self {
             Self::Name(name) => Some(name),
-            Self::Node(node) => ["name", "username", "id"]
-                .iter()
-                .find_map(|key| node.text(key)),
+            Self::Node(node) => NAME_FIELDS.iter().find_map(|key| node.text(key)),
         }
     }
 }
@@ -49,12 +47,15 @@ pub(super) struct Plugin<'k> {
 }
 
 impl<'k> Plugin<'k> {
+    /// Returns `None` for a plugin that is disabled or has no name.
     fn new(node: &'k Node) -> Option<Self> {
+        let name = node.text("name")?;
+        if node.flag("enabled") == Some(false) {
+            return None;
+        }
         Some(Self {
             node,
-            name: node
-                .text("name")
-                .filter(|_| node.flag("enabled") != Some(false))?,
+            name,
             route: Owner::named(node, "route"),
             service: Owner::named(node, "service"),
             consumer: Owner::named(node, "consumer")
@@ -100,22 +101,17 @@ pub(super) fn collect(root: &Node) -> Vec<Plugin<'_>> {
             ..plugin
         }));
     }
-    for route in root
-        .list("routes")
-        .iter()
-        .chain(services.flat_map(|service| service.list("routes")))
-    {
+
+    let nested_routes = services.flat_map(|service| service.list("routes"));
+    for route in root.list("routes").iter().chain(nested_routes) {
         plugins.extend(plugins_of(route).map(|plugin| Plugin {
             route: Some(Owner::Node(route)),
             ..plugin
         }));
     }
 
-    for consumer in root
-        .list("consumers")
-        .iter()
-        .chain(root.list("consumer_groups"))
-    {
+    let consumer_groups = root.list("consumer_groups");
+    for consumer in root.list("consumers").iter().chain(consumer_groups) {
         plugins.extend(plugins_of(consumer).map(|plugin| Plugin {
             consumer: Some(Owner::Node(consumer)),
             ..plugin
@@ -134,11 +130,10 @@ impl<'k> Kong<'k> {
     ) {
         let mut chosen: BTreeMap<&str, Plugin<'k>> = BTreeMap::new();
         let rank = |plugin: &Plugin<'_>| (plugin.route.is_some(), plugin.service.is_some());
-        for plugin in self
-            .plugins
-            .iter()
-            .filter(|plugin| plugin.consumer.is_none())
-        {
+        for plugin in &self.plugins {
+            if plugin.consumer.is_some() {
+                continue;
+            }
             let runs = plugin.route.is_none_or(|owner| owner.is(Some(route)))
                 && plugin.service.is_none_or(|owner| owner.is(service));
             let is_better = chosen

@@ -44,7 +44,11 @@ impl Priority {
             } else {
                 0
             },
-            path_length: path.filter(|_| !has_regex).map_or(0, str::len),
+            path_length: if has_regex {
+                0
+            } else {
+                path.map_or(0, str::len)
+            },
         }
     }
 }
@@ -70,6 +74,7 @@ impl<'k> Kong<'k> {
         if service.is_some_and(|service| service.flag("enabled") == Some(false)) {
             return Vec::new();
         }
+
         let name = route
             .text("name")
             .or_else(|| service?.text("name"))
@@ -78,10 +83,10 @@ impl<'k> Kong<'k> {
         self.record_use(route, &rule);
 
         let protocols = route.texts("protocols");
-        if protocols
+        let is_stream = protocols
             .iter()
-            .any(|protocol| matches!(protocol.as_str(), "tcp" | "tls" | "udp" | "tls_passthrough"))
-        {
+            .any(|protocol| matches!(protocol.as_str(), "tcp" | "tls" | "udp" | "tls_passthrough"));
+        if is_stream {
             let text = "routes for TCP need a listener on each node: see `gwctl tcp-route add`";
             self.output.skip(&route.position, name, text);
             return Vec::new();
@@ -99,11 +104,10 @@ impl<'k> Kong<'k> {
         // Kong also accepts HTTPS on routes for HTTP.
         rule.treatment.https_redirect =
             (has("https") || has("grpcs")) && !has("http") && !has("grpc");
+
         if let Some(service) = service {
             let upstream = self.upstream(service, &mut rule);
-            rule.treatment
-                .action
-                .insert("upstream".to_owned(), json!(upstream));
+            rule.treatment.forward_to(&upstream);
             if !route.is_on("preserve_host") {
                 rule.treatment.host = self.host_of(service);
             }
@@ -169,16 +173,17 @@ impl<'k> Kong<'k> {
     ) -> Vec<(Priority, Rule)> {
         let base = service.map(upstream::path).unwrap_or_default();
         let is_stripped = route.flag("strip_path") != Some(false);
-        let mut paths = route.texts("paths");
+        let paths = route.texts("paths");
         // A plugin may have replaced the whole path.
         let keeps_path =
             rule.treatment.rewrite == Rewrite::None && !rule.treatment.responds_directly();
         let joins_segments =
             route.text("path_handling") == Some("v1") && !base.is_empty() && keeps_path;
+        let may_lack_slash =
+            !is_stripped || paths.is_empty() || paths.iter().any(|path| path.ends_with('/'));
+
         let mut rule = rule.clone();
-        if joins_segments
-            && (!is_stripped || paths.is_empty() || paths.iter().any(|path| path.ends_with('/')))
-        {
+        if joins_segments && may_lack_slash {
             let text = "`path_handling: v1` can join the paths of the service and the request \
                         without a slash. If it doesn't here, use `v0`";
             rule.close(&route.position, text);
@@ -190,29 +195,25 @@ impl<'k> Kong<'k> {
             rule.conditions = vec![condition.clone()];
             return vec![(Priority::new(route, None, self.expects_tilde()), rule)];
         }
-        paths.retain(|text| {
-            let is_possible = is_regex(text, self.expects_tilde()) || path::is_normal(text);
-            if !is_possible {
-                let text = format!("no request has the path `{text}` after it was normalised");
-                self.output.skip(&route.position, &rule.name, &text);
-            }
-            is_possible
-        });
 
-        let rules = paths.iter().enumerate().map(|(at, text)| {
+        let is_stripped = is_stripped && keeps_path;
+        let base = if keeps_path { base.as_str() } else { "" };
+        let mut rules = Vec::new();
+        for text in &paths {
             let mut rule = Rule {
-                is_synthetic: at > 0,
+                is_synthetic: !rules.is_empty(),
                 ..rule.clone()
             };
-            let (is_stripped, base) = if keeps_path {
-                (is_stripped, base.as_str())
+            let (path, rewrite) = if is_regex(text, self.expects_tilde()) {
+                regex(text.trim_start_matches('~'), is_stripped, base, &mut rule)
+            } else if path::is_normal(text) {
+                translate_plain_path(text, is_stripped, base)
             } else {
-                (false, "")
+                let text = format!("no request has the path `{text}` after it was normalised");
+                self.output.skip(&route.position, &rule.name, &text);
+                continue;
             };
-            let (path, rewrite) = match is_regex(text, self.expects_tilde()) {
-                true => regex(text.trim_start_matches('~'), is_stripped, base, &mut rule),
-                false => translate_plain_path(text, is_stripped, base),
-            };
+
             if keeps_path {
                 rule.treatment.rewrite = rewrite;
             }
@@ -220,30 +221,29 @@ impl<'k> Kong<'k> {
                 path,
                 ..condition.clone()
             }];
-            (Priority::new(route, Some(text), self.expects_tilde()), rule)
-        });
-        rules.collect()
+            rules.push((Priority::new(route, Some(text), self.expects_tilde()), rule));
+        }
+        rules
     }
 }
 
 /// Translates a header match. Kong accepts any of the values, case-insensitively.
 fn header(values: &[String]) -> Value {
-    let pattern = |value: &String| match value.strip_prefix("~*") {
-        Some(pattern) => format!(".*(?:{pattern}).*"),
-        None => regex::escape(value),
-    };
-    match values {
-        [value]
-            if !value.starts_with("~*") && !value.contains(|char: char| char.is_alphabetic()) =>
-        {
-            json!({"exact": value})
-        }
-        _ => {
-            json!({
-                "regex": format!("(?i){}", values.iter().map(pattern).collect::<Vec<_>>().join("|")),
-            })
-        }
+    if let [value] = values
+        && !value.starts_with("~*")
+        && !value.contains(char::is_alphabetic)
+    {
+        return json!({"exact": value});
     }
+
+    let patterns: Vec<String> = values
+        .iter()
+        .map(|value| match value.strip_prefix("~*") {
+            Some(pattern) => format!(".*(?:{pattern}).*"),
+            None => regex::escape(value),
+        })
+        .collect();
+    json!({"regex": format!("(?i){}", patterns.join("|"))})
 }
 
 fn translate_plain_path(text: &str, is_stripped: bool, base: &str) -> (Path, Rewrite) {
@@ -261,46 +261,45 @@ fn translate_plain_path(text: &str, is_stripped: bool, base: &str) -> (Path, Rew
     (Path::Start(text.to_owned()), rewrite)
 }
 
-fn regex(found: &str, is_stripped: bool, base: &str, rule: &mut Rule) -> (Path, Rewrite) {
-    let Some(whole) = pattern::from_start(found) else {
+/// Translates a regex path. `base` is the path of the service.
+fn regex(source: &str, is_stripped: bool, base: &str, rule: &mut Rule) -> (Path, Rewrite) {
+    let Some(whole) = pattern::from_start(source) else {
         let text = format!(
-            "the expression `{found}` uses look-around or back references. Write it without them"
+            "the expression `{source}` uses look-around or back references. Write it without them"
         );
         rule.close_itself(text);
         let wider =
-            pattern::without_look_around(found).and_then(|found| pattern::from_start(&found));
+            pattern::without_look_around(source).and_then(|source| pattern::from_start(&source));
         return (wider.map_or(Path::ANY, Path::Regex), Rewrite::None);
     };
 
     // Kong strips the matched part, which is the whole path for such expressions.
-    let covers_all = found.ends_with('$') || found.ends_with(".*") || found.ends_with(".+");
-    let found = found.trim_start_matches('^');
-    let rest = text::group("rest");
-    let parts = |regex: String, new: String| {
-        (
-            Path::Regex(regex),
-            Rewrite::Parts(model::template::escape(base) + &new),
-        )
-    };
-    match (is_stripped, base.is_empty()) {
-        (false, true) => (Path::Regex(whole), Rewrite::None),
-        (false, false) => parts(format!("(?<rest>{whole})"), rest),
-        (true, true) if covers_all => (Path::Regex(whole), Rewrite::Full("/".to_owned())),
-        (true, false) if covers_all => (Path::Regex(whole), Rewrite::Full(base.to_owned())),
-        (true, true) => parts(format!("(?:{found})/?(?<rest>.*)"), format!("/{rest}")),
-        // Kong inserts a slash between the service path and a remainder that lacks one.
-        (true, false) if found.ends_with('/') => {
-            parts(format!("(?:{found})(?<rest>.*)"), format!("/{rest}"))
-        }
-        (true, false) => {
-            let text = format!(
-                "Kong replaces the part of the path that fits `{found}`. End the expression with \
-                 `/` or `$`"
-            );
-            rule.close_itself(text);
-            (Path::Regex(whole), Rewrite::None)
-        }
+    let covers_all = source.ends_with('$') || source.ends_with(".*") || source.ends_with(".+");
+    let source = source.trim_start_matches('^');
+    if is_stripped && covers_all {
+        let path = if base.is_empty() { "/" } else { base };
+        return (Path::Regex(whole), Rewrite::Full(path.to_owned()));
     }
+    if !is_stripped && base.is_empty() {
+        return (Path::Regex(whole), Rewrite::None);
+    }
+
+    let (regex, separator) = if !is_stripped {
+        (format!("(?<rest>{whole})"), "")
+    } else if base.is_empty() {
+        (format!("(?:{source})/?(?<rest>.*)"), "/")
+    } else if source.ends_with('/') {
+        // Kong inserts a slash between the service path and a remainder that lacks one.
+        (format!("(?:{source})(?<rest>.*)"), "/")
+    } else {
+        rule.close_itself(format!(
+            "Kong replaces the part of the path that fits `{source}`. End the expression with `/` \
+             or `$`"
+        ));
+        return (Path::Regex(whole), Rewrite::None);
+    };
+    let new_path = model::template::escape(base) + separator + &text::group("rest");
+    (Path::Regex(regex), Rewrite::Parts(new_path))
 }
 
 #[cfg(test)]

@@ -11,16 +11,36 @@ const IDENTITY_HEADERS: [&str; 4] = [
     "x-anonymous-consumer",
 ];
 
+/// A value of the request, as expressions.
+struct Operand {
+    /// The condition that the value exists.
+    exists: String,
+    value: String,
+}
+
+impl Operand {
+    fn consumer() -> Self {
+        Self {
+            exists: "has(caller.consumer)".to_owned(),
+            value: "caller.consumer".to_owned(),
+        }
+    }
+}
+
 /// Translates a value to an expression. Returns `None` if a template in it has no equivalent.
 pub(super) fn translate(mut value: &str) -> Option<String> {
     let mut parts = Vec::new();
     while let Some((before, rest)) = value.split_once("$(") {
         let (lua, after) = rest.split_once(')')?;
-        parts.extend((!before.is_empty()).then(|| literal(before)));
+        if !before.is_empty() {
+            parts.push(literal(before));
+        }
         parts.push(alternatives(lua)?);
         value = after;
     }
-    parts.extend((!value.is_empty() || parts.is_empty()).then(|| literal(value)));
+    if !value.is_empty() || parts.is_empty() {
+        parts.push(literal(value));
+    }
     Some(parts.join(" + "))
 }
 
@@ -28,26 +48,19 @@ pub(super) fn translate(mut value: &str) -> Option<String> {
 fn alternatives(lua: &str) -> Option<String> {
     let mut operands = lua.rsplit(" or ").map(str::trim);
     let last = operands.next()?;
-    let mut expression = match entry(last) {
-        Some((_, value)) => value,
+    let mut expression = match translate_operand(last) {
+        Some(operand) => operand.value,
         None => literal(unquote(last)?),
     };
     for operand in operands {
-        let (exists, value) = entry(operand)?;
+        let Operand { exists, value } = translate_operand(operand)?;
         expression = format!("({exists} ? {value} : {expression})");
     }
     Some(expression)
 }
 
-/// Translates `headers.name`, `headers["name"]`, a query parameter or the consumer. Returns the
-/// condition that the value exists, and the value.
-fn entry(operand: &str) -> Option<(String, String)> {
-    let consumer = || {
-        (
-            "has(caller.consumer)".to_owned(),
-            "caller.consumer".to_owned(),
-        )
-    };
+/// Translates `headers.name`, `headers["name"]`, a query parameter or the consumer.
+fn translate_operand(operand: &str) -> Option<Operand> {
     let (table, rest) = operand.split_at(operand.find(['.', '['])?);
     let is_name = |name: &&str| {
         name.chars()
@@ -60,21 +73,21 @@ fn entry(operand: &str) -> Option<(String, String)> {
 
     // Kong also finds a header by its name with underscores.
     let header = key.to_ascii_lowercase().replace('_', "-");
+    let is_identity = IDENTITY_HEADERS
+        .iter()
+        .any(|prefix| header.starts_with(prefix));
     let (map, key) = match table {
-        "consumer" if key == "username" => return Some(consumer()),
-        "headers" if header == "x-consumer-username" => return Some(consumer()),
-        "headers"
-            if IDENTITY_HEADERS
-                .iter()
-                .any(|prefix| header.starts_with(prefix)) =>
-        {
-            return None;
-        }
+        "consumer" if key == "username" => return Some(Operand::consumer()),
+        "headers" if header == "x-consumer-username" => return Some(Operand::consumer()),
+        "headers" if is_identity => return None,
         "headers" => ("request.headers", literal(&key.to_ascii_lowercase())),
         "query_params" => ("request.query", literal(key)),
         _ => return None,
     };
-    Some((format!("{key} in {map}"), format!("{map}[{key}]")))
+    Some(Operand {
+        exists: format!("{key} in {map}"),
+        value: format!("{map}[{key}]"),
+    })
 }
 
 /// Returns the content of a Lua string without escapes.

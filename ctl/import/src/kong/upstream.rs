@@ -1,28 +1,43 @@
 //! Services, upstreams and targets of Kong.
 
+use model::Kind;
 use serde_json::{Value, json};
 
 use super::{Kong, identity, is_named, reference};
 use crate::{
-    address::{self, Address, TIMEOUT_MS_MAX},
+    address::{self, Address, RETRIES_MAX, TIMEOUT_MS_MAX},
     field::put,
     node::Node,
     rule::Rule,
     text::milliseconds,
 };
-use model::Kind;
 
 /// The default response timeout of a service, in milliseconds.
 const TIMEOUT_MS: u64 = 60_000;
+const DEFAULT_TARGET_PORT: u16 = 8000;
+const DEFAULT_TARGET_WEIGHT: u64 = 100;
 
 /// Returns the path of a service without trailing slash.
 pub(super) fn path(service: &Node) -> String {
-    let of_url = || Some(service.text("url")?.split_once("://")?.1.split_once('/')?.1);
-    let path = service.text("path").or_else(of_url).unwrap_or_default();
+    let path = service
+        .text("path")
+        .or_else(|| url_path(service))
+        .unwrap_or_default();
     match path.trim_matches('/') {
         "" => String::new(),
         path => format!("/{path}"),
     }
+}
+
+fn url_path(service: &Node) -> Option<&str> {
+    let (_, rest) = service.text("url")?.split_once("://")?;
+    let (_, path) = rest.split_once('/')?;
+    Some(path)
+}
+
+fn timeout(service: &Node, field: &str) -> String {
+    let timeout_ms = service.number(field).unwrap_or(TIMEOUT_MS);
+    milliseconds(timeout_ms.clamp(1, TIMEOUT_MS_MAX))
 }
 
 /// Returns the address of a service.
@@ -31,9 +46,7 @@ fn address(service: &Node) -> Option<Address> {
         return Address::parse(url);
     }
     let protocol = service.text("protocol").unwrap_or("http");
-    let port = service
-        .number("port")
-        .map_or("80".to_owned(), |port| port.to_string());
+    let port = service.number("port").unwrap_or(80);
     Address::parse(&format!("{protocol}://{}:{port}", service.text("host")?))
 }
 
@@ -61,28 +74,23 @@ impl<'k> Kong<'k> {
             self.translate_pool(balanced, &mut upstream);
         }
         if let Some(tls) = upstream.get_mut("tls") {
-            let authorities = service.texts("ca_certificates");
-            let known = self.root.list("ca_certificates").iter();
-            let known =
-                known.filter(|known| authorities.iter().any(|id| is_named(known, Some(id))));
-            let pem: String = known
-                .filter_map(|known| Some(known.text("cert")?.trim().to_owned() + "\n"))
+            let ids = service.texts("ca_certificates");
+            let pem: String = self
+                .root
+                .list("ca_certificates")
+                .iter()
+                .filter(|ca| ids.iter().any(|id| is_named(ca, Some(id))))
+                .filter_map(|ca| Some(ca.text("cert")?.trim().to_owned() + "\n"))
                 .collect();
             put(tls, "ca", (!pem.is_empty()).then_some(pem));
         }
 
-        let limit = |field| {
-            milliseconds(
-                service
-                    .number(field)
-                    .unwrap_or(TIMEOUT_MS)
-                    .clamp(1, TIMEOUT_MS_MAX),
-            )
-        };
-        upstream["timeout"] =
-            json!({"connect": limit("connect_timeout"), "response": limit("read_timeout")});
+        upstream["timeout"] = json!({
+            "connect": timeout(service, "connect_timeout"),
+            "response": timeout(service, "read_timeout"),
+        });
         if let Some(retries) = service.number("retries") {
-            upstream["retry"] = json!({"attempts": retries.min(10)});
+            upstream["retry"] = json!({"attempts": retries.min(RETRIES_MAX)});
         }
         if reference(service, "client_certificate").is_some() {
             let text = "the service asks for a client certificate: add it with `gwctl certificate \
@@ -103,7 +111,7 @@ impl<'k> Kong<'k> {
         upstreams.find(|upstream| {
             upstream
                 .text("name")
-                .is_some_and(|known| known.eq_ignore_ascii_case(name))
+                .is_some_and(|candidate| candidate.eq_ignore_ascii_case(name))
         })
     }
 
@@ -126,69 +134,75 @@ impl<'k> Kong<'k> {
 
     /// Translates the targets, the balancing and the health checks of an upstream.
     fn translate_pool(&self, upstream: &Node, fields: &mut Value) {
+        fields["targets"] = Value::Array(self.targets(upstream));
+        put(fields, "balance", balance(upstream));
+
+        let mut health = json!({});
+        let active = upstream.at(&["healthchecks", "active"]);
+        put(&mut health, "active", active.and_then(active_check));
+        put(&mut health, "passive", passive_check(upstream));
+        put(fields, "health", health);
+    }
+
+    /// Returns the targets of an upstream, whether nested or at the top level.
+    fn targets(&self, upstream: &Node) -> Vec<Value> {
         let own = self
             .root
             .list("targets")
             .iter()
             .filter(|target| is_named(upstream, reference(target, "upstream")));
-        let targets = upstream
+        let mut targets: Vec<Value> = upstream
             .list("targets")
             .iter()
             .chain(own)
-            .filter_map(|target| {
-                let (host, port) = address::split_port(target.text("target")?, 8000)?;
-                let weight = target.number("weight").unwrap_or(100);
-                Some(json!({"address": format!("{host}:{port}"), "weight": weight}))
-            });
-        let mut targets: Vec<Value> = targets.collect();
-        if targets
+            .filter_map(translate_target)
+            .collect();
+
+        let has_equal_weights = targets
             .iter()
-            .all(|target| target["weight"] == targets[0]["weight"] && target["weight"] != 0)
-        {
-            targets
-                .iter_mut()
-                .filter_map(Value::as_object_mut)
-                .for_each(|target| drop(target.remove("weight")));
+            .all(|target| target["weight"] == targets[0]["weight"] && target["weight"] != 0);
+        if has_equal_weights {
+            for target in targets.iter_mut().filter_map(Value::as_object_mut) {
+                target.remove("weight");
+            }
         }
-
-        fields["targets"] = Value::Array(targets);
-        let named = |field: &str| upstream.text(field).unwrap_or_default();
-        let key = match named("hash_on") {
-            "ip" => Some(json!("address")),
-            "consumer" => Some(json!({"header": "x-consumer"})),
-            "header" => Some(json!({"header": named("hash_on_header")})),
-            "cookie" => Some(json!({"cookie": named("hash_on_cookie")})),
-            "query_arg" => Some(json!({"query": named("hash_on_query_arg")})),
-            _ => None,
-        };
-        let balance = match (key, named("algorithm")) {
-            (Some(key), _) => Some(json!({"maglev": {"by": key}})),
-            (None, "least-connections") => Some(json!("least_requests")),
-            (None, "latency") => Some(json!("p2c")),
-            _ => None,
-        };
-        put(fields, "balance", balance);
-
-        let mut health = json!({});
-        put(
-            &mut health,
-            "active",
-            upstream
-                .at(&["healthchecks", "active"])
-                .and_then(active_check),
-        );
-
-        let failures = upstream.at(&["healthchecks", "passive", "unhealthy"]);
-        let failures = failures.into_iter().flat_map(|unhealthy| {
-            ["http_failures", "tcp_failures", "timeouts"]
-                .iter()
-                .filter_map(|field| unhealthy.number(field))
-        });
-        if let Some(failures) = failures.filter(|count| *count > 0).min() {
-            health["passive"] = json!({"failures": failures});
-        }
-        put(fields, "health", health);
+        targets
     }
+}
+
+fn translate_target(target: &Node) -> Option<Value> {
+    let (host, port) = address::split_port(target.text("target")?, DEFAULT_TARGET_PORT)?;
+    let weight = target.number("weight").unwrap_or(DEFAULT_TARGET_WEIGHT);
+    Some(json!({"address": format!("{host}:{port}"), "weight": weight}))
+}
+
+fn balance(upstream: &Node) -> Option<Value> {
+    let named = |field: &str| upstream.text(field).unwrap_or_default();
+    let key = match named("hash_on") {
+        "ip" => Some(json!("address")),
+        "consumer" => Some(json!({"header": "x-consumer"})),
+        "header" => Some(json!({"header": named("hash_on_header")})),
+        "cookie" => Some(json!({"cookie": named("hash_on_cookie")})),
+        "query_arg" => Some(json!({"query": named("hash_on_query_arg")})),
+        _ => None,
+    };
+    match (key, named("algorithm")) {
+        (Some(key), _) => Some(json!({"maglev": {"by": key}})),
+        (None, "least-connections") => Some(json!("least_requests")),
+        (None, "latency") => Some(json!("p2c")),
+        _ => None,
+    }
+}
+
+/// Translates passive health checks. Phalanx has one counter, so the lowest threshold counts.
+fn passive_check(upstream: &Node) -> Option<Value> {
+    let unhealthy = upstream.at(&["healthchecks", "passive", "unhealthy"])?;
+    let failures = ["http_failures", "tcp_failures", "timeouts"]
+        .iter()
+        .filter_map(|field| unhealthy.number(field))
+        .filter(|count| *count > 0)
+        .min()?;
+    Some(json!({"failures": failures}))
 }
 
 /// Translates active health checks. They are off while the interval is 0.

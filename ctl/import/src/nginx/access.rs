@@ -2,7 +2,11 @@
 
 use serde_json::{Value, json};
 
-use super::{Nginx, Scope, reply, syntax::Directive, upstream::time};
+use super::{
+    Nginx, Scope, reply,
+    syntax::{Directive, named},
+    upstream::time,
+};
 use crate::{Effect, field::put, rule::Rule, text};
 
 /// The default `client_max_body_size` of nginx.
@@ -13,51 +17,40 @@ impl<'n> Nginx<'n> {
     pub(super) fn access(&mut self, rule: &mut Rule, scope: &Scope<'n>) {
         self.addresses(rule, scope);
         self.methods(rule, scope);
-        let realm = scope
-            .one("auth_basic")
-            .filter(|realm| realm.first() != "off");
+
+        let realm = scope.enabled("auth_basic");
         if scope.text("satisfy") == "any"
             && (realm.is_some() || scope.one("auth_request").is_some())
         {
             let text = "`satisfy any` accepts an address or a login. Use two routes, or a policy \
                         `authorize` with both";
-            let position = scope
-                .one("satisfy")
-                .map_or(&rule.position, |satisfy| &satisfy.position)
-                .clone();
+            let position = scope.position_or("satisfy", &rule.position);
             rule.close_without_fallback(&position, text);
         }
 
         if let Some(realm) = realm {
             let file = scope.text("auth_basic_user_file");
             let texts = (self.files)(file);
-            let lines = texts.iter().flat_map(|file| file.text.lines());
-            let users = lines
+            let users: Vec<&str> = texts
+                .iter()
+                .flat_map(|file| file.text.lines())
                 .filter_map(|line| line.split_once(':'))
-                .map(|(user, _)| user.trim());
-            let users: Vec<&str> = users
+                .map(|(user, _)| user.trim())
                 .filter(|user| !user.is_empty() && !user.starts_with('#'))
                 .collect();
             self.output
                 .add_users(rule, file, &users, false, &realm.position);
         }
 
-        if let Some(request) = scope
-            .one("auth_request")
-            .filter(|request| request.first() != "off")
-        {
+        if let Some(request) = scope.enabled("auth_request") {
             self.auth_request(request, rule, scope);
         }
     }
 
     /// Translates `limit_except`, which usually denies all other methods.
     fn methods(&self, rule: &mut Rule, scope: &Scope<'_>) {
-        for limit in scope
-            .own()
-            .iter()
-            .filter(|directive| directive.name == "limit_except")
-            .map(Directive::mark)
-        {
+        for limit in named(scope.own(), "limit_except") {
+            limit.mark();
             let denies_all =
                 |directive: &Directive| directive.name == "deny" && directive.first() == "all";
             if !matches!(&limit.block[..], [only] if denies_all(only)) {
@@ -83,17 +76,19 @@ impl<'n> Nginx<'n> {
 
     fn addresses(&mut self, rule: &mut Rule, scope: &Scope<'_>) {
         // `allow` and `deny` are one list: both are inherited only if a block has neither.
-        let is_rule = |directive: &&Directive| matches!(directive.name.as_str(), "allow" | "deny");
-        let lists = scope.blocks().map(|block| {
-            block
-                .iter()
-                .filter(is_rule)
-                .map(Directive::mark)
-                .collect::<Vec<_>>()
-        });
-        let Some(list) = lists.into_iter().find(|list| !list.is_empty()) else {
+        let Some(block) = scope
+            .blocks()
+            .find(|block| block.iter().any(is_address_rule))
+        else {
             return;
         };
+        let list: Vec<&Directive> = block
+            .iter()
+            .filter(|directive| is_address_rule(directive))
+            .collect();
+        for directive in &list {
+            directive.mark();
+        }
 
         let mut allowed = Vec::new();
         let mut denied = Vec::new();
@@ -132,32 +127,17 @@ impl<'n> Nginx<'n> {
     /// Translates `auth_request` to a policy that calls the same auth service.
     fn auth_request(&mut self, request: &Directive, rule: &mut Rule, scope: &Scope<'n>) {
         let path = request.first();
-        let locations = scope
-            .blocks()
-            .flatten()
-            .filter(|directive| directive.name == "location");
-        let length = |location: &&Directive| location.arguments.last().map_or(0, String::len);
-        let takes = |location: &&Directive| {
-            location
-                .arguments
-                .last()
-                .is_some_and(|start| path.starts_with(start.as_str()))
+        let Some(location) = find_longest_prefix(path, scope) else {
+            let text = format!("the location `{path}` for `auth_request` is missing");
+            return rule.close(&request.position, text);
         };
-        let location = locations.filter(takes).max_by_key(length);
-        let pass = location.and_then(|location| location.all("proxy_pass").last());
-        let inner = location.map(|location| scope.within(&location.block));
-        let (Some(pass), Some(inner)) = (pass, inner) else {
-            let fault = if location.is_some() {
-                "has no target in `proxy_pass`"
-            } else {
-                "is missing"
-            };
-            return rule.close(
-                &request.position,
-                format!("the location `{path}` for `auth_request` {fault}"),
-            );
+        let Some(pass) = location.all("proxy_pass").last() else {
+            let text =
+                format!("the location `{path}` for `auth_request` has no target in `proxy_pass`");
+            return rule.close(&request.position, text);
         };
 
+        let inner = scope.within(&location.block);
         let url = inner.expand_constants(pass.first());
         let Some(address) = reply::address(url.split('$').next().unwrap_or_default()) else {
             return rule.close(
@@ -167,41 +147,13 @@ impl<'n> Nginx<'n> {
         };
 
         let upstream = self.upstream(&address, pass, rule, &inner);
-        // Auth response headers to pass upstream: `auth_request_set $user $upstream_http_x_user`.
-        let sets = scope.all("auth_request_set").into_iter().filter_map(|set| {
-            let header = set
-                .arguments
-                .get(1)?
-                .strip_prefix("$upstream_http_")?
-                .replace('_', "-");
-            Some((set.first(), header))
-        });
-        let sets: Vec<(&str, String)> = sets.collect();
-        let is_sent = |variable: &str| {
-            scope.all("proxy_set_header").iter().any(|header| {
-                header
-                    .arguments
-                    .get(1)
-                    .is_some_and(|value| value == variable)
-            })
-        };
-        let (taken, others): (Vec<_>, Vec<_>) = sets
-            .into_iter()
-            .partition(|(variable, _)| is_sent(variable));
-        let mut policy = json!({"type": "forward-auth", "upstream": upstream});
-        policy["path"] = json!(if address.path.is_empty() {
+        let path = if address.path.is_empty() {
             path
         } else {
             &address.path
-        });
-
-        let names = |sets: Vec<(&str, String)>| {
-            sets.into_iter()
-                .map(|(_, header)| header)
-                .collect::<Vec<_>>()
         };
-        put(&mut policy, "take", names(taken));
-        put(&mut policy, "client_headers", names(others));
+        let mut policy = json!({"type": "forward-auth", "upstream": upstream, "path": path});
+        add_auth_headers(&mut policy, scope);
         self.output
             .attach(rule, "forward-auth", policy, &request.position);
 
@@ -226,19 +178,12 @@ impl<'n> Nginx<'n> {
         };
         if digits != "0" {
             let policy = json!({"type": "body-limit", "max": format!("{digits}{unit}")});
-            let position = scope
-                .one("client_max_body_size")
-                .map_or(&rule.position, |size| &size.position)
-                .clone();
+            let position = scope.position_or("client_max_body_size", &rule.position);
             let name = format!("body-{}", text::name(&size));
             self.output.attach(rule, &name, policy, &position);
         }
 
-        for limit in scope
-            .all("limit_req")
-            .into_iter()
-            .chain(scope.all("limit_conn"))
-        {
+        for limit in [scope.all("limit_req"), scope.all("limit_conn")].concat() {
             match self.limit(limit, rule, scope) {
                 Some(policy) => {
                     let zone = limit.option("zone").unwrap_or(limit.first());
@@ -255,45 +200,13 @@ impl<'n> Nginx<'n> {
         }
     }
 
+    /// Returns the policy for `limit_req` or `limit_conn`.
     fn limit(&mut self, limit: &Directive, rule: &Rule, scope: &Scope<'_>) -> Option<Value> {
-        let zone = limit.option("zone").unwrap_or(limit.first());
-        let http = self.http;
-        let zones = http
-            .iter()
-            .filter(|directive| directive.name == format!("{}_zone", limit.name));
-        let mut zones = zones.filter(|directive| {
-            directive
-                .option("zone")
-                .is_some_and(|name| name.split(':').next() == Some(zone))
-        });
-        let node = zones.next()?;
-        let by = match node.first() {
-            "$binary_remote_addr" | "$remote_addr" => json!("address"),
-            // A constant, because the client chooses the host of a catch-all or wildcard server.
-            "$server_name" => {
-                let names = scope
-                    .server()
-                    .own()
-                    .iter()
-                    .find(|names| names.name == "server_name");
-                json!({"expression": text::literal(names.map_or("", Directive::first))})
-            }
-            "$host" | "$http_host" => json!({"expression": "request.host"}),
-            "$request_uri" | "$uri" => json!({"expression": "request.path"}),
-            key => json!({"header": key.strip_prefix("$http_")?.replace('_', "-")}),
-        };
-        let difference = match node.first() {
-            "$server_name" if scope.text("server_name").is_empty() => {
-                Some("also counts without a name")
-            }
-            "$request_uri" => Some("ignores the query"),
-            "$http_host" => Some("ignores the port"),
-            key => key
-                .starts_with("$http_")
-                .then_some("counts requests without the header by address"),
-        };
-        if let Some(difference) = difference {
-            let text = format!("`{}` by `{}` now {difference}", limit.name, node.first());
+        let zone = find_zone(self.http, limit)?;
+        let key = zone.first();
+        let by = translate_limit_key(key, scope)?;
+        if let Some(difference) = describe_key_difference(key, scope) {
+            let text = format!("`{}` by `{key}` now {difference}", limit.name);
             self.report(Effect::Changed, limit, &text, rule);
         }
 
@@ -305,7 +218,7 @@ impl<'n> Nginx<'n> {
         let mut policy = if limit.name == "limit_conn" {
             json!({"type": "concurrency", "limit": limit.arguments.get(1)?.parse::<u32>().ok()?})
         } else {
-            let (requests, unit) = node.option("rate")?.split_once("r/")?;
+            let (requests, unit) = zone.option("rate")?.split_once("r/")?;
             let burst = limit
                 .option("burst")
                 .and_then(|burst| burst.parse::<u64>().ok())
@@ -322,62 +235,53 @@ impl<'n> Nginx<'n> {
             let limit = json!({"requests": requests, "per": format!("1{unit}"), "burst": burst});
             json!({"type": "rate-limit", "limit": limit})
         };
+
         policy["by"] = by;
-        put(
-            &mut policy,
-            "shadow",
-            scope
-                .is_on(&format!("{}_dry_run", limit.name))
-                .then_some(true),
-        );
-        put(
-            &mut policy,
-            "refusal",
-            (status != 429).then(|| json!({"status": status})),
-        );
+        if scope.is_on(&format!("{}_dry_run", limit.name)) {
+            policy["shadow"] = json!(true);
+        }
+        if status != 429 {
+            policy["refusal"] = json!({"status": status});
+        }
         Some(policy)
     }
 
     /// Translates changes to responses.
     pub(super) fn responses(&mut self, rule: &mut Rule, scope: &Scope<'_>) {
         if scope.is_on("gzip") {
-            let mut types = vec!["text/html".to_owned()];
-            types.extend(
-                scope
-                    .one("gzip_types")
-                    .into_iter()
-                    .flat_map(|types| types.arguments.clone()),
-            );
-            types
-                .iter_mut()
-                .filter(|kind| *kind == "*")
-                .for_each(|kind| "*/*".clone_into(kind));
-            types.sort();
-            types.dedup();
-
-            let policy = json!({"type": "compress", "encodings": ["gzip"], "types": types});
-            let position = scope
-                .one("gzip")
-                .map_or(&rule.position, |gzip| &gzip.position)
-                .clone();
-            self.output.attach(rule, "compress", policy, &position);
+            self.translate_gzip(rule, scope);
         }
+        self.translate_response_headers(rule, scope);
+        if let Some(expires) = scope.enabled("expires") {
+            self.translate_expires(expires, rule);
+        }
+    }
 
-        let hidden = [
-            scope.all("proxy_hide_header"),
-            scope.all("more_clear_headers"),
-        ]
-        .concat();
-        let hidden = hidden
-            .iter()
+    fn translate_gzip(&mut self, rule: &mut Rule, scope: &Scope<'_>) {
+        let mut types = vec!["text/html"];
+        if let Some(listed) = scope.one("gzip_types") {
+            for kind in &listed.arguments {
+                types.push(if kind == "*" { "*/*" } else { kind.as_str() });
+            }
+        }
+        types.sort_unstable();
+        types.dedup();
+
+        let policy = json!({"type": "compress", "encodings": ["gzip"], "types": types});
+        let position = scope.position_or("gzip", &rule.position);
+        self.output.attach(rule, "compress", policy, &position);
+    }
+
+    fn translate_response_headers(&mut self, rule: &mut Rule, scope: &Scope<'_>) {
+        let hidden = scope
+            .all("proxy_hide_header")
+            .into_iter()
+            .chain(scope.all("more_clear_headers"))
             .flat_map(|names| &names.arguments)
             .map(|name| name.to_ascii_lowercase());
         rule.treatment.response.remove.extend(hidden);
-        for header in scope
-            .all("more_set_headers")
-            .into_iter()
-            .chain(scope.all("add_header"))
-        {
+
+        for header in [scope.all("more_set_headers"), scope.all("add_header")].concat() {
             let is_added = header.name == "add_header";
             if is_added && !header.has("always") {
                 let text = "`add_header` without `always` now applies to error responses too";
@@ -393,8 +297,7 @@ impl<'n> Nginx<'n> {
             };
             for (name, value) in pairs {
                 let name = name.trim().to_ascii_lowercase();
-                let Some(value) =
-                    self.response_value(header, (name.as_str(), value.trim()), rule, scope)
+                let Some(value) = self.response_value(header, &name, value.trim(), rule, scope)
                 else {
                     continue;
                 };
@@ -413,14 +316,9 @@ impl<'n> Nginx<'n> {
                     .or_insert(value);
             }
         }
+    }
 
-        let Some(expires) = scope
-            .one("expires")
-            .filter(|expires| expires.first() != "off")
-        else {
-            return;
-        };
-
+    fn translate_expires(&mut self, expires: &Directive, rule: &mut Rule) {
         let value = match expires.first() {
             "max" => Some("max-age=315360000".to_owned()),
             past if past == "epoch" || past.starts_with('-') => Some("no-cache".to_owned()),
@@ -438,5 +336,87 @@ impl<'n> Nginx<'n> {
             }
             None => self.report(Effect::Changed, expires, "this `expires` is left out", rule),
         }
+    }
+}
+
+fn is_address_rule(directive: &Directive) -> bool {
+    matches!(directive.name.as_str(), "allow" | "deny")
+}
+
+/// Returns the location with the longest prefix of `path`.
+fn find_longest_prefix<'n>(path: &str, scope: &Scope<'n>) -> Option<&'n Directive> {
+    let (location, _) = scope
+        .blocks()
+        .flat_map(|block| named(block, "location"))
+        .filter_map(|location| Some((location, location.arguments.last()?)))
+        .filter(|(_, prefix)| path.starts_with(prefix.as_str()))
+        .max_by_key(|(_, prefix)| prefix.len())?;
+    Some(location)
+}
+
+/// Adds the headers of the auth service's response to a policy `forward-auth`, as in
+/// `auth_request_set $user $upstream_http_x_user`.
+fn add_auth_headers(policy: &mut Value, scope: &Scope<'_>) {
+    let mut for_target = Vec::new();
+    let mut for_client = Vec::new();
+    for set in scope.all("auth_request_set") {
+        let [variable, value, ..] = &set.arguments[..] else {
+            continue;
+        };
+        let Some(header) = value.strip_prefix("$upstream_http_") else {
+            continue;
+        };
+
+        let header = header.replace('_', "-");
+        let is_forwarded = scope
+            .all("proxy_set_header")
+            .iter()
+            .any(|directive| directive.arguments.get(1) == Some(variable));
+        if is_forwarded {
+            for_target.push(header);
+        } else {
+            for_client.push(header);
+        }
+    }
+    put(policy, "take", for_target);
+    put(policy, "client_headers", for_client);
+}
+
+/// Returns the `limit_req_zone` or `limit_conn_zone` of a limit.
+fn find_zone<'n>(http: &'n [Directive], limit: &Directive) -> Option<&'n Directive> {
+    let wanted = limit.option("zone").unwrap_or(limit.first());
+    let kind = format!("{}_zone", limit.name);
+    http.iter().find(|directive| {
+        let name = directive
+            .option("zone")
+            .and_then(|zone| zone.split(':').next());
+        directive.name == kind && name == Some(wanted)
+    })
+}
+
+/// Translates the key of a zone to `by` of a policy.
+fn translate_limit_key(key: &str, scope: &Scope<'_>) -> Option<Value> {
+    Some(match key {
+        "$binary_remote_addr" | "$remote_addr" => json!("address"),
+        // A constant, because the client chooses the host of a catch-all or wildcard server.
+        "$server_name" => {
+            let names = named(scope.server().own(), "server_name").next();
+            json!({"expression": text::literal(names.map_or("", Directive::first))})
+        }
+        "$host" | "$http_host" => json!({"expression": "request.host"}),
+        "$request_uri" | "$uri" => json!({"expression": "request.path"}),
+        _ => json!({"header": key.strip_prefix("$http_")?.replace('_', "-")}),
+    })
+}
+
+fn describe_key_difference(key: &str, scope: &Scope<'_>) -> Option<&'static str> {
+    match key {
+        "$server_name" if scope.text("server_name").is_empty() => {
+            Some("also counts without a name")
+        }
+        "$request_uri" => Some("ignores the query"),
+        "$http_host" => Some("ignores the port"),
+        _ if key.starts_with("$http_") => Some("counts requests without the header by address"),
+        _ => None,
     }
 }

@@ -52,11 +52,11 @@ fn ttl(scope: &Scope<'_>) -> Map<String, Value> {
             _ => statuses.iter().map(String::as_str).collect(),
         };
 
-        // The policy stores whole responses, and answers ranges and conditions from them.
-        for status in statuses
-            .into_iter()
-            .filter(|status| !matches!(*status, "206" | "304"))
-        {
+        for status in statuses {
+            // The policy stores whole responses, and answers ranges and conditions from them.
+            if matches!(status, "206" | "304") {
+                continue;
+            }
             ttl.entry(status)
                 .or_insert_with(|| json!(milliseconds(duration)));
         }
@@ -67,10 +67,7 @@ fn ttl(scope: &Scope<'_>) -> Map<String, Value> {
 impl Nginx<'_> {
     /// Translates `proxy_cache` to the policy `cache`, unless that would share more responses.
     pub(super) fn cache(&mut self, rule: &mut Rule, scope: &Scope<'_>) {
-        let Some(cache) = scope
-            .one("proxy_cache")
-            .filter(|cache| cache.first() != "off")
-        else {
+        let Some(cache) = scope.enabled("proxy_cache") else {
             return;
         };
         if cache.first().contains('$') {

@@ -2,7 +2,11 @@
 
 use serde_json::{Value, json};
 
-use super::{Nginx, Scope, names, reply, syntax::Directive, variable::is_passive};
+use super::{
+    Nginx, Scope, names, reply, rewrite,
+    syntax::{Directive, named},
+    variable::is_passive,
+};
 use crate::{
     Effect, host,
     path::Path,
@@ -19,131 +23,159 @@ pub(super) enum Branch {
     Refused(String),
 }
 
+/// The rules for the `if` blocks of a rule.
+#[derive(Default)]
+pub(super) struct BranchRules {
+    /// These rank before the rule.
+    pub(super) before: Vec<Rule>,
+    /// These rank after the rule, and take the hosts that the rule has lost.
+    pub(super) other_hosts: Vec<Rule>,
+}
+
+/// A comparison of the host with `!=` or a regex.
+struct HostComparison {
+    is_negated: bool,
+    /// The hosts of the rule that match the value.
+    matching: Vec<String>,
+}
+
 impl<'n> Nginx<'n> {
     /// Returns a rule for each `if` in the innermost block, for requests with this path. An `if`
     /// without an equivalent closes `rule`. An `if` for all but some hosts restricts `rule` to
-    /// these hosts. Its rule is in the second list, which ranks after `rule`.
+    /// these hosts.
     pub(super) fn translate_conditions(
         &mut self,
         rule: &mut Rule,
         path: &Path,
         scope: &Scope<'n>,
-    ) -> (Vec<Rule>, Vec<Rule>) {
-        let mut rules = Vec::new();
-        let mut other_hosts = Vec::new();
-        for block in scope
-            .own()
-            .iter()
-            .filter(|directive| directive.name == "if")
-            .map(Directive::mark)
-        {
-            if block
-                .block
+    ) -> BranchRules {
+        let mut branches = BranchRules::default();
+        for block in named(scope.own(), "if") {
+            block.mark();
+            let body = &block.block;
+            let is_passive_block = body
                 .iter()
-                .all(|directive| is_passive(directive) || self.is_passive_set(directive))
-            {
-                if block
-                    .block
-                    .iter()
-                    .any(|directive| !directive.name.contains("log"))
-                {
-                    let text = "this `if` is left out, with its changes to responses. For CORS, \
-                                use the policy `cors`";
-                    self.report(Effect::Breaking, block, text, rule);
-                }
-                continue;
-            }
-
-            let is_reply = |directive: &Directive| {
-                matches!(directive.name.as_str(), "return" | "rewrite" | "break")
-                    || is_passive(directive)
-            };
-            let inner = scope.within(&block.block);
-            let reply = inner.own_one("return").or_else(|| inner.own_one("rewrite"));
-            let text = block.arguments.join(" ");
-            let text = text.strip_prefix('(').unwrap_or(&text);
-            let text = text.strip_suffix(')').unwrap_or(text).trim();
-
-            // A `rewrite` has a condition of its own.
-            let is_plain =
-                |reply: &&Directive| reply.name == "return" || super::rewrite::is_for_all(reply);
-            let reply = reply
-                .filter(is_plain)
-                .filter(|_| block.block.iter().all(is_reply));
-            let branch = |conditions: Vec<Condition>, rule: &Rule| Rule {
-                name: format!("{}-if", rule.name),
-                position: block.position.clone(),
-                is_synthetic: true,
-                conditions,
-                ..rule.clone()
-            };
-            if let (Some(reply), Some((is_negated, named))) = (reply, compare_hosts(text, rule)) {
-                let mut other = branch(vec![Condition::new(path.clone())], rule);
-                let is_rest = |own: &&str| !named.iter().any(|name| name == own);
-                let rest: Vec<String> =
-                    rule.patterns().filter(is_rest).map(str::to_owned).collect();
-                let (taken, kept) = if is_negated {
-                    (rest, named)
-                } else {
-                    (named, Vec::new())
-                };
-                if taken.is_empty() {
-                    continue;
-                }
-                other.hosts = taken.into_iter().filter(|name| name != host::ANY).collect();
-                self.reply(reply, &mut other, &inner);
-                self.report_unread(&block.block, &other);
-                if kept.is_empty() {
-                    rules.push(other);
-                } else {
-                    rule.hosts = kept;
-                    other_hosts.insert(0, other);
-                }
-                continue;
-            }
-
-            let status = reply
-                .and_then(reply::answer)
-                .map_or(0, |(status, _)| status);
-            match (reply, parse(text, path)) {
-                (Some(reply), Some(Branch::Refused(expression))) if status >= 400 => {
-                    if status != 403 {
-                        let text = format!("clients get 403 instead of {status}");
-                        self.report(Effect::Changed, reply, &text, rule);
-                    }
-                    self.report_unread(&block.block, rule);
-                    rule.refused.push(expression);
-                }
-                (Some(reply), Some(Branch::Other(conditions, host))) => {
-                    // Skip hosts that this server never receives.
-                    if host
-                        .as_ref()
-                        .is_some_and(|host| !rule.patterns().any(|own| host::covers(own, host)))
-                    {
-                        continue;
-                    }
-                    let mut other = branch(conditions, rule);
-                    other.hosts = host.map_or(other.hosts, |host| vec![host]);
-                    self.reply(reply, &mut other, &inner);
-                    self.report_unread(&block.block, &other);
-                    rules.push(other);
-                }
-                _ => {
-                    let start: String = text.chars().take(40).collect();
-                    let text = format!(
-                        "`if ({start}…` has no equivalent. Use another route with a condition"
-                    );
-                    rule.close(&block.position, text);
-                }
+                .all(|directive| is_passive(directive) || self.is_passive_set(directive));
+            if !is_passive_block {
+                self.translate_if(block, rule, path, &scope.within(body), &mut branches);
+            } else if body.iter().any(|directive| !directive.name.contains("log")) {
+                let text = "this `if` is left out, with its changes to responses. For CORS, use \
+                            the policy `cors`";
+                self.report(Effect::Breaking, block, text, rule);
             }
         }
-        (rules, other_hosts)
+        branches
+    }
+
+    /// Translates an `if` that can decide who answers a request. `inner` is the scope of its block.
+    fn translate_if(
+        &mut self,
+        block: &Directive,
+        rule: &mut Rule,
+        path: &Path,
+        inner: &Scope<'n>,
+        branches: &mut BranchRules,
+    ) {
+        let text = condition_text(block);
+        let Some(reply) = find_plain_reply(inner) else {
+            return close_for_if(block, &text, rule);
+        };
+
+        if let Some(HostComparison {
+            is_negated,
+            matching,
+        }) = compare_hosts(&text, rule)
+        {
+            let mut hosts = matching.clone();
+            if is_negated {
+                hosts = rule.patterns().map(str::to_owned).collect();
+                hosts.retain(|host| !matching.contains(host));
+            }
+            if hosts.is_empty() {
+                return;
+            }
+
+            let mut branch = branch_rule(block, vec![Condition::new(path.clone())], rule);
+            branch.hosts = hosts.into_iter().filter(|name| name != host::ANY).collect();
+            self.reply(reply, &mut branch, inner);
+            self.report_unread(&block.block, &branch);
+            if is_negated && !matching.is_empty() {
+                rule.hosts = matching;
+                branches.other_hosts.insert(0, branch);
+            } else {
+                branches.before.push(branch);
+            }
+            return;
+        }
+
+        let status = reply::answer(reply).map_or(0, |(status, _)| status);
+        match parse(&text, path) {
+            Some(Branch::Refused(expression)) if status >= 400 => {
+                if status != 403 {
+                    let text = format!("clients get 403 instead of {status}");
+                    self.report(Effect::Changed, reply, &text, rule);
+                }
+                self.report_unread(&block.block, rule);
+                rule.refused.push(expression);
+            }
+            Some(Branch::Other(conditions, host)) => {
+                let mut branch = branch_rule(block, conditions, rule);
+                if let Some(host) = host {
+                    // Skip hosts that this server never receives.
+                    if !rule.patterns().any(|own| host::covers(own, &host)) {
+                        return;
+                    }
+                    branch.hosts = vec![host];
+                }
+                self.reply(reply, &mut branch, inner);
+                self.report_unread(&block.block, &branch);
+                branches.before.push(branch);
+            }
+            _ => close_for_if(block, &text, rule),
+        }
     }
 }
 
-/// Evaluates a comparison of the host with `!=` or a regex. Returns whether it is negated, and the
-/// hosts of the rule that match its value. Returns `None` if these hosts can't be listed.
-fn compare_hosts(text: &str, rule: &Rule) -> Option<(bool, Vec<String>)> {
+/// Returns the condition of an `if` without its parentheses.
+fn condition_text(block: &Directive) -> String {
+    let arguments = block.arguments.join(" ");
+    let text = arguments.strip_prefix('(').unwrap_or(&arguments);
+    text.strip_suffix(')').unwrap_or(text).trim().to_owned()
+}
+
+/// Returns the `return` or `rewrite` of a block that does nothing else, for all of its requests.
+fn find_plain_reply<'n>(scope: &Scope<'n>) -> Option<&'n Directive> {
+    let reply = scope
+        .own_one("return")
+        .or_else(|| scope.own_one("rewrite"))?;
+    // A `rewrite` has a condition of its own.
+    let is_unconditional = reply.name == "return" || rewrite::is_for_all(reply);
+    let only_replies = scope.own().iter().all(|directive| {
+        matches!(directive.name.as_str(), "return" | "rewrite" | "break") || is_passive(directive)
+    });
+    (is_unconditional && only_replies).then_some(reply)
+}
+
+fn branch_rule(block: &Directive, conditions: Vec<Condition>, rule: &Rule) -> Rule {
+    Rule {
+        name: format!("{}-if", rule.name),
+        position: block.position.clone(),
+        is_synthetic: true,
+        conditions,
+        ..rule.clone()
+    }
+}
+
+fn close_for_if(block: &Directive, condition: &str, rule: &mut Rule) {
+    const QUOTED_CHARS_MAX: usize = 40;
+
+    let start: String = condition.chars().take(QUOTED_CHARS_MAX).collect();
+    let text = format!("`if ({start}…` has no equivalent. Use another route with a condition");
+    rule.close(&block.position, text);
+}
+
+/// Returns `None` for other conditions, or if the matching hosts can't be listed.
+fn compare_hosts(text: &str, rule: &Rule) -> Option<HostComparison> {
     let rest = text
         .strip_prefix("$host ")
         .or_else(|| text.strip_prefix("$http_host "))?;
@@ -155,15 +187,18 @@ fn compare_hosts(text: &str, rule: &Rule) -> Option<(bool, Vec<String>)> {
         "~" | "~*" => value.to_owned(),
         _ => return None,
     };
+
     let mut hosts = rule.hosts.clone();
     if rule.patterns().any(|own| own.starts_with('*')) {
         // Only a regex for whole hosts tells which hosts of a wildcard match.
-        let listed = names::expand_regex(&regex)
-            .filter(|_| regex.starts_with('^') && regex.ends_with('$'))?;
-        if listed
+        if !regex.starts_with('^') || !regex.ends_with('$') {
+            return None;
+        }
+        let listed = names::expand_regex(&regex)?;
+        let are_exact = listed
             .iter()
-            .any(|name| name.contains('*') || !host::is_valid(name))
-        {
+            .all(|name| !name.contains('*') && host::is_valid(name));
+        if !are_exact {
             return None;
         }
         hosts = listed
@@ -178,7 +213,10 @@ fn compare_hosts(text: &str, rule: &Rule) -> Option<(bool, Vec<String>)> {
         .build()
         .ok()?;
     hosts.retain(|name| regex.is_match(name));
-    Some((operator.starts_with('!'), hosts))
+    Some(HostComparison {
+        is_negated: operator.starts_with('!'),
+        matching: hosts,
+    })
 }
 
 /// Parses a condition such as `$request_method = POST`.
@@ -197,37 +235,22 @@ pub(super) fn parse(text: &str, path: &Path) -> Option<Branch> {
     }
 
     let mut condition = Condition::new(path.clone());
-    let (is_negated, operator) = operator
-        .strip_prefix('!')
-        .map_or((false, operator), |operator| (true, operator));
+    let is_negated = operator.starts_with('!');
+    let operator = operator.strip_prefix('!').unwrap_or(operator);
     if is_negated && variable == "scheme" && value == "https" {
         condition.scheme = Some("http");
         return Some(Branch::Other(vec![condition], None));
     }
 
-    let flags = if operator == "~*" { "(?i)" } else { "" };
     let is_regex = operator.starts_with('~');
-    let matcher = || match is_regex {
-        true => regex::Regex::new(value)
-            .ok()
-            .map(|_| json!({"regex": format!("{flags}.*(?:{value}).*")})),
-        false => Some(json!({"exact": value})),
+    let comparison = Comparison {
+        variable,
+        value,
+        is_regex,
+        flags: if operator == "~*" { "(?i)" } else { "" },
     };
     if is_negated {
-        let actual = match variable.strip_prefix("http_") {
-            _ if variable == "request_method" => "request.method".to_owned(),
-            _ if matches!(variable, "host" | "http_host") => "request.host".to_owned(),
-            Some(header) => format!(
-                "request.headers[?{}].orValue('')",
-                literal(&header.replace('_', "-"))
-            ),
-            None => return None,
-        };
-        regex::Regex::new(value).ok()?;
-        return Some(Branch::Refused(match is_regex {
-            true => format!("!{actual}.matches({})", literal(&format!("{flags}{value}"))),
-            false => format!("{actual} != {}", literal(value)),
-        }));
+        return comparison.negated_expression().map(Branch::Refused);
     }
 
     match variable {
@@ -250,35 +273,91 @@ pub(super) fn parse(text: &str, path: &Path) -> Option<Branch> {
             }
         }
         "request_uri" | "uri" | "document_uri" if *path == Path::ANY => {
-            // `$request_uri` includes the query, so only a literal prefix can be translated.
-            let is_prefix = value
-                .strip_prefix('^')
-                .is_some_and(|start| regex::escape(start).replace("\\-", "-") == start);
-            condition.path = match is_regex {
-                _ if variable == "request_uri" && !is_prefix => return None,
-                true => Path::Regex(pattern::whole(value, !flags.is_empty())?),
-                false => Path::Exact(value.to_owned()),
-            };
+            condition.path = comparison.path()?;
         }
-        _ => {
-            let with = |matcher: Value| {
-                let mut condition = condition.clone();
-                match variable.strip_prefix("http_") {
-                    Some(header) => condition.headers.insert(header.replace('_', "-"), matcher),
-                    None => condition
-                        .query
-                        .insert(variable.strip_prefix("arg_")?.to_owned(), matcher),
-                };
-                Some(condition)
-            };
-            let mut conditions = vec![with(matcher()?)?];
-
-            // nginx treats a missing value as an empty string.
-            if value.is_empty() || is_regex && regex::Regex::new(value).ok()?.is_match("") {
-                conditions.push(with(json!({"present": false}))?);
-            }
-            return Some(Branch::Other(conditions, None));
-        }
+        _ => return Some(Branch::Other(comparison.value_conditions(path)?, None)),
     }
     Some(Branch::Other(vec![condition], None))
+}
+
+/// Compares a variable with a value or a regex.
+#[derive(Clone, Copy)]
+struct Comparison<'c> {
+    /// The name without `$`.
+    variable: &'c str,
+    value: &'c str,
+    is_regex: bool,
+    /// `(?i)` for a regex that ignores case, and otherwise empty.
+    flags: &'static str,
+}
+
+impl Comparison<'_> {
+    /// Returns the expression for the requests that fail the comparison.
+    fn negated_expression(self) -> Option<String> {
+        let Self { value, flags, .. } = self;
+        let actual = match self.variable {
+            "request_method" => "request.method".to_owned(),
+            "host" | "http_host" => "request.host".to_owned(),
+            variable => {
+                let header = variable.strip_prefix("http_")?.replace('_', "-");
+                format!("request.headers[?{}].orValue('')", literal(&header))
+            }
+        };
+
+        regex::Regex::new(value).ok()?;
+        if self.is_regex {
+            let regex = literal(&format!("{flags}{value}"));
+            Some(format!("!{actual}.matches({regex})"))
+        } else {
+            Some(format!("{actual} != {}", literal(value)))
+        }
+    }
+
+    /// Translates a comparison of the path.
+    fn path(self) -> Option<Path> {
+        // `$request_uri` includes the query, so only a literal prefix can be translated.
+        let is_prefix = self
+            .value
+            .strip_prefix('^')
+            .is_some_and(|start| regex::escape(start).replace("\\-", "-") == start);
+        if self.variable == "request_uri" && !is_prefix {
+            None
+        } else if self.is_regex {
+            pattern::whole(self.value, !self.flags.is_empty()).map(Path::Regex)
+        } else {
+            Some(Path::Exact(self.value.to_owned()))
+        }
+    }
+
+    /// Translates a comparison of a header or query parameter.
+    fn value_conditions(self, path: &Path) -> Option<Vec<Condition>> {
+        let Self { value, flags, .. } = self;
+        let (matcher, matches_empty) = if self.is_regex {
+            let regex = regex::Regex::new(value).ok()?;
+            (
+                json!({"regex": format!("{flags}.*(?:{value}).*")}),
+                regex.is_match(""),
+            )
+        } else {
+            (json!({"exact": value}), value.is_empty())
+        };
+
+        let mut conditions = vec![self.value_condition(path, matcher)?];
+        // nginx treats a missing value as an empty string.
+        if matches_empty {
+            conditions.push(self.value_condition(path, json!({"present": false}))?);
+        }
+        Some(conditions)
+    }
+
+    fn value_condition(self, path: &Path, matcher: Value) -> Option<Condition> {
+        let mut condition = Condition::new(path.clone());
+        if let Some(header) = self.variable.strip_prefix("http_") {
+            condition.headers.insert(header.replace('_', "-"), matcher);
+        } else {
+            let parameter = self.variable.strip_prefix("arg_")?;
+            condition.query.insert(parameter.to_owned(), matcher);
+        }
+        Some(condition)
+    }
 }

@@ -236,10 +236,10 @@ pub(super) fn look_up(name: &str) -> Handling {
     if is_listed(READ, name) {
         return Handling::Accepted;
     }
-    match UNSUPPORTED
+    let unsupported = UNSUPPORTED
         .iter()
-        .find(|(_, names, _)| is_listed(names, name))
-    {
+        .find(|(_, names, _)| is_listed(names, name));
+    match unsupported {
         Some(&(effect, _, advice)) => Handling::Unsupported(effect, advice),
         None if is_listed(HARMLESS, name) => Handling::Accepted,
         None => Handling::Unknown,

@@ -61,9 +61,8 @@ pub(super) fn read(file: &str, text: &str, files: &Files<'_>) -> Result<Vec<Dire
 fn split(text: &str) -> Vec<(&str, String)> {
     let mut files: Vec<(&str, String)> = Vec::new();
     for line in text.lines() {
-        if let Some(name) = line
-            .strip_prefix(HEADING)
-            .and_then(|name| name.strip_suffix(':'))
+        if let Some(heading) = line.strip_prefix(HEADING)
+            && let Some(name) = heading.strip_suffix(':')
         {
             files.push((name, String::new()));
         } else if let Some((_, text)) = files.last_mut() {
@@ -74,6 +73,8 @@ fn split(text: &str) -> Vec<(&str, String)> {
     files
 }
 
+/// Replaces each `include` with the directives of its files. `count` is the number of directives
+/// in all files so far.
 fn expand(
     directives: Vec<Directive>,
     files: &Files<'_>,
@@ -99,28 +100,20 @@ fn expand(
         }
 
         let pattern = directive.first();
-        let found = files(pattern);
-        if found.is_empty() && pattern.ends_with("proxy_params") {
+        let included = files(pattern);
+        if included.is_empty() && pattern.ends_with("proxy_params") {
             expanded.extend(syntax::parse("proxy_params", PROXY_PARAMS)?);
-        } else if found.is_empty() && !is_harmless(pattern) {
-            if pattern.contains('*')
-                || pattern
-                    .rsplit('/')
-                    .next()
-                    .is_some_and(|name| name.contains("ssl"))
-            {
+        } else if included.is_empty() && !is_harmless(pattern) {
+            let file_name = pattern.rsplit('/').next().unwrap_or(pattern);
+            if pattern.contains('*') || file_name.contains("ssl") {
                 MISSING.clone_into(&mut directive.name);
             }
             expanded.push(directive);
         }
 
-        for IncludedFile { name, text } in found {
-            expanded.extend(expand(
-                syntax::parse(&name, &text)?,
-                files,
-                depth + 1,
-                count,
-            )?);
+        for IncludedFile { name, text } in included {
+            let directives = syntax::parse(&name, &text)?;
+            expanded.extend(expand(directives, files, depth + 1, count)?);
         }
     }
     Ok(expanded)
@@ -152,10 +145,9 @@ pub(super) fn report_missing(directives: &[Directive], output: &mut Output) {
 
 /// True if a path matches a glob pattern, in which `*` matches within one segment.
 pub fn matches(pattern: &str, path: &str) -> bool {
-    let part = |part: &str| regex::escape(part);
     let pattern = pattern
         .split('*')
-        .map(part)
+        .map(regex::escape)
         .collect::<Vec<_>>()
         .join("[^/]*");
     regex::Regex::new(&format!("^{pattern}$")).is_ok_and(|regex| regex.is_match(path))

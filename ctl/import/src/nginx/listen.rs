@@ -52,18 +52,12 @@ fn is_site(server: &Directive) -> bool {
         .all("location")
         .filter(|location| location.first() == "/")
         .chain([server]);
-    forwards(server)
-        || blocks.any(|block| {
-            block
-                .all("root")
-                .chain(block.all("try_files"))
-                .next()
-                .is_some()
-        })
+    let serves_files = |block: &Directive| block.has_child("root") || block.has_child("try_files");
+    forwards(server) || blocks.any(serves_files)
 }
 
-/// Splits servers into those that may be internal, and the others. Redirects and health checks say
-/// little about the clients of a site, so servers that are no sites outrank only loopback
+/// Returns the servers that may be internal, and the public servers. Redirects and health checks
+/// say little about the clients of a site, so servers that are no sites outrank only loopback
 /// addresses.
 pub(super) fn split_internal<'n>(
     all: &[&'n Directive],
@@ -71,13 +65,13 @@ pub(super) fn split_internal<'n>(
     let sites: Vec<Listener> = all
         .iter()
         .copied()
-        .filter(|one| is_site(one))
+        .filter(|server| is_site(server))
         .flat_map(listeners)
         .collect();
     let is_local = |server: &Directive| {
         listeners(server)
             .iter()
-            .all(|one| one.reach == Reach::Local)
+            .all(|listener| listener.reach == Reach::Local)
     };
     let is_all_local = all.iter().copied().all(is_local);
     let is_internal = |server: &&Directive| {

@@ -12,8 +12,14 @@ use crate::{
     text,
 };
 
-/// The sort key of a location: class, then longest first, then position in the file.
-type Rank = (Class, Reverse<usize>, usize);
+/// The sort key of a location.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    class: Class,
+    prefix_len: Reverse<usize>,
+    /// The order in the file.
+    index: usize,
+}
 
 /// The kinds of locations in the order in which nginx tries them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -50,33 +56,35 @@ enum Kind {
 
 /// True if the rule matches all paths and has no other conditions.
 pub(super) fn is_for_all(rule: &Rule) -> bool {
-    let is_any = |condition: &Condition| {
-        matches!(&condition.path, Path::Start(path) | Path::Below(path) if path.trim_end_matches('/').is_empty())
+    rule.conditions.iter().any(|condition| {
+        let (Path::Start(path) | Path::Below(path)) = &condition.path else {
+            return false;
+        };
+        path.trim_end_matches('/').is_empty()
             && condition.equals_except_path(&Condition::new(Path::ANY))
-    };
-    rule.conditions.iter().any(is_any)
+    })
 }
 
 /// Parses the modifier and pattern of a location. Returns `None` for a named location.
 fn parse_location(location: &Directive) -> Option<(Kind, String)> {
     let text = location.arguments.join(" ");
-    let rest = |modifier: &str| Some(text.strip_prefix(modifier)?.trim_start().to_owned());
-    let insensitive = || Some((Kind::Regex { ignores_case: true }, rest("~*")?));
-    let sensitive = || {
-        Some((
+    let modifiers = [
+        ("~*", Kind::Regex { ignores_case: true }),
+        (
+            "~",
             Kind::Regex {
                 ignores_case: false,
             },
-            rest("~")?,
-        ))
-    };
-    let exact = || Some((Kind::Exact, rest("=")?));
-    let last = || Some((Kind::Final, rest("^~")?));
-    let found = insensitive()
-        .or_else(sensitive)
-        .or_else(exact)
-        .or_else(last);
-    found.or_else(|| text.starts_with('/').then(|| (Kind::Prefix, text.clone())))
+        ),
+        ("=", Kind::Exact),
+        ("^~", Kind::Final),
+    ];
+    for (modifier, kind) in modifiers {
+        if let Some(pattern) = text.strip_prefix(modifier) {
+            return Some((kind, pattern.trim_start().to_owned()));
+        }
+    }
+    text.starts_with('/').then_some((Kind::Prefix, text))
 }
 
 impl<'n> Nginx<'n> {
@@ -106,11 +114,11 @@ impl<'n> Nginx<'n> {
             problems: whole.problems,
             ..base.clone()
         };
-        let mut found = Vec::new();
-        self.collect(server, "", &base, scope, &mut found);
-        close_ambiguous_prefixes(&mut found);
-        found.sort_by_key(|location| location.rank);
-        rules.extend(found.into_iter().map(|location| location.rule));
+        let mut ranked = Vec::new();
+        self.collect(server, "", &base, scope, &mut ranked);
+        close_ambiguous_prefixes(&mut ranked);
+        ranked.sort_by_key(|location| location.rank);
+        rules.extend(ranked.into_iter().map(|location| location.rule));
         rules
     }
 
@@ -121,34 +129,15 @@ impl<'n> Nginx<'n> {
         parent: &str,
         base: &Rule,
         scope: &Scope<'n>,
-        found: &mut Vec<RankedRule>,
+        ranked: &mut Vec<RankedRule>,
     ) {
-        for location in block
-            .block
-            .iter()
-            .filter(|directive| directive.name == "location")
-        {
+        for location in block.all("location") {
             let Some((kind, text)) = parse_location(location) else {
                 continue;
             };
-            if is_challenge_folder(location, &text) {
-                let text = "the folder for ACME challenges is left out: the nodes answer their \
-                            own challenges";
-                self.output.report_change(&location.position, text);
+            let Some(mut rule) = self.begin_rule(location, kind, &text, base) else {
                 continue;
-            }
-
-            let mut rule = base.clone();
-            rule.position = location.position.clone();
-            let name = text::name(&text);
-            if !name.is_empty() {
-                rule.name = format!("{}-{name}", base.name);
-            }
-            if !matches!(kind, Kind::Regex { .. }) && is_unreachable(&text) {
-                let text = format!("`location {text}` is left out: no normalised path matches it");
-                self.output.skip(&location.position, &rule.name, &text);
-                continue;
-            }
+            };
 
             let (class, prefix) = match kind {
                 Kind::Exact => (Class::Exact, parent),
@@ -159,49 +148,31 @@ impl<'n> Nginx<'n> {
             };
             let path = condition(kind, &text, parent, &mut rule);
             let inner = scope.within(&location.block);
-            let (mut rules, other_hosts) = self.translate_conditions(&mut rule, &path, &inner);
+            let branches = self.translate_conditions(&mut rule, &path, &inner);
             rule.conditions = vec![Condition::new(path.clone())];
+            let mut rules = branches.before;
+            let inner = self.translate_body(location, &path, &mut rule, inner, &mut rules);
 
-            let bare = rule.clone();
-            let (choices, inner) = self
-                .choices(&mut rule, &path, &inner)
-                .unwrap_or((Vec::new(), inner));
-            for choice in choices {
-                let mut chosen = bare.clone();
-                self.content(location, &mut chosen, &choice.scope);
-                let rewritten = self.rewrites(&mut chosen, &bare, &path, &choice.scope);
-                rules.extend(
-                    rewritten
-                        .into_iter()
-                        .chain([chosen])
-                        .filter_map(|one| choice.restrict(one)),
-                );
-            }
-
-            self.content(location, &mut rule, &inner);
-            rules.extend(self.rewrites(&mut rule, &bare, &path, &inner));
-            if inner.own_one("internal").is_none() {
-                self.report_unread(&location.block, &rule);
-            }
-            if let (Path::Start(start), true) = (&path, is_proxied(location)) {
-                self.add_slash_redirect(block, start, &rule, found);
-            }
-            if matches!(path, Path::Start(_)) {
+            if let Path::Start(start) = &path {
+                if is_proxied(location) {
+                    self.add_slash_redirect(block, start, &rule, ranked);
+                }
                 // Nested locations take precedence over their parent.
-                self.collect(location, &text, base, &inner, found);
-            } else if let Some(nested) = location
-                .all("location")
-                .find(|nested| !is_within(nested, &path))
-            {
+                self.collect(location, &text, base, &inner, ranked);
+            } else if let Some(nested) = find_wider_child(location, &path) {
                 let text = "this location is within a regular expression. Move it to the server";
                 rule.close(&nested.position, text);
             } else {
-                self.collect(location, parent, base, &inner, found);
+                self.collect(location, parent, base, &inner, ranked);
             }
 
-            for rule in rules.into_iter().chain([rule]).chain(other_hosts) {
-                let rank = (class, Reverse(prefix.len()), found.len());
-                found.push(RankedRule {
+            for rule in rules.into_iter().chain([rule]).chain(branches.other_hosts) {
+                let rank = Rank {
+                    class,
+                    prefix_len: Reverse(prefix.len()),
+                    index: ranked.len(),
+                };
+                ranked.push(RankedRule {
                     rank,
                     rule,
                     prefix: prefix.to_owned(),
@@ -211,13 +182,74 @@ impl<'n> Nginx<'n> {
         }
     }
 
+    /// Returns a rule with the name and position of a location, or reports that the location is
+    /// left out.
+    fn begin_rule(
+        &mut self,
+        location: &Directive,
+        kind: Kind,
+        pattern: &str,
+        base: &Rule,
+    ) -> Option<Rule> {
+        if is_challenge_folder(location, pattern) {
+            let text =
+                "the folder for ACME challenges is left out: the nodes answer their own challenges";
+            self.output.report_change(&location.position, text);
+            return None;
+        }
+
+        let mut rule = base.clone();
+        rule.position = location.position.clone();
+        let name = text::name(pattern);
+        if !name.is_empty() {
+            rule.name = format!("{}-{name}", base.name);
+        }
+        if !matches!(kind, Kind::Regex { .. }) && is_unreachable(pattern) {
+            let text = format!("`location {pattern}` is left out: no normalised path matches it");
+            self.output.skip(&location.position, &rule.name, &text);
+            return None;
+        }
+        Some(rule)
+    }
+
+    /// Translates the directives of a location to `rule`, and adds the rules for entries of a `map`
+    /// and for rewrites to `extra_rules`. Returns the scope with the default of the `map`.
+    fn translate_body(
+        &mut self,
+        location: &'n Directive,
+        path: &Path,
+        rule: &mut Rule,
+        scope: Scope<'n>,
+        extra_rules: &mut Vec<Rule>,
+    ) -> Scope<'n> {
+        let bare = rule.clone();
+        let (choices, scope) = self
+            .choices(rule, path, &scope)
+            .unwrap_or((Vec::new(), scope));
+        for choice in choices {
+            let mut chosen = bare.clone();
+            self.content(location, &mut chosen, &choice.scope);
+            let rewritten = self.rewrites(&mut chosen, &bare, path, &choice.scope);
+            for candidate in rewritten.into_iter().chain([chosen]) {
+                extra_rules.extend(choice.restrict(candidate));
+            }
+        }
+
+        self.content(location, rule, &scope);
+        extra_rules.extend(self.rewrites(rule, &bare, path, &scope));
+        if scope.own_one("internal").is_none() {
+            self.report_unread(&location.block, rule);
+        }
+        scope
+    }
+
     /// nginx redirects `/a` to `/a/` if a location `/a/` forwards requests.
     fn add_slash_redirect(
         &self,
         block: &Directive,
         start: &str,
         rule: &Rule,
-        found: &mut Vec<RankedRule>,
+        ranked: &mut Vec<RankedRule>,
     ) {
         let path = start.trim_end_matches('/');
         let is_same = |location: &Directive| {
@@ -244,8 +276,12 @@ impl<'n> Nginx<'n> {
             .treatment
             .answer("redirect", json!({"status": 301, "path": {"full": start}}));
 
-        let rank = (Class::Exact, Reverse(0), found.len());
-        found.push(RankedRule {
+        let rank = Rank {
+            class: Class::Exact,
+            prefix_len: Reverse(0),
+            index: ranked.len(),
+        };
+        ranked.push(RankedRule {
             rank,
             rule: redirect,
             prefix: String::new(),
@@ -257,40 +293,48 @@ impl<'n> Nginx<'n> {
 /// Closes ambiguous prefixes below a [`Class::Final`] location. Such a prefix beats that location,
 /// but loses to the server's regexes. No linear order can express both, so the prefix is closed if
 /// the server has regex locations.
-fn close_ambiguous_prefixes(found: &mut [RankedRule]) {
-    let has_regex = found.iter().any(|location| location.rank.0 == Class::Regex);
-    let finals = found
+fn close_ambiguous_prefixes(ranked: &mut [RankedRule]) {
+    let has_regex = ranked
         .iter()
-        .filter(|location| location.rank.0 == Class::Final);
-    let finals: Vec<(String, bool)> = finals
+        .any(|location| location.rank.class == Class::Regex);
+    let finals: Vec<(String, bool)> = ranked
+        .iter()
+        .filter(|location| location.rank.class == Class::Final)
         .map(|last| (last.prefix.clone(), last.prefix == last.parent))
         .collect();
     let has_nested = finals.iter().any(|(_, is_nested)| *is_nested);
-    for RankedRule {
-        rank,
-        rule,
-        prefix,
-        parent,
-    } in found
-        .iter_mut()
-        .filter(|location| location.rank.0 == Class::Prefix)
-    {
+
+    for location in ranked {
+        let RankedRule {
+            rank,
+            rule,
+            prefix,
+            parent,
+        } = location;
         // A regex takes precedence over the prefixes in the same location.
         let is_below = |(last, is_nested): &(String, bool)| {
             prefix.len() > last.len()
                 && prefix.starts_with(last)
                 && !(*is_nested && parent.starts_with(last))
         };
-        if !finals.iter().any(is_below) {
+        if rank.class != Class::Prefix || !finals.iter().any(is_below) {
             continue;
         }
-        rank.0 = Class::Final;
+
+        rank.class = Class::Final;
         if has_regex || has_nested && !parent.is_empty() {
             let text = "a shorter location has `^~` or regular expressions of its own, and other \
                         expressions win against this one. Add `^~` here, and import again";
             rule.close_itself(text);
         }
     }
+}
+
+/// Returns a nested location that may match more than `path`, the condition of its parent.
+fn find_wider_child<'n>(location: &'n Directive, path: &Path) -> Option<&'n Directive> {
+    location
+        .all("location")
+        .find(|nested| !is_within(nested, path))
 }
 
 /// True if `location` is a regex whose paths are all matched by `outer`.
@@ -344,9 +388,8 @@ fn match_spellings(path: &str) -> String {
 fn condition(kind: Kind, text: &str, parent: &str, rule: &mut Rule) -> Path {
     let Kind::Regex { ignores_case } = kind else {
         if !rule.check_path(text) {
-            return Path::Regex(
-                match_spellings(text) + if kind == Kind::Exact { "" } else { ".*" },
-            );
+            let suffix = if kind == Kind::Exact { "" } else { ".*" };
+            return Path::Regex(match_spellings(text) + suffix);
         }
         return if kind == Kind::Exact {
             Path::Exact(text.to_owned())
@@ -355,12 +398,14 @@ fn condition(kind: Kind, text: &str, parent: &str, rule: &mut Rule) -> Path {
         };
     };
 
-    let whole = pattern::whole(text, ignores_case).or_else(|| {
+    let mut whole = pattern::whole(text, ignores_case);
+    if whole.is_none() {
         rule.close_itself(format!(
             "the expression `{text}` uses look-around or back references. Write it without them"
         ));
-        pattern::whole(&pattern::without_look_around(text)?, ignores_case)
-    });
+        whole = pattern::without_look_around(text)
+            .and_then(|wider| pattern::whole(&wider, ignores_case));
+    }
     let Some(whole) = whole else { return Path::ANY };
 
     let is_floating = whole.trim_start_matches("(?i)").starts_with(".*");

@@ -31,11 +31,15 @@ impl Choice<'_> {
     /// them.
     pub(super) fn restrict(&self, mut rule: Rule) -> Option<Rule> {
         if let Some(name) = &self.host {
-            let hosts = rule
+            let hosts: Vec<String> = rule
                 .patterns()
                 .filter_map(|own| host::intersect(own, name))
-                .map(str::to_owned);
-            rule.hosts = Some(hosts.collect::<Vec<_>>()).filter(|hosts| !hosts.is_empty())?;
+                .map(str::to_owned)
+                .collect();
+            if hosts.is_empty() {
+                return None;
+            }
+            rule.hosts = hosts;
         }
 
         let path = rule.conditions.first()?.path.clone();
@@ -70,6 +74,7 @@ impl<'n> Nginx<'n> {
             }
             _ => None,
         })?;
+
         let is_key = |entry: &&Directive| {
             !matches!(entry.name.as_str(), "default" | "hostnames" | "volatile")
         };
@@ -99,8 +104,10 @@ impl<'n> Nginx<'n> {
             let test = format!("{source} {} {key}", operator.unwrap_or("="));
 
             // An `include` remains if its file is missing.
-            let branch = condition::parse(&test, path).filter(|_| !key.ends_with("include"));
-            let Some(Branch::Other(conditions, host)) = branch else {
+            if key.ends_with("include") {
+                return None;
+            }
+            let Some(Branch::Other(conditions, host)) = condition::parse(&test, path) else {
                 return None;
             };
             if operator.is_none() && host.is_none() && source != "$request_method" {
@@ -115,11 +122,7 @@ impl<'n> Nginx<'n> {
         }
 
         self.map_routes += choices.len();
-        let default = map
-            .block
-            .iter()
-            .find(|entry| entry.name == "default")
-            .map_or("", Directive::first);
+        let default = map.all("default").next().map_or("", Directive::first);
         Some((choices, scope.with_variable(variable, default)))
     }
 }

@@ -16,6 +16,7 @@ pub(super) fn hosts(name: &str, domains: &[String]) -> Option<Vec<String>> {
         (_, Some(rest)) => vec![rest.to_owned(), format!("*.{rest}")],
         _ => vec![name.to_owned()],
     };
+
     let mut hosts = Vec::new();
     for pattern in patterns {
         match pattern.strip_suffix(".*") {
@@ -24,9 +25,10 @@ pub(super) fn hosts(name: &str, domains: &[String]) -> Option<Vec<String>> {
             None => hosts.push(pattern),
         }
     }
-    hosts
-        .iter_mut()
-        .for_each(|name| name.make_ascii_lowercase());
+
+    for host in &mut hosts {
+        host.make_ascii_lowercase();
+    }
     hosts
         .iter()
         .all(|name| name == host::ANY || host::is_valid(name))

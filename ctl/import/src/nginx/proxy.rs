@@ -1,12 +1,11 @@
 //! Translates the action of a location, such as `proxy_pass`.
 
-use std::collections::HashSet;
-
 use serde_json::json;
 
 use super::{Nginx, Scope, reply, rewrite, syntax::Directive};
 use crate::{
     Effect,
+    address::Address,
     path::Path,
     rule::{Rewrite, Rule},
     text,
@@ -24,6 +23,14 @@ const FORWARDING_HEADERS: [&str; 4] = [
     "x-forwarded-proto",
     "x-forwarded-host",
     "x-request-id",
+];
+
+/// The values of `Host` that pass on the client's host.
+const CLIENT_HOSTS: [&str; 4] = [
+    "$host",
+    "$http_host",
+    "$host:$server_port",
+    "$http_host:$server_port",
 ];
 
 /// True if the gateway gives a request header this value without any config.
@@ -52,12 +59,13 @@ fn find_named_location<'n>(name: &str, scope: &Scope<'n>) -> Option<&'n Directiv
 /// True if `proxy_pass` has variables and a path. That path replaces the whole request path, even
 /// after a `rewrite`.
 pub(super) fn has_own_path(scope: &Scope<'_>) -> bool {
-    let Some(pass) = scope
-        .own_one("proxy_pass")
-        .filter(|pass| pass.first().contains('$'))
-    else {
+    let Some(pass) = scope.own_one("proxy_pass") else {
         return false;
     };
+    if !pass.first().contains('$') {
+        return false;
+    }
+
     let url = scope.expand_constants(pass.first());
     url.split_once("://")
         .is_some_and(|(_, rest)| rest.contains(['/', '$']))
@@ -75,10 +83,12 @@ impl<'n> Nginx<'n> {
         if let Some(reply) = scope.own_one("return") {
             return self.reply(reply, rule, scope);
         }
+
         self.access(rule, scope);
         if !rule.treatment.action.is_empty() {
             return;
         }
+
         self.report_unsupported(rule, scope);
         if self.skip_files(rule, scope) {
             return;
@@ -87,12 +97,11 @@ impl<'n> Nginx<'n> {
         self.responses(rule, scope);
 
         let own = |name: &str| scope.own_one(name);
-        let advice = self
-            .output
-            .options
-            .old_gateway
-            .as_ref()
-            .map_or(WEB_SERVER_ADVICE, |_| "Keep nginx for it");
+        let advice = if self.output.options.old_gateway.is_some() {
+            "Keep nginx for it"
+        } else {
+            WEB_SERVER_ADVICE
+        };
         if let Some(pass) = own("proxy_pass").or_else(|| own("grpc_pass")) {
             self.cache(rule, scope);
             self.pass(pass, rule, scope);
@@ -122,7 +131,7 @@ impl<'n> Nginx<'n> {
     /// Translates `try_files … @name` as that location, if it only forwards. Returns false if not,
     /// or if the old gateway can serve the files.
     fn skip_files(&mut self, rule: &mut Rule, scope: &Scope<'n>) -> bool {
-        // Not marked yet: beside `proxy_pass`, no code translates it.
+        // Not marked yet: next to `proxy_pass`, no code translates it.
         let Some(files) = scope.own().iter().find(|files| files.name == "try_files") else {
             return false;
         };
@@ -131,11 +140,10 @@ impl<'n> Nginx<'n> {
             return false;
         };
 
-        let has = |name: &str| named.all(name).next().is_some();
-        let is_plain = has("proxy_pass")
-            && !["try_files", "if", "rewrite", "return", "internal"]
-                .into_iter()
-                .any(has);
+        let has_logic = ["try_files", "if", "rewrite", "return", "internal"]
+            .into_iter()
+            .any(|name| named.has_child(name));
+        let is_plain = named.has_child("proxy_pass") && !has_logic;
         if !is_plain
             || scope.own_one("proxy_pass").is_some()
             || self.output.options.old_gateway.is_some()
@@ -152,10 +160,7 @@ impl<'n> Nginx<'n> {
         self.report_unread(&named.mark().block, rule);
 
         // Both locations inherit the checks of the server.
-        let mut seen = HashSet::new();
-        rule.treatment
-            .policies
-            .retain(|policy| seen.insert(policy.clone()));
+        text::remove_repeats(&mut rule.treatment.policies);
         true
     }
 
@@ -169,16 +174,19 @@ impl<'n> Nginx<'n> {
         let address = reply::address(server.unwrap_or(without_query));
         let Some(address) = address.filter(|address| server.is_none() || address.path.is_empty())
         else {
-            let reason = match () {
-                () if url.contains("unix:") => "is a local socket",
-                () if url.contains('$') => "has variables",
-                () => "has no valid host",
+            let reason = if url.contains("unix:") {
+                "is a local socket"
+            } else if url.contains('$') {
+                "has variables"
+            } else {
+                "has no valid host"
             };
             return rule.close(
                 &pass.position,
                 format!("the address `{url}` {reason}. Name the servers in `targets`"),
             );
         };
+
         if has_own_path(scope) && !keeps_query {
             let text = "nginx drops the query if `proxy_pass` has variables and a path. Here the \
                         target gets it";
@@ -187,47 +195,10 @@ impl<'n> Nginx<'n> {
         rule.is_path_decoded = !address.path.is_empty() || without_query.ends_with("$uri");
 
         let upstream = self.upstream(&address, pass, rule, scope);
-        rule.treatment
-            .action
-            .insert("upstream".to_owned(), json!(upstream));
-        rule.treatment.rewrite = match (&rule.conditions[0].path.clone(), address.path.as_str()) {
-            (_, "") => Rewrite::None,
-            (condition, path) if path.contains('$') => {
-                let parts = text::translate_replacement(path)
-                    .filter(|_| rewrite::has_groups(condition, path));
-                parts.map(Rewrite::Parts).unwrap_or_else(|| {
-                    rule.close(
-                        &pass.position,
-                        format!("the path `{path}` has variables. Use `request.path` of the route"),
-                    );
-                    Rewrite::None
-                })
-            }
-            // With variables, the path replaces the whole path of the request.
-            (_, path) if pass.first().contains('$') => Rewrite::Full(path.to_owned()),
-            (Path::Start(start), path) if start.ends_with('/') && !path.ends_with('/') => {
-                rule.close(
-                    &pass.position,
-                    format!(
-                        "nginx replaces `{start}` by `{path}`, which joins two segments. Add a `/`"
-                    ),
-                );
-                Rewrite::None
-            }
-            (Path::Start(start), path) if start == path => Rewrite::None,
-            (Path::Start(start), path) => {
-                if !start.ends_with('/') && path.ends_with('/') {
-                    let text = "nginx replaces `/a` by `/b/`, so that `/a/x` becomes `/b//x`. \
-                                Here it becomes `/b/x`, and `/a` becomes `/b`";
-                    self.report(Effect::Changed, pass, text, rule);
-                }
-                Rewrite::Prefix(path.trim_end_matches('/').to_owned())
-            }
-            (Path::Exact(exact), path) if exact == path => Rewrite::None,
-            (_, path) => Rewrite::Full(path.to_owned()),
-        };
-
+        rule.treatment.forward_to(&upstream);
+        rule.treatment.rewrite = self.translate_pass_path(pass, &address.path, rule);
         self.request_headers(&address, rule, scope);
+
         let keeps_location = match scope.text("proxy_redirect") {
             "" => pass.first().contains('$'),
             value => value == "off",
@@ -240,53 +211,59 @@ impl<'n> Nginx<'n> {
         }
     }
 
+    /// Translates the path in the URL of `proxy_pass`. Closes the rule if no rewrite is equivalent.
+    fn translate_pass_path(&mut self, pass: &Directive, path: &str, rule: &mut Rule) -> Rewrite {
+        let matched = rule.conditions[0].path.clone();
+        if path.is_empty() {
+            return Rewrite::None;
+        }
+        if path.contains('$') {
+            if let Some(parts) = text::translate_replacement(path)
+                && rewrite::has_groups(&matched, path)
+            {
+                return Rewrite::Parts(parts);
+            }
+            let text = format!("the path `{path}` has variables. Use `request.path` of the route");
+            rule.close(&pass.position, text);
+            return Rewrite::None;
+        }
+        // With variables, the path replaces the whole path of the request.
+        if pass.first().contains('$') {
+            return Rewrite::Full(path.to_owned());
+        }
+
+        match &matched {
+            Path::Start(old) | Path::Exact(old) if old == path => Rewrite::None,
+            Path::Start(start) if start.ends_with('/') && !path.ends_with('/') => {
+                let text = format!(
+                    "nginx replaces `{start}` by `{path}`, which joins two segments. Add a `/`"
+                );
+                rule.close(&pass.position, text);
+                Rewrite::None
+            }
+            Path::Start(start) => {
+                if !start.ends_with('/') && path.ends_with('/') {
+                    let text = "nginx replaces `/a` by `/b/`, so that `/a/x` becomes `/b//x`. \
+                                Here it becomes `/b/x`, and `/a` becomes `/b`";
+                    self.report(Effect::Changed, pass, text, rule);
+                }
+                Rewrite::Prefix(path.trim_end_matches('/').to_owned())
+            }
+            _ => Rewrite::Full(path.to_owned()),
+        }
+    }
+
     /// Translates the upstream request headers.
-    fn request_headers(
-        &mut self,
-        address: &crate::address::Address,
-        rule: &mut Rule,
-        scope: &Scope<'_>,
-    ) {
+    fn request_headers(&mut self, address: &Address, rule: &mut Rule, scope: &Scope<'_>) {
         rule.treatment.host = Some(address.authority());
-        for header in scope
-            .all("proxy_set_header")
-            .into_iter()
-            .chain(scope.all("grpc_set_header"))
-        {
+        for header in [scope.all("proxy_set_header"), scope.all("grpc_set_header")].concat() {
             let name = header.first().to_ascii_lowercase();
             let value = scope.expand_constants(header.arguments.get(1).map_or("", String::as_str));
             if name == "host" {
-                let is_client = [
-                    "$host",
-                    "$http_host",
-                    "$host:$server_port",
-                    "$http_host:$server_port",
-                ];
-                rule.treatment.host = match value.as_str() {
-                    value if is_client.contains(&value) => None,
-                    "$proxy_host" => Some(address.authority()),
-                    value if !value.contains('$') => Some(value.to_ascii_lowercase()),
-                    _ => {
-                        rule.close(
-                            &header.position,
-                            format!("the `Host` `{value}` has variables. Use `request.host`"),
-                        );
-                        None
-                    }
-                };
+                set_host(header, &value, address, rule);
                 continue;
             }
-
-            if is_default(&name, &value) {
-                continue;
-            }
-            // The policy `forward-auth` sets this header.
-            let from_service = format!("$upstream_http_{}", name.replace('-', "_"));
-            if scope
-                .all("auth_request_set")
-                .iter()
-                .any(|set| set.arguments == [value.as_str(), from_service.as_str()])
-            {
+            if is_default(&name, &value) || is_from_auth_service(&name, &value, scope) {
                 continue;
             }
 
@@ -301,6 +278,7 @@ impl<'n> Nginx<'n> {
                 self.report(Effect::Step, header, &text, rule);
                 continue;
             }
+
             match super::value::translate_header(&value, scope) {
                 Some(text) if text.is_empty() => rule.treatment.request.remove.push(name),
                 Some(text) => {
@@ -324,7 +302,32 @@ impl<'n> Nginx<'n> {
                 }
             }
         }
+
         rule.treatment.request.remove.sort();
         rule.treatment.request.remove.dedup();
     }
+}
+
+/// Translates the value of the header `Host`.
+fn set_host(header: &Directive, value: &str, address: &Address, rule: &mut Rule) {
+    rule.treatment.host = if CLIENT_HOSTS.contains(&value) {
+        None
+    } else if value == "$proxy_host" {
+        Some(address.authority())
+    } else if value.contains('$') {
+        let text = format!("the `Host` `{value}` has variables. Use `request.host`");
+        rule.close(&header.position, text);
+        None
+    } else {
+        Some(value.to_ascii_lowercase())
+    };
+}
+
+/// True if the policy `forward-auth` sets this header.
+fn is_from_auth_service(name: &str, value: &str, scope: &Scope<'_>) -> bool {
+    let source = format!("$upstream_http_{}", name.replace('-', "_"));
+    scope
+        .all("auth_request_set")
+        .iter()
+        .any(|set| set.arguments == [value, source.as_str()])
 }

@@ -39,10 +39,10 @@ impl<'t> Target<'t> {
             "http" | "https" => Some(scheme),
             _ => return None,
         };
-        let host = host
-            .strip_suffix(":443")
-            .filter(|_| scheme == Some("https"))
-            .unwrap_or(host);
+        let host = match host.strip_suffix(":443") {
+            Some(name) if scheme == Some("https") => name,
+            _ => host,
+        };
         let host = if HOST_VARIABLES.contains(&host) {
             None
         } else {
@@ -61,9 +61,10 @@ pub(super) fn without_query(url: &str) -> (&str, bool) {
         "?$args",
         "?$query_string",
     ];
-    ends.iter()
-        .find_map(|end| url.strip_suffix(end))
-        .map_or((url, url.ends_with("$request_uri")), |url| (url, true))
+    match ends.iter().find_map(|end| url.strip_suffix(end)) {
+        Some(stripped) => (stripped, true),
+        None => (url, url.ends_with("$request_uri")),
+    }
 }
 
 /// Returns the status of a `return` or a redirecting `rewrite`, with its URL or body.
@@ -87,8 +88,8 @@ pub(super) fn is_to_https(reply: &Directive) -> bool {
     let Some((_, url)) = answer(reply) else {
         return false;
     };
-    let target = Target::parse(without_query(&url).0);
-    target.is_some_and(|to| {
+    let (url, _) = without_query(&url);
+    Target::parse(url).is_some_and(|to| {
         to.scheme == Some("https") && to.host.is_none() && PATH_VARIABLES.contains(&to.path)
     })
 }
@@ -112,6 +113,7 @@ impl Nginx<'_> {
             self.report(Effect::Changed, reply, text, rule);
             status = 403;
         }
+
         self.report_for_reply(status, rule, scope);
         if reply.name == "rewrite" && text.contains('$') || text.contains("$uri") {
             let text = format!(
@@ -123,43 +125,14 @@ impl Nginx<'_> {
 
         let text = scope.expand_constants(&text);
         let is_redirect = matches!(status, 301 | 302 | 303 | 307 | 308);
-        let action = match (is_redirect, text.contains('$')) {
-            (true, false) => Some((
-                "respond",
-                json!({"status": status, "headers": {"location": text}}),
-            )),
-            (true, true) => {
-                let (url, keeps_query) = without_query(&text);
-                if let Some(redirect) = redirect(status, url, rule) {
-                    if !keeps_query {
-                        let text = "nginx drops the query in this redirect. Here it stays";
-                        self.report(Effect::Changed, reply, text, rule);
-                    }
-                    Some(("redirect", redirect))
-                } else if let Some(location) = location_template(&text) {
-                    rule.treatment
-                        .response
-                        .set
-                        .insert("location".to_owned(), location);
-                    Some(("respond", json!({"status": status})))
-                } else {
-                    None
-                }
-            }
-            (false, false) => Some(("respond", respond(status, &text, scope))),
-            (false, true) => None,
+        let action = if is_redirect {
+            self.redirect_action(reply, status, &text, rule)
+        } else if text.contains('$') {
+            None
+        } else {
+            Some(("respond", respond(status, &text, scope)))
         };
-        for header in scope.all("add_header") {
-            let [name, text, ..] = &header.arguments[..] else {
-                continue;
-            };
-            let name = name.to_ascii_lowercase();
-            if let Some(text) =
-                self.response_value(header, (name.as_str(), text.as_str()), rule, scope)
-            {
-                rule.treatment.response.set.insert(name, text);
-            }
-        }
+        self.add_reply_headers(rule, scope);
 
         // Only a redirect that keeps the path gets `raw_path`.
         let is_raw = action
@@ -177,16 +150,60 @@ impl Nginx<'_> {
             self.report(Effect::Changed, reply, &text, rule);
         }
 
-        // A redirect to an HTTPS URL makes the separate HTTPS redirect unnecessary.
-        rule.treatment.https_redirect &= !action
-            .as_ref()
-            .is_some_and(|(_, value)| value["scheme"] == "https");
         match action {
-            Some((field, value)) => rule.treatment.answer(field, value),
+            Some((field, value)) => {
+                // A redirect to an HTTPS URL makes the separate HTTPS redirect unnecessary.
+                if value["scheme"] == "https" {
+                    rule.treatment.https_redirect = false;
+                }
+                rule.treatment.answer(field, value);
+            }
             None => rule.close(
                 &reply.position,
                 format!("`{text}` has variables without an equivalent"),
             ),
+        }
+    }
+
+    /// Returns the name and value of the route's field that redirects to `url`.
+    fn redirect_action(
+        &mut self,
+        reply: &Directive,
+        status: u16,
+        url: &str,
+        rule: &mut Rule,
+    ) -> Option<(&'static str, Value)> {
+        if !url.contains('$') {
+            let respond = json!({"status": status, "headers": {"location": url}});
+            return Some(("respond", respond));
+        }
+
+        let (base, keeps_query) = without_query(url);
+        if let Some(redirect) = redirect(status, base, rule) {
+            if !keeps_query {
+                let text = "nginx drops the query in this redirect. Here it stays";
+                self.report(Effect::Changed, reply, text, rule);
+            }
+            return Some(("redirect", redirect));
+        }
+
+        let location = location_template(url)?;
+        rule.treatment
+            .response
+            .set
+            .insert("location".to_owned(), location);
+        Some(("respond", json!({"status": status})))
+    }
+
+    fn add_reply_headers(&mut self, rule: &mut Rule, scope: &Scope<'_>) {
+        for header in scope.all("add_header") {
+            let [name, value, ..] = &header.arguments[..] else {
+                continue;
+            };
+            let name = name.to_ascii_lowercase();
+            if let Some(value) = self.response_value(header, &name, value, rule, scope) {
+                rule.treatment.response.set.insert(name, value);
+            }
         }
     }
 }
@@ -204,14 +221,16 @@ fn respond(status: u16, body: &str, scope: &Scope<'_>) -> Value {
 /// Returns a redirect to a URL with variables. The rule gets a regular expression if the new path
 /// needs one.
 fn redirect(status: u16, url: &str, rule: &mut Rule) -> Option<Value> {
-    let Target { scheme, host, path } = match url.starts_with('/') {
-        true => Target {
+    let Target { scheme, host, path } = if url.starts_with('/') {
+        Target {
             scheme: None,
             host: None,
             path: url,
-        },
-        false => Target::parse(url)?,
+        }
+    } else {
+        Target::parse(url)?
     };
+
     let mut redirect = json!({"status": status});
     put(&mut redirect, "scheme", scheme);
     if let Some(host) = host {
@@ -254,17 +273,15 @@ fn location_template(url: &str) -> Option<String> {
             && !name.starts_with("http_host")
     };
 
-    // A `rewrite` joins its own query and that of the request with `&`.
+    // A `rewrite` joins its own query and the request's query with `&`.
     let has_two_queries = url.contains('?') && url.ends_with("$is_args$args");
     if has_two_queries || url.split('$').skip(1).any(is_optional) {
         return None;
     }
 
     let is_path = url.starts_with('/') || PATH_VARIABLES.iter().any(|path| url.starts_with(path));
-    value::translate(&format!(
-        "{}{url}",
-        if is_path { "$scheme://$http_host" } else { "" }
-    ))
+    let origin = if is_path { "$scheme://$http_host" } else { "" };
+    value::translate(&format!("{origin}{url}"))
 }
 
 /// Parses the address of `proxy_pass` and similar directives.

@@ -24,24 +24,27 @@ pub(super) fn is_for_all(rewrite: &Directive) -> bool {
 /// Turns the named groups of each `location` and `rewrite` in a block into numbered ones, also
 /// where a new path refers to them.
 pub(super) fn number_groups(directive: &mut Directive) {
-    directive.block.iter_mut().for_each(number_groups);
-    let found = match (directive.name.as_str(), &mut directive.arguments[..]) {
-        ("location", [.., found]) | ("rewrite", [found, ..]) if found.contains("(?") => found,
+    for child in &mut directive.block {
+        number_groups(child);
+    }
+
+    let source = match (directive.name.as_str(), &mut directive.arguments[..]) {
+        ("location", [.., source]) | ("rewrite", [source, ..]) if source.contains("(?") => source,
         _ => return,
     };
-    let Ok(regex) = regex::Regex::new(found) else {
+    let Ok(regex) = regex::Regex::new(source) else {
         return;
     };
 
     // nginx has only `$1` to `$9`.
-    let groups = regex
+    let groups: Vec<(usize, &str)> = regex
         .capture_names()
         .enumerate()
         .take(10)
-        .filter_map(|(at, name)| Some((at, name?)));
-    let groups: Vec<(usize, &str)> = groups.collect();
+        .filter_map(|(number, name)| Some((number, name?)))
+        .collect();
     for (_, name) in &groups {
-        *found = found
+        *source = source
             .replace(&format!("(?<{name}>"), "(")
             .replace(&format!("(?P<{name}>"), "(");
     }
@@ -54,13 +57,11 @@ pub(super) fn number_groups(directive: &mut Directive) {
             "rewrite" => !inner.first().contains('('),
             name => matches!(name, "return" | "proxy_pass"),
         });
-    for text in inner
-        .flat_map(|inner| &mut inner.arguments)
-        .chain(&mut directive.arguments)
-    {
-        for (at, name) in &groups {
+    let inner_arguments = inner.flat_map(|inner| &mut inner.arguments);
+    for text in inner_arguments.chain(&mut directive.arguments) {
+        for (number, name) in &groups {
             *text = Scope::new(&[])
-                .with_variable(&format!("${name}"), &format!("${at}"))
+                .with_variable(&format!("${name}"), &format!("${number}"))
                 .expand_constants(text);
         }
     }
@@ -69,7 +70,7 @@ pub(super) fn number_groups(directive: &mut Directive) {
 /// Returns the status and URL of a redirecting `rewrite`. The URL ends with `$is_args$args` if the
 /// query is preserved.
 pub(super) fn redirect(rewrite: &Directive) -> Option<(u16, String)> {
-    let [found, url, flags @ ..] = &rewrite.arguments[..] else {
+    let [regex, url, flags @ ..] = &rewrite.arguments[..] else {
         return None;
     };
     let is_absolute = ["http://", "https://", "$scheme"]
@@ -80,10 +81,11 @@ pub(super) fn redirect(rewrite: &Directive) -> Option<(u16, String)> {
         flag if flag == Some("redirect") || is_absolute => 302,
         _ => return None,
     };
+
     let mut url = url.clone();
     if is_for_all(rewrite) {
         url = url.replace("/$1", "$uri");
-        if found.trim_start_matches('^').starts_with('(') {
+        if regex.trim_start_matches('^').starts_with('(') {
             url = url.replace("$1", "$uri");
         }
     }
@@ -96,8 +98,11 @@ pub(super) fn redirect(rewrite: &Directive) -> Option<(u16, String)> {
 
 /// Returns the paths of a location that a `rewrite` regex matches, or `None` if no condition can
 /// express them.
-fn matching_paths(found: &str, location: &Path) -> Option<Path> {
-    let whole = Path::Regex(pattern::whole(found, false).filter(|_| found.starts_with('^'))?);
+fn matching_paths(regex: &str, location: &Path) -> Option<Path> {
+    if !regex.starts_with('^') {
+        return None;
+    }
+    let whole = Path::Regex(pattern::whole(regex, false)?);
     (*location == Path::ANY || location.covers(&whole)).then_some(whole)
 }
 
@@ -123,7 +128,7 @@ struct PrefixRewrite<'r> {
 }
 
 impl<'r> PrefixRewrite<'r> {
-    fn parse(found: &'r str, to: &'r str) -> Option<Self> {
+    fn parse(regex: &'r str, to: &'r str) -> Option<Self> {
         // Matching pairs of a regex suffix and a replacement suffix.
         const ENDS: [(&str, &str); 6] = [
             ("(/|$)(.*)", "/$2"),
@@ -134,14 +139,14 @@ impl<'r> PrefixRewrite<'r> {
             ("(.*)", "$1"),
         ];
 
-        let found = found.trim_start_matches('^').trim_end_matches('$');
+        let regex = regex.trim_start_matches('^').trim_end_matches('$');
         let is_plain = |text: &str| {
             (text.is_empty() || path::is_normal(text))
                 && !text.ends_with('/')
                 && !text.contains(['$', '(', '[', '*', '+', '{'])
         };
         ENDS.iter().find_map(|(end, new_end)| {
-            let old = found.strip_suffix(end)?;
+            let old = regex.strip_suffix(end)?;
             let new = to.strip_suffix(new_end)?;
             let needs_slash = matches!(*end, "/(.*)" | "(/.*)");
             (is_plain(old) && is_plain(new)).then_some(Self {
@@ -168,15 +173,10 @@ impl<'r> PrefixRewrite<'r> {
                 let rest = start
                     .strip_prefix(old)
                     .filter(|rest| rest.starts_with('/') || rest.is_empty() && !needs_slash)?;
-                let rewrite = match (location, format!("{new}{rest}")) {
-                    (Path::Start(_), path) => {
-                        Rewrite::Prefix(path.trim_end_matches('/').to_owned())
-                    }
-                    (_, path) => Rewrite::Full(if path.is_empty() {
-                        "/".to_owned()
-                    } else {
-                        path
-                    }),
+                let path = format!("{new}{rest}");
+                let rewrite = match location {
+                    Path::Start(_) => Rewrite::Prefix(path.trim_end_matches('/').to_owned()),
+                    _ => Rewrite::full_or_root(path),
                 };
                 Some((location.clone(), rewrite))
             }
@@ -193,31 +193,61 @@ impl<'r> PrefixRewrite<'r> {
     }
 }
 
-/// Translates `rewrite … break`. Returns the affected paths of the location, the rewrite, and
-/// whether all paths of the location are affected.
-fn new_path(rewrite: &Directive, location: &Path) -> Option<(Path, Rewrite, bool)> {
-    let [found, to, flag] = &rewrite.arguments[..] else {
+/// The paths of a location that a `rewrite` affects.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Coverage {
+    AllPaths,
+    SomePaths,
+}
+
+/// Translates `rewrite … break`. Returns the affected paths of the location, and their rewrite.
+fn new_path(rewrite: &Directive, location: &Path) -> Option<(Path, Rewrite, Coverage)> {
+    let [regex, to, flag] = &rewrite.arguments[..] else {
         return None;
     };
     // With any other flag, nginx restarts the location search.
     if flag != "break" || to.ends_with('?') {
         return None;
     }
-    if let Some((path, change)) =
-        PrefixRewrite::parse(found, to).and_then(|prefixes| prefixes.within(location))
+
+    if let Some(prefixes) = PrefixRewrite::parse(regex, to)
+        && let Some((path, change)) = prefixes.within(location)
     {
-        let is_all = path == *location || path.is_regex();
-        return Some((path, change, is_all));
+        let coverage = if path == *location || path.is_regex() {
+            Coverage::AllPaths
+        } else {
+            Coverage::SomePaths
+        };
+        return Some((path, change, coverage));
     }
 
     let parts = Rewrite::Parts(text::translate_replacement(to)?);
     if is_for_all(rewrite) && !to.contains('$') {
-        return Some((location.clone(), parts, true));
+        return Some((location.clone(), parts, Coverage::AllPaths));
     }
 
-    let path = matching_paths(found, location).filter(|path| has_groups(path, to))?;
-    let is_all = path == *location;
-    Some((path, parts, is_all))
+    let path = matching_paths(regex, location).filter(|path| has_groups(path, to))?;
+    let coverage = if path == *location {
+        Coverage::AllPaths
+    } else {
+        Coverage::SomePaths
+    };
+    Some((path, parts, coverage))
+}
+
+/// Returns a copy of `rule` that forwards the paths of a `rewrite … break`.
+fn forwarding_rule(rewrite: &Directive, rule: &Rule, location: &Path) -> Option<(Rule, Coverage)> {
+    let (path, change, coverage) = new_path(rewrite, location)?;
+    let mut rewritten = Rule {
+        conditions: vec![Condition::new(path)],
+        ..rule.clone()
+    };
+    rewritten.treatment.rewrite = change;
+    if coverage == Coverage::SomePaths {
+        rewritten.parents.push(rule.origin());
+        name_after(rewrite, &mut rewritten);
+    }
+    Some((rewritten, coverage))
 }
 
 /// Sets the name and position of a rule that takes only the paths of a `rewrite`.
@@ -228,7 +258,11 @@ fn name_after(rewrite: &Directive, rule: &mut Rule) {
 
 /// Returns a closed rule for the paths of a server's `rewrite`, so that its other paths stay open.
 fn close_paths(rewrite: &Directive, bare: &Rule, scope: &Scope<'_>) -> Option<Rule> {
-    let whole = pattern::whole(rewrite.first(), false).filter(|_| !is_for_all(rewrite))?;
+    if is_for_all(rewrite) {
+        return None;
+    }
+
+    let whole = pattern::whole(rewrite.first(), false)?;
     let mut rule = Rule {
         conditions: vec![Condition::new(Path::Regex(whole))],
         ..bare.clone()
@@ -267,75 +301,63 @@ impl Nginx<'_> {
             .own()
             .iter()
             .take_while(|directive| directive.name != "return");
-        for rewrite in before_return
-            .filter(|directive| directive.name == "rewrite")
-            .map(Directive::mark)
-        {
+        for rewrite in before_return.filter(|directive| directive.name == "rewrite") {
+            rewrite.mark();
             let forwards =
                 rule.treatment.action.contains_key("upstream") && !proxy::has_own_path(scope);
-            let translated = match redirect(rewrite) {
-                Some(_) => self.redirect_rule(rewrite, bare, location, scope),
-                None => new_path(rewrite, location).filter(|_| forwards).map(
-                    |(path, change, is_all)| {
-                        let mut other = Rule {
-                            conditions: vec![Condition::new(path)],
-                            ..rule.clone()
-                        };
-                        other.treatment.rewrite = change;
-                        if !is_all {
-                            other.parents.push(rule.origin());
-                            name_after(rewrite, &mut other);
-                        }
-                        (other, is_all)
-                    },
-                ),
+            let translated = if redirect(rewrite).is_some() {
+                self.redirect_rule(rewrite, bare, location, scope)
+            } else if forwards {
+                forwarding_rule(rewrite, rule, location)
+            } else {
+                None
             };
+
             match translated {
-                Some((other, true)) => {
-                    *rule = other;
+                Some((rewritten, Coverage::AllPaths)) => {
+                    *rule = rewritten;
                     break;
                 }
-                Some((other, false)) => rules.push(Rule {
+                Some((rewritten, Coverage::SomePaths)) => rules.push(Rule {
                     is_synthetic: true,
-                    ..other
+                    ..rewritten
                 }),
-                None => {
-                    match close_paths(rewrite, bare, scope).filter(|_| *location == Path::ANY) {
-                        Some(closed) => rules.push(closed),
-                        None => {
-                            rule.close(&rewrite.position, ADVICE);
-                            break;
-                        }
+                None => match close_paths(rewrite, bare, scope) {
+                    Some(closed) if *location == Path::ANY => rules.push(closed),
+                    _ => {
+                        rule.close(&rewrite.position, ADVICE);
+                        break;
                     }
-                }
+                },
             }
         }
         rules
     }
 
-    /// Returns the rule for a redirecting `rewrite`, and whether it matches all paths of the
-    /// location.
+    /// Returns the rule for a redirecting `rewrite`.
     fn redirect_rule(
         &mut self,
         rewrite: &Directive,
         bare: &Rule,
         location: &Path,
         scope: &Scope<'_>,
-    ) -> Option<(Rule, bool)> {
-        let is_all = is_for_all(rewrite);
-        let path = if is_all {
-            location.clone()
+    ) -> Option<(Rule, Coverage)> {
+        let (path, coverage) = if is_for_all(rewrite) {
+            (location.clone(), Coverage::AllPaths)
         } else {
-            matching_paths(rewrite.first(), location)?
+            (
+                matching_paths(rewrite.first(), location)?,
+                Coverage::SomePaths,
+            )
         };
         let mut rule = Rule {
             conditions: vec![Condition::new(path)],
             ..bare.clone()
         };
-        if !is_all {
+        if coverage == Coverage::SomePaths {
             name_after(rewrite, &mut rule);
         }
         self.reply(rewrite, &mut rule, scope);
-        Some((rule, is_all))
+        Some((rule, coverage))
     }
 }

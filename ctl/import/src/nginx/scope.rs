@@ -1,6 +1,7 @@
 //! The directives in effect in a block, including those inherited from enclosing blocks.
 
 use super::syntax::Directive;
+use crate::SourcePosition;
 
 /// The maximum size of a value after variable expansion, in bytes.
 const VALUE_BYTES_MAX: usize = 65_536;
@@ -48,20 +49,33 @@ impl<'d> Scope<'d> {
     /// Returns all directives with this name. An inner block replaces inherited directives. Both
     /// are marked as read.
     pub(super) fn all(&self, name: &str) -> Vec<&'d Directive> {
-        let mut found = Vec::new();
+        let mut innermost = Vec::new();
         for &block in &self.blocks {
             let named = block.iter().filter(|directive| directive.name == name);
             let own: Vec<&Directive> = named.map(Directive::mark).collect();
             if !own.is_empty() {
-                found = own;
+                innermost = own;
             }
         }
-        found
+        innermost
     }
 
     /// Returns the last directive with this name.
     pub(super) fn one(&self, name: &str) -> Option<&'d Directive> {
         self.all(name).last().copied()
+    }
+
+    /// Returns the last directive with this name, unless it is `off`.
+    pub(super) fn enabled(&self, name: &str) -> Option<&'d Directive> {
+        self.one(name)
+            .filter(|directive| directive.first() != "off")
+    }
+
+    /// Returns the position of the last directive with this name, or `default`.
+    pub(super) fn position_or(&self, name: &str, default: &SourcePosition) -> SourcePosition {
+        self.one(name)
+            .map_or(default, |directive| &directive.position)
+            .clone()
     }
 
     /// Returns the first argument of a directive, or an empty string.
@@ -105,31 +119,37 @@ impl<'d> Scope<'d> {
             let Some(plain) = name.strip_prefix('$').filter(|plain| !plain.is_empty()) else {
                 continue;
             };
-            if text.matches('$').count().saturating_mul(value.len()) + text.len() > VALUE_BYTES_MAX
-            {
+            let growth_max = text.matches('$').count().saturating_mul(value.len());
+            if growth_max + text.len() > VALUE_BYTES_MAX {
                 break;
             }
-
-            let is_name = |char: char| char.is_ascii_alphanumeric() || char == '_';
-            let mut parts = text.split('$');
-            let mut replaced = parts.next().unwrap_or_default().to_owned();
-            for part in parts {
-                let braced = || {
-                    part.strip_prefix('{')?
-                        .strip_prefix(plain)?
-                        .strip_prefix('}')
-                };
-                match part
-                    .strip_prefix(plain)
-                    .filter(|rest| !rest.starts_with(is_name))
-                    .or_else(braced)
-                {
-                    Some(rest) => replaced.extend([value, rest]),
-                    None => replaced.extend(["$", part]),
-                }
-            }
-            text = replaced;
+            text = replace_variable(&text, plain, value);
         }
         text
     }
+}
+
+/// Replaces `$name` and `${name}` with `value`.
+fn replace_variable(text: &str, name: &str, value: &str) -> String {
+    let mut parts = text.split('$');
+    let mut replaced = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        match strip_variable(part, name) {
+            Some(rest) => replaced.extend([value, rest]),
+            None => replaced.extend(["$", part]),
+        }
+    }
+    replaced
+}
+
+/// Strips `name` or `{name}` from the text after a `$`.
+fn strip_variable<'t>(text: &'t str, name: &str) -> Option<&'t str> {
+    if let Some(rest) = text.strip_prefix(name)
+        && !rest.starts_with(|char: char| char.is_ascii_alphanumeric() || char == '_')
+    {
+        return Some(rest);
+    }
+    text.strip_prefix('{')?
+        .strip_prefix(name)?
+        .strip_prefix('}')
 }

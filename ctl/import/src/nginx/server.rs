@@ -1,14 +1,13 @@
 //! Servers: their hosts, and whether clients use TLS.
 
-use std::collections::HashSet;
-
 use serde_json::json;
 
 use super::{
     Nginx, Scope,
+    condition::BranchRules,
     listen::{forwards, has_port, is_marked_default, listeners, split_internal},
     location, names, reply,
-    syntax::Directive,
+    syntax::{Directive, named},
 };
 use crate::{
     Effect, host,
@@ -39,6 +38,41 @@ pub(super) struct Server<'n> {
     accepts_tls: bool,
 }
 
+/// Returns the arguments of all `server_name` directives of a server.
+fn server_names(server: &Directive) -> impl Iterator<Item = &String> {
+    server.all("server_name").flat_map(|names| &names.arguments)
+}
+
+/// Returns the server to which nginx sends unknown hosts: the port's `default_server`, or else its
+/// first server.
+fn default_server<'n>(all: &[&'n Directive], port: u16) -> Option<&'n Directive> {
+    let mut sharing = all.iter().copied().filter(|server| has_port(server, port));
+    let marked = sharing.clone().find(|server| is_marked_default(server));
+    marked.or_else(|| sharing.next())
+}
+
+/// True if another server on the same port has an exact name or a leading wildcard for `host`.
+/// nginx prefers these to all other forms.
+fn is_shadowed(host: &str, server: &Directive, all: &[&Directive]) -> bool {
+    let own = listeners(server);
+    all.iter()
+        .copied()
+        .filter(|other| !std::ptr::eq(*other, server))
+        .filter(|other| own.iter().any(|listener| has_port(other, listener.port)))
+        .flat_map(server_names)
+        .any(|name| host::is_valid(name) && host::covers(name, host))
+}
+
+/// True if a wildcard of another server covers `host`.
+fn is_covered(host: &str, server: &Directive, all: &[&Directive]) -> bool {
+    all.iter()
+        .copied()
+        .filter(|other| other.position != server.position)
+        .flat_map(server_names)
+        .filter(|name| name.starts_with(['*', '.']))
+        .any(|name| host::covers(&format!("*{}", name.trim_start_matches('*')), host))
+}
+
 /// Replaces `$server_name` with the server's first name, or with `$host` if the two are always
 /// equal. An `if` compares the two, so it always gets the name. Without a literal name the variable
 /// stays, and is reported where it is used.
@@ -46,30 +80,24 @@ pub(super) fn replace_own_name(server: &mut Directive) {
     fn replace(block: &mut [Directive], name: &str, first: &str) {
         for directive in block {
             let new = if directive.name == "if" { first } else { name };
-            directive
-                .arguments
-                .iter_mut()
-                .for_each(|text| *text = text.replace("$server_name", new));
+            for argument in &mut directive.arguments {
+                *argument = argument.replace("$server_name", new);
+            }
             replace(&mut directive.block, name, first);
         }
     }
 
-    let names: Vec<&String> = server
-        .all("server_name")
-        .flat_map(|names| &names.arguments)
-        .collect();
-    let is_literal = |name: &&str| host::is_valid(name) && *name != "_" && !name.contains('*');
-    let Some(first) = names
-        .first()
-        .map(|name| name.trim_start_matches('.'))
-        .filter(is_literal)
-    else {
+    let names: Vec<&String> = server_names(server).collect();
+    let Some(first) = names.first().map(|name| name.trim_start_matches('.')) else {
         return;
     };
+    if !host::is_valid(first) || first == "_" || first.contains('*') {
+        return;
+    }
 
     // In a catch-all server, the client chooses `$host`.
-    let is_only_host =
-        names.len() == 1 && names[0] == first && first != "localhost" && !is_marked_default(server);
+    let is_catch_all = first == "localhost" || is_marked_default(server);
+    let is_only_host = names.len() == 1 && names[0] == first && !is_catch_all;
     let name = if is_only_host { "$host" } else { first };
     let name = name.to_owned();
     let first = first.to_owned();
@@ -85,9 +113,10 @@ fn skip(server: &Directive, name: &str, text: &str, output: &mut Output) {
 
 /// Explains why some server names have no host pattern.
 fn describe_unsupported(names: &[String]) -> String {
-    let advice = match names.iter().any(|name| name.ends_with(".*")) {
-        true => "Import again with `--domain example.com`, which replaces a `*` at the end",
-        false => "List the hosts, or use a wildcard for the first label",
+    let advice = if names.iter().any(|name| name.ends_with(".*")) {
+        "Import again with `--domain example.com`, which replaces a `*` at the end"
+    } else {
+        "List the hosts, or use a wildcard for the first label"
     };
     format!(
         "`server_name {}` can't be matched. {advice}",
@@ -98,10 +127,7 @@ fn describe_unsupported(names: &[String]) -> String {
 impl<'n> Server<'n> {
     /// Returns the servers that Phalanx can distinguish.
     pub(super) fn read(http: &'n [Directive], output: &mut Output) -> Vec<Self> {
-        let all: Vec<&Directive> = http
-            .iter()
-            .filter(|directive| directive.name == "server")
-            .collect();
+        let all: Vec<&Directive> = named(http, "server").collect();
         let everywhere: Vec<Listener> = all.iter().copied().flat_map(listeners).collect();
         let (internal, public) = split_internal(&all);
         let domains = &output.options.domains;
@@ -112,9 +138,13 @@ impl<'n> Server<'n> {
 
         // If servers share a host, the usual ports win, and then the servers that forward.
         candidates.sort_by_key(|server| {
-            match has_port(server.node, 80) || has_port(server.node, 443) {
-                true => 0,
-                false => 1 + u8::from(!forwards(server.node)),
+            let has_usual_port = has_port(server.node, 80) || has_port(server.node, 443);
+            if has_usual_port {
+                0
+            } else if forwards(server.node) {
+                1
+            } else {
+                2
             }
         });
 
@@ -128,104 +158,100 @@ impl<'n> Server<'n> {
 
         let mut servers: Vec<Self> = Vec::new();
         for mut server in candidates {
-            let node = server.node;
-            let name = server.name();
-            // Closed routes must not take the requests of a public server.
-            if server.is_internal
-                && (server.hosts.is_empty() || servers.iter().any(|one| one.serves(&server)))
-            {
-                let text =
-                    format!("this server {INTERNAL}. It needs a host of its own. {HOW_TO_OPEN}");
-                skip(node, &name, &text, output);
-                continue;
+            match server.claim_hosts(&servers, output) {
+                Ok(()) => servers.push(server),
+                Err(reason) => skip(server.node, &server.name(), &reason, output),
             }
-
-            if !server.unsupported.is_empty() {
-                let text = describe_unsupported(&server.unsupported);
-                if server.hosts.is_empty() {
-                    skip(node, &name, &text, output);
-                    continue;
-                }
-                output
-                    .findings
-                    .add_rule(Effect::Missing, &node.position, &text, server.origin());
-            }
-
-            if server.hosts.is_empty() && !server.is_default {
-                let text = "this server has no host, and another one is the default of its port";
-                skip(node, &name, text, output);
-                continue;
-            }
-
-            let plain = server.accepts_plain;
-            let tls = server.accepts_tls;
-            let rivals = || {
-                servers
-                    .iter()
-                    .filter(|other| plain && other.accepts_plain || tls && other.accepts_tls)
-            };
-            let is_taken = |host: &String| rivals().any(|other| other.hosts.contains(host));
-            let is_lost = match server.hosts.is_empty() {
-                true => rivals().any(|other| other.hosts.is_empty()),
-                false => server.hosts.iter().all(is_taken),
-            };
-            if is_lost {
-                let text = "another server has the same host. Phalanx has one address for HTTP \
-                            and one for HTTPS, so servers on other ports need a host of their own";
-                skip(node, &name, text, output);
-                continue;
-            }
-
-            let taken: Vec<String> = server.hosts.extract_if(.., |host| is_taken(host)).collect();
-            for host in taken {
-                let text =
-                    format!("`server_name {host}` is left out: another server has this host");
-                output
-                    .findings
-                    .add_rule(Effect::Missing, &node.position, &text, server.origin());
-            }
-            servers.push(server);
         }
         Self::report_listeners(&servers, &everywhere, output);
         servers
     }
 
+    /// Removes the hosts that `earlier` servers have. Fails with the reason if the whole server
+    /// must be left out.
+    fn claim_hosts(&mut self, earlier: &[Self], output: &mut Output) -> Result<(), String> {
+        // Closed routes must not take the requests of a public server.
+        if self.is_internal
+            && (self.hosts.is_empty() || earlier.iter().any(|server| server.serves(self)))
+        {
+            return Err(format!(
+                "this server {INTERNAL}. It needs a host of its own. {HOW_TO_OPEN}"
+            ));
+        }
+        if !self.unsupported.is_empty() {
+            let text = describe_unsupported(&self.unsupported);
+            if self.hosts.is_empty() {
+                return Err(text);
+            }
+            self.report(Effect::Missing, &text, output);
+        }
+        if self.hosts.is_empty() && !self.is_default {
+            let text = "this server has no host, and another one is the default of its port";
+            return Err(text.to_owned());
+        }
+
+        let rivals: Vec<&Self> = earlier
+            .iter()
+            .filter(|server| self.shares_scheme(server))
+            .collect();
+        let is_taken = |host: &String| rivals.iter().any(|rival| rival.hosts.contains(host));
+        let is_lost = if self.hosts.is_empty() {
+            rivals.iter().any(|rival| rival.hosts.is_empty())
+        } else {
+            self.hosts.iter().all(is_taken)
+        };
+        if is_lost {
+            let text = "another server has the same host. Phalanx has one address for HTTP and \
+                        one for HTTPS, so servers on other ports need a host of their own";
+            return Err(text.to_owned());
+        }
+
+        let taken: Vec<String> = self.hosts.extract_if(.., |host| is_taken(host)).collect();
+        for host in taken {
+            let text = format!("`server_name {host}` is left out: another server has this host");
+            self.report(Effect::Missing, &text, output);
+        }
+        Ok(())
+    }
+
+    fn shares_scheme(&self, other: &Self) -> bool {
+        (self.accepts_plain && other.accepts_plain) || (self.accepts_tls && other.accepts_tls)
+    }
+
+    /// Adds a finding about all routes of the server.
+    fn report(&self, effect: Effect, text: &str, output: &mut Output) {
+        output
+            .findings
+            .add_rule(effect, &self.node.position, text, self.origin());
+    }
+
+    /// Reports the default among the servers of one scheme, unless a server takes all hosts.
+    fn report_lost_default(servers: &[&Self], output: &mut Output) {
+        if servers.iter().any(|server| server.hosts.is_empty()) {
+            return;
+        }
+        let default = servers.iter().find(|server| server.is_default);
+        if let Some(default) = default.or(servers.first()) {
+            let text = "nginx gives requests for unknown hosts to this `server`. Here they get \
+                        404, or go to a route without `hosts`";
+            default.report(Effect::Changed, text, output);
+        }
+    }
+
     /// Reports servers that will be reachable by different clients than before.
     fn report_listeners(all: &[Self], everywhere: &[Listener], output: &mut Output) {
-        let servers: Vec<&Self> = all.iter().filter(|server| !server.is_internal).collect();
-        for is_tls in [false, true] {
-            let accepts = |server: &&Self| {
-                if is_tls {
-                    server.accepts_tls
-                } else {
-                    server.accepts_plain
-                }
-            };
-            let sharing = || servers.iter().copied().filter(accepts);
-            let default = sharing()
-                .find(|server| server.is_default)
-                .or_else(|| sharing().next());
-            if let Some(default) =
-                default.filter(|_| sharing().all(|server| !server.hosts.is_empty()))
-            {
-                let text = "nginx gives requests for unknown hosts to this `server`. Here they \
-                            get 404, or go to a route without `hosts`";
-                output.findings.add_rule(
-                    Effect::Changed,
-                    &default.node.position,
-                    text,
-                    default.origin(),
-                );
-            }
-        }
-        for server in servers {
+        let public = || all.iter().filter(|server| !server.is_internal);
+        let plain: Vec<&Self> = public().filter(|server| server.accepts_plain).collect();
+        let tls: Vec<&Self> = public().filter(|server| server.accepts_tls).collect();
+        Self::report_lost_default(&plain, output);
+        Self::report_lost_default(&tls, output);
+
+        for server in public() {
             let rule = Rule::new(&server.name(), &server.node.position);
             output.report_reach(&listeners(server.node), everywhere, &rule);
-            if let Some(listen) = server
-                .node
-                .all("listen")
-                .find(|listen| listen.has("proxy_protocol"))
-            {
+
+            let mut listens = server.node.all("listen");
+            if let Some(listen) = listens.find(|listen| listen.has("proxy_protocol")) {
                 let text = "to accept the PROXY protocol, set on each node: `proxy_protocol: any`";
                 output.report_step(&listen.position, text);
             }
@@ -248,71 +274,41 @@ impl<'n> Server<'n> {
     fn new(node: &'n Directive, all: &[&Directive], domains: &[String]) -> Self {
         let own = listeners(node);
         let is_all_tls = node.all("ssl").any(|ssl| ssl.first() == "on");
-        // nginx sends unknown hosts to a port's `default_server`, or else to its first server.
-        let is_default = own.iter().any(|listener| {
-            let mut sharing = all
-                .iter()
-                .copied()
-                .filter(|other| has_port(other, listener.port));
-            let marked = sharing.clone().find(|other| is_marked_default(other));
-            marked
-                .or_else(|| sharing.next())
-                .is_some_and(|default| std::ptr::eq(default, node))
-        });
+        let is_default = own
+            .iter()
+            .filter_map(|listener| default_server(all, listener.port))
+            .any(|default| std::ptr::eq(default, node));
         let mut server = Self {
             node,
             hosts: Vec::new(),
             unsupported: Vec::new(),
             is_default,
             is_internal: false,
-            accepts_plain: !is_all_tls && own.iter().any(|one| !one.is_tls),
-            accepts_tls: is_all_tls || own.iter().any(|one| one.is_tls),
+            accepts_plain: !is_all_tls && own.iter().any(|listener| !listener.is_tls),
+            accepts_tls: is_all_tls || own.iter().any(|listener| listener.is_tls),
         };
 
-        // nginx prefers exact names and wildcards at the start to all other forms.
-        let is_shadowed = |found: &String| {
-            let others = all.iter().filter(|other| {
-                !std::ptr::eq(**other, node) && own.iter().any(|one| has_port(other, one.port))
-            });
-            let mut names = others
-                .flat_map(|other| other.all("server_name"))
-                .flat_map(|names| &names.arguments);
-            names.any(|name| host::is_valid(name) && host::covers(name, found))
-        };
-        for name in node.all("server_name").flat_map(|names| &names.arguments) {
-            let is_weak = name.starts_with('~') || name.ends_with('*');
-            match names::hosts(name, domains) {
-                Some(hosts) => server.hosts.extend(
-                    hosts
-                        .into_iter()
-                        .filter(|one| !(is_weak && is_shadowed(one))),
-                ),
-                None => server.unsupported.push(name.clone()),
+        for name in server_names(node) {
+            let Some(mut hosts) = names::hosts(name, domains) else {
+                server.unsupported.push(name.clone());
+                continue;
+            };
+            if name.starts_with('~') || name.ends_with('*') {
+                hosts.retain(|host| !is_shadowed(host, node, all));
             }
+            server.hosts.extend(hosts);
         }
+        text::remove_repeats(&mut server.hosts);
 
-        let mut seen = HashSet::new();
-        server.hosts.retain(|name| seen.insert(name.clone()));
-        let matches_all = seen.contains(host::ANY);
+        let matches_all = server.hosts.iter().any(|host| host == host::ANY);
         server.is_default |= matches_all;
-
-        // A catch-all route is enough, unless another server's wildcard covers this server's hosts.
-        let is_covered = |host: &String| {
-            let names = all
-                .iter()
-                .filter(|other| other.position != node.position)
-                .flat_map(|other| other.all("server_name"));
-            let mut names = names.flat_map(|names| &names.arguments);
-            names.any(|name| {
-                name.starts_with(['*', '.'])
-                    && host::covers(&format!("*{}", name.trim_start_matches('*')), host)
-            })
-        };
 
         // `localhost` comes from the nginx examples. Most such servers rely on being the default.
         let is_for_all = is_marked_default(node)
             || is_default && server.hosts.iter().any(|host| host == "localhost");
-        if matches_all || is_for_all && !server.hosts.iter().any(is_covered) {
+        // A catch-all route is enough, unless another server's wildcard covers this server's hosts.
+        if matches_all || is_for_all && !server.hosts.iter().any(|host| is_covered(host, node, all))
+        {
             server.hosts.clear();
             server.unsupported.clear();
         }
@@ -401,7 +397,10 @@ impl<'n> Nginx<'n> {
             && server.hosts.iter().all(has_tls_server);
         self.report_tls(server, &scope, &name, &mut base);
 
-        let (mut rules, other_hosts) = self.translate_conditions(&mut base, &Path::ANY, &scope);
+        let BranchRules {
+            before: mut rules,
+            other_hosts,
+        } = self.translate_conditions(&mut base, &Path::ANY, &scope);
         let locations = self.locations(server.node, &base, &scope);
         if locations.iter().any(|rule| rule.problems.is_empty()) {
             self.report_unread(&server.node.block, &base);
@@ -415,13 +414,7 @@ impl<'n> Nginx<'n> {
         }
         if is_replaced {
             // The other server's routes already redirect to HTTPS.
-            let is_redirect = |rule: &Rule| {
-                rule.treatment
-                    .action
-                    .get("redirect")
-                    .is_some_and(|redirect| redirect["scheme"] == "https")
-            };
-            rules.retain(|rule| !location::is_for_all(rule) && !is_redirect(rule));
+            rules.retain(|rule| !location::is_for_all(rule) && !is_https_redirect(rule));
         } else if !has_all_paths
             && (!other_hosts.is_empty() || all.iter().any(|other| other.is_fallback_for(server)))
         {
@@ -440,9 +433,9 @@ impl<'n> Nginx<'n> {
             if rule.conditions.is_empty() {
                 rule.conditions.push(Condition::new(Path::ANY));
             }
-            rule.conditions
-                .iter_mut()
-                .for_each(|condition| condition.scheme = condition.scheme.or(scheme));
+            for condition in &mut rule.conditions {
+                condition.scheme = condition.scheme.or(scheme);
+            }
             if server.is_internal {
                 rule.close_without_fallback(
                     &server.node.position,
@@ -462,10 +455,10 @@ impl<'n> Nginx<'n> {
         base: &mut Rule,
     ) -> Option<&'static str> {
         if !server.accepts_tls {
-            if others
+            let has_tls_twin = others
                 .iter()
-                .any(|other| other.accepts_tls && other.hosts == server.hosts)
-            {
+                .any(|other| other.accepts_tls && other.hosts == server.hosts);
+            if has_tls_twin {
                 return Some("http");
             }
             let text = "this `server` has no TLS, but its routes also take requests over HTTPS. \
@@ -511,27 +504,33 @@ impl<'n> Nginx<'n> {
             }
             _ => String::new(),
         };
-        if let (Some(chain), Some(key)) = (
-            scope.one("ssl_certificate"),
-            scope.one("ssl_certificate_key"),
-        ) {
+
+        if let Some(chain) = scope.one("ssl_certificate")
+            && let Some(key) = scope.one("ssl_certificate_key")
+        {
             // An authority can't reach an internal host, so the whole order would fail.
-            let words = server
-                .node
-                .all("server_name")
-                .flat_map(|names| &names.arguments);
             let domains = &self.output.options.domains;
-            let hosts = words
-                .filter(|_| !server.is_internal)
-                .filter_map(|word| names::hosts(word, domains));
-            let hosts: Vec<String> = hosts.flatten().collect();
+            let hosts: Vec<String> = if server.is_internal {
+                Vec::new()
+            } else {
+                server_names(server.node)
+                    .filter_map(|name| names::hosts(name, domains))
+                    .flatten()
+                    .collect()
+            };
             self.output.add_certificate(
                 name,
-                (chain.first(), key.first()),
+                chain.first(),
+                key.first(),
                 &client,
                 &hosts,
                 &chain.position,
             );
         }
     }
+}
+
+fn is_https_redirect(rule: &Rule) -> bool {
+    let redirect = rule.treatment.action.get("redirect");
+    redirect.is_some_and(|redirect| redirect["scheme"] == "https")
 }

@@ -19,6 +19,26 @@ pub(super) struct Directive {
 }
 
 impl Directive {
+    /// Creates a directive from its name and arguments. Returns `None` if there are no words.
+    fn from_words(words: Vec<String>, position: SourcePosition) -> Option<Self> {
+        let mut words = words.into_iter();
+        let name = words.next()?;
+        let mut arguments: Vec<String> = words.collect();
+        // Remove the redundant escapes of slashes that are common in `rewrite` regexes.
+        if name == "rewrite"
+            && let Some(regex) = arguments.first_mut()
+        {
+            *regex = regex.replace("\\/", "/");
+        }
+        Some(Self {
+            name,
+            arguments,
+            block: Vec::new(),
+            position,
+            is_read: Cell::new(false),
+        })
+    }
+
     /// Marks the directive as read, so that it is not reported as left out.
     pub(super) fn mark(&self) -> &Self {
         self.is_read.set(true);
@@ -49,10 +69,20 @@ impl Directive {
 
     /// Returns the child directives with this name.
     pub(super) fn all<'d>(&'d self, name: &'d str) -> impl Iterator<Item = &'d Self> {
-        self.block
-            .iter()
-            .filter(move |directive| directive.name == name)
+        named(&self.block, name)
     }
+
+    pub(super) fn has_child(&self, name: &str) -> bool {
+        self.all(name).next().is_some()
+    }
+}
+
+/// Returns the directives of a block that have this name, without marking them as read.
+pub(super) fn named<'d>(
+    block: &'d [Directive],
+    name: &'d str,
+) -> impl Iterator<Item = &'d Directive> {
+    block.iter().filter(move |directive| directive.name == name)
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -71,7 +101,9 @@ struct Lexer<'t> {
 impl Lexer<'_> {
     fn next(&mut self) -> Option<char> {
         let next = self.rest.next();
-        self.line += usize::from(next == Some('\n'));
+        if next == Some('\n') {
+            self.line += 1;
+        }
         next
     }
 
@@ -152,6 +184,15 @@ impl Lexer<'_> {
 /// Parses a file.
 pub(super) fn parse(file: &str, text: &str) -> Result<Vec<Directive>, Error> {
     let file: Arc<str> = file.into();
+    let position = |line| SourcePosition {
+        file: file.clone(),
+        line,
+    };
+    let fail = |line, message: &str| Error {
+        position: position(line),
+        message: message.to_owned(),
+    };
+
     let mut lexer = Lexer {
         rest: text.chars().peekable(),
         line: 1,
@@ -160,17 +201,7 @@ pub(super) fn parse(file: &str, text: &str) -> Result<Vec<Directive>, Error> {
     let mut done: Vec<Directive> = Vec::new();
     let mut words: Vec<String> = Vec::new();
     let mut start = 1;
-    loop {
-        let fail = |line, message: &str| Error {
-            position: SourcePosition {
-                file: file.clone(),
-                line,
-            },
-            message: message.to_owned(),
-        };
-        let Some((token, line)) = lexer.token().map_err(|message| fail(start, &message))? else {
-            break;
-        };
+    while let Some((token, line)) = lexer.token().map_err(|message| fail(start, &message))? {
         if let Token::Word(word) = &token {
             if words.is_empty() {
                 start = line;
@@ -183,31 +214,7 @@ pub(super) fn parse(file: &str, text: &str) -> Result<Vec<Directive>, Error> {
             lexer.skip_code();
         }
 
-        let mut parts = std::mem::take(&mut words).into_iter();
-        let name = parts.next();
-        let position = SourcePosition {
-            file: file.clone(),
-            line: start,
-        };
-        let mut directive = name.map(|name| Directive {
-            name,
-            arguments: parts.collect(),
-            block: Vec::new(),
-            position,
-            is_read: Cell::new(false),
-        });
-        if let Some(rewrite) = directive
-            .as_mut()
-            .filter(|directive| directive.name == "rewrite")
-        {
-            // Remove the redundant escapes of slashes that are common in `rewrite` regexes.
-            rewrite
-                .arguments
-                .iter_mut()
-                .take(1)
-                .for_each(|found| *found = found.replace("\\/", "/"));
-        }
-
+        let directive = Directive::from_words(std::mem::take(&mut words), position(start));
         let finished = match (token, directive) {
             (Token::Open, Some(_)) if open.len() >= DEPTH_MAX => {
                 return Err(fail(line, "blocks are nested too deeply"));
@@ -226,20 +233,15 @@ pub(super) fn parse(file: &str, text: &str) -> Result<Vec<Directive>, Error> {
             (Token::End | Token::Word(_), Some(directive)) => directive,
             (Token::End | Token::Word(_), None) => continue,
         };
-        open.last_mut()
-            .map_or(&mut done, |block| &mut block.block)
-            .push(finished);
+        match open.last_mut() {
+            Some(parent) => parent.block.push(finished),
+            None => done.push(finished),
+        }
     }
 
     match open.last() {
-        Some(block) => Err(Error {
-            position: block.position.clone(),
-            message: "the block is not closed".to_owned(),
-        }),
-        None if !words.is_empty() => Err(Error {
-            position: SourcePosition { file, line: start },
-            message: "the directive does not end with `;`".to_owned(),
-        }),
+        Some(block) => Err(fail(block.position.line, "the block is not closed")),
+        None if !words.is_empty() => Err(fail(start, "the directive does not end with `;`")),
         None => Ok(done),
     }
 }

@@ -83,26 +83,16 @@ impl Nginx<'_> {
                         continue;
                     }
                     if effect == Effect::Closed {
-                        rule.close(
-                            &directive.position,
-                            format!("`{name}` has no equivalent. {advice}"),
-                        );
+                        let text = format!("`{name}` has no equivalent. {advice}");
+                        rule.close(&directive.position, text);
                     } else {
-                        self.report(
-                            effect,
-                            directive,
-                            &format!("`{name}` is left out. {advice}"),
-                            rule,
-                        );
+                        let text = format!("`{name}` is left out. {advice}");
+                        self.report(effect, directive, &text, rule);
                     }
                 }
                 Handling::Unknown if name == include::MISSING => {
-                    self.report(
-                        Effect::Changed,
-                        directive,
-                        &include::describe_missing(directive),
-                        rule,
-                    );
+                    let text = include::describe_missing(directive);
+                    self.report(Effect::Changed, directive, &text, rule);
                 }
                 Handling::Unknown if is_neutral(directive) => {}
                 // Missing includes in `http` are reported only once, and rarely contain access
@@ -123,22 +113,21 @@ impl Nginx<'_> {
                 }
             }
         }
+
         for page in scope.all("error_page") {
             self.report_error_page(page, rule);
         }
+        self.report_ignored_parameters(rule, scope);
+    }
+
+    fn report_ignored_parameters(&mut self, rule: &Rule, scope: &Scope<'_>) {
         for (name, ignored) in directives::IGNORED_PARAMETERS {
             for directive in scope.all(name) {
-                for word in directive
-                    .arguments
-                    .iter()
-                    .filter(|word| directives::is_listed(ignored, word))
-                {
-                    self.report(
-                        Effect::Changed,
-                        directive,
-                        &format!("`{word}` of `{name}` is left out"),
-                        rule,
-                    );
+                for word in &directive.arguments {
+                    if directives::is_listed(ignored, word) {
+                        let text = format!("`{word}` of `{name}` is left out");
+                        self.report(Effect::Changed, directive, &text, rule);
+                    }
                 }
             }
         }
@@ -150,14 +139,16 @@ impl Nginx<'_> {
         if !rule.problems.is_empty() {
             return;
         }
+
         let forwards = rule.treatment.action.contains_key("upstream");
-        for directive in block
-            .iter()
-            .filter(|directive| !directive.is_read.get() && !is_neutral(directive))
-        {
+        for directive in block {
+            if directive.is_read.get() || is_neutral(directive) {
+                continue;
+            }
+
             let name = directive.name.as_str();
             let first = directive.first();
-            let what = match name {
+            let subject = match name {
                 // Other variables are expanded or reported where they are used.
                 "set" if first != "$limit_rate" && value::translate(first).is_none() => continue,
                 "location" if !first.starts_with('@') => continue,
@@ -166,7 +157,7 @@ impl Nginx<'_> {
                 _ if directives::can_have_effect(name, forwards) => name.to_owned(),
                 _ => continue,
             };
-            let text = format!("`{what}` is left out: it is not translated here");
+            let text = format!("`{subject}` is left out: it is not translated here");
             match name {
                 "add_header" | "more_set_headers" => {
                     self.report_lost_header(directive, first, &text, rule)
@@ -181,13 +172,12 @@ impl Nginx<'_> {
 
     /// Reports the directives that nginx applies to the response of a `return` with this status.
     pub(super) fn report_for_reply(&mut self, status: u16, rule: &Rule, scope: &Scope<'_>) {
-        for page in scope
-            .all("error_page")
-            .into_iter()
-            .filter(|page| page.has(&status.to_string()))
-        {
-            self.report_error_page(page, rule);
+        for page in scope.all("error_page") {
+            if page.has(&status.to_string()) {
+                self.report_error_page(page, rule);
+            }
         }
+
         for name in [
             "more_set_headers",
             "more_clear_headers",
@@ -219,21 +209,20 @@ impl Nginx<'_> {
     pub(super) fn report_internal(&mut self, location: &Directive, rule: &Rule, scope: &Scope<'_>) {
         let path = location.arguments.last().map_or("", String::as_str);
         let refers = |directive: &Directive| {
-            directives::is_listed(
+            let can_refer = directives::is_listed(
                 "auth_request error_page try_files rewrite mirror",
                 &directive.name,
-            ) && directive
-                .arguments
-                .iter()
-                .any(|argument| argument.starts_with(path))
+            );
+            can_refer
+                && directive
+                    .arguments
+                    .iter()
+                    .any(|argument| argument.starts_with(path))
         };
-        let server = scope.server();
-        if !self.http.iter().any(refers)
-            && !server
-                .own()
-                .iter()
-                .any(|directive| directive.contains(&refers))
-        {
+        let server = scope.server().own();
+        let is_referenced = self.http.iter().any(refers)
+            || server.iter().any(|directive| directive.contains(&refers));
+        if !is_referenced {
             let text = "no directive refers to this `internal` location, so a target probably \
                         sends `X-Accel-Redirect`. Clients get that header and an empty body. Let \
                         the target send the content, or keep nginx as the upstream of the routes \

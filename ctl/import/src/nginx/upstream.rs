@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::{Nginx, Scope, directives, syntax::Directive};
 use crate::{
     Effect,
-    address::{Address, TIMEOUT_MS_MAX, split_port},
+    address::{Address, RETRIES_MAX, TIMEOUT_MS_MAX, split_port},
     field::put,
     rule::Rule,
     text::milliseconds,
@@ -14,6 +14,10 @@ use crate::{
 
 /// The default idle timeout of Phalanx within a response, in milliseconds.
 const IDLE_MS: u64 = 300_000;
+/// The maximum idle timeout of Phalanx, in milliseconds.
+const IDLE_MS_MAX: u64 = 86_400_000;
+/// The default connect and read timeout of nginx, in milliseconds.
+const DEFAULT_TIMEOUT_MS: u64 = 60_000;
 
 /// The directives in `upstream` that are translated or harmless.
 const POOL_DIRECTIVES: &str =
@@ -25,16 +29,18 @@ fn untranslated_parts(directive: &Directive) -> Vec<&str> {
     if !directives::is_listed(POOL_DIRECTIVES, &directive.name) {
         return vec![directive.name.as_str()];
     }
+    if directive.name != "server" {
+        return Vec::new();
+    }
+
     let is_translated = |name: &str| match name {
         "fail_timeout" => directive.option("max_fails").is_some(),
         _ => directives::is_listed("weight max_fails backup down resolve", name),
     };
-    let parameters = directive
+    directive
         .arguments
         .iter()
         .skip(1)
-        .filter(|_| directive.name == "server");
-    parameters
         .filter_map(|word| word.split('=').next())
         .filter(|name| !is_translated(name))
         .collect()
@@ -87,35 +93,21 @@ impl Nginx<'_> {
             self.translate_pool(group, &mut upstream, rule);
         }
 
-        let name = scope
-            .one("proxy_ssl_name")
-            .filter(|name| !name.first().contains('$'));
-        if let (Some(tls), Some(name)) = (upstream.get_mut("tls"), name) {
+        if let Some(name) = scope.one("proxy_ssl_name")
+            && !name.first().contains('$')
+            && let Some(tls) = upstream.get_mut("tls")
+        {
             tls["sni"] = json!(name.first().to_ascii_lowercase());
         }
 
-        let module = pass.name.trim_end_matches("_pass");
-        let limit = |name: &str| {
-            time(scope.text(&format!("{module}_{name}_timeout")))
-                .filter(|limit| *limit > 0)
-                .unwrap_or(60_000)
-        };
-        let connect = limit("connect");
-        let read = limit("read");
-        let capped = |time: u64| milliseconds(time.min(TIMEOUT_MS_MAX));
-        let mut timeout = json!({"connect": capped(connect), "response": capped(read)});
-        if read > IDLE_MS {
-            timeout["idle"] = json!(milliseconds(read.min(86_400_000)));
-        }
-        upstream["timeout"] = timeout;
+        upstream["timeout"] = timeouts(pass.name.trim_end_matches("_pass"), scope);
         put(&mut upstream, "retry", retry(scope));
 
         let position = group.map_or(&pass.position, |group| &group.position);
-        let is_name = group.is_some()
-            || address
-                .host
-                .contains(|char: char| char.is_ascii_alphabetic())
-                && address.host != "localhost";
+        let has_letters = address
+            .host
+            .contains(|char: char| char.is_ascii_alphabetic());
+        let is_name = group.is_some() || (has_letters && address.host != "localhost");
         let name = if is_name {
             address.host.clone()
         } else {
@@ -138,33 +130,18 @@ impl Nginx<'_> {
             };
 
             let mut target = json!({"address": format!("{}:{port}", host.to_ascii_lowercase())});
-            put(
-                &mut target,
-                "weight",
-                server
-                    .option("weight")
-                    .and_then(|weight| weight.parse::<u16>().ok()),
-            );
+            let weight = server
+                .option("weight")
+                .and_then(|weight| weight.parse::<u16>().ok());
+            put(&mut target, "weight", weight);
             put(&mut target, "priority", server.has("backup").then_some(1));
             targets.push(target);
 
-            let failures = server
-                .option("max_fails")
-                .and_then(|failures| failures.parse::<u32>().ok());
-            let eject = server
-                .option("fail_timeout")
-                .and_then(time)
-                .filter(|time| *time > 0);
-            if let Some(failures) = failures {
-                let mut passive = json!({"failures": failures});
-                put(
-                    &mut passive,
-                    "eject",
-                    eject.filter(|_| failures > 0).map(milliseconds),
-                );
+            if let Some(passive) = passive_check(server) {
                 upstream["health"] = json!({"passive": passive});
             }
         }
+        upstream["targets"] = Value::Array(targets);
 
         for directive in &group.block {
             for name in untranslated_parts(directive) {
@@ -180,41 +157,13 @@ impl Nginx<'_> {
             }
         }
 
-        upstream["targets"] = Value::Array(targets);
-        let balance = group
-            .block
-            .iter()
-            .find_map(|directive| match directive.name.as_str() {
-                "least_conn" | "least_time" => Some(json!("least_requests")),
-                "random" => Some(json!("random")),
-                "ip_hash" => Some(json!({"maglev": {"by": "address"}})),
-                "hash" => {
-                    let variable = directive.first().trim_start_matches('$');
-                    let by = match variable {
-                        "remote_addr" | "binary_remote_addr" => json!("address"),
-                        _ => {
-                            let key = |prefix: &str| {
-                                variable
-                                    .strip_prefix(prefix)
-                                    .map(|name| name.replace('_', "-"))
-                            };
-                            let header = key("http_").map(|name| json!({"header": name}));
-                            let cookie =
-                                || Some(json!({"cookie": variable.strip_prefix("cookie_")?}));
-                            let query = || Some(json!({"query": variable.strip_prefix("arg_")?}));
-                            header.or_else(cookie).or_else(query)?
-                        }
-                    };
-                    Some(json!({"maglev": {"by": by}}))
-                }
-                _ => None,
-            });
+        let balance = group.block.iter().find_map(translate_balance);
         let by_client = group
             .block
             .iter()
             .find(|directive| matches!(directive.name.as_str(), "hash" | "sticky"));
-        if let Some(directive) =
-            by_client.filter(|directive| balance.is_none() || directive.name == "sticky")
+        if let Some(directive) = by_client
+            && (balance.is_none() || directive.name == "sticky")
         {
             let text = format!(
                 "this `{}` is left out. Use `balance` or `sticky` of the upstream",
@@ -223,6 +172,60 @@ impl Nginx<'_> {
             self.report(Effect::Changed, directive, &text, rule);
         }
         put(upstream, "balance", balance);
+    }
+}
+
+/// Translates the timeouts of the module `proxy` or `grpc`.
+fn timeouts(module: &str, scope: &Scope<'_>) -> Value {
+    let timeout_ms = |name: &str| {
+        time(scope.text(&format!("{module}_{name}_timeout")))
+            .filter(|timeout| *timeout > 0)
+            .unwrap_or(DEFAULT_TIMEOUT_MS)
+    };
+    let connect_ms = timeout_ms("connect");
+    let read_ms = timeout_ms("read");
+
+    let mut timeouts = json!({
+        "connect": milliseconds(connect_ms.min(TIMEOUT_MS_MAX)),
+        "response": milliseconds(read_ms.min(TIMEOUT_MS_MAX)),
+    });
+    if read_ms > IDLE_MS {
+        timeouts["idle"] = json!(milliseconds(read_ms.min(IDLE_MS_MAX)));
+    }
+    timeouts
+}
+
+/// Translates `max_fails` and `fail_timeout` of a target.
+fn passive_check(server: &Directive) -> Option<Value> {
+    let failures: u32 = server.option("max_fails")?.parse().ok()?;
+    let eject_ms = server.option("fail_timeout").and_then(time).unwrap_or(0);
+    let mut passive = json!({"failures": failures});
+    if failures > 0 && eject_ms > 0 {
+        passive["eject"] = json!(milliseconds(eject_ms));
+    }
+    Some(passive)
+}
+
+fn translate_balance(directive: &Directive) -> Option<Value> {
+    match directive.name.as_str() {
+        "least_conn" | "least_time" => Some(json!("least_requests")),
+        "random" => Some(json!("random")),
+        "ip_hash" => Some(json!({"maglev": {"by": "address"}})),
+        "hash" => Some(json!({"maglev": {"by": hash_key(directive.first())?}})),
+        _ => None,
+    }
+}
+
+fn hash_key(variable: &str) -> Option<Value> {
+    let variable = variable.trim_start_matches('$');
+    if matches!(variable, "remote_addr" | "binary_remote_addr") {
+        return Some(json!("address"));
+    }
+    match variable.split_once('_')? {
+        ("http", name) => Some(json!({"header": name.replace('_', "-")})),
+        ("cookie", name) => Some(json!({"cookie": name})),
+        ("arg", name) => Some(json!({"query": name})),
+        _ => None,
     }
 }
 
@@ -238,11 +241,13 @@ fn retry(scope: &Scope<'_>) -> Option<Value> {
         match word.as_str() {
             "error" => on.extend([json!("connect"), json!("reset")]),
             "timeout" => on.push(json!("timeout")),
-            word => on.extend(
-                word.strip_prefix("http_")
-                    .and_then(|status| status.parse::<u16>().ok())
-                    .map(Value::from),
-            ),
+            word => {
+                if let Some(status) = word.strip_prefix("http_")
+                    && let Ok(status) = status.parse::<u16>()
+                {
+                    on.push(json!(status));
+                }
+            }
         }
     }
 
@@ -253,16 +258,12 @@ fn retry(scope: &Scope<'_>) -> Option<Value> {
         ]);
     }
 
-    let tries = scope
-        .text("proxy_next_upstream_tries")
-        .parse::<u32>()
-        .ok()
-        .filter(|tries| *tries > 0);
-    put(
-        &mut retry,
-        "attempts",
-        tries.map(|tries| (tries - 1).min(10)),
-    );
+    // nginx also counts the first attempt.
+    if let Ok(tries) = scope.text("proxy_next_upstream_tries").parse::<u32>()
+        && tries > 0
+    {
+        retry["attempts"] = json!(u64::from(tries - 1).min(RETRIES_MAX));
+    }
     Some(retry)
 }
 

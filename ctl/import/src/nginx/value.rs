@@ -8,6 +8,7 @@ pub(super) fn translate(value: &str) -> Option<String> {
     if !value.contains('$') {
         return Some(model::template::escape(value));
     }
+
     let mut text = String::new();
     let mut rest = value;
     while let Some((literal, after)) = rest.split_once('$') {
@@ -30,11 +31,11 @@ pub(super) fn translate(value: &str) -> Option<String> {
 /// `a_b`.
 pub(super) fn translate_header(value: &str, scope: &Scope<'_>) -> Option<String> {
     let mut text = translate(value)?;
-    for rest in value
-        .split("http_")
-        .skip(1)
-        .filter(|_| scope.is_on("underscores_in_headers"))
-    {
+    if !scope.is_on("underscores_in_headers") {
+        return Some(text);
+    }
+
+    for rest in value.split("http_").skip(1) {
         let name = rest
             .split(|char: char| !char.is_ascii_alphanumeric() && char != '_')
             .next()?;

@@ -22,27 +22,27 @@ fn mentions(text: &str, variable: &str) -> bool {
 
 /// Adds the variables whose values depend on `variable`. Returns false if `variable` affects more
 /// than variables, response headers and logs.
-fn follow<'n>(block: &'n [Directive], variable: &str, found: &mut Vec<&'n str>) -> bool {
+fn follow<'n>(block: &'n [Directive], variable: &str, dependents: &mut Vec<&'n str>) -> bool {
     for directive in block {
-        if directive
+        let uses_variable = directive
             .arguments
             .iter()
-            .any(|argument| mentions(argument, variable))
-        {
+            .any(|argument| mentions(argument, variable));
+        if uses_variable {
             let affected = match directive.name.as_str() {
                 "if" => directive.block.as_slice(),
                 _ => std::slice::from_ref(directive),
             };
-            for one in affected.iter().filter(|one| !is_passive(one)) {
-                if one.name != "set" {
+            for user in affected.iter().filter(|user| !is_passive(user)) {
+                if user.name != "set" {
                     return false;
                 }
-                if !found.contains(&one.first()) {
-                    found.push(one.first());
+                if !dependents.contains(&user.first()) {
+                    dependents.push(user.first());
                 }
             }
         }
-        if !follow(&directive.block, variable, found) {
+        if !follow(&directive.block, variable, dependents) {
             return false;
         }
     }
@@ -55,11 +55,13 @@ impl<'n> Nginx<'n> {
         if set.name != "set" {
             return false;
         }
-        let mut found = vec![set.first()];
+
+        let mut dependents = vec![set.first()];
         let mut next = 0;
-        while let Some(&variable) = found.get(next) {
+        while let Some(&variable) = dependents.get(next) {
             // Setting a built-in variable such as `$args` changes the request.
-            if value::translate(variable).is_some() || !follow(self.http, variable, &mut found) {
+            if value::translate(variable).is_some() || !follow(self.http, variable, &mut dependents)
+            {
                 return false;
             }
             next += 1;
@@ -71,7 +73,8 @@ impl<'n> Nginx<'n> {
     pub(super) fn response_value(
         &mut self,
         header: &Directive,
-        (name, value): (&str, &str),
+        name: &str,
+        value: &str,
         rule: &Rule,
         scope: &Scope<'_>,
     ) -> Option<String> {
@@ -86,10 +89,10 @@ impl<'n> Nginx<'n> {
         };
 
         let conditions = scope.blocks().flatten().filter(|block| block.name == "if");
-        if conditions
+        let is_conditional = conditions
             .flat_map(|block| block.all("set"))
-            .any(|set| mentions(value, set.first()))
-        {
+            .any(|set| mentions(value, set.first()));
+        if is_conditional {
             let text = format!(
                 "`{directive}` gives `{name}` the same value for all requests: `set` in `if` is \
                  left out"

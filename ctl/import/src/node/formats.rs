@@ -20,14 +20,17 @@ impl<'s> Source<'s> {
         Self {
             file: file.into(),
             text,
-            breaks: text.match_indices('\n').map(|(at, _)| at).collect(),
+            breaks: text
+                .match_indices('\n')
+                .map(|(line_end, _)| line_end)
+                .collect(),
         }
     }
 
     fn position(&self, offset: usize) -> SourcePosition {
         SourcePosition {
             file: self.file.clone(),
-            line: 1 + self.breaks.partition_point(|at| *at < offset),
+            line: 1 + self.breaks.partition_point(|line_end| *line_end < offset),
         }
     }
 

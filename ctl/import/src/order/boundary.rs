@@ -17,9 +17,9 @@ use crate::{
 /// `whole_segments` is set. A rule with a prefix rewrite can't, and no client needs that. Such
 /// requests must still not fall through to a rule with fewer checks.
 pub(super) fn resolve(rules: &mut Vec<Rule>, output: &mut Output) {
-    for at in 0..rules.len() {
-        for index in 0..rules[at].conditions.len() {
-            let condition = rules[at].conditions[index].clone();
+    for rule_index in 0..rules.len() {
+        for index in 0..rules[rule_index].conditions.len() {
+            let condition = rules[rule_index].conditions[index].clone();
             let Path::Start(start) = &condition.path else {
                 continue;
             };
@@ -30,13 +30,13 @@ pub(super) fn resolve(rules: &mut Vec<Rule>, output: &mut Output) {
                 ..condition.clone()
             };
             if base.is_empty() {
-                rules[at].conditions[index].path = Path::ANY;
+                rules[rule_index].conditions[index].path = Path::ANY;
             } else if base == *start {
-                rules[at].conditions[index].path = Path::Below(base.clone());
-                handle_partial_segments(rules, at, with_path(Path::Longer(base)), output);
+                rules[rule_index].conditions[index].path = Path::Below(base.clone());
+                handle_partial_segments(rules, rule_index, with_path(Path::Longer(base)), output);
             } else {
-                rules[at].conditions[index].path = Path::Inside(base.clone());
-                preserve_exact_path(rules, at, &with_path(Path::Exact(base)), output);
+                rules[rule_index].conditions[index].path = Path::Inside(base.clone());
+                preserve_exact_path(rules, rule_index, &with_path(Path::Exact(base)), output);
             }
         }
     }
@@ -45,46 +45,57 @@ pub(super) fn resolve(rules: &mut Vec<Rule>, output: &mut Output) {
 /// Handles the partial-segment matches of the old rule, such as `/ab` for `/a`.
 fn handle_partial_segments(
     rules: &mut Vec<Rule>,
-    at: usize,
+    rule_index: usize,
     longer: Condition,
     output: &mut Output,
 ) {
-    let next = find_next_overlap(rules, at, &longer);
-    let is_taken_alike = next.is_some_and(|(next, index)| {
-        let (next, condition) = (&rules[next], &rules[next].conditions[index]);
+    let next = find_next_overlap(rules, rule_index, &longer);
+    let is_taken_alike = next.is_some_and(|(next, condition)| {
         let has_paths = condition.path == Path::ANY || condition.path.covers(&longer.path);
-        next.treats_alike(&rules[at])
+        next.treats_alike(&rules[rule_index])
             && has_paths
-            && covers_except_path(next, condition, &rules[at], &longer)
+            && covers_except_path(next, condition, &rules[rule_index], &longer)
     });
-    let next = next.map(|(next, _)| &rules[next]);
-    let replaces_prefix = matches!(rules[at].rewrite(), Rewrite::Prefix(_));
+    let next = next.map(|(next, _)| next);
+    let replaces_prefix = matches!(rules[rule_index].rewrite(), Rewrite::Prefix(_));
     if !replaces_prefix && !output.options.whole_segments {
         if !is_taken_alike {
-            rules[at].conditions.push(longer);
+            rules[rule_index].conditions.push(longer);
         }
         return;
     }
-    if next.is_some_and(|next| output.is_weaker(next, &rules[at])) {
-        let mut rest = copy(&rules[at]);
+
+    if next.is_some_and(|next| output.is_weaker(next, &rules[rule_index])) {
+        let mut rest = copy(&rules[rule_index]);
         rest.name.push_str("-rest");
         rest.conditions = vec![longer];
         rest.notes = vec![format!(
             "Keeps these paths from a route with fewer checks. `{}` took them before.",
-            rules[at].name
+            rules[rule_index].name
         )];
         rest.treatment = Treatment::default();
         rest.treatment.answer("respond", json!({"status": 404}));
         rules.push(rest);
     }
+
     let text = "a path such as `/a` also took `/ab`. Here it takes only `/a` and `/a/…`";
-    output.report(Effect::Changed, &rules[at].position, text, &rules[at]);
+    output.report(
+        Effect::Changed,
+        &rules[rule_index].position,
+        text,
+        &rules[rule_index],
+    );
 }
 
 /// The old prefix `/a/` does not match `/a`, but a Phalanx prefix does. So the rules that used to
 /// match `/a` get an exact condition for it.
-fn preserve_exact_path(rules: &mut Vec<Rule>, at: usize, exact: &Condition, output: &mut Output) {
-    let rule = rules[at].clone();
+fn preserve_exact_path(
+    rules: &mut Vec<Rule>,
+    rule_index: usize,
+    exact: &Condition,
+    output: &mut Output,
+) {
+    let rule = rules[rule_index].clone();
     let mut others: Vec<&Rule> = rules
         .iter()
         .filter(|other| rule.shares_host(other))
@@ -93,9 +104,12 @@ fn preserve_exact_path(rules: &mut Vec<Rule>, at: usize, exact: &Condition, outp
 
     let mut copies = Vec::new();
     let mut is_taken = false;
-    let candidates = others
-        .iter()
-        .flat_map(|other| other.conditions.iter().map(move |one| (*other, one)));
+    let candidates = others.iter().flat_map(|other| {
+        other
+            .conditions
+            .iter()
+            .map(move |condition| (*other, condition))
+    });
     for (other, condition) in candidates.filter(|(_, condition)| exact.may_overlap(condition)) {
         let is_settled =
             other.rank < rule.rank || condition.path == exact.path || other.treats_alike(&rule);
@@ -115,9 +129,9 @@ fn preserve_exact_path(rules: &mut Vec<Rule>, at: usize, exact: &Condition, outp
                 break;
             };
 
-            let shared = other.patterns().flat_map(|one| {
+            let shared = other.patterns().flat_map(|left| {
                 rule.patterns()
-                    .filter_map(move |two| host::intersect(one, two))
+                    .filter_map(move |right| host::intersect(left, right))
             });
             copy.hosts = shared
                 .filter(|host| *host != host::ANY)
@@ -147,23 +161,30 @@ fn covers_except_path(
     rule: &Rule,
     wanted: &Condition,
 ) -> bool {
-    rule.patterns()
-        .all(|host| wider.patterns().any(|wider| host::covers(wider, host)))
+    let covers_hosts = rule
+        .patterns()
+        .all(|host| wider.patterns().any(|wider| host::covers(wider, host)));
+    covers_hosts
         && (condition.equals_except_path(wanted)
             || condition.equals_except_path(&Condition::new(Path::ANY)))
 }
 
-/// Returns the indexes of the next rule after `at` and of its condition that overlaps `condition`.
-fn find_next_overlap(rules: &[Rule], at: usize, condition: &Condition) -> Option<(usize, usize)> {
-    let others = rules.iter().enumerate();
-    let others =
-        others.filter(|(_, other)| other.rank > rules[at].rank && rules[at].shares_host(other));
-    let taken = others.filter_map(|(at, other)| {
-        let index = other
-            .conditions
-            .iter()
-            .position(|other| condition.may_overlap(other))?;
-        Some((other.rank, (at, index)))
-    });
-    taken.min().map(|(_, found)| found)
+/// Returns the next rule by rank that overlaps `condition`, and its overlapping condition.
+fn find_next_overlap<'r>(
+    rules: &'r [Rule],
+    rule_index: usize,
+    condition: &Condition,
+) -> Option<(&'r Rule, &'r Condition)> {
+    let rule = &rules[rule_index];
+    rules
+        .iter()
+        .filter(|later| later.rank > rule.rank && rule.shares_host(later))
+        .filter_map(|later| {
+            let overlap = later
+                .conditions
+                .iter()
+                .find(|rival| condition.may_overlap(rival))?;
+            Some((later, overlap))
+        })
+        .min_by_key(|(later, _)| later.rank)
 }

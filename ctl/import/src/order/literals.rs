@@ -8,15 +8,11 @@ use crate::{Effect, output::Output, path::Path, rule::Rule};
 
 /// Turns paths that look like patterns into regexes, and removes methods such as `ANY`.
 pub(super) fn preserve(rule: &mut Rule, output: &mut Output) {
-    while let Some(at) = rule
-        .conditions
-        .iter()
-        .position(|condition| looks_like_pattern(&condition.path))
-    {
+    while let Some(index) = find_apparent_pattern(rule) {
         let text = "a path seems to have a wildcard or a placeholder, but is compared literally. \
                     If you meant a pattern, use `prefix` or `template`";
         output.report(Effect::Step, &rule.position, text, rule);
-        if regexes::convert(rule, at).is_none() {
+        if regexes::convert(rule, index).is_none() {
             // A closed rule has no rewrite, so the next conversion succeeds.
             rule.close_itself(
                 "the prefix of such a path can't be replaced. Use `request.path.full`",
@@ -24,13 +20,15 @@ pub(super) fn preserve(rule: &mut Rule, output: &mut Output) {
         }
     }
 
-    rule.conditions.retain_mut(|condition| {
+    for mut condition in std::mem::take(&mut rule.conditions) {
         let is_for_all_methods = condition.methods.is_empty();
         condition
             .methods
             .retain(|method| !foreign_syntax::is_method_wildcard(method));
-        is_for_all_methods || !condition.methods.is_empty()
-    });
+        if is_for_all_methods || !condition.methods.is_empty() {
+            rule.conditions.push(condition);
+        }
+    }
     if rule.conditions.is_empty() && !rule.is_synthetic {
         output.skip(
             &rule.position,
@@ -38,6 +36,13 @@ pub(super) fn preserve(rule: &mut Rule, output: &mut Output) {
             "no request has the method `ANY` or `ALL`",
         );
     }
+}
+
+/// Returns the index of a condition whose path looks like a pattern.
+fn find_apparent_pattern(rule: &Rule) -> Option<usize> {
+    rule.conditions
+        .iter()
+        .position(|condition| looks_like_pattern(&condition.path))
 }
 
 fn looks_like_pattern(path: &Path) -> bool {

@@ -9,11 +9,11 @@ use crate::{
 
 /// Converts the path of a condition to a regex. Returns `None` if the rule's rewrite needs a
 /// prefix.
-pub(super) fn convert(rule: &mut Rule, at: usize) -> Option<()> {
+pub(super) fn convert(rule: &mut Rule, index: usize) -> Option<()> {
     if matches!(rule.rewrite(), Rewrite::Prefix(_)) {
         return prefix_to_regex(rule);
     }
-    to_regex(&mut rule.conditions, at);
+    to_regex(&mut rule.conditions, index);
     Some(())
 }
 
@@ -43,40 +43,41 @@ fn prefix_to_regex(rule: &mut Rule) -> Option<()> {
 }
 
 /// Converts a path condition to a regex.
-fn to_regex(conditions: &mut Vec<Condition>, at: usize) {
-    let condition = conditions[at].clone();
+fn to_regex(conditions: &mut Vec<Condition>, index: usize) {
+    let condition = conditions[index].clone();
     if let Path::Below(path) = &condition.path {
         let longer = |other: &Condition| {
             other.path == Path::Longer(path.clone()) && other.equals_except_path(&condition)
         };
         if let Some(longer) = conditions.iter().position(longer) {
             conditions[longer].path = Path::Regex(Path::Start(path.clone()).to_regex());
-            conditions.remove(at);
+            conditions.remove(index);
             return;
         }
     }
-    conditions[at].path = Path::Regex(condition.path.to_regex());
+    conditions[index].path = Path::Regex(condition.path.to_regex());
 }
 
 /// Gives the regex of a condition the lowest rank that a regex can have.
-pub(super) fn lower(rule: &mut Rule, at: usize) {
-    let path = &mut rule.conditions[at].path;
+pub(super) fn lower(rule: &mut Rule, index: usize) {
+    let path = &mut rule.conditions[index].path;
     *path = Path::Regex(format!("^?{}", path.to_regex()));
     rule.add_note("`^?` only lowers the priority: the expression ranks like the prefix `/`.");
 }
 
 /// Pads regexes of the same rank to preserve their order, because Phalanx prefers the longest one.
 pub(super) fn pad(rules: &mut [Rule]) {
-    for at in (0..rules.len()).rev() {
-        for index in 0..rules[at].conditions.len() {
-            let condition = &rules[at].conditions[index];
+    for rule_index in (0..rules.len()).rev() {
+        for index in 0..rules[rule_index].conditions.len() {
+            let condition = &rules[rule_index].conditions[index];
             if !condition.path.is_regex() {
                 continue;
             }
 
             let text = condition.path.to_regex();
-            let missing = length_to_win(rules, &rules[at], condition).saturating_sub(text.len());
-            let rule = &mut rules[at];
+            let missing =
+                length_to_win(rules, &rules[rule_index], condition).saturating_sub(text.len());
+            let rule = &mut rules[rule_index];
             if missing > 0 {
                 // A leading `^` always matches, so it is harmless padding.
                 rule.conditions[index].path = Path::Regex("^".repeat(missing) + &text);
@@ -88,18 +89,18 @@ pub(super) fn pad(rules: &mut [Rule]) {
     }
 }
 
-/// Returns the length that the regex of a condition needs to win against those of later rules.
+/// Returns the length that the regex of a condition needs to win against later rules.
 fn length_to_win(rules: &[Rule], rule: &Rule, condition: &Condition) -> usize {
     let rank = condition.path.rank();
     let mut length = 0;
-    for later in rules
-        .iter()
-        .filter(|other| other.rank > rule.rank && !other.treats_alike(rule))
-    {
-        if !rule
+    for later in rules {
+        if later.rank <= rule.rank || later.treats_alike(rule) {
+            continue;
+        }
+        let has_same_host = rule
             .patterns()
-            .any(|one| later.patterns().any(|other| one == other))
-        {
+            .any(|host| later.patterns().any(|rival| host == rival));
+        if !has_same_host {
             continue;
         }
         for other in &later.conditions {

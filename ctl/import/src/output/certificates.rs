@@ -51,7 +51,8 @@ impl Output {
     pub(crate) fn add_certificate(
         &mut self,
         preferred_name: &str,
-        (chain, key): (&str, &str),
+        chain: &str,
+        key: &str,
         options: &str,
         hosts: &[String],
         position: &SourcePosition,
@@ -68,27 +69,24 @@ impl Output {
             text::shell(chain),
             text::shell(key)
         );
-        if let Some(known) = self
+        let existing = self
             .certificates
             .iter_mut()
-            .find(|known| known.files == files)
-        {
-            return known.hosts.extend_from_slice(hosts);
+            .find(|certificate| certificate.files == files);
+        if let Some(existing) = existing {
+            return existing.hosts.extend_from_slice(hosts);
         }
 
         let is_acme = chain
             .split('/')
             .any(|folder| ACME_FOLDERS.contains(&folder.trim_start_matches('.')));
-        let preferred_name = preferred_name.to_owned();
-        let hosts = hosts.to_vec();
-        let position = position.clone();
         self.certificates.push(Certificate {
-            preferred_name,
+            preferred_name: preferred_name.to_owned(),
             chain: chain.to_owned(),
             files,
             is_acme,
-            hosts,
-            position,
+            hosts: hosts.to_vec(),
+            position: position.clone(),
         });
     }
 
@@ -97,25 +95,22 @@ impl Output {
         // A wildcard must not keep the other hosts from getting their certificate.
         let (wildcards, exact): (Vec<String>, Vec<String>) =
             hosts.iter().cloned().partition(|host| host.contains('*'));
-        for hosts in [exact, wildcards]
-            .into_iter()
-            .filter(|part| !part.is_empty() || hosts.is_empty())
-        {
-            if !self
+        for group in [exact, wildcards] {
+            if group.is_empty() && !hosts.is_empty() {
+                continue;
+            }
+            let is_ordered = self
                 .certificates
                 .iter()
-                .any(|known| known.files.is_empty() && known.hosts == hosts)
-            {
-                let preferred_name = hosts.first().cloned().unwrap_or_default();
-                let files = String::new();
-                let position = position.clone();
+                .any(|certificate| certificate.files.is_empty() && certificate.hosts == group);
+            if !is_ordered {
                 self.certificates.push(Certificate {
-                    preferred_name,
+                    preferred_name: group.first().cloned().unwrap_or_default(),
                     chain: String::new(),
-                    files,
+                    files: String::new(),
                     is_acme: true,
-                    hosts,
-                    position,
+                    hosts: group,
+                    position: position.clone(),
                 });
             }
         }
@@ -135,19 +130,14 @@ impl Output {
         let chains: Vec<String> = self
             .certificates
             .iter()
-            .map(|known| known.chain.clone())
+            .map(|certificate| certificate.chain.clone())
             .collect();
-        for certificate in self
-            .certificates
-            .iter_mut()
-            .filter(|known| !known.chain.is_empty())
-        {
-            if chains
+        for certificate in &mut self.certificates {
+            let users = chains
                 .iter()
                 .filter(|chain| **chain == certificate.chain)
-                .count()
-                == 1
-            {
+                .count();
+            if certificate.chain.is_empty() || users == 1 {
                 continue;
             }
             for name in &certificate.hosts {
@@ -163,60 +153,69 @@ impl Output {
     /// Adds the commands for all certificates to the script.
     pub(super) fn write_certificates(&mut self) {
         self.separate_shared_files();
-        for Certificate {
+        for certificate in std::mem::take(&mut self.certificates) {
+            self.write_certificate(certificate);
+        }
+    }
+
+    fn write_certificate(&mut self, certificate: Certificate) {
+        let Certificate {
             preferred_name,
             files,
             is_acme,
             mut hosts,
             position,
             ..
-        } in std::mem::take(&mut self.certificates)
-        {
-            let name = self.certificate_name(&preferred_name);
-            hosts.retain(|name| host::is_valid(name));
-            hosts.sort();
-            hosts.dedup();
-            for host in hosts.extract_if(.., |host| is_acme && !is_public(host)) {
-                let text = format!(
-                    "`{host}` is not a public name, so ACME leaves it out. Give it its own \
-                     certificate"
-                );
-                self.report_step(&position, text);
-            }
+        } = certificate;
+        let name = self.certificate_name(&preferred_name);
+        hosts.retain(|name| host::is_valid(name));
+        hosts.sort();
+        hosts.dedup();
+        for host in hosts.extract_if(.., |host| is_acme && !is_public(host)) {
+            let text = format!(
+                "`{host}` is not a public name, so ACME leaves it out. Give it its own certificate"
+            );
+            self.report_step(&position, text);
+        }
 
-            let options: String = hosts
-                .iter()
-                .map(|host| format!(" --host {}", text::shell(host)))
-                .collect();
-            let add = format!("gwctl certificate add {name}");
-            let set = format!("gwctl certificate set {name}");
-            let mut commands = Vec::from_iter((!files.is_empty()).then(|| format!("{set}{files}")));
-            if !is_acme || hosts.is_empty() || hosts.len() > ACME_HOSTS_MAX {
-                self.report_no_renewal(&position);
-            } else if options.contains('*') {
-                let command = if files.is_empty() { add } else { set };
-                let text = format!(
-                    "nothing renews this certificate, because wildcards need DNS-01. Run \
-                     `{command} --acme{options}` with `--acme-dns-server` or `--acme-dns-webhook`"
-                );
-                self.report_step(&position, text);
+        let options: String = hosts
+            .iter()
+            .map(|host| format!(" --host {}", text::shell(host)))
+            .collect();
+        let add = format!("gwctl certificate add {name}");
+        let set = format!("gwctl certificate set {name}");
+        let mut commands = Vec::new();
+        if !files.is_empty() {
+            commands.push(format!("{set}{files}"));
+        }
+
+        if !is_acme || hosts.is_empty() || hosts.len() > ACME_HOSTS_MAX {
+            self.report_no_renewal(&position);
+        } else if options.contains('*') {
+            let command = if files.is_empty() { add } else { set };
+            let text = format!(
+                "nothing renews this certificate, because wildcards need DNS-01. Run \
+                 `{command} --acme{options}` with `--acme-dns-server` or `--acme-dns-webhook`"
+            );
+            self.report_step(&position, text);
+        } else {
+            // `set` needs an existing certificate, and `add` fails if the script runs again.
+            let create = if files.is_empty() {
+                format!("{add} --acme{options} || ")
             } else {
-                // `set` needs an existing certificate, and `add` fails if the script runs again.
-                let create = if files.is_empty() {
-                    format!("{add} --acme{options} || ")
-                } else {
-                    String::new()
-                };
-                commands.push(format!("{create}{set} --acme{options}"));
-                let renew = format!("gwctl certificate renew {name}");
-                commands.push(format!("echo 'After the DNS change, run: {renew}'"));
-                let text = format!(
-                    "the script turns on ACME (Let's Encrypt). After the DNS change, run `{renew}`"
-                );
-                self.report_step(&position, text);
-            }
-            self.script
-                .extend((!commands.is_empty()).then(|| commands.join("\n")));
+                String::new()
+            };
+            commands.push(format!("{create}{set} --acme{options}"));
+            let renew = format!("gwctl certificate renew {name}");
+            commands.push(format!("echo 'After the DNS change, run: {renew}'"));
+            let text = format!(
+                "the script turns on ACME (Let's Encrypt). After the DNS change, run `{renew}`"
+            );
+            self.report_step(&position, text);
+        }
+
+        if !commands.is_empty() {
+            self.script.push(commands.join("\n"));
         }
     }
 

@@ -51,42 +51,10 @@ impl Output {
             .iter()
             .filter(|rule| self.old_gateway_for(rule).is_some())
             .collect();
-        let choose = |rule: &Rule| {
-            let scrubbing = rules
-                .iter()
-                .filter(|other| scrubs_more_headers(other, rule));
-            let keeps_path = rule
-                .treatment
-                .action
-                .get("redirect")
-                .is_some_and(|to| to.get("path").is_none());
-            let is_exact = rule
-                .conditions
-                .iter()
-                .all(|condition| matches!(condition.path, Path::Exact(_)));
-            let is_decoded = rule.is_path_decoded || rule.treatment.rewrite != Rewrite::None;
-            if matches!(source, Source::GatewayApi | Source::OpenApi) || is_exact {
-                PathMode::Normal
-            } else if !rule.treatment.forwards() {
-                if keeps_path {
-                    PathMode::Raw
-                } else {
-                    PathMode::Normal
-                }
-            } else if source == Source::Nginx && is_decoded {
-                PathMode::Decoded
-            } else if delegated
-                .iter()
-                .copied()
-                .chain(scrubbing)
-                .any(|other| could_bypass(rule, other))
-            {
-                PathMode::Unsafe
-            } else {
-                PathMode::Raw
-            }
-        };
-        rules.iter().map(choose).collect()
+        rules
+            .iter()
+            .map(|rule| choose_path_mode(rule, rules, &delegated, source))
+            .collect()
     }
 
     /// Reports paths such as `/a/` that get 400 because the exact route for `/a` responds with an
@@ -99,10 +67,12 @@ impl Output {
                 .action
                 .get("respond")
                 .and_then(|respond| respond["status"].as_u64());
-            let is_error = match guard.problems.is_empty() {
-                true => status.is_some_and(|status| status >= 400),
-                false => self.old_gateway_for(guard).is_none(),
+            let is_error = if guard.problems.is_empty() {
+                status.is_some_and(|status| status >= 400)
+            } else {
+                self.old_gateway_for(guard).is_none()
             };
+
             for condition in &guard.conditions {
                 let Path::Exact(path) = &condition.path else {
                     continue;
@@ -167,6 +137,38 @@ impl Output {
     }
 }
 
+/// Returns the path mode of one rule. `delegated` has the rules that forward to the old gateway.
+fn choose_path_mode(rule: &Rule, rules: &[Rule], delegated: &[&Rule], source: Source) -> PathMode {
+    let is_exact = rule
+        .conditions
+        .iter()
+        .all(|condition| matches!(condition.path, Path::Exact(_)));
+    if matches!(source, Source::GatewayApi | Source::OpenApi) || is_exact {
+        return PathMode::Normal;
+    }
+    if !rule.treatment.forwards() {
+        return match rule.treatment.action.get("redirect") {
+            Some(redirect) if redirect.get("path").is_none() => PathMode::Raw,
+            _ => PathMode::Normal,
+        };
+    }
+
+    let is_decoded = rule.is_path_decoded || rule.treatment.rewrite != Rewrite::None;
+    if source == Source::Nginx && is_decoded {
+        return PathMode::Decoded;
+    }
+
+    let scrubbing = rules
+        .iter()
+        .filter(|other| scrubs_more_headers(other, rule));
+    let mut guards = delegated.iter().copied().chain(scrubbing);
+    if guards.any(|guard| could_bypass(rule, guard)) {
+        PathMode::Unsafe
+    } else {
+        PathMode::Raw
+    }
+}
+
 /// Returns the rule and condition that forward `path` with a trailing slash, if they also match
 /// `path`.
 fn find_route_with_slash<'r>(
@@ -185,9 +187,10 @@ fn find_route_with_slash<'r>(
                 .find(|condition| condition.path.may_overlap(&with_slash))?;
             Some((rule, &condition.path))
         });
-    let (rule, found) = matching.min_by_key(|(rule, _)| rule.rank)?;
-    let matches_both = matches!(found, Path::Inside(_)) || found.matches(path);
-    (matches_both && rule.problems.is_empty() && rule.treatment.forwards()).then_some((rule, found))
+    let (rule, matched) = matching.min_by_key(|(rule, _)| rule.rank)?;
+    let matches_both = matches!(matched, Path::Inside(_)) || matched.matches(path);
+    (matches_both && rule.problems.is_empty() && rule.treatment.forwards())
+        .then_some((rule, matched))
 }
 
 /// True if `rule` is open, and sets or removes a request header that `than` leaves to the client,

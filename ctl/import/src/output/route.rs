@@ -37,10 +37,10 @@ impl Output {
     /// Reports an open rule whose listeners `own` are not for all clients. `all` has the listeners
     /// of the whole config.
     pub(crate) fn report_reach(&mut self, own: &[Listener], all: &[Listener], rule: &Rule) {
-        let Some(widest) = own
+        let widest = own
             .iter()
-            .max_by_key(|one| (one.reach, one.host.is_empty()))
-        else {
+            .max_by_key(|listener| (listener.reach, listener.host.is_empty()));
+        let Some(widest) = widest else {
             return;
         };
 
@@ -55,13 +55,13 @@ impl Output {
             );
             self.report(Effect::Step, &rule.position, &text, rule);
         } else if !host.is_empty() && all.iter().any(is_other) || listener::is_internal(own, all) {
-            let place = if host.is_empty() {
+            let address = if host.is_empty() {
                 format!("port {}", widest.port)
             } else {
                 format!("`{host}`")
             };
             let text = format!(
-                "clients reached this only at {place}, and now reach it at all addresses of the \
+                "clients reached this only at {address}, and now reach it at all addresses of the \
                  nodes. If a firewall protected it, add a policy `ip`"
             );
             self.report(Effect::Breaking, &rule.position, &text, rule);
@@ -70,16 +70,14 @@ impl Output {
 
     /// Returns the address of the old gateway if this rule is closed and forwards to it.
     pub(super) fn old_gateway_for(&self, rule: &Rule) -> Option<Address> {
-        let can_forward = !rule.problems.is_empty()
-            && !rule
-                .problems
-                .iter()
-                .any(|problem| problem.needs_client_address);
-        self.options
-            .old_gateway
-            .as_deref()
-            .filter(|_| can_forward)
-            .and_then(Address::parse)
+        let needs_client_address = rule
+            .problems
+            .iter()
+            .any(|problem| problem.needs_client_address);
+        if rule.problems.is_empty() || needs_client_address {
+            return None;
+        }
+        Address::parse(self.options.old_gateway.as_deref()?)
     }
 
     fn add_rule(&mut self, mut rule: Rule, mode: PathMode, source: Source) {
@@ -89,32 +87,19 @@ impl Output {
             self.findings.record_route(origin, &name);
         }
         rule.name = name;
+
         resolve_https_redirect(&mut rule);
         self.drop_reserved_headers(&mut rule);
-        close_if_refused(&mut rule, mode == PathMode::Raw);
+        close_if_refused(&mut rule, mode);
         if !rule.is_synthetic {
             self.routes += 1;
-            self.closed += usize::from(!rule.problems.is_empty());
+            if !rule.problems.is_empty() {
+                self.closed += 1;
+            }
         }
 
         if !rule.refused.is_empty() && rule.problems.is_empty() {
-            let deny: Vec<Value> = rule
-                .refused
-                .iter()
-                .map(|when| json!({"when": when}))
-                .collect();
-            let policy = json!({"type": "authorize", "deny": deny});
-            let comment = format!(
-                "Requests that another route took before, although they fit `{}`.",
-                rule.name
-            );
-            let preferred_name = format!("{}-not", rule.name);
-            rule.treatment.policies.push(self.add(
-                Kind::Policy,
-                &preferred_name,
-                policy,
-                vec![comment],
-            ));
+            self.add_refusal_policy(&mut rule);
         }
 
         let mut comments = vec![rule.position.to_string()];
@@ -124,11 +109,9 @@ impl Output {
         if rule.conditions != [Condition::new(Path::ANY)] {
             route["match"] = rule.conditions.iter().map(Condition::to_json).collect();
         }
-        put(
-            &mut route,
-            "https_redirect",
-            rule.treatment.https_redirect.then_some(true),
-        );
+        if rule.treatment.https_redirect {
+            route["https_redirect"] = json!(true);
+        }
 
         let mut action = forwarding_fields(&rule);
         if mode == PathMode::Raw {
@@ -145,6 +128,34 @@ impl Output {
         self.add(Kind::Route, &rule.name, route, comments);
     }
 
+    /// Adds the policy that denies the requests in [`Rule::refused`].
+    fn add_refusal_policy(&mut self, rule: &mut Rule) {
+        let deny: Vec<Value> = rule
+            .refused
+            .iter()
+            .map(|when| json!({"when": when}))
+            .collect();
+        let policy = json!({"type": "authorize", "deny": deny});
+        let comment = format!(
+            "Requests that another route took before, although they fit `{}`.",
+            rule.name
+        );
+        let preferred_name = format!("{}-not", rule.name);
+        let name = self.add(Kind::Policy, &preferred_name, policy, vec![comment]);
+        rule.treatment.policies.push(name);
+    }
+
+    /// Adds the upstream for the old gateway unless it exists, and returns its name.
+    fn ensure_old_gateway(&mut self, address: &Address) -> String {
+        const NAME: &str = "old-gateway";
+
+        if self.get(Kind::Upstream, NAME).is_some() {
+            return NAME.to_owned();
+        }
+        let comment = "The old gateway, for everything that is not imported yet.".to_owned();
+        self.add(Kind::Upstream, NAME, address.upstream(false), vec![comment])
+    }
+
     /// Makes the route respond with an error or forward to the old gateway, and adds a comment on
     /// how to enable the route.
     fn close(
@@ -155,29 +166,19 @@ impl Output {
         comments: &mut Vec<String>,
     ) {
         for problem in &rule.problems {
-            let position = match problem.position == rule.position {
-                true => String::new(),
-                false => format!(" ({})", problem.position),
+            let position = if problem.position == rule.position {
+                String::new()
+            } else {
+                format!(" ({})", problem.position)
             };
             comments.push(format!("Closed: {}{position}", problem.text));
             self.findings
                 .add_route(Effect::Closed, &problem.position, &problem.text, &rule.name);
         }
+
         let field = match self.old_gateway_for(rule) {
             Some(old) => {
-                let name = match self.get(Kind::Upstream, "old-gateway") {
-                    Some(_) => "old-gateway".to_owned(),
-                    None => {
-                        let comment =
-                            "The old gateway, for everything that is not imported yet.".to_owned();
-                        self.add(
-                            Kind::Upstream,
-                            "old-gateway",
-                            old.upstream(false),
-                            vec![comment],
-                        )
-                    }
-                };
+                let name = self.ensure_old_gateway(&old);
 
                 // The old gateway checks everything except the client's address, which it does not
                 // see.
@@ -199,6 +200,7 @@ impl Output {
                 "respond"
             }
         };
+
         if !action.is_empty() {
             let is_complete = action.contains_key("upstream") || rule.treatment.responds_directly();
             let rest = if is_complete {
@@ -214,7 +216,7 @@ impl Output {
 }
 
 /// Closes a rule whose action Phalanx would refuse, such as a new path with a literal `$1`.
-fn close_if_refused(rule: &mut Rule, is_raw: bool) {
+fn close_if_refused(rule: &mut Rule, mode: PathMode) {
     if !rule.problems.is_empty() {
         return;
     }
@@ -222,7 +224,7 @@ fn close_if_refused(rule: &mut Rule, is_raw: bool) {
     let mut route = Value::Object(forwarding_fields(rule));
     route["hosts"] = json!(rule.hosts);
     route["match"] = rule.conditions.iter().map(Condition::to_json).collect();
-    route["raw_path"] = json!(is_raw);
+    route["raw_path"] = json!(mode == PathMode::Raw);
     for violation in check_route_alone(&route) {
         rule.close_itself(violation.to_string());
     }
@@ -253,18 +255,12 @@ fn forwarding_fields(rule: &Rule) -> Map<String, Value> {
     }
 
     let mut request = Map::new();
-    request.extend(
-        treatment
-            .request
-            .to_json()
-            .map(|headers| ("headers".to_owned(), headers)),
-    );
-    request.extend(
-        treatment
-            .host
-            .as_ref()
-            .map(|host| ("host".to_owned(), json!(host))),
-    );
+    if let Some(headers) = treatment.request.to_json() {
+        request.insert("headers".to_owned(), headers);
+    }
+    if let Some(host) = &treatment.host {
+        request.insert("host".to_owned(), json!(host));
+    }
 
     let path = match &treatment.rewrite {
         Rewrite::None => None,
@@ -273,7 +269,9 @@ fn forwarding_fields(rule: &Rule) -> Map<String, Value> {
         Rewrite::Full(path) => Some(json!({"full": path.replace('{', "{{").replace('}', "}}")})),
         Rewrite::Parts(text) => Some(json!({"full": text})),
     };
-    request.extend(path.map(|path| ("path".to_owned(), path)));
+    if let Some(path) = path {
+        request.insert("path".to_owned(), path);
+    }
 
     // Routes that respond directly send no upstream request.
     if !request.is_empty() && !treatment.responds_directly() {

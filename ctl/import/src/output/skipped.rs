@@ -5,14 +5,19 @@ use std::collections::BTreeSet;
 use model::check::PROTECTED_HEADERS;
 
 use super::Output;
-use crate::{Effect, node::Node, report::Origin, rule::Rule};
+use crate::{
+    Effect,
+    node::Node,
+    report::Origin,
+    rule::{Headers, Rule},
+};
 
 impl Output {
     /// Reports the options of an object that the importer has not read, except for those in
-    /// `ignored`. `what` names the object for the user, and `rules` are the rules that use it.
+    /// `ignored`. `subject` names the object for the user, and `rules` are the rules that use it.
     pub(crate) fn report_unread(
         &mut self,
-        what: &str,
+        subject: &str,
         object: &Node,
         ignored: &[&str],
         rules: &[Origin],
@@ -23,7 +28,7 @@ impl Output {
         };
         let names: BTreeSet<String> = unread.iter().map(|(path, _)| format!("`{path}`")).collect();
         let names = Vec::from_iter(names).join(", ");
-        let text = format!("these options of {what} are left out: {names}");
+        let text = format!("these options of {subject} are left out: {names}");
         self.report_change(&first.position, text.as_str());
         for rule in rules {
             self.findings
@@ -34,30 +39,42 @@ impl Output {
     /// Removes and reports the changes to headers that routes can't make.
     pub(super) fn drop_reserved_headers(&mut self, rule: &mut Rule) {
         let treatment = &mut rule.treatment;
-        for (headers, is_response) in [
-            (&mut treatment.request, false),
-            (&mut treatment.response, true),
-        ] {
-            let mut keep = |name: &str, is_removal: bool| {
-                let name = name.to_ascii_lowercase();
-                let is_reserved = PROTECTED_HEADERS.contains(&name.as_str())
-                    || (is_response && is_removal && name == "date");
-                if is_reserved {
-                    let text = format!(
-                        "the change of the header `{name}` is left out: the gateway sets it"
-                    );
-                    self.findings
-                        .add_route(Effect::Changed, &rule.position, &text, &rule.name);
-                }
-                !is_reserved
-            };
-            headers.remove.retain(|name| keep(name, true));
-            headers.set.retain(|name, _| keep(name, false));
-            headers.add.retain(|name, _| keep(name, false));
+        let mut dropped = take_reserved(&mut treatment.request, &[]);
+        dropped.extend(take_reserved(&mut treatment.response, &["date"]));
+        for name in dropped {
+            let name = name.to_ascii_lowercase();
+            let text =
+                format!("the change of the header `{name}` is left out: the gateway sets it");
+            self.findings
+                .add_route(Effect::Changed, &rule.position, &text, &rule.name);
         }
+
         // A request has only one id.
         if let Some(id) = treatment.request.add.remove("x-request-id") {
             treatment.request.set.insert("x-request-id".to_owned(), id);
         }
     }
+}
+
+/// Takes out the changes to protected headers, and the removals of `mandatory` headers. Returns
+/// the names of these headers.
+fn take_reserved(headers: &mut Headers, mandatory: &[&str]) -> Vec<String> {
+    let mut names: Vec<String> = headers
+        .remove
+        .extract_if(.., |name| {
+            is_protected(name)
+                || mandatory
+                    .iter()
+                    .any(|header| name.eq_ignore_ascii_case(header))
+        })
+        .collect();
+    for values in [&mut headers.set, &mut headers.add] {
+        names.extend(values.keys().filter(|name| is_protected(name)).cloned());
+        values.retain(|name, _| !is_protected(name));
+    }
+    names
+}
+
+fn is_protected(header: &str) -> bool {
+    PROTECTED_HEADERS.contains(&header.to_ascii_lowercase().as_str())
 }

@@ -43,12 +43,9 @@ impl Output {
             ),
         };
         self.report(Effect::Step, position, &text, rule);
-        self.attach(
-            rule,
-            "basic",
-            json!({"type": "basic", "hide": hide}),
-            position,
-        );
+
+        let basic = json!({"type": "basic", "hide": hide});
+        self.attach(rule, "basic", basic, position);
         let only = json!({"type": "authorize", "allow": [{"groups": [group]}]});
         self.attach(rule, &format!("only-{group}"), only, position);
     }

@@ -34,7 +34,7 @@ fn find_listener(name: &str, settings: &Node) -> Listener {
     let mut all = settings
         .entries("entrypoints")
         .map(|(_, config)| address(Some(config)));
-    if is_usual && !all.any(|one| standard_port(one).is_some()) {
+    if is_usual && !all.any(|address| standard_port(address).is_some()) {
         listener.port = 80;
     }
     listener
@@ -42,11 +42,11 @@ fn find_listener(name: &str, settings: &Node) -> Listener {
 
 /// Returns the listeners of the entry points that have a usual name, or port 80 or 443.
 fn usual_listeners(settings: &Node) -> Vec<Listener> {
-    let known = settings.entries("entrypoints").filter(|(name, config)| {
+    let usual = settings.entries("entrypoints").filter(|(name, config)| {
         let address = address(Some(*config));
         !address.is_empty() && is_secure(name, address).is_some()
     });
-    known
+    usual
         .map(|(name, _)| find_listener(name, settings))
         .collect()
 }
@@ -86,12 +86,11 @@ pub(super) fn is_internal(router: &Node, http: &Node, settings: &Node) -> bool {
     let is_peer =
         |other: &&Node| has_addresses || own_tls(other).is_some() == own_tls(router).is_some();
     let mut all = usual_listeners(settings);
-    all.extend(
-        http.entries("routers")
-            .map(|(_, other)| other)
-            .filter(is_peer)
-            .flat_map(listeners),
-    );
+    let peers = http
+        .entries("routers")
+        .map(|(_, other)| other)
+        .filter(is_peer);
+    all.extend(peers.flat_map(listeners));
     listener::is_internal(&listeners(router), &all)
 }
 
@@ -116,7 +115,7 @@ fn own_tls(router: &Node) -> Option<&Node> {
     router.get("tls").filter(|tls| !tls.is_false())
 }
 
-/// Returns the `tls` of the router, or else that of each of its entry points.
+/// Returns the `tls` of the router, or else the `tls` of each of its entry points.
 fn effective_tls<'e>(router: &'e Node, entry_points: &[EntryPoint<'e>]) -> Vec<&'e Node> {
     match own_tls(router) {
         Some(own) => vec![own],
@@ -141,8 +140,11 @@ impl<'e> EntryPoint<'e> {
         let address = address(config);
         let is_internal = !address.is_empty()
             && listener::is_internal(&[find_listener(name, settings)], &usual_listeners(settings));
+        if is_internal {
+            return None;
+        }
         Some(Self {
-            is_secure: is_secure(name, address).filter(|_| !is_internal)?,
+            is_secure: is_secure(name, address)?,
             config,
         })
     }
@@ -164,7 +166,7 @@ impl<'e> EntryPoint<'e> {
         })
     }
 
-    /// Returns the middlewares that run before those of each router.
+    /// Returns the middlewares that run before the middlewares of each router.
     pub(super) fn middlewares(&self) -> Vec<String> {
         self.http()
             .map(|http| texts(http, "middlewares"))
@@ -205,11 +207,17 @@ impl<'e> Exposure<'e> {
             .filter_map(|name| EntryPoint::find(name, settings));
         let (redirecting, entry_points): (Vec<_>, Vec<_>) = public.partition(EntryPoint::redirects);
         let tls = effective_tls(router, &entry_points);
-        let has = |is_secure: bool| entry_points.iter().any(|one| one.is_secure == is_secure);
-        let scheme = match (has(false) && own_tls(router).is_none(), has(true)) {
-            (true, true) => None,
-            (true, false) => Some("http"),
-            (false, _) => Some("https"),
+
+        let has_plain = entry_points
+            .iter()
+            .any(|entry_point| !entry_point.is_secure);
+        let has_secure = entry_points.iter().any(|entry_point| entry_point.is_secure);
+        let scheme = if !has_plain || own_tls(router).is_some() {
+            Some("https")
+        } else if has_secure {
+            None
+        } else {
+            Some("http")
         };
         Self {
             entry_points,
@@ -221,22 +229,21 @@ impl<'e> Exposure<'e> {
 
     /// Takes the entry points that were not recognised. For configs in which no router is public.
     pub(super) fn unrecognised(router: &'e Node, settings: &'e Node) -> Self {
-        let entry_point = |name: &String| {
-            let config = settings.at(&["entrypoints", name]);
-            let is_taken = EntryPoint::find(name, settings).is_none();
+        let mut entry_points = Vec::new();
+        for name in names(router, settings) {
+            let config = settings.at(&["entrypoints", &name]);
             let tls = own_tls(router).or_else(|| config?.at(&["http", "tls"]));
-            is_taken.then_some(EntryPoint {
-                is_secure: tls.is_some(),
-                config,
-            })
-        };
-        let entry_points: Vec<_> = names(router, settings)
-            .iter()
-            .filter_map(entry_point)
-            .collect();
+            if EntryPoint::find(&name, settings).is_none() {
+                entry_points.push(EntryPoint {
+                    is_secure: tls.is_some(),
+                    config,
+                });
+            }
+        }
+
         let scheme = entry_points
             .iter()
-            .all(|one| one.is_secure)
+            .all(|entry_point| entry_point.is_secure)
             .then_some("https");
         Self {
             tls: effective_tls(router, &entry_points),
@@ -251,25 +258,36 @@ impl<'e> Exposure<'e> {
         let addresses = self
             .entry_points
             .iter()
-            .map(|one| address(one.config))
-            .filter(|one| !one.is_empty());
+            .map(|entry_point| address(entry_point.config))
+            .filter(|address| !address.is_empty());
 
         // The ports were compared when the router was opened.
         let own: Vec<Listener> = addresses
-            .map(|one| Listener {
+            .map(|address| Listener {
                 port: 80,
-                ..Listener::parse(one)
+                ..Listener::parse(address)
             })
             .collect();
         output.report_reach(&own, &usual_listeners(settings), rule);
 
-        let is_plain =
-            !self.entry_points.is_empty() && self.entry_points.iter().all(|one| !one.is_secure);
+        let is_plain = !self.entry_points.is_empty()
+            && self
+                .entry_points
+                .iter()
+                .all(|entry_point| !entry_point.is_secure);
         if is_plain && self.scheme == Some("https") {
             let text = "the router has `tls`, but its `entryPoints` are for HTTP. The route takes \
                         requests on the port for HTTPS instead";
             output.report(Effect::Breaking, &rule.position, text, rule);
         }
+    }
+
+    /// True if Traefik orders the certificates of the router by itself.
+    pub(super) fn has_certificate_resolver(&self) -> bool {
+        self.tls
+            .iter()
+            .filter_map(|tls| tls.text("certresolver"))
+            .any(|name| !name.is_empty())
     }
 
     /// True if the router gets requests without TLS.

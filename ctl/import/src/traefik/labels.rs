@@ -15,34 +15,40 @@ pub(super) struct Pair {
     unset: Option<String>,
 }
 
+impl Pair {
+    /// `source` is the node that contains the key and the value.
+    fn new(key: &str, value: &str, source: &Node, variables: &Variables<'_>) -> Self {
+        let mut unset = None;
+        let value = Node::scalar(&source.position, &variables.expand(value, &mut unset));
+        let key = variables.expand(key.trim(), &mut None).to_ascii_lowercase();
+        Self { key, value, unset }
+    }
+}
+
 /// Reads a field that is a map, or a list of `key=value`. A key without a value is `true`.
 pub(super) fn pairs(node: &Node, field: &str, variables: &Variables<'_>) -> Vec<Pair> {
-    let listed = node.list(field).iter().filter_map(|item| {
-        let text = item.as_text()?;
+    let mut pairs = Vec::new();
+    for item in node.list(field) {
+        let Some(text) = item.as_text() else {
+            continue;
+        };
         // A command may be a single string.
         let words: Vec<&str> = if field == "command" {
             text.split_whitespace().collect()
         } else {
             vec![text]
         };
-        Some(
-            words
-                .into_iter()
-                .map(move |word| (word.split_once('=').unwrap_or((word, "true")), item)),
-        )
-    });
-    let mapped = node.entries(field);
-    let mapped = mapped.map(|(key, value)| ((key, value.as_text().unwrap_or_default()), value));
-    let pairs = listed.flatten().chain(mapped).map(|((key, value), item)| {
-        let mut unset = None;
-        let value = Node::scalar(&item.position, &variables.expand(value, &mut unset));
-        Pair {
-            key: variables.expand(key.trim(), &mut None).to_ascii_lowercase(),
-            value,
-            unset,
+        for word in words {
+            let (key, value) = word.split_once('=').unwrap_or((word, "true"));
+            pairs.push(Pair::new(key, value, item, variables));
         }
-    });
-    pairs.collect()
+    }
+
+    for (key, item) in node.entries(field) {
+        let value = item.as_text().unwrap_or_default();
+        pairs.push(Pair::new(key, value, item, variables));
+    }
+    pairs
 }
 
 /// Returns the `http` section that the labels of a container describe. Returns `None` if Traefik
@@ -55,20 +61,7 @@ pub(super) fn read(
     output: &mut Output,
 ) -> Option<Node> {
     let container = *parts.first()?;
-    let mut labels: Vec<Pair> = Vec::new();
-    // Swarm has the labels in `deploy`.
-    for owner in parts
-        .iter()
-        .copied()
-        .flat_map(|part| [Some(part), part.get("deploy")])
-        .flatten()
-    {
-        for label in pairs(owner, "labels", variables) {
-            labels.retain(|earlier| earlier.key != label.key);
-            labels.push(label);
-        }
-    }
-
+    let labels = merge_labels(parts, variables);
     let enable = labels.iter().find(|label| label.key == "traefik.enable");
     let is_enabled = enable.map(|label| !label.value.is_false());
     if !is_enabled.unwrap_or(is_exposed_by_default) {
@@ -77,19 +70,8 @@ pub(super) fn read(
 
     let mut http = Node::null(&container.position);
     for Pair { key, value, unset } in &labels {
-        if key.starts_with("traefik.tcp.routers.") && key.ends_with(".rule")
-            || key.starts_with("traefik.udp.routers.") && key.ends_with(".entrypoints")
-        {
-            output.skip(&value.position, name, TCP_ADVICE);
-        } else if key.starts_with("traefik.")
-            && !key.starts_with("traefik.http.")
-            && key.ends_with(".frontend.rule")
-        {
-            output.skip(
-                &value.position,
-                name,
-                "labels of Traefik 1 can't be read. Write the route by hand",
-            );
+        if let Some(advice) = unsupported_router_advice(key) {
+            output.skip(&value.position, name, advice);
         }
 
         let Some(path) = key.strip_prefix("traefik.http.") else {
@@ -97,7 +79,9 @@ pub(super) fn read(
         };
         let path: Vec<&str> = path.splitn(DEPTH_MAX, '.').collect();
         http.insert(&path, value.clone());
-        if let (Some(variable), [kind, object, ..]) = (unset, &path[..]) {
+        if let Some(variable) = unset
+            && let [kind, object, ..] = &path[..]
+        {
             http.insert(
                 &[*kind, *object, UNSET],
                 Node::scalar(&value.position, variable),
@@ -122,29 +106,9 @@ pub(super) fn read(
         services.push(name.to_ascii_lowercase());
     }
 
-    // A container may use the network of another one.
-    let mode = parts
-        .iter()
-        .rev()
-        .find_map(|part| part.text("network_mode"));
-    let host = mode
-        .and_then(|mode| mode.strip_prefix("service:"))
-        .unwrap_or(name);
     for service in &services {
         let server = http.at(&["services", service, "loadbalancer", "server"]);
-        let option = |key: &str| {
-            server
-                .and_then(|server| server.text(key))
-                .map(str::to_owned)
-        };
-        let url = option("url").unwrap_or_else(|| {
-            let port =
-                option("port").unwrap_or_else(|| exposed_port(name, parts, variables, output));
-            format!(
-                "{}://{host}:{port}",
-                option("scheme").as_deref().unwrap_or("http")
-            )
-        });
+        let url = server_url(server, name, parts, variables, output);
         let url = Node::scalar(&server.unwrap_or(container).position, &url);
         http.insert(
             &["services", service, "loadbalancer", "servers", "url"],
@@ -164,6 +128,71 @@ pub(super) fn read(
     Some(http)
 }
 
+/// Returns the last label with each key in the definitions of a container.
+fn merge_labels(parts: &[&Node], variables: &Variables<'_>) -> Vec<Pair> {
+    let mut labels: Vec<Pair> = Vec::new();
+    for &part in parts {
+        // Swarm has the labels in `deploy`.
+        for owner in std::iter::once(part).chain(part.get("deploy")) {
+            for label in pairs(owner, "labels", variables) {
+                labels.retain(|earlier| earlier.key != label.key);
+                labels.push(label);
+            }
+        }
+    }
+    labels
+}
+
+/// Returns advice if the label with this key defines a router that can't be imported.
+fn unsupported_router_advice(key: &str) -> Option<&'static str> {
+    let is_tcp = key.starts_with("traefik.tcp.routers.") && key.ends_with(".rule");
+    let is_udp = key.starts_with("traefik.udp.routers.") && key.ends_with(".entrypoints");
+    if is_tcp || is_udp {
+        return Some(TCP_ADVICE);
+    }
+
+    let is_version_1 = key.starts_with("traefik.")
+        && !key.starts_with("traefik.http.")
+        && key.ends_with(".frontend.rule");
+    is_version_1.then_some("labels of Traefik 1 can't be read. Write the route by hand")
+}
+
+/// Returns the URL of a container. `server` has the labels below `loadbalancer.server`.
+fn server_url(
+    server: Option<&Node>,
+    name: &str,
+    parts: &[&Node],
+    variables: &Variables<'_>,
+    output: &mut Output,
+) -> String {
+    let option = |key: &str| server.and_then(|server| server.text(key));
+    if let Some(url) = option("url") {
+        return url.to_owned();
+    }
+
+    // A container may use the network of another container.
+    let host = parts
+        .iter()
+        .rev()
+        .find_map(|part| part.text("network_mode"))
+        .and_then(|mode| mode.strip_prefix("service:"))
+        .unwrap_or(name);
+    let port = match option("port") {
+        Some(port) => port.to_owned(),
+        None => exposed_port(name, parts, variables, output),
+    };
+    let scheme = option("scheme").unwrap_or("http");
+    format!("{scheme}://{host}:{port}")
+}
+
+/// Returns the container's side of an entry in `expose` or `ports`.
+fn parse_port(entry: &Node, variables: &Variables<'_>) -> Option<u16> {
+    let text = entry.as_text().or_else(|| entry.text("target"))?;
+    let mapping = variables.expand(text, &mut None);
+    let port = mapping.rsplit(':').next()?;
+    port.trim_end_matches("/tcp").parse().ok()
+}
+
 /// Returns the lowest port of a container, which Traefik uses if the labels have none.
 fn exposed_port(
     name: &str,
@@ -171,20 +200,15 @@ fn exposed_port(
     variables: &Variables<'_>,
     output: &mut Output,
 ) -> String {
-    let ports = parts
+    let ports: Vec<u16> = parts
         .iter()
-        .flat_map(|part| part.list("expose").iter().chain(part.list("ports")));
-    let ports = ports.filter_map(|port| {
-        let port = variables.expand(port.as_text().or_else(|| port.text("target"))?, &mut None);
-        port.rsplit(':')
-            .next()?
-            .trim_end_matches("/tcp")
-            .parse::<u16>()
-            .ok()
-    });
-    let ports: Vec<u16> = ports.collect();
+        .flat_map(|part| part.list("expose").iter().chain(part.list("ports")))
+        .filter_map(|entry| parse_port(entry, variables))
+        .collect();
     let port = ports.iter().min().copied().unwrap_or(80);
-    if let Some(container) = parts.first().filter(|_| ports.len() != 1) {
+    if ports.len() != 1
+        && let Some(container) = parts.first()
+    {
         let text =
             format!("Traefik asks Docker for the port of `{name}`. Here it is {port}: check that");
         output.report_step(&container.position, text);

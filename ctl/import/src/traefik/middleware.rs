@@ -15,7 +15,7 @@ use crate::{
     address::Address,
     field::put,
     node::Node,
-    rule::{Headers, Rule},
+    rule::{CORS_AGE_MAX_S, Headers, Rule},
     text::{burst, milliseconds},
 };
 
@@ -33,7 +33,10 @@ impl Traefik<'_> {
         names.reverse();
         for _ in 0..MIDDLEWARES_MAX {
             // No request gets past a redirect.
-            let Some(name) = names.pop().filter(|_| !rule.treatment.responds_directly()) else {
+            if rule.treatment.responds_directly() {
+                return;
+            }
+            let Some(name) = names.pop() else {
                 return;
             };
             let Some(middleware) = self.find("middlewares", &name, rule) else {
@@ -64,7 +67,14 @@ impl Traefik<'_> {
     }
 
     /// Adds a policy that limits requests. In Traefik, each router has its own counters.
-    fn count(&mut self, name: &str, mut policy: Value, by: Value, config: &Node, rule: &mut Rule) {
+    fn add_limit(
+        &mut self,
+        name: &str,
+        mut policy: Value,
+        by: Value,
+        config: &Node,
+        rule: &mut Rule,
+    ) {
         let source = config.get("sourcecriterion");
         let header = source.and_then(|source| source.text("requestheadername"));
         policy["by"] = match (header, source.and_then(|source| source.flag("requesthost"))) {
@@ -76,7 +86,7 @@ impl Traefik<'_> {
             _ => by,
         };
 
-        for source in source {
+        if let Some(source) = source {
             self.report_options(source, &[IP_STRATEGY], rule);
         }
         let name = format!("{}-{name}", rule.name);
@@ -87,42 +97,9 @@ impl Traefik<'_> {
         let position = &config.position;
         match kind {
             "stripprefix" | "addprefix" | "replacepath" | "replacepathregex" => {
-                if path::change(kind, config, rule).is_none() {
-                    let text = format!(
-                        "this `{kind}` does not fit the path in the rule. Use `request.path` of \
-                         the route"
-                    );
-                    rule.close(position, text);
-                } else if kind.starts_with("replacepath") {
-                    let text =
-                        format!("`{kind}` no longer sends the old path in `X-Replaced-Path`");
-                    self.output.report(Effect::Changed, position, &text, rule);
-                }
+                self.change_path(kind, config, rule)
             }
-            // Requests that already use the scheme pass through this middleware.
-            "redirectscheme"
-                if config.text("scheme") == Some("https")
-                    && rule.conditions[0].scheme != Some("http")
-                    && !rule.treatment.action.is_empty() =>
-            {
-                rule.treatment.https_redirect = true;
-            }
-            "redirectscheme" => {
-                let status = if config.is_on("permanent") { 301 } else { 302 };
-                let mut redirect =
-                    json!({"status": status, "scheme": config.text("scheme").unwrap_or("https")});
-                put(
-                    &mut redirect,
-                    "port",
-                    config.number("port").filter(|port| *port != 443),
-                );
-                rule.treatment.answer("redirect", redirect);
-                let text = format!(
-                    "`redirectScheme` now has status {status} for all methods, so clients may \
-                     repeat a POST as GET. To keep the method, use 307 or 308"
-                );
-                self.output.report(Effect::Changed, position, &text, rule);
-            }
+            "redirectscheme" => self.redirect_scheme(config, rule),
             "redirectregex" => {
                 if redirect::by_regex(config, rule).is_none() {
                     let text = "this `redirectRegex` changes more than the scheme and the host, \
@@ -131,54 +108,12 @@ impl Traefik<'_> {
                 }
             }
             "headers" => self.headers(config, rule),
-            "basicauth" => {
-                let hide = config.is_on("removeheader");
-                let users = texts(config, "users");
-                let users: Vec<&str> = users
-                    .iter()
-                    .filter_map(|user| user.split(':').next())
-                    .collect();
-                let list = config.text("usersfile").unwrap_or(name);
-                self.output.add_users(rule, list, &users, hide, position);
-
-                let text =
-                    "with `basicAuth`, targets also get the name of the user in `X-Consumer`";
-                self.output.report(Effect::Changed, position, text, rule);
-                if let Some(header) = config.text("headerfield") {
-                    rule.treatment
-                        .request
-                        .set
-                        .insert(header.to_ascii_lowercase(), "{caller.consumer}".to_owned());
-                }
-            }
+            "basicauth" => self.basic_auth(name, config, rule),
             "forwardauth" => {
                 let Some(address) = config.text("address").and_then(Address::parse) else {
                     return rule.close(position, "the address of `forwardAuth` can't be read");
                 };
-                let skips_check = config
-                    .get("tls")
-                    .is_some_and(|tls| tls.is_on("insecureskipverify"));
-                let upstream = address.upstream(!skips_check);
-                let upstream = self
-                    .output
-                    .share(Kind::Upstream, &address.host, upstream, position);
-                let options = [
-                    ("authResponseHeadersRegex", "Name the headers in `take`"),
-                    ("addAuthCookiesToResponse", "Use `client_headers`"),
-                    ("forwardBody", "The service gets no body"),
-                ];
-                self.report_options(config, &options, rule);
-
-                let path = if address.path.is_empty() {
-                    "/"
-                } else {
-                    &address.path
-                };
-                let mut policy =
-                    json!({"type": "forward-auth", "upstream": upstream, "path": path});
-                put(&mut policy, "take", texts(config, "authresponseheaders"));
-                put(&mut policy, "send", texts(config, "authrequestheaders"));
-                self.output.attach(rule, "forward-auth", policy, position);
+                self.forward_auth(&address, config, rule);
             }
             "ipwhitelist" | "ipallowlist" => {
                 self.report_options(config, &[IP_STRATEGY], rule);
@@ -189,37 +124,19 @@ impl Traefik<'_> {
                 let Some(average) = config.number("average").filter(|average| *average > 0) else {
                     return;
                 };
-                let seconds = || config.number("period").map(Duration::from_secs);
-                let period = config
-                    .text("period")
-                    .and_then(|period| model::duration::parse(period).ok())
-                    .or_else(seconds);
-                let per = period
-                    .and_then(|period| u64::try_from(period.as_millis()).ok())
-                    .unwrap_or(1_000);
-                let burst = burst(config.number("burst").unwrap_or(1), average, per);
-                let limit = json!({"requests": average, "per": milliseconds(per), "burst": burst});
-                let policy = json!({"type": "rate-limit", "limit": limit});
-                self.count(name, policy, json!("address"), config, rule);
+                let policy = rate_limit_policy(config, average);
+                self.add_limit(name, policy, json!("address"), config, rule);
             }
             "inflightreq" => {
                 let policy = json!({"type": "concurrency", "limit": config.number("amount")});
-                self.count(
-                    name,
-                    policy,
-                    json!({"expression": "request.host"}),
-                    config,
-                    rule,
-                );
+                let by_host = json!({"expression": "request.host"});
+                self.add_limit(name, policy, by_host, config, rule);
             }
-            "buffering"
-                if config
-                    .number("maxrequestbodybytes")
-                    .is_some_and(|size| size > 0) =>
-            {
-                let size = config.number("maxrequestbodybytes").unwrap_or_default();
-                let policy = json!({"type": "body-limit", "max": model::size::format(size)});
-                self.output.attach(rule, "body-limit", policy, position);
+            "buffering" => {
+                if let Some(size @ 1..) = config.number("maxrequestbodybytes") {
+                    let policy = json!({"type": "body-limit", "max": model::size::format(size)});
+                    self.output.attach(rule, "body-limit", policy, position);
+                }
             }
             "compress" => {
                 self.output
@@ -229,7 +146,7 @@ impl Traefik<'_> {
                 self.output
                     .attach(rule, "grpc-web", json!({"type": "grpc-web"}), position)
             }
-            "buffering" | "contenttype" => {}
+            "contenttype" => {}
             "retry" | "circuitbreaker" | "errors" => {
                 let text = format!(
                     "`{kind}` is left out: upstreams have `retry` and `health`, and there is a \
@@ -238,18 +155,97 @@ impl Traefik<'_> {
                 return self.output.report(Effect::Changed, position, &text, rule);
             }
             _ => {
-                return rule.close(
-                    position,
-                    format!("the middleware `{kind}` has no equivalent"),
-                );
+                let text = format!("the middleware `{kind}` has no equivalent");
+                return rule.close(position, text);
             }
         }
-        self.report_unread(
-            &format!("the middleware `{kind}`"),
-            config,
-            &["permanent"],
-            rule,
+
+        let subject = format!("the middleware `{kind}`");
+        self.report_unread(&subject, config, &["permanent"], rule);
+    }
+
+    fn change_path(&mut self, kind: &str, config: &Node, rule: &mut Rule) {
+        let position = &config.position;
+        if path::change(kind, config, rule).is_none() {
+            let text = format!(
+                "this `{kind}` does not fit the path in the rule. Use `request.path` of the route"
+            );
+            rule.close(position, text);
+        } else if kind.starts_with("replacepath") {
+            let text = format!("`{kind}` no longer sends the old path in `X-Replaced-Path`");
+            self.output.report(Effect::Changed, position, &text, rule);
+        }
+    }
+
+    fn redirect_scheme(&mut self, config: &Node, rule: &mut Rule) {
+        // Requests that already use the scheme pass through this middleware.
+        let scheme = config.text("scheme");
+        let accepts_https = rule.conditions[0].scheme != Some("http");
+        if scheme == Some("https") && accepts_https && !rule.treatment.action.is_empty() {
+            rule.treatment.https_redirect = true;
+            return;
+        }
+
+        let status = if config.is_on("permanent") { 301 } else { 302 };
+        let port = config.number("port").filter(|port| *port != 443);
+        let mut redirect = json!({"status": status, "scheme": scheme.unwrap_or("https")});
+        put(&mut redirect, "port", port);
+        rule.treatment.answer("redirect", redirect);
+
+        let text = format!(
+            "`redirectScheme` now has status {status} for all methods, so clients may repeat a \
+             POST as GET. To keep the method, use 307 or 308"
         );
+        self.output
+            .report(Effect::Changed, &config.position, &text, rule);
+    }
+
+    fn basic_auth(&mut self, name: &str, config: &Node, rule: &mut Rule) {
+        let position = &config.position;
+        let hide = config.is_on("removeheader");
+        let users = texts(config, "users");
+        let users: Vec<&str> = users
+            .iter()
+            .filter_map(|user| user.split(':').next())
+            .collect();
+        let list = config.text("usersfile").unwrap_or(name);
+        self.output.add_users(rule, list, &users, hide, position);
+
+        let text = "with `basicAuth`, targets also get the name of the user in `X-Consumer`";
+        self.output.report(Effect::Changed, position, text, rule);
+        if let Some(header) = config.text("headerfield") {
+            rule.treatment
+                .request
+                .set
+                .insert(header.to_ascii_lowercase(), "{caller.consumer}".to_owned());
+        }
+    }
+
+    fn forward_auth(&mut self, address: &Address, config: &Node, rule: &mut Rule) {
+        let position = &config.position;
+        let skips_check = config
+            .get("tls")
+            .is_some_and(|tls| tls.is_on("insecureskipverify"));
+        let upstream = address.upstream(!skips_check);
+        let upstream = self
+            .output
+            .share(Kind::Upstream, &address.host, upstream, position);
+        let options = [
+            ("authResponseHeadersRegex", "Name the headers in `take`"),
+            ("addAuthCookiesToResponse", "Use `client_headers`"),
+            ("forwardBody", "The service gets no body"),
+        ];
+        self.report_options(config, &options, rule);
+
+        let path = if address.path.is_empty() {
+            "/"
+        } else {
+            &address.path
+        };
+        let mut policy = json!({"type": "forward-auth", "upstream": upstream, "path": path});
+        put(&mut policy, "take", texts(config, "authresponseheaders"));
+        put(&mut policy, "send", texts(config, "authrequestheaders"));
+        self.output.attach(rule, "forward-auth", policy, position);
     }
 
     fn headers(&mut self, config: &Node, rule: &mut Rule) {
@@ -279,98 +275,110 @@ impl Traefik<'_> {
             }
         }
 
-        let mut set =
-            |name: &str, value: String| drop(treatment.response.set.insert(name.to_owned(), value));
-        if let Some(seconds) = config.number("stsseconds").filter(|seconds| *seconds > 0) {
-            let mut value = format!("max-age={seconds}");
-            for (field, directive) in [
-                ("stsincludesubdomains", "; includeSubDomains"),
-                ("stspreload", "; preload"),
-            ] {
-                if config.is_on(field) {
-                    value.push_str(directive);
-                }
-            }
-            set("strict-transport-security", value);
-        }
-
-        for (field, name, value) in [
-            ("framedeny", "x-frame-options", "DENY"),
-            ("contenttypenosniff", "x-content-type-options", "nosniff"),
-            ("browserxssfilter", "x-xss-protection", "1; mode=block"),
-        ] {
-            if config.is_on(field) {
-                set(name, value.to_owned());
-            }
-        }
-
-        for (field, name) in [
-            ("customframeoptionsvalue", "x-frame-options"),
-            ("custombrowserxssvalue", "x-xss-protection"),
-            ("contentsecuritypolicy", "content-security-policy"),
-            (
-                "contentsecuritypolicyreportonly",
-                "content-security-policy-report-only",
-            ),
-            ("referrerpolicy", "referrer-policy"),
-            ("permissionspolicy", "permissions-policy"),
-        ] {
-            if let Some(value) = config.text(field) {
-                set(name, model::template::escape(value));
-            }
-        }
-
+        add_security_headers(config, &mut treatment.response);
         if config.is_on("sslredirect") {
             treatment.https_redirect = true;
         }
-        let origins = [
-            texts(config, "accesscontrolalloworiginlist"),
-            texts(config, "accesscontrolalloworigin"),
-        ]
-        .concat();
-        let regexes = texts(config, "accesscontrolalloworiginlistregex");
-        if origins.is_empty() && regexes.is_empty() {
-            return;
+        if let Some(policy) = cors_policy(config) {
+            self.output.attach(rule, "cors", policy, &config.position);
         }
-
-        let credentials = config.is_on("accesscontrolallowcredentials");
-        let origins = origins.into_iter().map(|origin| match origin.as_str() {
-            "*" if credentials => json!({"regex": ".*"}),
-            _ => json!(origin),
-        });
-        let origins: Vec<Value> = origins
-            .chain(
-                regexes
-                    .iter()
-                    .map(|regex| json!({"regex": format!(".*(?:{regex}).*")})),
-            )
-            .collect();
-
-        // Unlike the policy, Traefik allows no further methods or headers by default.
-        let mut policy = json!({"type": "cors", "origins": origins, "methods": [], "headers": []});
-        put(
-            &mut policy,
-            "methods",
-            texts(config, "accesscontrolallowmethods"),
-        );
-        put(
-            &mut policy,
-            "headers",
-            texts(config, "accesscontrolallowheaders"),
-        );
-        put(
-            &mut policy,
-            "expose",
-            texts(config, "accesscontrolexposeheaders"),
-        );
-        put(&mut policy, "credentials", credentials.then_some(true));
-
-        let max_age = config.number("accesscontrolmaxage");
-        put(
-            &mut policy,
-            "max_age",
-            max_age.map(|age| format!("{}s", age.min(86_400))),
-        );
-        self.output.attach(rule, "cors", policy, &config.position);
     }
+}
+
+/// Translates `rateLimit`, which allows `average` requests in each period.
+fn rate_limit_policy(config: &Node, average: u64) -> Value {
+    let period = config
+        .text("period")
+        .and_then(|period| model::duration::parse(period).ok())
+        .or_else(|| config.number("period").map(Duration::from_secs));
+    let period_ms = period
+        .and_then(|period| u64::try_from(period.as_millis()).ok())
+        .unwrap_or(1_000);
+    let burst = burst(config.number("burst").unwrap_or(1), average, period_ms);
+    let limit = json!({"requests": average, "per": milliseconds(period_ms), "burst": burst});
+    json!({"type": "rate-limit", "limit": limit})
+}
+
+/// Translates the options of the middleware `headers` that stand for a response header.
+fn add_security_headers(config: &Node, response: &mut Headers) {
+    if let Some(seconds) = config.number("stsseconds").filter(|seconds| *seconds > 0) {
+        let mut value = format!("max-age={seconds}");
+        for (field, directive) in [
+            ("stsincludesubdomains", "; includeSubDomains"),
+            ("stspreload", "; preload"),
+        ] {
+            if config.is_on(field) {
+                value.push_str(directive);
+            }
+        }
+        response
+            .set
+            .insert("strict-transport-security".to_owned(), value);
+    }
+
+    for (field, name, value) in [
+        ("framedeny", "x-frame-options", "DENY"),
+        ("contenttypenosniff", "x-content-type-options", "nosniff"),
+        ("browserxssfilter", "x-xss-protection", "1; mode=block"),
+    ] {
+        if config.is_on(field) {
+            response.set.insert(name.to_owned(), value.to_owned());
+        }
+    }
+
+    for (field, name) in [
+        ("customframeoptionsvalue", "x-frame-options"),
+        ("custombrowserxssvalue", "x-xss-protection"),
+        ("contentsecuritypolicy", "content-security-policy"),
+        (
+            "contentsecuritypolicyreportonly",
+            "content-security-policy-report-only",
+        ),
+        ("referrerpolicy", "referrer-policy"),
+        ("permissionspolicy", "permissions-policy"),
+    ] {
+        if let Some(value) = config.text(field) {
+            response
+                .set
+                .insert(name.to_owned(), model::template::escape(value));
+        }
+    }
+}
+
+/// Translates the CORS options of the middleware `headers`, if they allow any origin.
+fn cors_policy(config: &Node) -> Option<Value> {
+    let origins = [
+        texts(config, "accesscontrolalloworiginlist"),
+        texts(config, "accesscontrolalloworigin"),
+    ]
+    .concat();
+    let regexes = texts(config, "accesscontrolalloworiginlistregex");
+    if origins.is_empty() && regexes.is_empty() {
+        return None;
+    }
+
+    let credentials = config.is_on("accesscontrolallowcredentials");
+    let origins = origins.into_iter().map(|origin| match origin.as_str() {
+        "*" if credentials => json!({"regex": ".*"}),
+        _ => json!(origin),
+    });
+    let regexes = regexes
+        .iter()
+        .map(|regex| json!({"regex": format!(".*(?:{regex}).*")}));
+    let origins: Vec<Value> = origins.chain(regexes).collect();
+
+    // Unlike the policy, Traefik allows no further methods or headers by default.
+    let mut policy = json!({"type": "cors", "origins": origins, "methods": [], "headers": []});
+    for (field, option) in [
+        ("methods", "accesscontrolallowmethods"),
+        ("headers", "accesscontrolallowheaders"),
+        ("expose", "accesscontrolexposeheaders"),
+    ] {
+        put(&mut policy, field, texts(config, option));
+    }
+    put(&mut policy, "credentials", credentials.then_some(true));
+    if let Some(age_s) = config.number("accesscontrolmaxage") {
+        policy["max_age"] = format!("{}s", age_s.min(CORS_AGE_MAX_S)).into();
+    }
+    Some(policy)
 }

@@ -52,10 +52,11 @@ pub(super) fn change(kind: &str, config: &Node, rule: &mut Rule) -> Option<()> {
             rest.to_owned()
         }
     };
-    rule.treatment.rewrite = match is_whole {
-        true if new.is_empty() => Rewrite::Full("/".to_owned()),
-        true => Rewrite::Full(new),
-        false => Rewrite::Prefix(new.trim_end_matches('/').to_owned()),
+
+    rule.treatment.rewrite = if is_whole {
+        Rewrite::full_or_root(new)
+    } else {
+        Rewrite::Prefix(new.trim_end_matches('/').to_owned())
     };
     Some(())
 }

@@ -3,7 +3,7 @@
 use regex::Regex;
 use serde_json::json;
 
-use crate::{address::Address, field::put, node::Node, rule::Rule};
+use crate::{address::Address, node::Node, rule::Rule};
 
 /// Paths that show what a regex without conditions for the path does with all paths.
 const PROBES: [&str; 2] = ["/", "/a/b?c=d"];
@@ -28,17 +28,16 @@ pub(super) fn by_regex(config: &Node, rule: &mut Rule) -> Option<()> {
     // The new origin of each request, or `None` if the request passes.
     let mut origins = Vec::new();
     for host in &rule.hosts {
-        for (scheme, path) in schemes
-            .iter()
-            .flat_map(|scheme| PROBES.map(|path| (*scheme, path)))
-        {
-            let old = format!("{scheme}://{host}{path}");
-            let new = regex.replace_all(&old, replacement);
-            origins.push(if new == old {
-                None
-            } else {
-                Some(new.strip_suffix(path)?.to_owned())
-            });
+        for scheme in &schemes {
+            for path in PROBES {
+                let old = format!("{scheme}://{host}{path}");
+                let new = regex.replace_all(&old, replacement);
+                if new == old {
+                    origins.push(None);
+                } else {
+                    origins.push(Some(new.strip_suffix(path)?.to_owned()));
+                }
+            }
         }
     }
 
@@ -51,11 +50,9 @@ pub(super) fn by_regex(config: &Node, rule: &mut Rule) -> Option<()> {
     let to = Address::parse(origin).filter(|to| to.path.is_empty())?;
     let status = if config.is_on("permanent") { 301 } else { 302 };
     let mut redirect = json!({"status": status, "scheme": to.scheme, "host": to.host});
-    put(
-        &mut redirect,
-        "port",
-        (to.authority() != to.host).then_some(to.port),
-    );
+    if to.authority() != to.host {
+        redirect["port"] = json!(to.port);
+    }
     rule.treatment.answer("redirect", redirect);
     Some(())
 }
@@ -67,11 +64,10 @@ fn ignores_path(pattern: &str) -> bool {
     let origin = ["(.*)", "(.+)", "(/.*)"]
         .iter()
         .find_map(|rest| pattern.strip_suffix(*rest));
-    origin
-        .and_then(|origin| origin.split_once("://"))
-        .is_some_and(|(_, host)| {
-            !["/", ".*", ".+"]
-                .iter()
-                .any(|part| host.trim_end_matches('/').contains(*part))
-        })
+    let Some((_, host)) = origin.and_then(|origin| origin.split_once("://")) else {
+        return false;
+    };
+
+    let host = host.trim_end_matches('/');
+    !["/", ".*", ".+"].iter().any(|part| host.contains(*part))
 }

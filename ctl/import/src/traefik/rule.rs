@@ -11,6 +11,8 @@ use crate::{
 
 /// The maximum number of alternatives in a rule.
 const ALTERNATIVES_MAX: usize = 200;
+/// The maximum nesting depth of parentheses.
+const DEPTH_MAX: usize = 20;
 
 /// An alternative of a rule. All of its parts must match.
 #[derive(Debug, Clone, PartialEq)]
@@ -33,6 +35,13 @@ impl Alternative {
         }
     }
 
+    fn from_path(path: Path) -> Self {
+        Self {
+            condition: Condition::new(path),
+            ..Self::any()
+        }
+    }
+
     /// Returns the intersection of both alternatives. Fails if Phalanx can't express it.
     fn and(&self, other: &Self) -> Result<Self, String> {
         let mut both = self.clone();
@@ -42,20 +51,20 @@ impl Alternative {
             return Err("a second condition for the host".to_owned());
         }
 
-        let one = &mut both.condition;
-        let two = &other.condition;
-        if one.path == Path::ANY {
-            one.path = two.path.clone();
-        } else if two.path != Path::ANY {
+        let merged = &mut both.condition;
+        let added = &other.condition;
+        if merged.path == Path::ANY {
+            merged.path = added.path.clone();
+        } else if added.path != Path::ANY {
             return Err("a second condition for the path".to_owned());
         }
-        if !one.methods.is_empty() && !two.methods.is_empty() {
+        if !merged.methods.is_empty() && !added.methods.is_empty() {
             return Err("a second condition for the method".to_owned());
         }
         both.excluded.extend(other.excluded.iter().cloned());
-        one.methods.extend(two.methods.iter().cloned());
-        one.headers.extend(two.headers.clone());
-        one.query.extend(two.query.clone());
+        merged.methods.extend(added.methods.iter().cloned());
+        merged.headers.extend(added.headers.clone());
+        merged.query.extend(added.query.clone());
         both.addresses.extend(other.addresses.iter().cloned());
         Ok(both)
     }
@@ -105,7 +114,7 @@ impl Parser<'_> {
             }
             let pairs = alternatives
                 .iter()
-                .flat_map(|one| others.iter().map(move |other| one.and(other)));
+                .flat_map(|left| others.iter().map(move |right| left.and(right)));
             alternatives = pairs.collect::<Result<_, _>>()?;
         }
         Ok(alternatives)
@@ -121,13 +130,7 @@ impl Parser<'_> {
         let mut excluded = Vec::new();
         for alternative in self.part()? {
             let path = alternative.condition.path.clone();
-            if path == Path::ANY
-                || alternative
-                    != (Alternative {
-                        condition: Condition::new(path.clone()),
-                        ..Alternative::any()
-                    })
-            {
+            if path == Path::ANY || alternative != Alternative::from_path(path.clone()) {
                 return Err(refused());
             }
             excluded.push(path);
@@ -145,7 +148,7 @@ impl Parser<'_> {
         }
         if self.take("(") {
             self.depth += 1;
-            if self.depth > 20 {
+            if self.depth > DEPTH_MAX {
                 return Err("too many parentheses".to_owned());
             }
             let inner = self.any_of()?;
@@ -182,91 +185,83 @@ impl Parser<'_> {
     }
 }
 
+/// Translates a matcher such as `Host(…)`. `name` is in lower case.
 fn function(name: &str, arguments: &[String]) -> Result<Vec<Alternative>, String> {
-    let with_path = |path: Path| Alternative {
-        condition: Condition::new(path),
-        ..Alternative::any()
-    };
-    let paths = |path: fn(String) -> Path| {
-        Ok(arguments
-            .iter()
-            .map(|text| with_path(path(text.clone())))
-            .collect())
-    };
-    let pair = || match arguments {
-        [name, value] => Some((name.clone(), value.clone())),
-        [both] => both
-            .split_once('=')
-            .map(|(name, value)| (name.to_owned(), value.to_owned())),
-        _ => None,
-    };
-    let mut one = Alternative::any();
+    let mut alternative = Alternative::any();
     match name {
         "host" => {
-            one.hosts = arguments.iter().map(|host| host::normalize(host)).collect();
-            if !one.hosts.iter().all(|host| host::is_valid(host)) {
+            alternative.hosts = arguments.iter().map(|host| host::normalize(host)).collect();
+            if !alternative.hosts.iter().all(|host| host::is_valid(host)) {
                 return Err("this host".to_owned());
             }
         }
         "hostregexp" => {
             for text in arguments {
-                one.hosts.push(
-                    wildcard(text).ok_or_else(|| format!("the expression `{text}` for hosts"))?,
-                );
+                let host =
+                    wildcard(text).ok_or_else(|| format!("the expression `{text}` for hosts"))?;
+                alternative.hosts.push(host);
             }
-            if one.hosts.iter().any(|host| host == host::ANY) {
-                one.hosts.clear();
+            if alternative.hosts.iter().any(|host| host == host::ANY) {
+                alternative.hosts.clear();
             }
         }
-        // `{id}` and `{id:[0-9]+}` are variables of Traefik 2.
-        "path" | "pathprefix" if arguments.iter().any(|path| path.contains('{')) => {
-            let end = if name == "path" { "" } else { ".*" };
-            let regex = |path: &String| with_path(Path::Regex(with_variables(path) + end));
-            return Ok(arguments.iter().map(regex).collect());
-        }
-        "path" | "pathprefix" if !arguments.iter().all(|text| path::is_normal(text)) => {
-            return Err("this path".to_owned());
-        }
-        "path" => return paths(Path::Exact),
-        "pathprefix" => return paths(Path::Start),
-        "pathregexp" => {
-            let regex = |text: &String| {
-                let whole = pattern::whole(text, false)
-                    .ok_or_else(|| format!("the expression `{text}`"))?;
-                Ok(with_path(Path::Regex(whole)))
-            };
-            return arguments.iter().map(regex).collect();
-        }
+        "path" | "pathprefix" | "pathregexp" => return path_alternatives(name, arguments),
         "method" => {
-            one.condition.methods = arguments
+            alternative.condition.methods = arguments
                 .iter()
                 .map(|method| method.to_ascii_uppercase())
-                .collect()
+                .collect();
         }
         "header" | "headers" | "headerregexp" | "headersregexp" | "query" | "queryregexp" => {
-            let (key, value) = pair().ok_or_else(|| format!("`{name}`"))?;
-            let value = match name.ends_with("regexp") {
-                true => json!({"regex": format!(".*(?:{value}).*")}),
-                false => json!({"exact": value}),
-            };
-            let values = if name.starts_with("query") {
-                &mut one.condition.query
+            let (key, value) = key_and_value(arguments).ok_or_else(|| format!("`{name}`"))?;
+            let matcher = if name.ends_with("regexp") {
+                json!({"regex": format!(".*(?:{value}).*")})
             } else {
-                &mut one.condition.headers
+                json!({"exact": value})
             };
-            values.insert(
-                if name.starts_with("query") {
-                    key
-                } else {
-                    key.to_ascii_lowercase()
-                },
-                value,
-            );
+            let condition = &mut alternative.condition;
+            if name.starts_with("query") {
+                condition.query.insert(key.to_owned(), matcher);
+            } else {
+                condition.headers.insert(key.to_ascii_lowercase(), matcher);
+            }
         }
-        "clientip" => one.addresses = arguments.to_vec(),
+        "clientip" => alternative.addresses = arguments.to_vec(),
         _ => return Err(format!("`{name}`")),
     }
-    Ok(vec![one])
+    Ok(vec![alternative])
+}
+
+/// Returns an alternative for each argument of `Path`, `PathPrefix` or `PathRegexp`.
+fn path_alternatives(name: &str, arguments: &[String]) -> Result<Vec<Alternative>, String> {
+    // `{id}` and `{id:[0-9]+}` are variables of Traefik 2.
+    let has_variables = arguments.iter().any(|path| path.contains('{'));
+    let mut alternatives = Vec::new();
+    for text in arguments {
+        let path = match name {
+            "pathregexp" => {
+                let whole = pattern::whole(text, false)
+                    .ok_or_else(|| format!("the expression `{text}`"))?;
+                Path::Regex(whole)
+            }
+            "path" if has_variables => Path::Regex(with_variables(text)),
+            "pathprefix" if has_variables => Path::Regex(with_variables(text) + ".*"),
+            "path" if path::is_normal(text) => Path::Exact(text.clone()),
+            "pathprefix" if path::is_normal(text) => Path::Start(text.clone()),
+            _ => return Err("this path".to_owned()),
+        };
+        alternatives.push(Alternative::from_path(path));
+    }
+    Ok(alternatives)
+}
+
+/// Reads two arguments, or one argument of the form `key=value`.
+fn key_and_value(arguments: &[String]) -> Option<(&str, &str)> {
+    match arguments {
+        [key, value] => Some((key.as_str(), value.as_str())),
+        [pair] => pair.split_once('='),
+        _ => None,
+    }
 }
 
 /// Translates the common any-subdomain regexes to a wildcard host.
@@ -285,6 +280,7 @@ fn wildcard(text: &str) -> Option<String> {
     (host == host::ANY || host::is_valid(&host)).then_some(host)
 }
 
+/// Returns the regex for a path with variables of Traefik 2.
 fn with_variables(path: &str) -> String {
     let mut regex = String::new();
     let mut rest = path;
@@ -346,7 +342,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_text_is_parsed_or_refused(text in "(Host\\(|Path\\(|`[a/]*`|\\)|\\(|&&|\\|\\||,| |!){0,12}") {
+        fn any_text_is_parsed_or_refused(
+            text in "(Host\\(|Path\\(|`[a/]*`|\\)|\\(|&&|\\|\\||,| |!){0,12}",
+        ) {
             drop(parse(&text));
         }
     }

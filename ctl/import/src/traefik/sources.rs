@@ -32,7 +32,7 @@ pub(super) fn qualify(name: &str, owner: &str) -> String {
     let provider = name
         .split_once('@')
         .or_else(|| owner.split_once('@'))
-        .map_or("file", |(_, of)| of);
+        .map_or("file", |(_, provider)| provider);
     format!(
         "{}@{}",
         unqualified(name),
@@ -55,6 +55,39 @@ struct Container<'c> {
     variables: &'c Variables<'c>,
 }
 
+struct ParsedFile<'f> {
+    name: &'f str,
+    documents: Vec<Node>,
+    variables: Variables<'f>,
+}
+
+/// Returns the services of all Compose files.
+fn collect_containers<'c>(files: &'c [ParsedFile<'c>]) -> Vec<Container<'c>> {
+    let mut containers: Vec<Container<'c>> = Vec::new();
+    for file in files {
+        let folder = Path::new(file.name.trim_start_matches("./")).parent();
+        let services = file
+            .documents
+            .iter()
+            .flat_map(|document| document.entries("services"));
+        for (name, part) in services {
+            let existing = containers
+                .iter_mut()
+                .find(|container| container.name == name && container.folder == folder);
+            match existing {
+                Some(container) => container.parts.push(part),
+                None => containers.push(Container {
+                    name,
+                    folder,
+                    parts: vec![part],
+                    variables: &file.variables,
+                }),
+            }
+        }
+    }
+    containers
+}
+
 /// True for the main file of a Compose project, which other files override.
 fn is_main_file(file: &str) -> bool {
     Path::new(file)
@@ -74,9 +107,8 @@ fn parse(file: &str, text: &str, variables: &Variables<'_>) -> Result<Vec<Node>,
 
     // A dynamic config may be valid only after the expansion.
     let plain = Node::parse_with_toml(file, text);
-    if plain
-        .as_deref()
-        .is_ok_and(|documents| !is_dynamic(documents))
+    if let Ok(documents) = &plain
+        && !is_dynamic(documents)
     {
         return plain;
     }
@@ -107,7 +139,8 @@ impl Sources {
             tls: empty(),
             settings: empty(),
         };
-        let mut parsed: Vec<(&str, Vec<Node>, Variables<'_>)> = Vec::new();
+
+        let mut parsed = Vec::new();
         let mut configs: Vec<_> = files
             .iter()
             .filter(|(file, _)| !variables::is_env_file(file))
@@ -120,50 +153,32 @@ impl Sources {
                 sources.add_settings(document, &variables);
                 sources.add_dynamic(&document.clone().with_lower_keys(), output);
             }
-            parsed.push((*file, documents, variables));
+            parsed.push(ParsedFile {
+                name: file,
+                documents,
+                variables,
+            });
         }
 
-        let mut all: Vec<Container<'_>> = Vec::new();
-        for (file, documents, variables) in &parsed {
-            let folder = Path::new(file.trim_start_matches("./")).parent();
-            for (name, part) in documents
-                .iter()
-                .flat_map(|document| document.entries("services"))
-            {
-                match all
-                    .iter_mut()
-                    .find(|known| known.name == name && known.folder == folder)
-                {
-                    Some(known) => known.parts.push(part),
-                    None => all.push(Container {
-                        name,
-                        folder,
-                        parts: vec![part],
-                        variables,
-                    }),
-                }
-            }
+        sources.add_labels(&collect_containers(&parsed), output);
+        for file in &parsed {
+            file.variables.check_size(file.name)?;
         }
-
-        sources.add_labels(&all, output);
-        parsed
-            .iter()
-            .try_for_each(|(file, _, variables)| variables.check_size(file))?;
 
         let names = Vec::from_iter(taken.take()).join(", ");
         let router = sources.http.entries("routers").next();
-        if let Some((_, router)) = router.filter(|_| !names.is_empty()) {
+        if let Some((_, router)) = router
+            && !names.is_empty()
+        {
             let text = format!(
                 "these variables were taken from the environment, so the document may have their \
                  values: {names}"
             );
-            output.report_change(
-                &SourcePosition {
-                    line: 1,
-                    ..router.position.clone()
-                },
-                text,
-            );
+            let file_start = SourcePosition {
+                line: 1,
+                ..router.position.clone()
+            };
+            output.report_change(&file_start, text);
         }
         Ok(sources)
     }
@@ -179,6 +194,7 @@ impl Sources {
             all.fields()
                 .any(|(name, _)| DOCKER_PROVIDERS.contains(&name))
         });
+
         for container in containers {
             let http = labels::read(
                 container.name,
@@ -191,11 +207,7 @@ impl Sources {
                 merge(http.as_ref(), "docker", &mut self.http, output);
                 continue;
             }
-            for (name, router) in http
-                .iter()
-                .filter_map(|http| http.get("routers"))
-                .flat_map(Node::fields)
-            {
+            for (name, router) in http.iter().flat_map(|http| http.entries("routers")) {
                 let text =
                     "the labels are left out: Traefik ignores them without `providers.docker`";
                 output
@@ -216,6 +228,7 @@ impl Sources {
                 }
             }
         }
+
         for (_, container) in document.entries("services") {
             for (field, prefix, separator) in
                 [("command", "--", '.'), ("environment", "traefik_", '_')]
@@ -236,22 +249,24 @@ impl Sources {
     fn add_dynamic(&mut self, document: &Node, output: &mut Output) {
         merge(document.get("http"), "file", &mut self.http, output);
         merge(document.get("tls"), "file", &mut self.tls, output);
-        for routers in ["tcp", "udp"]
-            .iter()
-            .filter_map(|&kind| document.at(&[kind, "routers"]))
-        {
-            routers
-                .fields()
-                .for_each(|(name, router)| output.skip(&router.position, name, TCP_ADVICE));
+
+        for protocol in ["tcp", "udp"] {
+            let Some(section) = document.get(protocol) else {
+                continue;
+            };
+            for (name, router) in section.entries("routers") {
+                output.skip(&router.position, name, TCP_ADVICE);
+            }
         }
 
-        for files in document
-            .get("tls")
-            .into_iter()
-            .flat_map(|tls| tls.list("certificates"))
-        {
-            if let (Some(chain), Some(key)) = (files.text("certfile"), files.text("keyfile")) {
-                output.add_certificate("certificate", (chain, key), "", &[], &files.position);
+        let Some(tls) = document.get("tls") else {
+            return;
+        };
+        for files in tls.list("certificates") {
+            if let Some(chain) = files.text("certfile")
+                && let Some(key) = files.text("keyfile")
+            {
+                output.add_certificate("certificate", chain, key, "", &[], &files.position);
             }
         }
     }

@@ -46,28 +46,27 @@ impl<'v> Variables<'v> {
                 .iter()
                 .find(|(name, _)| is_env_file(name) && Path::new(name).parent() == Some(folder))
         });
-        for line in nearest
-            .map_or("", |(_, text)| *text)
-            .trim_start_matches('\u{feff}')
-            .lines()
-        {
-            let Some((name, value)) = line.split_once('=') else {
-                continue;
-            };
-            let value = value.trim();
-            let quoted = |quote: char| Some(value.strip_prefix(quote)?.split_once(quote)?.0);
-            let mut unset = None;
-            let value = quoted('\'').map(str::to_owned).unwrap_or_else(|| {
-                let plain = value.split(" #").next().unwrap_or(value).trim_end();
-                variables.expand(quoted('"').unwrap_or(plain), &mut unset)
-            });
-            if unset.is_none() && value.len() <= VALUE_BYTES_MAX {
-                variables
-                    .defaults
-                    .insert(name.trim().trim_start_matches("export ").to_owned(), value);
+        let text = nearest.map_or("", |(_, text)| *text);
+        for line in text.trim_start_matches('\u{feff}').lines() {
+            if let Some((name, value)) = line.split_once('=') {
+                variables.add_default(name.trim().trim_start_matches("export "), value.trim());
             }
         }
         variables
+    }
+
+    /// Adds a variable of `.env`, unless its value is too long or uses a variable that is not set.
+    fn add_default(&mut self, name: &str, value: &str) {
+        let mut unset = None;
+        let value = if let Some(literal) = unquote(value, '\'') {
+            literal.to_owned()
+        } else {
+            let without_comment = value.split(" #").next().unwrap_or(value).trim_end();
+            self.expand(unquote(value, '"').unwrap_or(without_comment), &mut unset)
+        };
+        if unset.is_none() && value.len() <= VALUE_BYTES_MAX {
+            self.defaults.insert(name.to_owned(), value);
+        }
     }
 
     fn get(&self, name: &str) -> Option<String> {
@@ -100,15 +99,14 @@ impl<'v> Variables<'v> {
         let mut parts = text.split("{{");
         let mut expanded = parts.next().unwrap_or_default().to_owned();
         for part in parts {
-            let replaced = part.split_once("}}").and_then(|(action, rest)| {
-                let name = action
-                    .trim()
-                    .strip_prefix("env ")?
-                    .trim()
-                    .trim_matches(['"', '`']);
-                Some(self.get(name)? + rest)
-            });
-            expanded.push_str(&replaced.unwrap_or_else(|| ["{{", part].concat()));
+            if let Some((action, rest)) = part.split_once("}}")
+                && let Some(name) = action.trim().strip_prefix("env ")
+                && let Some(value) = self.get(name.trim().trim_matches(['"', '`']))
+            {
+                expanded.extend([value.as_str(), rest]);
+            } else {
+                expanded.extend(["{{", part]);
+            }
         }
         expanded
     }
@@ -163,13 +161,19 @@ impl<'v> Variables<'v> {
     }
 }
 
+/// Returns the text between a leading quote and the next quote.
+fn unquote(text: &str, quote: char) -> Option<&str> {
+    let (content, _) = text.strip_prefix(quote)?.split_once(quote)?;
+    Some(content)
+}
+
 /// Splits the text after a `{` at the matching `}`.
 fn split_at_closing_brace(text: &str) -> (&str, &str) {
     let mut open = 1_usize;
-    for (at, char) in text.char_indices() {
+    for (offset, char) in text.char_indices() {
         match char {
             '{' => open += 1,
-            '}' if open == 1 => return (&text[..at], &text[at + 1..]),
+            '}' if open == 1 => return (&text[..offset], &text[offset + 1..]),
             '}' => open -= 1,
             _ => {}
         }
