@@ -21,6 +21,10 @@ pub trait Checker {
 
     /// Checks these [`Op::Put`]s alone, as `apply` would: a route with its upstreams and policies,
     /// an upstream, or a certificate.
+    ///
+    /// # Errors
+    ///
+    /// Returns all violations if an object is invalid.
     fn check(&self, ops: &[Op]) -> Result<(), Vec<Violation>>;
 }
 
