@@ -26,11 +26,11 @@ impl Name {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct OriginRank<'o> {
     /// When the Kubernetes object was created, in seconds since the Unix epoch.
-    pub created_s: u64,
+    created_s: u64,
     /// The name of the object.
-    pub name: &'o str,
+    name: &'o str,
     /// The position of the rule in the object.
-    pub rule: u16,
+    rule: u16,
 }
 
 /// The rule in Kubernetes from which a route was generated.
