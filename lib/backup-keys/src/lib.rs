@@ -111,12 +111,12 @@ fn encrypt_to<'a>(
     if keys.len() > KEYS_MAX {
         return Err(Error::TooMany);
     }
-    Encryptor::with_recipients(keys.iter().map(PublicKey::recipient).chain(extra)).map_err(
-        |error| match error {
-            age::EncryptError::IncompatibleRecipients { .. } => Error::Mixed,
-            error => Error::Refused(error.to_string()),
-        },
-    )
+
+    let recipients = keys.iter().map(PublicKey::recipient).chain(extra);
+    Encryptor::with_recipients(recipients).map_err(|error| match error {
+        age::EncryptError::IncompatibleRecipients { .. } => Error::Mixed,
+        error => Error::Refused(error.to_string()),
+    })
 }
 
 #[cfg(test)]

@@ -2,6 +2,19 @@
 
 use http::HeaderValue;
 
+use crate::weight::WEIGHT_MAX;
+
+/// How closely a media range matches a media type, in ascending order.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Specificity {
+    /// `*/*`
+    AnyType,
+    /// `text/*`
+    AnySubtype,
+    /// `text/html`
+    Exact,
+}
+
 /// Returns the weight (`q`) of a media type in thousandths. The most specific range wins. Without
 /// `Accept`, each type has the highest weight.
 pub fn weight<'h>(
@@ -11,28 +24,37 @@ pub fn weight<'h>(
     let ranges = accept
         .filter_map(|value| value.to_str().ok())
         .flat_map(|value| value.split(','));
-    let mut nearest = (0, 0);
-    let mut is_said = false;
+
+    let mut has_ranges = false;
+    let mut best_match = None;
+    let mut weight = 0;
     for range in ranges {
         let mut parts = range.split(';').map(str::trim);
-        let Some((of, sub)) = parts.next().and_then(|range| range.split_once('/')) else {
+        let media_range = parts.next().unwrap_or_default();
+        let Some((range_kind, range_subtype)) = media_range.split_once('/') else {
             continue;
         };
-        is_said = true;
+        has_ranges = true;
 
-        let nearness = match (of.eq_ignore_ascii_case(kind), sub) {
-            (true, sub) if sub.eq_ignore_ascii_case(subtype) => 3,
-            (true, "*") => 2,
-            (_, "*") if of == "*" => 1,
-            _ => continue,
+        let is_same_kind = range_kind.eq_ignore_ascii_case(kind);
+        let specificity = if is_same_kind && range_subtype.eq_ignore_ascii_case(subtype) {
+            Specificity::Exact
+        } else if is_same_kind && range_subtype == "*" {
+            Specificity::AnySubtype
+        } else if media_range == "*/*" {
+            Specificity::AnyType
+        } else {
+            continue;
         };
-        if nearness > nearest.0 {
+        if Some(specificity) > best_match {
             let parameter =
                 parts.find_map(|part| part.strip_prefix("q=").or(part.strip_prefix("Q=")));
-            nearest = (nearness, parameter.map_or(1_000, thousandths));
+            best_match = Some(specificity);
+            weight = parameter.map_or(WEIGHT_MAX, thousandths);
         }
     }
-    if is_said { nearest.1 } else { 1_000 }
+
+    if has_ranges { weight } else { WEIGHT_MAX }
 }
 
 /// An invalid weight counts as the lowest weight above zero.

@@ -4,6 +4,9 @@ use std::time::Duration;
 
 use crate::random;
 
+/// The maximum number of times that a delay doubles. It keeps the factor from overflowing.
+const DOUBLINGS_MAX: u32 = 16;
+
 /// A delay that doubles with each failure.
 #[derive(Debug, Clone, Copy)]
 pub struct Backoff {
@@ -16,7 +19,8 @@ pub struct Backoff {
 impl Backoff {
     /// Returns the delay before a retry, without jitter. Retries are counted from 0.
     pub fn delay(self, retry: u32) -> Duration {
-        self.base.saturating_mul(1 << retry.min(16)).min(self.max)
+        let factor = 1 << retry.min(DOUBLINGS_MAX);
+        self.base.saturating_mul(factor).min(self.max)
     }
 
     /// Returns the delay before a retry, shortened by [`jitter`].

@@ -40,6 +40,24 @@ pub struct Permit {
     is_unauthenticated: bool,
 }
 
+/// A counter of used units, and its limit.
+struct Counter<'b> {
+    used: &'b AtomicUsize,
+    max: usize,
+}
+
+impl Counter<'_> {
+    /// Adds `amount`. Returns `false` and adds nothing if that would exceed the limit.
+    fn try_add(&self, amount: usize) -> bool {
+        let add = |used: usize| used.checked_add(amount).filter(|sum| *sum <= self.max);
+        self.used.fetch_update(Relaxed, Relaxed, add).is_ok()
+    }
+
+    fn subtract(&self, amount: usize) {
+        self.used.fetch_sub(amount, Relaxed);
+    }
+}
+
 impl Budget {
     /// Creates a budget of `max` units. The clients of one network get at most `max_per_network`.
     pub fn new(max: usize, max_per_network: usize) -> Arc<Self> {
@@ -66,13 +84,10 @@ impl Budget {
     /// Returns an empty permit that can grow. Without a `client`, only the total limit applies, as
     /// suits a trusted proxy that many clients share.
     pub fn empty_permit(self: &Arc<Self>, client: Option<IpAddr>) -> Permit {
-        let index = |client| {
-            usize::try_from(self.hasher.hash_one(address::network(client)) % COUNTERS).ok()
-        };
         Permit {
             budget: self.clone(),
             amount: 0,
-            network: client.and_then(index),
+            network: client.and_then(|client| self.network_index(client)),
             is_unauthenticated: false,
         }
     }
@@ -91,6 +106,12 @@ impl Budget {
         let mut permit = self.empty_permit(client);
         permit.grow(amount).then_some(permit)
     }
+
+    /// Returns the index of the counter for a client's network.
+    fn network_index(&self, client: IpAddr) -> Option<usize> {
+        let hash = self.hasher.hash_one(address::network(client));
+        usize::try_from(hash % COUNTERS).ok()
+    }
 }
 
 impl Permit {
@@ -101,17 +122,17 @@ impl Permit {
 
     /// Acquires more units. Returns `false` and acquires nothing if that would exceed a limit.
     pub fn grow(&mut self, amount: usize) -> bool {
-        let try_add = |used: &AtomicUsize, max: usize| {
-            let add = |used: usize| used.checked_add(amount).filter(|sum| *sum <= max);
-            used.fetch_update(Relaxed, Relaxed, add).is_ok()
-        };
-        let counters = || self.counters(self.amount.saturating_add(amount));
-        if let Some(full) = counters().position(|(used, max)| !try_add(used, max)) {
-            for (used, _) in counters().take(full) {
-                used.fetch_sub(amount, Relaxed);
+        let new_amount = self.amount.saturating_add(amount);
+        for (index, counter) in self.counters(new_amount).enumerate() {
+            if !counter.try_add(amount) {
+                // Roll back the counters that had room.
+                for earlier in self.counters(new_amount).take(index) {
+                    earlier.subtract(amount);
+                }
+                return false;
             }
-            return false;
         }
+
         self.amount += amount;
         true
     }
@@ -123,54 +144,52 @@ impl Permit {
     /// only networks that hold little get more: the less is left, the less they may hold. A permit
     /// without a network can grow until `open` units are used.
     pub fn grow_fairly(&mut self, amount: usize, open: usize) -> bool {
-        let Budget {
-            max,
-            used,
-            used_by_network,
-            ..
-        } = &*self.budget;
-        let own = self
-            .network
-            .and_then(|at| used_by_network.get(at))
-            .map(|own| own.load(Relaxed));
-        let used = used.load(Relaxed);
-        let holds_little = own.is_some_and(|own| own <= max.saturating_sub(used) / LITTLE_DIVISOR);
-        (holds_little || used < open && own.is_none_or(|own| own < open / 3)) && self.grow(amount)
+        let held = self.used_by_network().map(|held| held.load(Relaxed));
+        let used = self.budget.used();
+        let free = self.budget.max.saturating_sub(used);
+
+        let holds_little = held.is_some_and(|held| held <= free / LITTLE_DIVISOR);
+        let is_within_share = used < open && held.is_none_or(|held| held < open / 3);
+        if !holds_little && !is_within_share {
+            return false;
+        }
+        self.grow(amount)
+    }
+
+    fn used_by_network(&self) -> Option<&AtomicUsize> {
+        self.budget.used_by_network.get(self.network?)
     }
 
     /// Returns the counters that include this permit, and their limits for a permit of `amount`
     /// units.
-    fn counters(&self, amount: usize) -> impl Iterator<Item = (&AtomicUsize, usize)> {
-        let Budget {
-            max,
-            max_per_network,
-            used,
-            used_by_network,
-            used_unauthenticated,
-            ..
-        } = &*self.budget;
-        let network = self
-            .network
-            .and_then(|at| Some((used_by_network.get(at)?, *max_per_network)));
-        let kept = if amount > SMALL_AMOUNT_MAX {
-            max / 16
+    fn counters(&self, amount: usize) -> impl Iterator<Item = Counter<'_>> {
+        let budget = &*self.budget;
+        let reserved_for_small = if amount > SMALL_AMOUNT_MAX {
+            budget.max / 16
         } else {
             0
         };
-        let unauthenticated = self
-            .is_unauthenticated
-            .then_some((used_unauthenticated, max / 2 - kept));
-        network
-            .into_iter()
-            .chain(unauthenticated)
-            .chain([(used, *max)])
+
+        let network = self.used_by_network().map(|used| Counter {
+            used,
+            max: budget.max_per_network,
+        });
+        let unauthenticated = self.is_unauthenticated.then_some(Counter {
+            used: &budget.used_unauthenticated,
+            max: budget.max / 2 - reserved_for_small,
+        });
+        let total = Counter {
+            used: &budget.used,
+            max: budget.max,
+        };
+        network.into_iter().chain(unauthenticated).chain([total])
     }
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        for (used, _) in self.counters(self.amount) {
-            used.fetch_sub(self.amount, Relaxed);
+        for counter in self.counters(self.amount) {
+            counter.subtract(self.amount);
         }
     }
 }

@@ -4,6 +4,8 @@ use std::{fmt, net::IpAddr, str::FromStr};
 
 /// The length of the prefix of IPv4-mapped IPv6 addresses (RFC 4291, section 2.5.5.2).
 const MAPPED_PREFIX_BITS: u8 = 96;
+/// The maximum number of characters that an error quotes.
+const QUOTED_CHARS_MAX: usize = 80;
 
 /// An IP address range. A single address is a range of one address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,11 +46,12 @@ impl FromStr for Cidr {
     type Err = BadCidr;
 
     fn from_str(text: &str) -> Result<Self, BadCidr> {
-        let bad = || BadCidr(text.chars().take(80).collect());
+        let bad = || BadCidr(text.chars().take(QUOTED_CHARS_MAX).collect());
         let (address, bits) = match text.split_once('/') {
             Some((address, bits)) => (address, Some(bits)),
             None => (text, None),
         };
+
         let address: IpAddr = address.parse().map_err(|_| bad())?;
         let bits_max = if address.is_ipv4() { 32 } else { 128 };
         let bits = bits.map_or(Ok(bits_max), str::parse).map_err(|_| bad())?;

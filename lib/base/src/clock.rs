@@ -37,10 +37,7 @@ pub fn system_time() -> Duration {
 /// Sets the time since the Unix epoch for this process. The system clock is not changed.
 pub fn set(now: Duration) {
     let at_origin = now.saturating_sub(ORIGIN.elapsed());
-    ORIGIN_US.store(
-        u64::try_from(at_origin.as_micros()).unwrap_or(u64::MAX),
-        Relaxed,
-    );
+    ORIGIN_US.store(micros(at_origin), Relaxed);
 }
 
 /// Returns the whole milliseconds of a duration, or `u64::MAX` if it has more.

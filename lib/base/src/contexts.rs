@@ -12,6 +12,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::file::{hide_from_git, write_atomically};
 
+/// The permission bits for all users except the owner.
+const GROUP_AND_OTHERS: u32 = 0o077;
+
 /// Why the file can't be used.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -64,22 +67,34 @@ impl std::fmt::Debug for Context {
 
 /// Returns the path of the file: `$PHALANX_CONTEXT`, or `phalanx/contexts.toml` in the user's
 /// configuration directory.
+///
+/// # Errors
+/// [`Error::NoPath`] if the environment names neither.
 pub fn path() -> Result<PathBuf, Error> {
-    let set = |name: &str| {
-        std::env::var_os(name)
-            .filter(|value| !value.is_empty())
-            .map(PathBuf::from)
-    };
-    set("PHALANX_CONTEXT")
-        .or_else(|| set("XDG_CONFIG_HOME").map(|dir| dir.join("phalanx/contexts.toml")))
-        .or_else(|| set("HOME").map(|dir| dir.join(".config/phalanx/contexts.toml")))
-        .ok_or(Error::NoPath)
+    if let Some(file) = path_from_env("PHALANX_CONTEXT") {
+        return Ok(file);
+    }
+    if let Some(config_dir) = path_from_env("XDG_CONFIG_HOME") {
+        return Ok(config_dir.join("phalanx/contexts.toml"));
+    }
+    let home = path_from_env("HOME").ok_or(Error::NoPath)?;
+    Ok(home.join(".config/phalanx/contexts.toml"))
+}
+
+/// Returns the path in an environment variable, unless it is unset or empty.
+fn path_from_env(name: &str) -> Option<PathBuf> {
+    std::env::var_os(name)
+        .filter(|value| !value.is_empty())
+        .map(PathBuf::from)
 }
 
 impl Contexts {
     /// Loads the file. If it does not exist, there are no contexts.
+    ///
+    /// # Errors
+    /// Fails if the file can't be read or parsed, or if other users have access to it.
     pub fn load(path: &Path) -> Result<Self, Error> {
-        let bad = |what: String| Error::File(path.to_owned(), what);
+        let bad = |reason: String| Error::File(path.to_owned(), reason);
         let text = match std::fs::read_to_string(path) {
             Ok(text) => text,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
@@ -87,11 +102,9 @@ impl Contexts {
             }
             Err(error) => return Err(bad(error.to_string())),
         };
-        let mode = std::fs::metadata(path)
-            .map_err(|error| bad(error.to_string()))?
-            .permissions()
-            .mode();
-        if mode & 0o077 != 0 {
+
+        let metadata = std::fs::metadata(path).map_err(|error| bad(error.to_string()))?;
+        if metadata.permissions().mode() & GROUP_AND_OTHERS != 0 {
             return Err(Error::NotPrivate(path.to_owned()));
         }
 
@@ -110,6 +123,7 @@ impl Contexts {
         if self.current != loaded.current {
             newest.current.clone_from(&self.current);
         }
+
         newest.contexts.retain(|name, _| {
             self.contexts.contains_key(name) || !loaded.contexts.contains_key(name)
         });
@@ -121,26 +135,15 @@ impl Contexts {
     }
 
     /// Replaces the file atomically. Only its owner can read it.
+    ///
+    /// # Errors
+    /// Fails if the file can't be locked, [loaded](Self::load) or written.
     pub fn save(&self, path: &Path) -> Result<(), Error> {
         // If the path is a symbolic link, replace its target.
         let path = &std::fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
-        let dir = path
-            .parent()
-            .filter(|dir| !dir.as_os_str().is_empty())
-            .unwrap_or(Path::new("."));
-        let lock = || -> std::io::Result<std::fs::File> {
-            // An existing directory may have other files, which belong into a repository.
-            if !dir.exists() {
-                std::fs::create_dir_all(dir)?;
-                // Another process may be writing the same file.
-                let _ = hide_from_git(dir);
-            }
-            let lock = std::fs::File::create(path.with_extension("lock"))?;
-            lock.lock()?;
-            Ok(lock)
-        };
         let bad = |error: std::io::Error| Error::File(path.clone(), error.to_string());
-        let _lock = lock().map_err(bad)?;
+
+        let _lock = lock_file(path).map_err(bad)?;
         let mut newest = Self::load(path)?;
         self.merge_into(&mut newest);
         write_atomically(path, newest.text().as_bytes()).map_err(bad)
@@ -168,6 +171,24 @@ impl Contexts {
         }
         text
     }
+}
+
+/// Locks the contexts file at `path` until the result is dropped. Creates its directory if needed.
+fn lock_file(path: &Path) -> std::io::Result<std::fs::File> {
+    let dir = path
+        .parent()
+        .filter(|dir| !dir.as_os_str().is_empty())
+        .unwrap_or(Path::new("."));
+    // An existing directory may have other files, which belong into a repository.
+    if !dir.exists() {
+        std::fs::create_dir_all(dir)?;
+        // Another process may be writing the same file.
+        let _ = hide_from_git(dir);
+    }
+
+    let lock = std::fs::File::create(path.with_extension("lock"))?;
+    lock.lock()?;
+    Ok(lock)
 }
 
 /// Formats a TOML string. TOML accepts all JSON escapes, but also requires escaping DEL.

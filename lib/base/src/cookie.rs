@@ -15,11 +15,8 @@ pub fn pairs(headers: &HeaderMap) -> impl Iterator<Item = &[u8]> {
 /// around `=`, as most servers do. Quotes are part of the value.
 pub fn value<'c>(pair: &'c [u8], name: &str) -> Option<&'c [u8]> {
     let rest = pair.strip_prefix(name.as_bytes())?;
-    Some(
-        rest.trim_ascii_start()
-            .strip_prefix(b"=")?
-            .trim_ascii_start(),
-    )
+    let value = rest.trim_ascii_start().strip_prefix(b"=")?;
+    Some(value.trim_ascii_start())
 }
 
 /// Returns the value of the first cookie with this name.

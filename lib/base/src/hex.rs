@@ -14,9 +14,12 @@ pub fn decode(text: &str) -> Option<Vec<u8>> {
 
 /// Decodes exactly `N` bytes. Accepts only lower case, so each value has one spelling.
 pub fn decode_array<const N: usize>(text: &str) -> Option<[u8; N]> {
+    if text.len() != 2 * N {
+        return None;
+    }
     let mut bytes = [0; N];
-    (text.len() == 2 * N && HEXLOWER.decode_mut(text.as_bytes(), &mut bytes).is_ok())
-        .then_some(bytes)
+    HEXLOWER.decode_mut(text.as_bytes(), &mut bytes).ok()?;
+    Some(bytes)
 }
 
 #[cfg(test)]

@@ -8,6 +8,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use crate::clock::micros;
+
 /// Limits the rate of one kind of log line. Threads can share it without a lock. The default is one
 /// line in 10 s.
 #[derive(Debug)]
@@ -23,14 +25,12 @@ pub struct LogLimit {
 impl LogLimit {
     /// Allows `lines_max` lines in each interval. An interval begins with its first line.
     pub const fn new(lines_max: u32, interval: Duration) -> Self {
-        let end_us = AtomicU64::new(0);
-        let lines_left = AtomicU32::new(0);
         Self {
             lines_max,
             interval,
             first_line: OnceLock::new(),
-            end_us,
-            lines_left,
+            end_us: AtomicU64::new(0),
+            lines_left: AtomicU32::new(0),
         }
     }
 
@@ -41,12 +41,18 @@ impl LogLimit {
 
     /// Like [`LogLimit::admit`], for a line at the time `now`.
     pub fn admit_at(&self, now: Instant) -> bool {
-        let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
-        let elapsed = now.saturating_duration_since(*self.first_line.get_or_init(|| now));
-        let renew = |end_us| (micros(elapsed) >= end_us).then(|| micros(elapsed + self.interval));
-        if self.end_us.fetch_update(Relaxed, Relaxed, renew).is_ok() {
+        let first_line = *self.first_line.get_or_init(|| now);
+        let elapsed = now.saturating_duration_since(first_line);
+
+        // Only the thread that moves the end of the interval refills the lines.
+        let renewal = self.end_us.fetch_update(Relaxed, Relaxed, |end_us| {
+            let has_ended = micros(elapsed) >= end_us;
+            has_ended.then(|| micros(elapsed + self.interval))
+        });
+        if renewal.is_ok() {
             self.lines_left.store(self.lines_max, Relaxed);
         }
+
         self.lines_left
             .fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1))
             .is_ok()

@@ -26,7 +26,7 @@ struct Shared {
     /// The memory of the queued lines.
     memory: Arc<Budget>,
     dropped: AtomicU64,
-    /// True while last words wait. The lines before them are dropped.
+    /// True while a fatal line is queued. The lines before it are dropped.
     is_skipping: AtomicBool,
 }
 
@@ -63,6 +63,7 @@ impl LogWriter {
             queue,
             shared: shared.clone(),
         };
+
         let thread = std::thread::Builder::new().name(name.to_owned());
         thread.spawn(move || shared.write_all(name, bytes_max, &messages, write))?;
         Ok(writer)
@@ -70,19 +71,18 @@ impl LogWriter {
 
     /// Queues `count` complete lines, or drops them if the queue is full. Never blocks.
     pub fn send(&self, bytes: Vec<u8>, count: u64) {
-        let memory = self
-            .shared
-            .memory
-            .try_acquire(None, bytes.capacity() + size_of::<Message>());
-        if memory.is_none_or(|memory| {
-            self.queue
-                .send(Message::Lines {
-                    bytes,
-                    count,
-                    memory,
-                })
-                .is_err()
-        }) {
+        let size = bytes.capacity() + size_of::<Message>();
+        let Some(memory) = self.shared.memory.try_acquire(None, size) else {
+            self.shared.dropped.fetch_add(count, Relaxed);
+            return;
+        };
+
+        let message = Message::Lines {
+            bytes,
+            count,
+            memory,
+        };
+        if self.queue.send(message).is_err() {
             self.shared.dropped.fetch_add(count, Relaxed);
         }
     }
@@ -111,6 +111,7 @@ impl LogWriter {
 }
 
 impl Shared {
+    /// Writes the queued messages until the last [`LogWriter`] is dropped.
     fn write_all(
         &self,
         log: &str,
@@ -140,13 +141,15 @@ impl Shared {
                     continue;
                 }
             };
+
             if is_failing {
                 // The failed write may have left half a line.
                 bytes.insert(0, b'\n');
             }
             if let Err(error) = write(&bytes) {
                 self.dropped.fetch_add(count, Relaxed);
-                if !std::mem::replace(&mut is_failing, true) {
+                if !is_failing {
+                    is_failing = true;
                     tracing::warn!(log, %error, "can't write a log; lines are dropped");
                 }
                 continue;

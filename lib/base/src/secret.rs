@@ -27,17 +27,17 @@ pub enum Form {
 /// [`ErrorKind::InvalidData`] if the secret is empty, too long, not UTF-8, or not of this form. The
 /// message is meant to follow the name of the source, and never contains a part of the secret.
 pub fn clean(input: &[u8], form: Form) -> io::Result<String> {
-    let invalid = |reason: &str| io::Error::new(ErrorKind::InvalidData, reason);
     if input.len() as u64 > BYTES_MAX {
         return Err(invalid("it is larger than 1 MiB"));
     }
 
-    let text = str::from_utf8(input)
-        .ok()
-        .filter(|text| !text.contains('\0'));
-    let text = text
-        .ok_or_else(|| invalid("it is not text in UTF-8; some programs on Windows write UTF-16"))?;
-    let text = text.trim_start_matches('\u{feff}');
+    let text = match str::from_utf8(input) {
+        Ok(text) if !text.contains('\0') => text.trim_start_matches('\u{feff}'),
+        _ => {
+            let reason = "it is not text in UTF-8; some programs on Windows write UTF-16";
+            return Err(invalid(reason));
+        }
+    };
     let secret = match form {
         Form::Token => text.trim(),
         Form::Passphrase => text
@@ -47,28 +47,40 @@ pub fn clean(input: &[u8], form: Form) -> io::Result<String> {
             .trim_end_matches('\r'),
         Form::Text => text.trim_end_matches(['\r', '\n']),
     };
+
     if secret.trim().is_empty() {
-        return Err(invalid(if form == Form::Passphrase {
-            "its first line is empty"
-        } else {
-            "it is empty"
-        }));
+        let reason = match form {
+            Form::Passphrase => "its first line is empty",
+            Form::Token | Form::Text => "it is empty",
+        };
+        return Err(invalid(reason));
     }
-    if form == Form::Token
-        && let Some((position, wrong)) = (1_usize..)
-            .zip(secret.chars())
-            .find(|(_, one)| !one.is_ascii_graphic())
-    {
-        let what = match wrong {
+    if form == Form::Token {
+        check_token(secret)?;
+    }
+    Ok(secret.to_owned())
+}
+
+/// Rejects a token with a character that is not visible ASCII.
+fn check_token(token: &str) -> io::Result<()> {
+    for (position, character) in (1_usize..).zip(token.chars()) {
+        if character.is_ascii_graphic() {
+            continue;
+        }
+        let description = match character {
             '\r' | '\n' => "a line end",
             ' ' | '\t' => "a space",
             _ => "not visible ASCII",
         };
         return Err(invalid(&format!(
-            "character {position} is {what}; give only the token or key, in one piece"
+            "character {position} is {description}; give only the token or key, in one piece"
         )));
     }
-    Ok(secret.to_owned())
+    Ok(())
+}
+
+fn invalid(reason: &str) -> io::Error {
+    io::Error::new(ErrorKind::InvalidData, reason)
 }
 
 /// Reads the secret in a file.

@@ -29,13 +29,13 @@ pub fn accepts_secret(function: &str, position: usize) -> bool {
         .map_or(function, |(family, _)| family);
     FUNCTIONS
         .iter()
-        .any(|known| known.family == family && known.positions.contains(&position))
+        .any(|entry| entry.family == family && entry.positions.contains(&position))
 }
 
 /// Returns the name in each `secret('NAME')` and `secret("NAME")` of a text. A text without a
 /// function for secrets has none, so ordinary text can contain these words.
 pub fn find_names(text: &str) -> Vec<&str> {
-    if !FUNCTIONS.iter().any(|known| text.contains(known.family)) {
+    if !FUNCTIONS.iter().any(|entry| text.contains(entry.family)) {
         return Vec::new();
     }
     text.split("secret(")

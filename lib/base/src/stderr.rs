@@ -37,7 +37,7 @@ impl Write for Stderr {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         match WRITER.get() {
             Some(writer) => writer.send(line.to_vec(), 1),
-            None => drop(io::stderr().write_all(line)),
+            None => write_directly(line),
         }
         Ok(line.len())
     }
@@ -65,6 +65,11 @@ pub fn write_fatal(reason: impl Display) {
     let line = format!("{reason}\n").into_bytes();
     match WRITER.get() {
         Some(writer) => writer.write_fatal(line, EXIT_TIMEOUT),
-        None => drop(io::stderr().write_all(&line)),
+        None => write_directly(&line),
     }
+}
+
+fn write_directly(line: &[u8]) {
+    // There is nowhere else to report a failure.
+    let _ = io::stderr().write_all(line);
 }

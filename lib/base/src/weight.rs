@@ -1,5 +1,8 @@
 //! Quality values such as `q=0.5` (RFC 9110, section 12.4.2).
 
+/// `q=1` in thousandths. It is also the default weight.
+pub(crate) const WEIGHT_MAX: u16 = 1_000;
+
 /// Parses a quality value such as `0.5`. Returns it in thousandths, or `None` if it is invalid.
 pub fn read(text: &[u8]) -> Option<u16> {
     let (whole, decimals) = match text {
@@ -7,12 +10,16 @@ pub fn read(text: &[u8]) -> Option<u16> {
         [whole @ (b'0' | b'1'), b'.', decimals @ ..] if decimals.len() <= 3 => (whole, decimals),
         _ => return None,
     };
+
     let mut weight = u16::from(whole - b'0');
-    for at in 0..3 {
-        let digit = decimals.get(at).unwrap_or(&b'0');
-        weight = weight * 10 + u16::from(digit.is_ascii_digit().then(|| digit - b'0')?);
+    for index in 0..3 {
+        let digit = decimals.get(index).unwrap_or(&b'0');
+        if !digit.is_ascii_digit() {
+            return None;
+        }
+        weight = weight * 10 + u16::from(digit - b'0');
     }
-    (weight <= 1_000).then_some(weight)
+    (weight <= WEIGHT_MAX).then_some(weight)
 }
 
 /// An element of a weighted list, such as `gzip;q=0.5`.
@@ -33,7 +40,7 @@ fn read_element(element: &[u8]) -> Option<Element<'_>> {
     let mut parts = element.split(|byte| *byte == b';').map(<[u8]>::trim_ascii);
     let name = parts.next().filter(|name| !name.is_empty())?;
     let weight = match parts.next() {
-        None => 1_000,
+        None => WEIGHT_MAX,
         Some([b'q' | b'Q', b'=', text @ ..]) => read(text)?,
         Some(_) => return None,
     };

@@ -68,6 +68,9 @@ fn print(info: &PanicHookInfo<'_>) {
 ///
 /// Destructors run as if `work` had returned early. So permits and counters that are released on
 /// drop stay right, but the data that `work` was changing may be inconsistent.
+///
+/// # Errors
+/// The panic of `work`.
 #[inline]
 pub fn catch<T>(work: impl FnOnce() -> T) -> Result<T, Panic> {
     let outer = IS_CATCHING.replace(true);

@@ -143,6 +143,7 @@ impl Panic {
 
     /// Counts the panic, and logs it subject to a rate limit.
     pub fn report(mut self, operation: Operation) {
+        // `Drop` does the counting and logging.
         self.0.operation = operation;
     }
 
@@ -173,9 +174,9 @@ impl Panic {
 
 impl Drop for Panic {
     fn drop(&mut self) {
-        let at = self.0.operation as usize;
-        COUNTS[at].fetch_add(1, Relaxed);
-        if LOG_LIMITS[at].admit() {
+        let index = self.0.operation as usize;
+        COUNTS[index].fetch_add(1, Relaxed);
+        if LOG_LIMITS[index].admit() {
             self.log();
         }
     }

@@ -126,10 +126,9 @@ where
     T: Send + 'static,
     F: FnOnce() -> T + Send + 'static,
 {
-    let working = tokio::task::spawn_blocking(|| catch(work));
+    let task = tokio::task::spawn_blocking(|| catch(work));
     async move {
-        working
-            .await
+        task.await
             .map(|result| result.unwrap_or_else(|panic| panic.resume()))
     }
 }

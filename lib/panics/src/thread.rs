@@ -19,10 +19,10 @@ pub fn with_stack<T: Send>(name: &str, stack_bytes: usize, work: impl FnOnce() -
         .name(name.to_owned())
         .stack_size(stack_bytes);
     let result = thread::scope(|scope| {
-        let working = builder
+        let worker = builder
             .spawn_scoped(scope, || catch(work))
             .expect("the system can start a thread");
-        working.join().expect("the thread catches its panics")
+        worker.join().expect("the thread catches its panics")
     });
     result.unwrap_or_else(|panic| panic.resume())
 }

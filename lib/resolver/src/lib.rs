@@ -84,7 +84,7 @@ impl Default for Resolver {
 }
 
 impl Resolver {
-    /// Uses these name servers, or those of the machine if the list is empty.
+    /// Uses these name servers, or the machine's name servers if the list is empty.
     pub fn new(servers: Vec<SocketAddr>) -> Self {
         Self {
             servers,
@@ -109,6 +109,9 @@ impl Resolver {
     }
 
     /// Returns the addresses of a host name, IPv4 first, and how long they are valid.
+    ///
+    /// # Errors
+    /// Fails if the name is invalid or has no address, or if the name server fails.
     pub async fn lookup_ips(&self, host: &str) -> Result<HostAddresses, LookupFailure> {
         let name = parse_name(host)?;
         let sources = self.sources()?;
@@ -119,6 +122,7 @@ impl Resolver {
                 ttl: HOSTS_TTL,
             });
         }
+
         let answer = Box::pin(sources.dns.lookup_ip(name)).await?;
         Ok(HostAddresses {
             ips: answer.iter().collect(),
@@ -130,6 +134,9 @@ impl Resolver {
 
     /// Returns the records of the answer to a query. For a negative answer, returns only the SOA
     /// record of the zone, if the name server has sent it.
+    ///
+    /// # Errors
+    /// Fails if the name is invalid, or if the name server fails.
     pub async fn lookup_records(
         &self,
         name: &str,
@@ -139,37 +146,39 @@ impl Resolver {
         let sources = self.sources()?;
         match Box::pin(sources.dns.lookup(name, kind)).await {
             Ok(answer) => Ok(answer.answers().to_vec()),
-            Err(NetError::Dns(DnsError::NoRecordsFound(negative))) => Ok(negative
-                .soa
-                .into_iter()
-                .map(|soa| soa.into_record_of_rdata())
-                .collect()),
+            Err(NetError::Dns(DnsError::NoRecordsFound(negative))) => {
+                let soa = negative.soa.map(|soa| soa.into_record_of_rdata());
+                Ok(soa.into_iter().collect())
+            }
             Err(error) => Err(error.into()),
         }
     }
 
     /// Returns the addresses for `HOST:PORT`, IPv4 first. The host may be an IP address.
+    ///
+    /// # Errors
+    /// Fails if the address has another form, or if the lookup fails.
     pub async fn resolve(&self, address: &str) -> io::Result<Vec<SocketAddr>> {
         if let Ok(address) = address.parse::<SocketAddr>() {
             return Ok(vec![address]);
         }
-        let parts = address
-            .rsplit_once(':')
-            .and_then(|(host, port)| Some((host, port.parse::<u16>().ok()?)));
-        let (host, port) =
-            parts.ok_or_else(|| io::Error::other(format!("{address:?} is not HOST:PORT")))?;
-        match self.lookup_ips(host).await {
-            Ok(HostAddresses { ips, .. }) => Ok(ips
-                .into_iter()
-                .map(|ip| SocketAddr::new(ip, port))
-                .collect()),
-            Err(failure) => Err(io::Error::other(format!(
-                "can't resolve the name {host}: {failure}"
-            ))),
-        }
+        let Some((host, port)) = split_host_and_port(address) else {
+            return Err(io::Error::other(format!("{address:?} is not HOST:PORT")));
+        };
+
+        let HostAddresses { ips, .. } = self.lookup_ips(host).await.map_err(|failure| {
+            io::Error::other(format!("can't resolve the name {host}: {failure}"))
+        })?;
+        Ok(ips
+            .into_iter()
+            .map(|ip| SocketAddr::new(ip, port))
+            .collect())
     }
 
     /// Connects to the first address of `HOST:PORT` that accepts. The caller must limit the time.
+    ///
+    /// # Errors
+    /// Fails if the name can't be resolved, or if no address accepts the connection.
     pub async fn connect(&self, address: &str) -> io::Result<TcpStream> {
         let addresses = self.resolve(address).await?;
         let attempts: Vec<_> = addresses
@@ -179,25 +188,36 @@ impl Resolver {
             .collect();
         first_success(attempts, ATTEMPT_DELAY)
             .await
-            .map_err(|errors| {
-                // A refusal says more than the error for an address family that this machine lacks.
-                let error = errors
-                    .into_iter()
-                    .max_by_key(|error| error.kind() == io::ErrorKind::ConnectionRefused);
-                error.unwrap_or_else(|| io::Error::other(LookupFailure::NoAddress))
-            })
+            .map_err(most_relevant_error)
     }
 
     /// Returns the sources of names, after reading the machine's files again if they have changed.
     fn sources(&self) -> Result<Arc<Sources>, LookupFailure> {
         let mut sources = self.sources.lock();
-        if let Some(current) = sources.as_ref().filter(|known| known.is_current()) {
-            return Ok(current.clone());
+        if let Some(cached) = sources.as_ref()
+            && cached.is_current()
+        {
+            return Ok(cached.clone());
         }
-        Ok(sources
-            .insert(Arc::new(Sources::read(&self.servers, self.strategy)?))
-            .clone())
+
+        let current = Arc::new(Sources::read(&self.servers, self.strategy)?);
+        *sources = Some(current.clone());
+        Ok(current)
     }
+}
+
+fn split_host_and_port(address: &str) -> Option<(&str, u16)> {
+    let (host, port) = address.rsplit_once(':')?;
+    Some((host, port.parse().ok()?))
+}
+
+/// Chooses the error to report after all attempts to connect have failed. A refusal says more than
+/// the error for an address family that this machine lacks.
+fn most_relevant_error(errors: Vec<io::Error>) -> io::Error {
+    errors
+        .into_iter()
+        .max_by_key(|error| error.kind() == io::ErrorKind::ConnectionRefused)
+        .unwrap_or_else(|| io::Error::other(LookupFailure::NoAddress))
 }
 
 /// Parses a name from its raw labels, which may contain any character (RFC 2181, section 11), such

@@ -1,4 +1,4 @@
-//! Tries several ways to the same goal, of which some may never answer (RFC 8305, section 5).
+//! Races staggered attempts, of which some may hang (Happy Eyeballs, RFC 8305, section 5).
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ where
             Ok(Some(Ok(value))) => return Ok(value),
             Ok(Some(Err(error))) => errors.push(error),
             Ok(None) => return Err(errors),
-            Err(_) => {}
+            Err(_elapsed) => {}
         }
     }
 }

@@ -48,10 +48,8 @@ impl Sources {
                     "can't use /etc/resolv.conf; using the DNS server on this machine"
                 );
                 // The default of the C library, see resolv.conf(5).
-                (
-                    config_for(&[SocketAddr::from(([127, 0, 0, 1], 53))]),
-                    ResolverOpts::default(),
-                )
+                let local_server = SocketAddr::from(([127, 0, 0, 1], 53));
+                (config_for(&[local_server]), ResolverOpts::default())
             })
         } else {
             (config_for(servers), ResolverOpts::default())
@@ -81,17 +79,13 @@ impl Sources {
     pub(crate) fn find_in_hosts(&self, name: &Name, strategy: LookupIpStrategy) -> Vec<IpAddr> {
         let mut ips = Vec::new();
         for kind in [RecordType::A, RecordType::AAAA] {
-            if (ips.is_empty() || strategy == LookupIpStrategy::Ipv4AndIpv6)
-                && let Some(found) = self
-                    .hosts
-                    .lookup_static_host(&Query::query(name.clone(), kind))
-            {
-                ips.extend(
-                    found
-                        .answers()
-                        .iter()
-                        .filter_map(|record| record.data.ip_addr()),
-                );
+            let query = Query::query(name.clone(), kind);
+            if let Some(lookup) = self.hosts.lookup_static_host(&query) {
+                let records = lookup.answers();
+                ips.extend(records.iter().filter_map(|record| record.data.ip_addr()));
+            }
+            if !ips.is_empty() && strategy != LookupIpStrategy::Ipv4AndIpv6 {
+                break;
             }
         }
         ips
@@ -122,19 +116,17 @@ fn read_system_config() -> Result<(ResolverConfig, ResolverOpts), NetError> {
 /// whole file for one such domain, and a whole line for one byte that is not UTF-8.
 #[cfg(not(target_vendor = "apple"))]
 fn without_invalid_domains(bytes: &[u8]) -> String {
-    let clean = |line: &str| {
-        let mut words: Vec<_> = line
-            .split(['#', ';'])
-            .next()
-            .unwrap_or_default()
-            .split_whitespace()
-            .collect();
+    let mut cleaned = String::new();
+    for line in String::from_utf8_lossy(bytes).lines() {
+        let without_comment = line.split(['#', ';']).next().unwrap_or_default();
+        let mut words: Vec<_> = without_comment.split_whitespace().collect();
         if matches!(words.first(), Some(&("search" | "domain"))) {
             words.retain(|word| Name::from_str_relaxed(word).is_ok());
         }
-        words.join(" ") + "\n"
-    };
-    String::from_utf8_lossy(bytes).lines().map(clean).collect()
+        cleaned.push_str(&words.join(" "));
+        cleaned.push('\n');
+    }
+    cleaned
 }
 
 fn read_modified() -> [Option<SystemTime>; SYSTEM_FILES.len()] {
@@ -147,11 +139,10 @@ fn read_modified() -> [Option<SystemTime>; SYSTEM_FILES.len()] {
 
 fn config_for(servers: &[SocketAddr]) -> ResolverConfig {
     let servers = servers.iter().map(|server| {
-        let connections =
-            [ConnectionConfig::udp(), ConnectionConfig::tcp()].map(|mut connection| {
-                connection.port = server.port();
-                connection
-            });
+        let mut connections = [ConnectionConfig::udp(), ConnectionConfig::tcp()];
+        for connection in &mut connections {
+            connection.port = server.port();
+        }
         NameServerConfig::new(server.ip(), true, connections.into())
     });
     ResolverConfig::from_parts(None, Vec::new(), servers.collect())

@@ -13,7 +13,7 @@ use serde::{
 
 use crate::{
     error::Error,
-    tree::{Content, Node},
+    tree::{Content, Node, map_entries},
 };
 
 /// Deserializes a node, and adds its path and position to errors.
@@ -38,6 +38,7 @@ impl<'a> NodeDeserializer<'a> {
         }
     }
 
+    /// Adds the path segment and the position of this node to an error.
     fn locate<T>(self, result: Result<T, Error>) -> Result<T, Error> {
         result.map_err(|mut error| {
             match self.segment {
@@ -63,20 +64,19 @@ impl<'de> Deserializer<'de> for NodeDeserializer<'_> {
     type Error = Error;
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        self.locate(match &self.node.content {
+        let result = match &self.node.content {
             _ if self.node.is_null() => visitor.visit_unit(),
             Content::Plain(text) => visit_plain(text, visitor),
             Content::String(text) => visitor.visit_str(text),
             Content::List(items) => {
-                let items = items.iter().enumerate();
-                let items = items.map(|(index, node)| Self {
+                let items = items.iter().enumerate().map(|(index, node)| Self {
                     node,
                     segment: PathSegment::Index(index),
                 });
                 SeqDeserializer::new(items).deserialize_any(visitor)
             }
             Content::Map(children) => {
-                let entries = children.as_chunks::<2>().0.iter().map(|[key, node]| {
+                let entries = map_entries(children).iter().map(|[key, node]| {
                     let segment = PathSegment::Key(key.text().unwrap_or("?"));
                     (Self::root(key), Self { node, segment })
                 });
@@ -88,7 +88,8 @@ impl<'de> Deserializer<'de> for NodeDeserializer<'_> {
                     None => error,
                 })
             }
-        })
+        };
+        self.locate(result)
     }
 
     /// Accepts any scalar, so that keys such as `200` need no quotes.
@@ -138,38 +139,52 @@ impl IntoDeserializer<'_, Error> for NodeDeserializer<'_> {
     }
 }
 
+/// Visits a plain scalar as the type that its text implies.
 fn visit_plain<'de, V: Visitor<'de>>(text: &str, visitor: V) -> Result<V::Value, Error> {
+    match text {
+        "true" | "True" | "TRUE" => visitor.visit_bool(true),
+        "false" | "False" | "FALSE" => visitor.visit_bool(false),
+        ".nan" | ".NaN" | ".NAN" => visitor.visit_f64(f64::NAN),
+        _ => visit_number_or_string(text, visitor),
+    }
+}
+
+fn visit_number_or_string<'de, V: Visitor<'de>>(text: &str, visitor: V) -> Result<V::Value, Error> {
     let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
     let is_negative = text.starts_with('-');
-    match (text, unsigned) {
-        ("true" | "True" | "TRUE", _) => visitor.visit_bool(true),
-        ("false" | "False" | "FALSE", _) => visitor.visit_bool(false),
-        (".nan" | ".NaN" | ".NAN", _) => visitor.visit_f64(f64::NAN),
-        (_, ".inf" | ".Inf" | ".INF") => visitor.visit_f64(if is_negative {
+    if matches!(unsigned, ".inf" | ".Inf" | ".INF") {
+        let infinity = if is_negative {
             f64::NEG_INFINITY
         } else {
             f64::INFINITY
-        }),
-        // `007` is octal in YAML 1.1 and decimal in YAML 1.2, so it stays a string.
-        _ if unsigned.len() > 1
-            && unsigned.starts_with('0')
-            && unsigned.bytes().all(|b| b.is_ascii_digit()) =>
-        {
-            visitor.visit_str(text)
-        }
-        _ => {
-            match parse_digits(unsigned).map(|number| if is_negative { -number } else { number }) {
-                Some(number) => match (u64::try_from(number), i64::try_from(number)) {
-                    (Ok(number), _) => visitor.visit_u64(number),
-                    (_, Ok(number)) => visitor.visit_i64(number),
-                    _ => visitor.visit_i128(number),
-                },
-                None => match text.parse::<f64>() {
-                    Ok(number) if number.is_finite() => visitor.visit_f64(number),
-                    _ => visitor.visit_str(text),
-                },
-            }
-        }
+        };
+        return visitor.visit_f64(infinity);
+    }
+
+    // `007` is octal in YAML 1.1 and decimal in YAML 1.2, so it stays a string.
+    let has_leading_zero = unsigned.len() > 1 && unsigned.starts_with('0');
+    if has_leading_zero && unsigned.bytes().all(|byte| byte.is_ascii_digit()) {
+        return visitor.visit_str(text);
+    }
+
+    if let Some(magnitude) = parse_digits(unsigned) {
+        let number = if is_negative { -magnitude } else { magnitude };
+        return visit_integer(number, visitor);
+    }
+    match text.parse::<f64>() {
+        Ok(number) if number.is_finite() => visitor.visit_f64(number),
+        _ => visitor.visit_str(text),
+    }
+}
+
+/// Visits an integer with 64 bits if it fits, because few visitors support more.
+fn visit_integer<'de, V: Visitor<'de>>(number: i128, visitor: V) -> Result<V::Value, Error> {
+    if let Ok(number) = u64::try_from(number) {
+        visitor.visit_u64(number)
+    } else if let Ok(number) = i64::try_from(number) {
+        visitor.visit_i64(number)
+    } else {
+        visitor.visit_i128(number)
     }
 }
 
@@ -181,9 +196,10 @@ fn parse_digits(text: &str) -> Option<i128> {
         Some(("0b", digits)) => (2, digits),
         _ => (10, text),
     };
-    i128::from_str_radix(digits, radix)
-        .ok()
-        .filter(|_| !digits.starts_with(['+', '-']))
+    if digits.starts_with(['+', '-']) {
+        return None;
+    }
+    i128::from_str_radix(digits, radix).ok()
 }
 
 #[cfg(test)]

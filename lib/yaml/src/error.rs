@@ -64,9 +64,10 @@ impl fmt::Display for Error {
             write!(f, "{}: ", self.path.strip_prefix('.').unwrap_or(&self.path))?;
         }
         f.write_str(&self.message)?;
-        self.position.map_or(Ok(()), |Position { line, column }| {
-            write!(f, " at line {line} column {column}")
-        })
+        if let Some(Position { line, column }) = self.position {
+            write!(f, " at line {line} column {column}")?;
+        }
+        Ok(())
     }
 }
 

@@ -7,14 +7,20 @@ use serde::de::Error as _;
 
 use crate::{
     error::{Error, Position},
-    tree::{self, Content, Node, VALUES_MAX},
+    tree::{self, Content, Node, VALUES_MAX, map_entries},
 };
 
 /// The structure of a document, with the positions of its values.
 pub struct Outline {
     root: Node,
-    /// The name and the byte range of each custom tag, by the position of its scalar.
-    tags: BTreeMap<Position, (&'static str, Range<usize>)>,
+    /// The custom tags by the positions of their scalars.
+    tags: BTreeMap<Position, CustomTag>,
+}
+
+struct CustomTag {
+    name: &'static str,
+    /// The bytes of the tag in the text.
+    range: Range<usize>,
 }
 
 /// A scalar with a custom tag.
@@ -39,16 +45,21 @@ impl Outline {
     pub fn parse(text: &str, allowed: &[&'static str]) -> Result<Self, Error> {
         let mut tags = BTreeMap::new();
         let root = tree::parse_with(text, VALUES_MAX, |event, span| {
+            let Event::Scalar { tag, style, .. } = event else {
+                return;
+            };
             // An omitted value has no position of its own.
-            if let Event::Scalar { tag, style, .. } = event
-                && !matches!(style, ScalarStyle::Plain { implicit: true, .. })
-                && let Some(range) = span.tag_span().and_then(|span| span.byte_range())
-                && let Some(name) = allowed
-                    .iter()
-                    .find(|name| text.get(range.clone()) == Some(**name))
-            {
+            if matches!(style, ScalarStyle::Plain { implicit: true, .. }) {
+                return;
+            }
+            let Some(range) = span.tag_span().and_then(|span| span.byte_range()) else {
+                return;
+            };
+
+            let tag_text = text.get(range.clone());
+            if let Some(&name) = allowed.iter().find(|name| tag_text == Some(**name)) {
                 *tag = None;
-                tags.insert(tree::position(&span.start), (*name, range));
+                tags.insert(tree::position(&span.start), CustomTag { name, range });
             }
         })?;
         Ok(Self { root, tags })
@@ -57,7 +68,7 @@ impl Outline {
     /// Replaces the custom tags with spaces. `text` must be the text that was parsed.
     pub fn remove_tags(&self, text: &str) -> String {
         let mut text = text.to_owned();
-        for (_, range) in self.tags.values() {
+        for CustomTag { range, .. } in self.tags.values() {
             text.replace_range(range.clone(), &" ".repeat(range.len()));
         }
         text
@@ -68,32 +79,32 @@ impl Outline {
     /// # Errors
     /// A key has a custom tag, or the result needs more than `bytes_max` bytes.
     pub fn tagged(&self, mut bytes_max: usize) -> Result<Vec<Tagged>, Error> {
-        let mut found = Vec::new();
-        self.collect(&self.root, &mut String::new(), &mut bytes_max, &mut found)?;
-        Ok(found)
+        let mut tagged = Vec::new();
+        self.collect(&self.root, &mut String::new(), &mut bytes_max, &mut tagged)?;
+        Ok(tagged)
     }
 
+    /// Adds the tagged scalars in `node`, whose path is `pointer`. Subtracts their bytes from
+    /// `budget`.
     fn collect(
         &self,
         node: &Node,
         pointer: &mut String,
         budget: &mut usize,
-        found: &mut Vec<Tagged>,
+        tagged: &mut Vec<Tagged>,
     ) -> Result<(), Error> {
         let length = pointer.len();
         match &node.content {
             Content::Plain(text) | Content::String(text) => {
-                if let Some(&(tag, _)) = self.tags.get(&node.position) {
+                if let Some(tag) = self.tags.get(&node.position) {
                     let bytes = size_of::<Tagged>() + text.len() + length;
                     let too_large =
                         || Error::custom("the tags make this document too large").at(node.position);
                     *budget = budget.checked_sub(bytes).ok_or_else(too_large)?;
-                    let text = text.to_string();
-                    let pointer = pointer.clone();
-                    found.push(Tagged {
-                        tag,
-                        text,
-                        pointer,
+                    tagged.push(Tagged {
+                        tag: tag.name,
+                        text: text.to_string(),
+                        pointer: pointer.clone(),
                         line: node.position.line,
                     });
                 }
@@ -102,12 +113,12 @@ impl Outline {
                 for (index, item) in items.iter().enumerate() {
                     pointer.push('/');
                     pointer.push_str(&index.to_string());
-                    self.collect(item, pointer, budget, found)?;
+                    self.collect(item, pointer, budget, tagged)?;
                     pointer.truncate(length);
                 }
             }
             Content::Map(children) => {
-                for [key, value] in children.as_chunks::<2>().0 {
+                for [key, value] in map_entries(children) {
                     if self.tags.contains_key(&key.position) {
                         return Err(Error::custom("a key can't have a tag").at(key.position));
                     }
@@ -118,7 +129,7 @@ impl Outline {
                         .replace('/', "~1");
                     pointer.push('/');
                     pointer.push_str(&name);
-                    self.collect(value, pointer, budget, found)?;
+                    self.collect(value, pointer, budget, tagged)?;
                     pointer.truncate(length);
                 }
             }
@@ -133,11 +144,9 @@ impl Outline {
             Content::Map(children) => children,
             _ => &[],
         };
-        children
-            .as_chunks::<2>()
-            .0
+        map_entries(children)
             .iter()
-            .filter_map(|[key, value]| key.text().zip(value.text()))
+            .filter_map(|[key, value]| Some((key.text()?, value.text()?)))
     }
 
     /// Returns the line of the value at a path such as `routes.a.hosts[0]`. If there is no such
@@ -146,36 +155,46 @@ impl Outline {
         let mut node = &self.root;
         let mut line = self.root.position.line;
         let mut path = path;
-        while let Some((label, child, rest)) = descend(node, path) {
-            node = child;
-            line = label.position.line;
-            path = rest;
+        while let Some(step) = descend(node, path) {
+            node = step.child;
+            line = step.line;
+            path = step.rest;
         }
         line
     }
 }
 
-/// Follows the first segment of `path`. Returns the key or list item, its value, and the rest of
-/// the path.
-fn descend<'n, 'p>(node: &'n Node, path: &'p str) -> Option<(&'n Node, &'n Node, &'p str)> {
+/// The result of following one segment of a path.
+struct Step<'n, 'p> {
+    child: &'n Node,
+    /// The line of the key or the list item.
+    line: usize,
+    /// The path after the segment.
+    rest: &'p str,
+}
+
+/// Follows the first segment of `path`.
+fn descend<'n, 'p>(node: &'n Node, path: &'p str) -> Option<Step<'n, 'p>> {
     match &node.content {
         Content::List(items) => {
             let (index, rest) = path.strip_prefix('[')?.split_once(']')?;
             let item = items.get(index.parse::<usize>().ok()?)?;
-            Some((item, item, rest))
+            Some(Step {
+                child: item,
+                line: item.line(),
+                rest,
+            })
         }
         Content::Map(children) => {
             let path = path.strip_prefix('.').unwrap_or(path);
-            let entries = children
-                .as_chunks::<2>()
-                .0
-                .iter()
-                .filter_map(|[key, value]| {
-                    let rest = path.strip_prefix(key.text()?)?;
-                    (rest.is_empty() || rest.starts_with(['.', '['])).then_some((key, value, rest))
-                });
+            let steps = map_entries(children).iter().filter_map(|[key, child]| {
+                let rest = path.strip_prefix(key.text()?)?;
+                let line = key.line();
+                let is_whole_segment = rest.is_empty() || rest.starts_with(['.', '[']);
+                is_whole_segment.then_some(Step { child, line, rest })
+            });
             // Keys may contain dots, so the longest key wins.
-            entries.min_by_key(|(_, _, rest)| rest.len())
+            steps.min_by_key(|step| step.rest.len())
         }
         Content::Plain(_) | Content::String(_) => None,
     }

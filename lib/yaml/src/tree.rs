@@ -14,6 +14,8 @@ use crate::error::{Error, ErrorKind, Position};
 pub const VALUES_MAX: usize = 4_000_000;
 /// The maximum nesting depth, with aliases expanded. `serde_json` has the same limit.
 const DEPTH_MAX: usize = 128;
+/// The parser's anchor id for a node without an anchor.
+const NO_ANCHOR: usize = 0;
 
 /// A value. An alias shares the content of its anchor.
 #[derive(Clone)]
@@ -39,7 +41,10 @@ impl Node {
 
     /// True for null in any of its spellings, and for an omitted value.
     pub fn is_null(&self) -> bool {
-        matches!(&self.content, Content::Plain(text) if matches!(&**text, "" | "~" | "null" | "Null" | "NULL"))
+        match &self.content {
+            Content::Plain(text) => matches!(&**text, "" | "~" | "null" | "Null" | "NULL"),
+            _ => false,
+        }
     }
 
     /// Returns the text of a scalar.
@@ -64,13 +69,15 @@ pub enum Content {
     Map(Arc<[Node]>),
 }
 
+/// Returns the children of a [`Content::Map`] as pairs of key and value.
+pub(crate) fn map_entries(children: &[Node]) -> &[[Node; 2]] {
+    children.as_chunks().0
+}
+
 /// Parses a text with at most one document. An empty text is null.
 pub(crate) fn parse(text: &str) -> Result<Node, Error> {
-    parse_with(
-        text.strip_prefix('\u{feff}').unwrap_or(text),
-        VALUES_MAX,
-        |_, _| {},
-    )
+    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+    parse_with(text, VALUES_MAX, |_, _| {})
 }
 
 /// Parses a text with at most `values_max` values. `prepare` may change each event first.
@@ -80,12 +87,12 @@ pub(crate) fn parse_with(
     prepare: impl FnMut(&mut Event<'_>, &Span),
 ) -> Result<Node, Error> {
     check_characters(text)?;
-    let root = Builder {
+
+    let builder = Builder {
         values_max,
         ..Builder::default()
-    }
-    .read(text, prepare)?
-    .pop();
+    };
+    let root = builder.read(text, prepare)?.pop();
     Ok(root.unwrap_or_else(|| Node {
         position: Position { line: 1, column: 1 },
         content: Content::Plain("".into()),
@@ -99,12 +106,12 @@ pub(crate) fn parse_with(
 /// # Errors
 /// The text is not valid YAML, or exceeds a limit.
 pub fn parse_documents(text: &str) -> Result<Vec<Node>, Error> {
-    Builder {
+    let builder = Builder {
         values_max: VALUES_MAX,
         allows_several: true,
         ..Builder::default()
-    }
-    .read(text, |event, _| {
+    };
+    builder.read(text, |event, _| {
         if let Event::Scalar { tag, .. }
         | Event::SequenceStart { tag, .. }
         | Event::MappingStart { tag, .. } = event
@@ -122,14 +129,11 @@ fn check_characters(text: &str) -> Result<(), Error> {
     let Some(offset) = text.find(is_forbidden) else {
         return Ok(());
     };
+
     let before = &text[..offset];
     let line = before.matches('\n').count() + 1;
-    let column = before
-        .chars()
-        .rev()
-        .take_while(|char| *char != '\n')
-        .count()
-        + 1;
+    let last_line = before.rsplit('\n').next().unwrap_or_default();
+    let column = last_line.chars().count() + 1;
     Err(Error::custom("control characters are not allowed").at(Position { line, column }))
 }
 
@@ -153,6 +157,17 @@ struct Size {
     depth: usize,
 }
 
+impl Size {
+    const SCALAR: Self = Self {
+        values: 1,
+        depth: 0,
+    };
+    const EMPTY_COLLECTION: Self = Self {
+        values: 1,
+        depth: 1,
+    };
+}
+
 /// A list or map whose end was not read yet.
 struct OpenCollection {
     position: Position,
@@ -167,7 +182,7 @@ struct Builder {
     documents: Vec<Node>,
     /// True if the text may have several documents.
     allows_several: bool,
-    /// Complete nodes by the id of their anchor. The id 0 means no anchor.
+    /// Complete nodes by the id of their anchor.
     anchors: HashMap<usize, (Node, Size)>,
     values: usize,
     values_max: usize,
@@ -203,79 +218,48 @@ impl Builder {
                 ));
             }
             Event::Scalar {
-                value: text,
+                value,
                 style,
-                anchor_id: anchor,
+                anchor_id,
                 tag,
                 ..
             } => {
                 self.count_value()?;
-                let is_plain = match core_type(tag.as_deref())? {
-                    Some(name) => matches!(&*name, "null" | "bool" | "int" | "float"),
-                    None => matches!(style, ScalarStyle::Plain { .. }),
-                };
-
-                // The parser writes `~` for an omitted value.
-                let text = if matches!(style, ScalarStyle::Plain { implicit: true, .. }) {
-                    ""
-                } else {
-                    &*text
-                };
-                let content = if is_plain {
-                    Content::Plain
-                } else {
-                    Content::String
-                }(Arc::from(text));
-                self.attach(
-                    Node { position, content },
-                    Size {
-                        values: 1,
-                        depth: 0,
-                    },
-                    anchor,
-                );
+                let content = scalar_content(&value, style, tag.as_deref())?;
+                self.attach(Node { position, content }, Size::SCALAR, anchor_id);
             }
-            Event::Alias {
-                anchor_id: anchor, ..
-            } => {
-                let anchored = self.anchors.get(&anchor).cloned();
-                let (node, size) =
-                    anchored.ok_or_else(|| Error::custom("an alias is inside its anchor"))?;
-                self.values += size.values;
-                if self.values > self.values_max {
-                    return Err(Error::custom("the aliases make this document too large"));
-                }
-                self.check_depth(size.depth)?;
-                self.attach(node, size, 0);
-            }
-            Event::SequenceStart {
-                anchor_id: anchor,
-                tag,
-                ..
-            }
-            | Event::MappingStart {
-                anchor_id: anchor,
-                tag,
-                ..
-            } => {
+            Event::Alias { anchor_id, .. } => self.add_alias(anchor_id)?,
+            Event::SequenceStart { anchor_id, tag, .. }
+            | Event::MappingStart { anchor_id, tag, .. } => {
                 self.count_value()?;
                 self.check_depth(1)?;
                 core_type(tag.as_deref())?;
-                let size = Size {
-                    values: 1,
-                    depth: 1,
-                };
                 self.open.push(OpenCollection {
                     position,
-                    anchor,
+                    anchor: anchor_id,
                     children: Vec::new(),
-                    size,
+                    size: Size::EMPTY_COLLECTION,
                 });
             }
             Event::SequenceEnd { .. } => self.close(Content::List),
             Event::MappingEnd { .. } => self.close(Content::Map),
             _ => {}
         }
+        Ok(())
+    }
+
+    fn add_alias(&mut self, anchor: usize) -> Result<(), Error> {
+        let Some((node, size)) = self.anchors.get(&anchor).cloned() else {
+            return Err(Error::custom("an alias is inside its anchor"));
+        };
+
+        self.values += size.values;
+        if self.values > self.values_max {
+            return Err(Error::custom("the aliases make this document too large"));
+        }
+        self.check_depth(size.depth)?;
+
+        self.attach(node, size, NO_ANCHOR);
         Ok(())
     }
 
@@ -299,27 +283,19 @@ impl Builder {
     }
 
     fn close(&mut self, content: fn(Arc<[Node]>) -> Content) {
-        if let Some(OpenCollection {
-            position,
-            anchor,
-            children,
-            size,
-        }) = self.open.pop()
-        {
-            self.attach(
-                Node {
-                    position,
-                    content: content(children.into()),
-                },
-                size,
-                anchor,
-            );
-        }
+        let Some(collection) = self.open.pop() else {
+            return;
+        };
+        let node = Node {
+            position: collection.position,
+            content: content(collection.children.into()),
+        };
+        self.attach(node, collection.size, collection.anchor);
     }
 
     /// Adds a complete node to its parent.
     fn attach(&mut self, node: Node, size: Size, anchor: usize) {
-        if anchor > 0 {
+        if anchor != NO_ANCHOR {
             self.anchors.insert(anchor, (node.clone(), size));
         }
         match self.open.last_mut() {
@@ -333,17 +309,32 @@ impl Builder {
     }
 }
 
+/// Returns the content of a scalar. Its tag, or else its style, decides whether it is a string.
+fn scalar_content(text: &str, style: ScalarStyle, tag: Option<&Tag>) -> Result<Content, Error> {
+    let is_plain = match core_type(tag)? {
+        Some(name) => matches!(&*name, "null" | "bool" | "int" | "float"),
+        None => matches!(style, ScalarStyle::Plain { .. }),
+    };
+
+    // The parser writes `~` for an omitted value.
+    let is_omitted = matches!(style, ScalarStyle::Plain { implicit: true, .. });
+    let text = if is_omitted { "" } else { text };
+    if is_plain {
+        Ok(Content::Plain(text.into()))
+    } else {
+        Ok(Content::String(text.into()))
+    }
+}
+
 /// Returns the name in a standard tag, such as `str` for `!!str`. Custom tags are errors.
 fn core_type(tag: Option<&Tag>) -> Result<Option<Cow<'_, str>>, Error> {
     let Some(tag) = tag else { return Ok(None) };
-    let unsupported = || {
-        Error::custom(format_args!(
+    match tag.suffix_in_namespace("tag:yaml.org,2002:") {
+        Some(name) => Ok(Some(name)),
+        None => Err(Error::custom(format_args!(
             "the tag {tag} is not supported: put the value in quotes"
-        ))
-    };
-    tag.suffix_in_namespace("tag:yaml.org,2002:")
-        .map(Some)
-        .ok_or_else(unsupported)
+        ))),
+    }
 }
 
 #[cfg(test)]

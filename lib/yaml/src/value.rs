@@ -67,14 +67,16 @@ impl<'de> Visitor<'de> for ValueBuilder<'_> {
     }
 
     fn visit_i128<E: Error>(self, value: i128) -> Result<Value, E> {
-        self.consume(0)
-            .and_then(|()| self.substitute(Value::from(value as f64)))
+        self.consume::<E>(0)?;
+        self.substitute(Value::from(value as f64))
     }
 
     fn visit_f64<E: Error>(self, value: f64) -> Result<Value, E> {
         self.consume::<E>(0)?;
-        Number::from_f64(value)
-            .map_or_else(|| self.substitute(Value::Null), |number| Ok(number.into()))
+        match Number::from_f64(value) {
+            Some(number) => Ok(number.into()),
+            None => self.substitute(Value::Null),
+        }
     }
 
     fn visit_str<E: Error>(self, value: &str) -> Result<Value, E> {
@@ -87,23 +89,23 @@ impl<'de> Visitor<'de> for ValueBuilder<'_> {
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut from: A) -> Result<Value, A::Error> {
         self.consume(0)?;
-        let mut all = Vec::new();
-        while let Some(one) = from.next_element_seed(self)? {
-            all.push(one);
+        let mut items = Vec::new();
+        while let Some(item) = from.next_element_seed(self)? {
+            items.push(item);
         }
-        Ok(Value::Array(all))
+        Ok(Value::Array(items))
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut from: A) -> Result<Value, A::Error> {
         self.consume(0)?;
-        let mut all = Map::new();
+        let mut map = Map::new();
         while let Some(key) = from.next_key::<String>()? {
-            (self.charge)(key.len(), all.is_empty()).map_err(A::Error::custom)?;
-            if !self.allows_duplicates && all.contains_key(&key) {
+            (self.charge)(key.len(), map.is_empty()).map_err(A::Error::custom)?;
+            if !self.allows_duplicates && map.contains_key(&key) {
                 return Err(A::Error::custom(format!("the key {key:?} occurs twice")));
             }
-            all.insert(key, from.next_value_seed(self)?);
+            map.insert(key, from.next_value_seed(self)?);
         }
-        Ok(Value::Object(all))
+        Ok(Value::Object(map))
     }
 }
