@@ -253,9 +253,9 @@ mod tests {
         commands[1]
             .contexts
             .insert("two".to_owned(), Context::default());
-        commands
-            .iter()
-            .for_each(|contexts| contexts.save(&link).unwrap());
+        for contexts in &commands {
+            contexts.save(&link).unwrap();
+        }
 
         let names: Vec<String> = Contexts::load(&file)
             .unwrap()

@@ -39,9 +39,15 @@ async fn run_case(case: &str) {
             .await;
             assert_eq!(results.len(), 0);
         }
-        "plain task" => drop(tokio::spawn(async { bug() }).await),
-        "plain thread" => drop(catch(|| std::thread::spawn(bug).join())),
-        "helper of a plain task" => drop(tokio::spawn(spawn_blocking(bug)).await),
+        "plain task" => {
+            let _ = tokio::spawn(async { bug() }).await;
+        }
+        "plain thread" => {
+            let _ = catch(|| std::thread::spawn(bug).join());
+        }
+        "helper of a plain task" => {
+            let _ = tokio::spawn(spawn_blocking(bug)).await;
+        }
         "after a caught panic" => {
             drop(catch(bug));
             bug();
@@ -56,7 +62,9 @@ async fn run_case(case: &str) {
             base::stderr::start().unwrap();
             bug();
         }
-        "vital part" => drop(catch_future(abort_on_panic(Box::pin(async { bug() }))).await),
+        "vital part" => {
+            let _ = catch_future(abort_on_panic(Box::pin(async { bug() }))).await;
+        }
         other => unreachable!("{other}"),
     }
 }

@@ -17,6 +17,8 @@ const INDENT: usize = 2;
 /// The maximum length of a key that is written in front of its colon, in characters. The limit in
 /// YAML 1.2 is 1,024 (section 7.4.2); quotes and escapes make a key longer.
 const SHORT_KEY_MAX: usize = 100;
+/// The words that some parsers read as a boolean or null, in upper or lower case.
+const RESERVED_WORDS: [&str; 9] = ["y", "n", "yes", "no", "on", "off", "true", "false", "null"];
 
 /// Serializes a value as a YAML document.
 ///
@@ -43,47 +45,60 @@ pub fn word(text: &str) -> String {
 /// Writes the value after `key:` or `-`. A scalar is written in the same line. A map or list starts
 /// in the next line.
 fn write(value: &RawValue, indent: usize, to: &mut String) -> serde_json::Result<()> {
-    match value.get() {
-        json if json.starts_with('{') => {
-            let fields = serde_json::Deserializer::from_str(json).deserialize_map(FieldsVisitor)?;
-            if fields.is_empty() {
-                to.push_str(" {}");
-            }
-            for (key, value) in fields {
-                new_line(indent, to);
-                let key = word(&key);
-                if key.chars().count() > SHORT_KEY_MAX {
-                    to.push_str("? ");
-                    to.push_str(&key);
-                    new_line(indent, to);
-                } else {
-                    to.push_str(&key);
-                }
-                to.push(':');
-                write(value, indent + INDENT, to)?;
+    let json = value.get();
+    match json.chars().next() {
+        Some('{') => write_map(json, indent, to)?,
+        Some('[') => write_list(json, indent, to)?,
+        Some('"') => {
+            let text: String = serde_json::from_str(json)?;
+            if is_block(&text) {
+                write_block(&text, indent, to);
+            } else {
+                to.extend([" ", &word(&text)]);
             }
         }
-        json if json.starts_with('[') => {
-            let items: Vec<&RawValue> = serde_json::from_str(json)?;
-            if items.is_empty() {
-                to.push_str(" []");
-            }
-            for item in items {
-                new_line(indent, to);
-                to.push('-');
-                let start = to.len();
-                write(item, indent + INDENT, to)?;
-                // Write the first field of a map in the same line as the dash.
-                if to[start..].starts_with('\n') {
-                    to.replace_range(start..start + 1 + indent + INDENT, " ");
-                }
-            }
+        _ => to.extend([" ", json]),
+    }
+    Ok(())
+}
+
+fn write_map(json: &str, indent: usize, to: &mut String) -> serde_json::Result<()> {
+    let fields = serde_json::Deserializer::from_str(json).deserialize_map(FieldsVisitor)?;
+    if fields.is_empty() {
+        to.push_str(" {}");
+    }
+
+    for (key, value) in fields {
+        new_line(indent, to);
+        let key = word(&key);
+        if key.chars().count() > SHORT_KEY_MAX {
+            to.push_str("? ");
+            to.push_str(&key);
+            new_line(indent, to);
+        } else {
+            to.push_str(&key);
         }
-        json if json.starts_with('"') => match serde_json::from_str::<String>(json)? {
-            text if is_block(&text) => write_block(&text, indent, to),
-            text => to.extend([" ", &word(&text)]),
-        },
-        literal => to.extend([" ", literal]),
+        to.push(':');
+        write(value, indent + INDENT, to)?;
+    }
+    Ok(())
+}
+
+fn write_list(json: &str, indent: usize, to: &mut String) -> serde_json::Result<()> {
+    let items: Vec<&RawValue> = serde_json::from_str(json)?;
+    if items.is_empty() {
+        to.push_str(" []");
+    }
+
+    for item in items {
+        new_line(indent, to);
+        to.push('-');
+        let start = to.len();
+        write(item, indent + INDENT, to)?;
+        // Write the first field of a map in the same line as the dash.
+        if to[start..].starts_with('\n') {
+            to.replace_range(start..start + 1 + indent + INDENT, " ");
+        }
     }
     Ok(())
 }
@@ -110,22 +125,13 @@ fn new_line(indent: usize, to: &mut String) {
 
 /// Returns true if every parser reads the unquoted scalar as a string, wherever it occurs.
 fn is_plain(text: &str) -> bool {
-    let is_inner = |char: char| char.is_ascii_alphanumeric() || "_-./@%+=~".contains(char);
-    // Apart from these, words that begin with a letter or slash are never numbers or dates.
-    let is_reserved = |word: &str| {
-        ["y", "n", "yes", "no", "on", "off", "true", "false", "null"]
-            .iter()
-            .any(|reserved| word.eq_ignore_ascii_case(reserved))
-    };
     match text.chars().next() {
+        // Words that begin with a letter or slash are never numbers or dates.
         Some(first) if first.is_ascii_alphabetic() || first == '/' => {
-            !is_reserved(text)
-                && text.split(' ').all(|word| {
-                    // A colon is syntax only before a space or at the end.
-                    !word.is_empty()
-                        && !word.ends_with(':')
-                        && word.chars().all(|char| is_inner(char) || char == ':')
-                })
+            let is_reserved = RESERVED_WORDS
+                .iter()
+                .any(|reserved| text.eq_ignore_ascii_case(reserved));
+            !is_reserved && text.split(' ').all(is_plain_word)
         }
         // `10.0.0.1:80` is not a number either, not even in base 60.
         Some(first) if first.is_ascii_digit() => {
@@ -133,6 +139,12 @@ fn is_plain(text: &str) -> bool {
         }
         _ => false,
     }
+}
+
+/// Returns true for a word without YAML syntax. A colon is syntax only at the end of a word.
+fn is_plain_word(word: &str) -> bool {
+    let is_allowed = |char: char| char.is_ascii_alphanumeric() || "_-./@%+=~:".contains(char);
+    !word.is_empty() && !word.ends_with(':') && word.chars().all(is_allowed)
 }
 
 /// Returns true for a number with a unit of time, such as `30s`. No parser reads it as a number.
@@ -163,28 +175,34 @@ fn quoted(text: &str) -> String {
 /// Returns true if the character may occur unescaped in YAML (YAML 1.2, section 5.1) and is not a
 /// line break in YAML 1.1.
 fn is_printable(char: char) -> bool {
-    matches!(char, ' '..='~' | '\u{a0}'..='\u{2027}' | '\u{202a}'..='\u{d7ff}' | '\u{e000}'..='\u{fefe}'
-        | '\u{ff00}'..='\u{fffd}' | '\u{10000}'..='\u{10ffff}')
+    matches!(
+        char,
+        ' '..='~'
+            | '\u{a0}'..='\u{2027}'
+            | '\u{202a}'..='\u{d7ff}'
+            | '\u{e000}'..='\u{fefe}'
+            | '\u{ff00}'..='\u{fffd}'
+            | '\u{10000}'..='\u{10ffff}'
+    )
 }
 
 /// Returns true for multi-line strings such as PEM that a literal block scalar preserves exactly.
 fn is_block(text: &str) -> bool {
     let lines = text.strip_suffix('\n').unwrap_or(text);
-    text.contains('\n')
-        && lines.split('\n').all(|line| {
-            !line.is_empty()
-                && !line.starts_with(' ')
-                && !line.ends_with(' ')
-                && line.chars().all(is_printable)
-        })
+    text.contains('\n') && lines.split('\n').all(is_block_line)
+}
+
+fn is_block_line(line: &str) -> bool {
+    let is_padded = line.starts_with(' ') || line.ends_with(' ');
+    !line.is_empty() && !is_padded && line.chars().all(is_printable)
 }
 
 /// Writes a string as a literal block scalar (YAML 1.2, section 8.1.2).
 fn write_block(text: &str, indent: usize, to: &mut String) {
     to.push_str(if text.ends_with('\n') { " |" } else { " |-" });
-    for text in text.lines() {
+    for line in text.lines() {
         new_line(indent.max(INDENT), to);
-        to.push_str(text);
+        to.push_str(line);
     }
 }
 
@@ -316,7 +334,12 @@ url: https://a.example:80/b c
         #[test]
         fn texts_never_change_their_type(
             text in prop_oneof![
-                ".{0,20}", "[-+.0-9:_eExXobT]{1,8}", "[a-zA-Z~<=]{1,5}", "[a-c \n:#'\"-]{0,12}", "[a-z]{90,1200}", "([0-9]{1,3}\\.){3}[0-9]:[0-9]{1,3}",
+                ".{0,20}",
+                "[-+.0-9:_eExXobT]{1,8}",
+                "[a-zA-Z~<=]{1,5}",
+                "[a-c \n:#'\"-]{0,12}",
+                "[a-z]{90,1200}",
+                "([0-9]{1,3}\\.){3}[0-9]:[0-9]{1,3}",
             ]
         ) {
             let value = json!({ &text: [text, {"a": [text], &text: {"b": text}}] });
