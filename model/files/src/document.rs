@@ -23,13 +23,12 @@ impl Origins {
     /// Adds the file and line to an error of the form `PATH: MESSAGE`, if it is about a part of the
     /// document.
     pub fn locate_error(&self, error: &str) -> String {
-        match error
-            .split_once(": ")
-            .and_then(|(path, _)| self.locate(path))
+        if let Some((path, _)) = error.split_once(": ")
+            && let Some(location) = self.locate(path)
         {
-            Some(location) => format!("{location}: {error}"),
-            None => error.to_owned(),
+            return format!("{location}: {error}");
         }
+        error.to_owned()
     }
 
     /// Returns `FILE:LINE` for a path. `None` if its object is not in the document.
@@ -57,10 +56,14 @@ pub struct MergedDocument {
 
 /// Reads files, folders and standard input (`-`), and returns them as one JSON document. Without
 /// paths, there is no document.
+///
+/// # Errors
+/// Fails if a file is unreadable or invalid, if files conflict, or if a `--value` is unused.
 pub fn document(paths: &[String], options: &ValueOptions) -> Result<MergedDocument, Error> {
     if paths.is_empty() {
         return Ok(MergedDocument::default());
     }
+
     let mut merger = Merger {
         values: Values::read(options)?,
         ..Merger::default()
@@ -68,7 +71,11 @@ pub fn document(paths: &[String], options: &ValueOptions) -> Result<MergedDocume
     let mut seen = BTreeSet::new();
     for path in paths {
         for file in folder::files(path, &mut merger.problems)? {
-            if file != "-" && std::fs::canonicalize(&file).is_ok_and(|real| !seen.insert(real)) {
+            let is_repeated = match std::fs::canonicalize(&file) {
+                Ok(real_path) if file != "-" => !seen.insert(real_path),
+                _ => false,
+            };
+            if is_repeated {
                 merger.problems.push(format!(
                     "{file}: the file was given twice: name either the file or its folder, once"
                 ));
@@ -86,22 +93,19 @@ pub fn document(paths: &[String], options: &ValueOptions) -> Result<MergedDocume
         });
     }
     if let Some(name) = merger.values.unused.first() {
-        return Err(
-            Error::usage(format!("--value {name}: no document uses this value")).hint(format!(
-                "write `!value {name}` or `!sub \"${{{name}}}\"` in a document, or correct the name"
-            )),
+        let message = format!("--value {name}: no document uses this value");
+        let hint = format!(
+            "write `!value {name}` or `!sub \"${{{name}}}\"` in a document, or correct the name"
         );
+        return Err(Error::usage(message).hint(hint));
     }
 
     // A missing version is reported at the start of the first file.
-    merger
-        .origins
-        .by_path
-        .entry("version".to_owned())
-        .or_default();
+    let mut origins = merger.origins;
+    origins.by_path.entry("version".to_owned()).or_default();
     Ok(MergedDocument {
         json: Some(Value::Object(merger.document).to_string()),
-        origins: merger.origins,
+        origins,
     })
 }
 
@@ -121,6 +125,7 @@ impl Merger {
             self.problems
                 .push(format!("{}: the document is empty", file.name));
         }
+
         for source in sources {
             match self.parse(&source) {
                 Ok(fields) => {
@@ -141,76 +146,70 @@ impl Merger {
             let located = |problem: &str| format!("{}:{}: {problem}", source.name, scalar.line);
             match self.values.resolve(&scalar) {
                 Ok(value) => {
-                    let field = document.pointer_mut(&scalar.pointer);
-                    *field.ok_or_else(|| located("a value can't be used here"))? = value;
+                    let Some(field) = document.pointer_mut(&scalar.pointer) else {
+                        return Err(located("a value can't be used here"));
+                    };
+                    *field = value;
                 }
-                Err(problem)
-                    if self.values.is_over_budget() || self.problems.len() >= PROBLEMS_MAX =>
-                {
-                    return Err(located(&problem));
-                }
-                Err(problem) => self.problems.push(located(&problem)),
-            }
-        }
-        match document {
-            Value::Object(fields) => {
-                match fields.keys().find(|field| field.len() > FIELD_BYTES_MAX) {
-                    Some(field) => Err(format!(
-                        "{}: {field:.20}…: there is no such field",
-                        source.locate(field)
-                    )),
-                    None => Ok(fields),
+                Err(problem) => {
+                    if self.values.is_over_budget() || self.problems.len() >= PROBLEMS_MAX {
+                        return Err(located(&problem));
+                    }
+                    self.problems.push(located(&problem));
                 }
             }
-            _ => Err(format!(
-                "{}: the document must be a map: version, upstreams, routes, …",
-                source.locate("")
-            )),
         }
+
+        let Value::Object(fields) = document else {
+            let location = source.locate("");
+            return Err(format!(
+                "{location}: the document must be a map: version, upstreams, routes, …"
+            ));
+        };
+        if let Some(field) = fields.keys().find(|field| field.len() > FIELD_BYTES_MAX) {
+            let location = source.locate(field);
+            return Err(format!("{location}: {field:.20}…: there is no such field"));
+        }
+        Ok(fields)
     }
 
     /// Adds a top-level field of `source`, which will be the next entry of `origins.sources`.
     fn add_field(&mut self, source: &Source, field: String, value: Value) {
         let index = self.origins.sources.len();
         let mut conflicts = Vec::new();
-        match (
-            self.document.entry(field.clone()).or_insert(Value::Null),
-            value,
-        ) {
-            (known @ Value::Null, value) => {
+        let merged = self.document.entry(field.clone()).or_insert(Value::Null);
+        match (merged, value) {
+            (merged @ Value::Null, value) => {
                 for name in value.as_object().into_iter().flat_map(Map::keys) {
                     self.origins
                         .by_path
                         .insert(format!("{field}.{name}"), index);
                 }
                 self.origins.by_path.insert(field, index);
-                *known = value;
+                *merged = value;
             }
             // A kind without objects.
             (_, Value::Null) => {}
-            (Value::Object(known), Value::Object(objects)) => {
+            (Value::Object(merged), Value::Object(objects)) => {
                 for (name, object) in objects {
                     let path = format!("{field}.{name}");
-                    if known.insert(name, object).is_some() {
+                    if merged.insert(name, object).is_some() {
                         conflicts.push((path, "is also defined in"));
                     } else {
                         self.origins.by_path.insert(path, index);
                     }
                 }
             }
-            (known, value) if *known == value => {}
+            (merged, value) if *merged == value => {}
             _ => conflicts.push((field, "has another value in")),
         }
 
-        for (path, conflict) in conflicts
-            .into_iter()
-            .take(PROBLEMS_MAX.saturating_sub(self.problems.len()))
-        {
-            let other = self.origins.locate(&path).unwrap_or_default();
-            self.problems.push(format!(
-                "{}: {path} {conflict} {other}",
-                source.locate(&path)
-            ));
+        let room = PROBLEMS_MAX.saturating_sub(self.problems.len());
+        for (path, conflict) in conflicts.into_iter().take(room) {
+            let earlier = self.origins.locate(&path).unwrap_or_default();
+            let location = source.locate(&path);
+            self.problems
+                .push(format!("{location}: {path} {conflict} {earlier}"));
         }
     }
 }

@@ -9,8 +9,11 @@ const EXTENSIONS: [&str; 3] = ["yaml", "yml", "json"];
 /// The maximum nesting depth of directories. Guards against symlink loops.
 const DEPTH_MAX: usize = 16;
 
-/// Returns the documents in a directory and its subdirectories. Any other path is returned as it
-/// is. Files with doubtful names are added to `problems`.
+/// Returns the documents in a directory and its subdirectories. Any other path is returned
+/// unchanged. Files with doubtful names are added to `problems`.
+///
+/// # Errors
+/// The same as for [`list`].
 pub fn files(path: &str, problems: &mut Vec<String>) -> Result<Vec<String>, Error> {
     if path == "-" || !Path::new(path).is_dir() {
         return Ok(vec![path.to_owned()]);
@@ -28,6 +31,9 @@ pub fn files(path: &str, problems: &mut Vec<String>) -> Result<Vec<String>, Erro
 /// Adds the documents in `folder` to `files`, sorted by name. Hidden files and editor backups are
 /// ignored. Other files that look like documents are reported as problems: if they were ignored,
 /// `--prune` would delete their objects.
+///
+/// # Errors
+/// Fails if a directory can't be read, or is nested too deeply.
 pub fn list(
     folder: &Path,
     extensions: &[&str],
@@ -35,7 +41,6 @@ pub fn list(
     files: &mut Vec<String>,
     problems: &mut Vec<String>,
 ) -> Result<(), Error> {
-    let bad = |error: std::io::Error| Error::usage(format!("{}: {error}", folder.display()));
     if depth > DEPTH_MAX {
         return Err(Error::usage(format!(
             "{}: folders are nested more than {DEPTH_MAX} levels deep",
@@ -43,40 +48,26 @@ pub fn list(
         )));
     }
 
-    let entries = std::fs::read_dir(folder).and_then(|entries| {
-        entries
-            .map(|entry| entry.map(|entry| entry.path()))
-            .collect::<std::io::Result<Vec<PathBuf>>>()
-    });
-    let mut entries = entries.map_err(bad)?;
-    entries.sort();
+    let entries = sorted_entries(folder)
+        .map_err(|error| Error::usage(format!("{}: {error}", folder.display())))?;
     for path in entries {
-        let name = path
-            .file_name()
-            .unwrap_or_default()
-            .to_string_lossy()
-            .to_lowercase();
+        let file_name = path.file_name().unwrap_or_default();
+        let name = file_name.to_string_lossy().to_lowercase();
         if name.starts_with(['.', '#']) || name.ends_with('~') || name == "lost+found" {
             continue;
         }
 
-        let has_ending = |ending: &&str| {
-            name.strip_suffix(*ending)
-                .is_some_and(|stem| stem.ends_with('.'))
-        };
+        let mut suffixes = extensions.iter().map(|extension| format!(".{extension}"));
         if path.is_dir() {
             list(&path, extensions, depth + 1, files, problems)?;
-        } else if extensions.iter().any(has_ending) {
+        } else if suffixes.clone().any(|suffix| name.ends_with(&suffix)) {
             files.push(path.display().to_string());
         } else if !path.exists() {
             problems.push(format!(
                 "{}: the target of this link is missing",
                 path.display()
             ));
-        } else if extensions
-            .iter()
-            .any(|ending| name.contains(&format!(".{ending}")))
-        {
+        } else if suffixes.any(|suffix| name.contains(&suffix)) {
             problems.push(format!(
                 "{}: is this a document? Rename it to end with .yaml, .yml or .json, or to begin \
                  with a dot if not",
@@ -85,6 +76,15 @@ pub fn list(
         }
     }
     Ok(())
+}
+
+fn sorted_entries(folder: &Path) -> std::io::Result<Vec<PathBuf>> {
+    let mut paths = Vec::new();
+    for entry in std::fs::read_dir(folder)? {
+        paths.push(entry?.path());
+    }
+    paths.sort();
+    Ok(paths)
 }
 
 #[cfg(test)]

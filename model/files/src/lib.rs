@@ -74,11 +74,16 @@ pub fn is_stdin_read() -> bool {
 }
 
 /// Reads a file, or standard input for `-`.
+///
+/// # Errors
+/// Fails if the input is unreadable or not UTF-8, or if standard input was already read.
 pub fn read(path: &str) -> Result<String, Error> {
     if path != "-" {
         return std::fs::read_to_string(path).map_err(|error| Error::unreadable(path, &error));
     }
-    if IS_STDIN_READ.swap(true, Ordering::Relaxed) {
+
+    let was_read = IS_STDIN_READ.swap(true, Ordering::Relaxed);
+    if was_read {
         return Err(Error::usage(
             "only one option can be `-`, because standard input can only be read once",
         ));
@@ -87,6 +92,9 @@ pub fn read(path: &str) -> Result<String, Error> {
 }
 
 /// Parses YAML or JSON. `origin` is the name of the source for error messages.
+///
+/// # Errors
+/// Fails if the syntax is invalid, or if the text exceeds a limit.
 pub fn parse_text(origin: &str, text: &str) -> Result<Value, Error> {
     model::document::parse(text)
         .map_err(|violation| Error::invalid(format!("{origin}: {}", violation.message)))

@@ -25,13 +25,13 @@ pub struct Source {
 
 impl Source {
     /// Reads a file, or standard input for `-`.
+    ///
+    /// # Errors
+    /// The same as for [`read`].
     pub fn read(path: &str) -> Result<Self, Error> {
         let name = if path == "-" { "standard input" } else { path };
-        Ok(Self::new(
-            name,
-            0,
-            read(path)?.trim_start_matches('\u{feff}'),
-        ))
+        let text = read(path)?;
+        Ok(Self::new(name, 0, text.trim_start_matches('\u{feff}')))
     }
 
     fn new(name: &str, offset: usize, text: &str) -> Self {
@@ -44,6 +44,9 @@ impl Source {
     }
 
     /// Parses the text as YAML or JSON without tags.
+    ///
+    /// # Errors
+    /// Fails if the syntax is invalid, or if the text exceeds a limit.
     pub fn parse(&self) -> Result<Value, Error> {
         crate::parse_text(&self.name, &self.text)
     }
@@ -56,16 +59,21 @@ impl Source {
         let mut has_content = false;
         let mut is_after_directive = false;
         for (index, line) in self.text.split_inclusive('\n').enumerate() {
-            let after = |marker: &str| {
-                line.strip_prefix(marker)
-                    .filter(|rest| rest.is_empty() || rest.starts_with([' ', '\t', '\r', '\n']))
-            };
-            if after("---").is_some() && !std::mem::take(&mut is_after_directive) {
-                let previous = std::mem::replace(&mut current, Self::new(&self.name, index, ""));
-                documents.extend(std::mem::take(&mut has_content).then_some(previous));
+            let after_start = strip_marker(line, "---");
+            if after_start.is_some() {
+                // A directive belongs to the document that this marker begins.
+                if !is_after_directive {
+                    if has_content {
+                        documents.push(current);
+                    }
+                    current = Self::new(&self.name, index, "");
+                    has_content = false;
+                }
+                is_after_directive = false;
             }
 
-            let rest = after("---").or_else(|| after("...")).unwrap_or(line).trim();
+            let after_marker = after_start.or_else(|| strip_marker(line, "..."));
+            let rest = after_marker.unwrap_or(line).trim();
             if !has_content && line.starts_with('%') {
                 is_after_directive = true;
             } else if !rest.is_empty() && !rest.starts_with('#') {
@@ -73,7 +81,10 @@ impl Source {
             }
             current.text.push_str(line);
         }
-        documents.extend(has_content.then_some(current));
+
+        if has_content {
+            documents.push(current);
+        }
         documents
     }
 
@@ -82,15 +93,12 @@ impl Source {
         // With empty lines before the text, the parser's errors have the lines of the whole file.
         let (value, mut tagged) = parse_template(&self.text).map_err(|error| {
             let padded = "\n".repeat(self.offset) + self.text.as_str();
-            format!(
-                "{}: {}",
-                self.name,
-                parse_template(&padded).err().unwrap_or(error)
-            )
+            let error = parse_template(&padded).err().unwrap_or(error);
+            format!("{}: {error}", self.name)
         })?;
-        tagged
-            .iter_mut()
-            .for_each(|scalar| scalar.line += self.offset);
+        for scalar in &mut tagged {
+            scalar.line += self.offset;
+        }
         Ok((value, tagged))
     }
 
@@ -110,20 +118,24 @@ impl Source {
     /// Adds the file and line to a node's errors about the object at the path `object`, such as
     /// `routes.a`. The file has the fields of this object, or the output of `get`.
     pub fn locate_object_errors(&self, object: &str, errors: &mut [String]) {
-        let root = if self.parse().is_ok_and(|value| value.get("spec").is_some()) {
-            "spec"
-        } else {
-            ""
-        };
+        let has_spec = self.parse().is_ok_and(|value| value.get("spec").is_some());
+        let root = if has_spec { "spec" } else { "" };
         for error in errors {
-            let field = error
-                .split_once(": ")
-                .and_then(|(path, _)| path.strip_prefix(object));
-            if let Some(field) = field.filter(|field| field.is_empty() || field.starts_with('.')) {
-                *error = format!("{}: {error}", self.locate(&format!("{root}{field}")));
+            if let Some((path, _)) = error.split_once(": ")
+                && let Some(field) = path.strip_prefix(object)
+                && (field.is_empty() || field.starts_with('.'))
+            {
+                let location = self.locate(&format!("{root}{field}"));
+                *error = format!("{location}: {error}");
             }
         }
     }
+}
+
+/// Returns the rest of a line that begins with a document marker.
+fn strip_marker<'l>(line: &'l str, marker: &str) -> Option<&'l str> {
+    line.strip_prefix(marker)
+        .filter(|rest| rest.is_empty() || rest.starts_with([' ', '\t', '\r', '\n']))
 }
 
 fn parse_template(text: &str) -> Result<(Value, Vec<Tagged>), String> {
@@ -132,10 +144,9 @@ fn parse_template(text: &str) -> Result<(Value, Vec<Tagged>), String> {
         Err(_) if TAGS.iter().any(|tag| text.contains(*tag)) => {
             let invalid = |error: yaml::Error| format!("the document is not valid YAML: {error}");
             let outline = Outline::parse(text, &TAGS).map_err(invalid)?;
-            Ok((
-                parse(&outline.remove_tags(text))?,
-                outline.tagged(DOCUMENT_BYTES_MAX).map_err(invalid)?,
-            ))
+            let value = parse(&outline.remove_tags(text))?;
+            let tagged = outline.tagged(DOCUMENT_BYTES_MAX).map_err(invalid)?;
+            Ok((value, tagged))
         }
         parsed => parsed.map(|value| (value, Vec::new())),
     }

@@ -35,7 +35,7 @@ impl ValueOptions {
 #[derive(Default)]
 pub(crate) struct Values {
     by_name: Map<String, Value>,
-    /// The numbers and booleans as they are written, such as `+49` or `1.10`.
+    /// The original text of numbers and booleans, such as `+49` or `1.10`.
     spellings: BTreeMap<String, String>,
     /// The names from `--value` that no document has used yet.
     pub(crate) unused: BTreeSet<String>,
@@ -54,6 +54,7 @@ impl Values {
                     "{file}: the file must be a map of names to values"
                 )));
             };
+
             values
                 .spellings
                 .retain(|name, _| !by_name.contains_key(name));
@@ -66,9 +67,11 @@ impl Values {
         }
 
         for option in &options.value {
-            let malformed =
-                || Error::usage(format!("--value {option:?} must have the form NAME=VALUE"));
-            let (name, text) = option.split_once('=').ok_or_else(malformed)?;
+            let Some((name, text)) = option.split_once('=') else {
+                return Err(Error::usage(format!(
+                    "--value {option:?} must have the form NAME=VALUE"
+                )));
+            };
             values.by_name.insert(name.to_owned(), parse_scalar(text));
             values.spellings.insert(name.to_owned(), text.to_owned());
             values.unused.insert(name.to_owned());
@@ -134,14 +137,16 @@ impl Values {
                     ));
                 }
                 _ => {
-                    let unknown =
-                        || format!("put the value {name:?} in quotes to use it in a text");
-                    result.push_str(self.spellings.get(name).ok_or_else(unknown)?);
+                    let spelling = self.spellings.get(name).ok_or_else(|| {
+                        format!("put the value {name:?} in quotes to use it in a text")
+                    })?;
+                    result.push_str(spelling);
                 }
             }
             self.charge(result.len() - length)?;
             template = rest;
         }
+
         result.push_str(template);
         Ok(result)
     }
@@ -150,10 +155,10 @@ impl Values {
 /// Parses the value of `--value`. It is never a list or map, because it may come from untrusted
 /// input, such as the name of a branch.
 fn parse_scalar(text: &str) -> Value {
-    let value = serde_json::from_str::<Value>(text)
-        .ok()
-        .filter(|value| value.is_i64() || value.is_u64() || value.is_boolean());
-    value.unwrap_or_else(|| Value::from(text))
+    match serde_json::from_str::<Value>(text) {
+        Ok(value) if value.is_i64() || value.is_u64() || value.is_boolean() => value,
+        _ => Value::from(text),
+    }
 }
 
 #[cfg(test)]
