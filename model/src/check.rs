@@ -62,6 +62,7 @@ fn count_max(kind: Kind) -> usize {
 }
 
 /// Collects violations.
+#[derive(Default)]
 struct Violations {
     list: Vec<Violation>,
     /// The path of the object that is being checked.
@@ -72,15 +73,16 @@ impl Violations {
     /// Adds a violation. `location` is the path within the current object; empty means the object
     /// itself.
     fn add(&mut self, location: impl fmt::Display, message: impl Into<String>) {
-        if !self.is_full() {
-            let location = location.to_string();
-            let dot = if location.is_empty() { "" } else { "." };
-            let path = format!("{}{dot}{location}", self.object);
-            self.list.push(Violation {
-                path,
-                message: message.into(),
-            });
+        if self.is_full() {
+            return;
         }
+
+        let location = location.to_string();
+        let dot = if location.is_empty() { "" } else { "." };
+        self.list.push(Violation {
+            path: format!("{}{dot}{location}", self.object),
+            message: message.into(),
+        });
     }
 
     /// Adds the error of a check, if there is one.
@@ -134,10 +136,7 @@ pub fn check_applied(
     change: &Change,
     catalog: &dyn PolicyCatalog,
 ) -> Vec<Violation> {
-    let mut violations = Violations {
-        list: Vec::new(),
-        object: String::new(),
-    };
+    let mut violations = Violations::default();
     for op in &change.ops {
         let Op::Put { kind, name, doc } = op else {
             continue;
@@ -154,19 +153,19 @@ pub fn check_applied(
         }
         check_object(after, *kind, name, &mut violations);
 
-        // In the Gateway API, all values are literal.
-        if !name.belongs_to_controller() {
-            variables::check(*kind, &value, catalog, &mut violations);
+        // The other rules don't apply to controllers. In the Gateway API, all values are literal.
+        if name.belongs_to_controller() {
+            continue;
         }
-        let has_origin =
-            matches!(kind, Kind::Route | Kind::TcpRoute) && value["kubernetes"].is_object();
-        if has_origin && !name.belongs_to_controller() {
+        variables::check(*kind, &value, catalog, &mut violations);
+        if matches!(kind, Kind::Route | Kind::TcpRoute) && value["kubernetes"].is_object() {
             violations.add(
                 "kubernetes",
                 "is only for the routes that a controller generates: delete it",
             );
         }
     }
+
     check_relations(after, change, catalog, &mut violations);
     violations.list
 }
@@ -178,10 +177,7 @@ pub fn check_restored(
     change: &Change,
     catalog: &dyn PolicyCatalog,
 ) -> Vec<Violation> {
-    let mut violations = Violations {
-        list: Vec::new(),
-        object: String::new(),
-    };
+    let mut violations = Violations::default();
     // Another floating IP may have taken the address.
     for name in change.put_names(Kind::FloatingIp) {
         violations.set_object(Kind::FloatingIp, name);
@@ -206,15 +202,16 @@ fn check_relations(
     tcp_route::check_upstreams(after, change, violations);
     overlap::check(after, change, violations);
     alias::check(after, change, violations);
+
     for kind in Kind::ALL {
         let count = after.count(kind);
-        let what = kind.plural();
+        let plural = kind.plural();
         let count_max = count_max(kind);
         if count > count_max {
-            violations.object = what.to_owned();
+            violations.object = plural.to_owned();
             violations.add(
                 "",
-                format!("there would be {count} {what}, but at most {count_max} are allowed"),
+                format!("there would be {count} {plural}, but at most {count_max} are allowed"),
             );
         }
     }
@@ -226,6 +223,7 @@ pub fn check_route_alone(object: &serde_json::Value) -> Vec<Violation> {
     let Ok(spec) = serde_json::from_value(object.clone()) else {
         return Vec::new();
     };
+
     let mut violations = Violations {
         list: Vec::new(),
         object: "route".to_owned(),
@@ -240,7 +238,7 @@ pub fn check_route_alone(object: &serde_json::Value) -> Vec<Violation> {
     violations.list
 }
 
-/// Checks the rules that concern only one object.
+/// Checks the rules that concern only one object. Returns `None` if the object is missing.
 fn check_object(
     config: &Config,
     kind: Kind,

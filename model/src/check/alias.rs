@@ -8,7 +8,7 @@ pub(super) fn check(after: &Config, change: &Change, violations: &mut Violations
         let Op::Put { kind, name, .. } = op else {
             continue;
         };
-        let (aliases, known) = match kind {
+        let (aliases, all_aliases) = match kind {
             Kind::Consumer if let Some(entry) = after.consumers.get(name) => {
                 (&entry.spec.aliases, &after.consumer_aliases)
             }
@@ -21,15 +21,16 @@ pub(super) fn check(after: &Config, change: &Change, violations: &mut Violations
             Kind::Consumer => after.consumers.contains_key(text),
             _ => after.groups.contains_key(text),
         };
+
         violations.set_object(*kind, name);
-        if let Some(holder) = find_other_holder(known, name.as_str(), name) {
+        if let Some(holder) = find_other_holder(all_aliases, name.as_str(), name) {
             violations.add("", format!("the name is an alias of the {kind} {holder}"));
         }
-        for (at, alias) in aliases.iter().enumerate() {
-            let location = format!("aliases[{at}]");
+        for (index, alias) in aliases.iter().enumerate() {
+            let location = format!("aliases[{index}]");
             if alias.contains(char::is_control) {
                 violations.add(location, "must have no line breaks or control characters");
-            } else if let Some(holder) = find_other_holder(known, alias, name) {
+            } else if let Some(holder) = find_other_holder(all_aliases, alias, name) {
                 violations.add(
                     location,
                     format!("{alias:?} is an alias of the {kind} {holder} already"),
@@ -42,6 +43,9 @@ pub(super) fn check(after: &Config, change: &Change, violations: &mut Violations
 }
 
 /// Returns the other object that has this alias.
-fn find_other_holder<'k>(known: &'k Aliases, alias: &str, name: &Name) -> Option<&'k Name> {
-    known.holders(alias).iter().find(|holder| *holder != name)
+fn find_other_holder<'k>(all_aliases: &'k Aliases, alias: &str, name: &Name) -> Option<&'k Name> {
+    all_aliases
+        .holders(alias)
+        .iter()
+        .find(|holder| *holder != name)
 }

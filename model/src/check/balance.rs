@@ -13,12 +13,12 @@ pub(super) fn check(upstream: &Upstream, violations: &mut Violations) {
     if let Some(sticky) = &upstream.sticky {
         check_sticky(sticky, violations);
     }
-    for (at, target) in upstream.targets.iter().enumerate() {
+    for (index, target) in upstream.targets.iter().enumerate() {
         if let Some(zone) = &target.zone
             && !zone.bytes().all(|byte| byte.is_ascii_graphic())
         {
             violations.add(
-                format!("targets[{at}].zone"),
+                format!("targets[{index}].zone"),
                 "must have only visible ASCII characters",
             );
         }
@@ -37,10 +37,11 @@ pub(super) fn check_key(location: &str, key: &HashKey, violations: &mut Violatio
 
 fn check_sticky(sticky: &Sticky, violations: &mut Violations) {
     violations.report("sticky.cookie", check_cookie_name(&sticky.cookie));
+
     let path = &sticky.path;
     // The characters that are allowed in the value of a cookie attribute (RFC 6265, section 4.1.1).
-    let good = |byte: u8| (b' '..=b'~').contains(&byte) && byte != b';';
-    if !path.starts_with('/') || !path.bytes().all(good) {
+    let is_allowed = |byte: u8| (b' '..=b'~').contains(&byte) && byte != b';';
+    if !path.starts_with('/') || !path.bytes().all(is_allowed) {
         violations.add(
             "sticky.path",
             format!(

@@ -14,6 +14,8 @@ use crate::{
 
 /// The maximum number of requests that one request of a client can cause.
 const REQUESTS_MAX: u32 = 1_000;
+/// The maximum length of a name in expressions.
+const NAME_BYTES_MAX: usize = 64;
 /// Reserved names: expression variables, and words that have a special meaning in logs.
 const RESERVED_NAMES: [&str; 7] = [
     "body", "caller", "now", "request", "respond", "response", "steps",
@@ -51,7 +53,6 @@ pub(super) fn check(compose: &Compose, route: &Route, violations: &mut Violation
     }
     check_names(compose, route, violations);
 
-    let known: Vec<&str> = steps.keys().map(String::as_str).collect();
     for (name, step) in steps {
         let location = format!("compose.steps.{name}");
         check_step(&location, step, violations);
@@ -59,35 +60,8 @@ pub(super) fn check(compose: &Compose, route: &Route, violations: &mut Violation
             format!("{location}.path"),
             path::check_placeholders(&step.path, route),
         );
-        for (at, other) in step.after.iter().enumerate().take(STEPS_MAX) {
-            let location = format!("{location}.after[{at}]");
-            if other == name {
-                violations.add(
-                    location,
-                    "is this step itself: write the names of other steps",
-                );
-            } else if !steps.contains_key(other) {
-                violations.add(location, unknown_word(other, &known));
-            }
-        }
-
-        if !step.is_safe()
-            && let Some(at) = route.matches_or_any().position(accepts_get)
-        {
-            let of = if route.matches.is_empty() {
-                "the route".to_owned()
-            } else {
-                format!("match[{at}]")
-            };
-            violations.add(
-                &location,
-                format!(
-                    "writes with {}, but {of} also takes GET, which must change nothing: set \
-                     match[{at}].methods to [POST], or safe to true if this request only reads",
-                    step.method
-                ),
-            );
-        }
+        check_predecessors(&location, name, step, compose, violations);
+        check_safety(&location, step, route, violations);
     }
 
     let requests: u32 = steps
@@ -121,6 +95,50 @@ pub(super) fn check(compose: &Compose, route: &Route, violations: &mut Violation
     }
 }
 
+/// Checks that `after` of the step `name` only names other steps.
+fn check_predecessors(
+    location: &str,
+    name: &str,
+    step: &Step,
+    compose: &Compose,
+    violations: &mut Violations,
+) {
+    for (index, predecessor) in step.after.iter().enumerate().take(STEPS_MAX) {
+        let location = format!("{location}.after[{index}]");
+        if predecessor == name {
+            violations.add(
+                location,
+                "is this step itself: write the names of other steps",
+            );
+        } else if !compose.steps.contains_key(predecessor) {
+            let step_names: Vec<&str> = compose.steps.keys().map(String::as_str).collect();
+            violations.add(location, unknown_word(predecessor, &step_names));
+        }
+    }
+}
+
+/// Refuses a step that writes if a safe request can trigger it.
+fn check_safety(location: &str, step: &Step, route: &Route, violations: &mut Violations) {
+    if step.is_safe() {
+        return;
+    }
+    let Some(index) = route.matches_or_any().position(accepts_get) else {
+        return;
+    };
+
+    let subject = if route.matches.is_empty() {
+        "the route".to_owned()
+    } else {
+        format!("match[{index}]")
+    };
+    let message = format!(
+        "writes with {}, but {subject} also takes GET, which must change nothing: set \
+         match[{index}].methods to [POST], or safe to true if this request only reads",
+        step.method
+    );
+    violations.add(location, message);
+}
+
 /// The maximum number of requests that a step can send.
 fn requests_max(step: &Step) -> u32 {
     step.each.as_ref().map_or(1, |each| each.max_calls)
@@ -138,25 +156,22 @@ fn accepts_get(matching: &Match) -> bool {
 /// Checks that no name in expressions is ambiguous.
 fn check_names(compose: &Compose, route: &Route, violations: &mut Violations) {
     let mut taken = BTreeMap::new();
-    for (at, matching) in route.matches.iter().enumerate() {
+    for (index, matching) in route.matches.iter().enumerate() {
         if let Some(PathMatch::Template(path)) = &matching.path {
-            let variables = template::variables(path);
-            taken.extend(
-                variables
-                    .map(|variable| (variable.name, format!("the variable of match[{at}].path"))),
-            );
+            for variable in template::variables(path) {
+                taken.insert(
+                    variable.name,
+                    format!("the variable of match[{index}].path"),
+                );
+            }
         }
     }
 
     for name in compose.steps.keys() {
         violations.report(format!("compose.steps.{name}"), check_name(name, &taken));
+        taken.insert(name.as_str(), format!("the step {name}"));
     }
-    taken.extend(
-        compose
-            .steps
-            .keys()
-            .map(|name| (name.as_str(), format!("the step {name}"))),
-    );
+
     for (name, step) in &compose.steps {
         if let Some(each) = &step.each {
             let location = format!("compose.steps.{name}.each.as");
@@ -166,24 +181,16 @@ fn check_names(compose: &Compose, route: &Route, violations: &mut Violations) {
 }
 
 fn check_name(name: &str, taken: &BTreeMap<&str, String>) -> Result<(), String> {
-    let is_word = name.len() <= 64
+    let is_word = name.len() <= NAME_BYTES_MAX
         && name.starts_with(|first: char| first.is_ascii_alphabetic())
         && name
             .bytes()
             .all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
     if !is_word {
-        let meant: String = name
-            .chars()
-            .map(|c| if c.is_ascii_alphanumeric() { c } else { '_' })
-            .collect();
         return Err(format!(
             "{name:?} can't be used in expressions: write letters, digits and _, beginning with a \
              letter, as {:?}",
-            meant
-                .trim_start_matches(|c: char| !c.is_ascii_alphabetic())
-                .chars()
-                .take(64)
-                .collect::<String>()
+            suggest_name(name)
         ));
     }
 
@@ -193,11 +200,20 @@ fn check_name(name: &str, taken: &BTreeMap<&str, String>) -> Result<(), String> 
         ));
     }
     match taken.get(name) {
-        Some(other) => Err(format!(
-            "{name:?} is already the name of {other}: use another name"
+        Some(owner) => Err(format!(
+            "{name:?} is already the name of {owner}: use another name"
         )),
         None => Ok(()),
     }
+}
+
+/// Returns a similar name that expressions can use.
+fn suggest_name(name: &str) -> String {
+    name.chars()
+        .skip_while(|c| !c.is_ascii_alphabetic())
+        .map(|c| if c.is_ascii_alphanumeric() { c } else { '_' })
+        .take(NAME_BYTES_MAX)
+        .collect()
 }
 
 fn check_step(location: &str, step: &Step, violations: &mut Violations) {
@@ -223,22 +239,21 @@ fn check_step(location: &str, step: &Step, violations: &mut Violations) {
         );
     }
     check_policies(&format!("{location}.policies"), &step.policies, violations);
-    for name in step
-        .headers
-        .keys()
-        .filter(|name| !name.eq_ignore_ascii_case("host"))
-    {
+    for name in step.headers.keys() {
+        if name.eq_ignore_ascii_case("host") {
+            continue;
+        }
         violations.report(
             format!("{location}.headers.{name}"),
             text::check_header_is_changeable(name),
         );
     }
 
-    for (at, name) in step.pick.iter().enumerate() {
-        violations.report(format!("{location}.pick[{at}]"), check_member(name));
+    for (index, name) in step.pick.iter().enumerate() {
+        violations.report(format!("{location}.pick[{index}]"), check_member(name));
     }
-    for (at, name) in step.send.iter().enumerate() {
-        let location = format!("{location}.send[{at}]");
+    for (index, name) in step.send.iter().enumerate() {
+        let location = format!("{location}.send[{index}]");
         match text::check_header_is_changeable(name) {
             Err(_) if name.eq_ignore_ascii_case("host") => {
                 violations.add(
@@ -253,6 +268,11 @@ fn check_step(location: &str, step: &Step, violations: &mut Violations) {
     if let Some(name) = step.each.as_ref().and_then(|each| each.add.as_ref()) {
         violations.report(format!("{location}.each.add"), check_member(name));
     }
+    check_error_handling(location, step, violations);
+}
+
+/// Checks that `default` and `pass_errors` of a step have an effect.
+fn check_error_handling(location: &str, step: &Step, violations: &mut Violations) {
     if step.default.is_some() && !step.optional && step.when.is_none() {
         violations.add(
             format!("{location}.default"),
@@ -260,15 +280,16 @@ fn check_step(location: &str, step: &Step, violations: &mut Violations) {
         );
     }
 
-    let why = match (step.optional, &step.each) {
-        (true, _) => Some("has no effect on an optional step: remove pass_errors or optional"),
-        (_, Some(_)) => {
-            Some("can't pass on the errors of several requests: remove pass_errors or each")
-        }
-        _ => None,
-    };
-    if let Some(why) = why.filter(|_| step.pass_errors) {
-        violations.add(format!("{location}.pass_errors"), why);
+    if !step.pass_errors {
+        return;
+    }
+    let location = format!("{location}.pass_errors");
+    if step.optional {
+        let message = "has no effect on an optional step: remove pass_errors or optional";
+        violations.add(location, message);
+    } else if step.each.is_some() {
+        let message = "can't pass on the errors of several requests: remove pass_errors or each";
+        violations.add(location, message);
     }
 }
 

@@ -11,29 +11,28 @@ use crate::{
 
 /// Checks the floating IP `name`, which has the address `ip` in the config after the change.
 pub(super) fn check(after: &Config, name: &Name, ip: IpAddr, violations: &mut Violations) {
-    // Too many objects are refused anyway, so the limit only bounds the cost.
-    let mut all = after.floating_ips.iter().take(FLOATING_IPS_MAX);
-    if ip.to_canonical() != ip {
-        violations.add(
-            "ip",
-            format!(
-                "is an IPv4-mapped IPv6 address: write {}",
-                ip.to_canonical()
-            ),
-        );
+    let canonical = ip.to_canonical();
+    let message = if canonical != ip {
+        format!("is an IPv4-mapped IPv6 address: write {canonical}")
     } else if let Some(class) = special_class(ip) {
-        violations.add(
-            "ip",
-            format!("{ip} is {class} address: use an unused address in the nodes' subnet"),
-        );
-    } else if let Some((other, _)) =
-        all.find(|(other, entry)| *other != name && entry.spec.ip == ip)
-    {
-        violations.add(
-            "ip",
-            format!("{ip} is also the address of the floating IP {other}"),
-        );
+        format!("{ip} is {class} address: use an unused address in the nodes' subnet")
+    } else if let Some(duplicate) = find_duplicate(after, name, ip) {
+        format!("{ip} is also the address of the floating IP {duplicate}")
+    } else {
+        return;
+    };
+    violations.add("ip", message);
+}
+
+/// Returns a floating IP other than `name` that has this address.
+fn find_duplicate<'c>(config: &'c Config, name: &Name, ip: IpAddr) -> Option<&'c Name> {
+    // Too many objects are refused anyway, so the limit only bounds the cost.
+    for (candidate, entry) in config.floating_ips.iter().take(FLOATING_IPS_MAX) {
+        if candidate != name && entry.spec.ip == ip {
+            return Some(candidate);
+        }
     }
+    None
 }
 
 /// Returns the class of an address that can't move between machines, with its article.
@@ -51,30 +50,33 @@ fn special_class(ip: IpAddr) -> Option<&'static str> {
 
 /// Returns a violation for each floating IP in `ops` that is the address of a member.
 pub fn floating_ips_of_members(ops: &[Op], cluster: &Cluster) -> Vec<Violation> {
-    let check = |op: &Op| {
-        let Op::Put {
-            kind: Kind::FloatingIp,
-            name,
-            doc,
-        } = op
-        else {
-            return None;
-        };
+    ops.iter()
+        .filter_map(|op| conflict_with_member(op, cluster))
+        .collect()
+}
 
-        let FloatingIp { ip } = serde_json::from_slice(doc).ok()?;
-        let (id, _) = cluster
-            .nodes
-            .iter()
-            .find(|(_, node)| has_address(node, ip))?;
-        Some(Violation {
-            path: format!("{}.{name}.ip", Kind::FloatingIp.plural()),
-            message: format!(
-                "{ip} is the address of node {}: use an unused address",
-                cluster.name_of(*id)
-            ),
-        })
+fn conflict_with_member(op: &Op, cluster: &Cluster) -> Option<Violation> {
+    let Op::Put {
+        kind: Kind::FloatingIp,
+        name,
+        doc,
+    } = op
+    else {
+        return None;
     };
-    ops.iter().filter_map(check).collect()
+
+    let FloatingIp { ip } = serde_json::from_slice(doc).ok()?;
+    let (id, _) = cluster
+        .nodes
+        .iter()
+        .find(|(_, node)| has_address(node, ip))?;
+    Some(Violation {
+        path: format!("{}.{name}.ip", Kind::FloatingIp.plural()),
+        message: format!(
+            "{ip} is the address of node {}: use an unused address",
+            cluster.name_of(*id)
+        ),
+    })
 }
 
 /// A node advertises a floating IP as its own address.
@@ -92,25 +94,23 @@ pub struct AdvertisedFloatingIp {
 /// # Errors
 /// Fails if its peer address or its admin address is a floating IP.
 pub fn member_addresses(node: &Node, config: &Config) -> Result<(), AdvertisedFloatingIp> {
-    match config
-        .floating_ips
-        .iter()
-        .find(|(_, entry)| has_address(node, entry.spec.ip))
-    {
-        Some((name, entry)) => Err(AdvertisedFloatingIp {
-            name: name.clone(),
-            ip: entry.spec.ip,
-        }),
-        None => Ok(()),
+    for (name, entry) in &config.floating_ips {
+        if has_address(node, entry.spec.ip) {
+            return Err(AdvertisedFloatingIp {
+                name: name.clone(),
+                ip: entry.spec.ip,
+            });
+        }
     }
+    Ok(())
 }
 
 /// True if the node is listed with this address. DNS names are not resolved.
 fn has_address(node: &Node, ip: IpAddr) -> bool {
-    let listed = [&node.address, &node.admin].into_iter();
-    listed
+    [&node.address, &node.admin]
+        .into_iter()
         .filter_map(|text| text.parse::<SocketAddr>().ok())
-        .any(|own| own.ip().to_canonical() == ip)
+        .any(|address| address.ip().to_canonical() == ip)
 }
 
 #[cfg(test)]

@@ -30,7 +30,8 @@ static PLACEHOLDER_IN_REGEX: LazyLock<Regex> = LazyLock::new(|| compile("/:[A-Za
 static FUTILE_COMPARISON: LazyLock<Regex> = LazyLock::new(|| {
     compile(
         r#"(?x) request\. (?:
-              (?<method> method \s* (?:[=!]=|in\s*\[) \s* ['"] (?:get|head|post|put|patch|delete|options) )
+              (?<method> method \s* (?:[=!]=|in\s*\[) \s* ['"]
+                  (?:get|head|post|put|patch|delete|options) )
             | (?<range> address \s* (?:[=!]=|in\s*\[) \s* ['"] [^'"]* [/*] )
             | (?<glob> (?:path|host) \s* (?:[=!]=|in\s*\[|\.startsWith\() \s* ['"] [^'"]* \* )
             | (?:query|headers|params) (?:\.\w+|\[[^\]]+\]) \s* [=!]= \s* (?:[0-9]|true|false)
@@ -44,7 +45,7 @@ pub enum ForeignSyntaxError {
     /// An exact path or a prefix looks like a pattern.
     #[error("{path:?} would be compared literally: {advice}")]
     Literal {
-        /// The path as it is written.
+        /// The configured path.
         path: String,
         /// How to write the pattern.
         advice: String,
@@ -58,7 +59,7 @@ pub enum ForeignSyntaxError {
     /// A regular expression probably matches other paths than intended.
     #[error("{regex:?} {advice}")]
     Regex {
-        /// The expression as it is written.
+        /// The configured expression.
         regex: String,
         /// The problem and the remedy.
         advice: &'static str,
@@ -160,12 +161,12 @@ pub fn check_regex(regex: &str) -> Result<(), ForeignSyntaxError> {
 
 /// Returns a warning for a condition with a comparison whose result is always the same.
 pub fn condition_warning(expression: &str) -> Option<&'static str> {
-    let found = FUTILE_COMPARISON.captures(expression)?;
-    Some(if found.name("method").is_some() {
+    let captures = FUTILE_COMPARISON.captures(expression)?;
+    Some(if captures.name("method").is_some() {
         "methods are case-sensitive: write upper case"
-    } else if found.name("range").is_some() {
+    } else if captures.name("range").is_some() {
         "an address never equals a range: use `addresses`"
-    } else if found.name("glob").is_some() {
+    } else if captures.name("glob").is_some() {
         "`*` is not a wildcard here: use startsWith or endsWith without it"
     } else {
         "headers and parameters are texts, which equal no number or boolean: put the value in \
@@ -188,11 +189,11 @@ pub fn value_warnings(route: &Route) -> Vec<String> {
         }
     }
 
-    for (name, value) in route
+    let conditions = route
         .matches
         .iter()
-        .flat_map(|one| one.headers.iter().chain(&one.query))
-    {
+        .flat_map(|matching| matching.headers.iter().chain(&matching.query));
+    for (name, value) in conditions {
         let advice = match value {
             ValueMatch::Exact(text) if text == "*" => {
                 "takes only a literal `*`: write `present: true` for any value, or `regex: '[*]'`"
@@ -205,13 +206,9 @@ pub fn value_warnings(route: &Route) -> Vec<String> {
         warnings.push(format!("the match for {name} {advice}"));
     }
 
-    for (name, value) in route
-        .request
-        .headers
-        .set
-        .iter()
-        .chain(&route.response.headers.set)
-    {
+    let request_headers = &route.request.headers.set;
+    let response_headers = &route.response.headers.set;
+    for (name, value) in request_headers.iter().chain(response_headers) {
         if matches!(value, TextOrSecret::Text(text) if text.is_empty()) {
             warnings.push(format!(
                 "an empty value does not remove header {name}: use `remove`, or \"{{''}}\" to \

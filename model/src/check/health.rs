@@ -18,12 +18,12 @@ pub(super) fn check(upstream: &Upstream, violations: &mut Violations) {
     let Some(active) = &upstream.health.active else {
         return;
     };
-    let ways = [
+    let protocols = [
         active.http.is_some(),
         active.tcp.is_some(),
         active.grpc.is_some(),
     ];
-    if ways.iter().filter(|there| **there).count() != 1 {
+    if protocols.iter().filter(|is_set| **is_set).count() != 1 {
         violations.add(
             "health.active",
             "must have exactly one of http, tcp and grpc",
@@ -38,8 +38,9 @@ pub(super) fn check(upstream: &Upstream, violations: &mut Violations) {
         check_http(check, violations);
     }
     if let Some(check) = &active.grpc {
-        let good = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-');
-        if !check.service.bytes().all(good) {
+        let is_allowed =
+            |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-');
+        if !check.service.bytes().all(is_allowed) {
             violations.add(
                 "health.active.grpc.service",
                 "is not a valid service name: write it as shop.v1.Orders",
@@ -55,11 +56,11 @@ pub(super) fn check(upstream: &Upstream, violations: &mut Violations) {
 }
 
 fn check_http(check: &HttpCheck, violations: &mut Violations) {
-    let plain = check
+    let is_plain = check
         .path
         .bytes()
         .all(|byte| byte.is_ascii_graphic() && byte != b'#');
-    if !check.path.starts_with('/') || !plain {
+    if !check.path.starts_with('/') || !is_plain {
         violations.add(
             "health.active.http.path",
             format!("{:?} is not a valid path: write it as /healthz", check.path),
@@ -68,10 +69,11 @@ fn check_http(check: &HttpCheck, violations: &mut Violations) {
     if check.method != "GET" && check.method != "HEAD" {
         violations.add("health.active.http.method", "must be GET or HEAD");
     }
-    if !check.host.is_empty()
-        && text::check_host(check.host.split(':').next().unwrap_or_default()).is_err()
-        && text::check_address(&check.host).is_err()
-    {
+
+    let host_name = check.host.split(':').next().unwrap_or_default();
+    let is_valid_host =
+        text::check_host(host_name).is_ok() || text::check_address(&check.host).is_ok();
+    if !check.host.is_empty() && !is_valid_host {
         violations.add(
             "health.active.http.host",
             format!("{:?} is not a valid host", check.host),

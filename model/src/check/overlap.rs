@@ -10,14 +10,19 @@ use crate::{
 };
 
 pub(super) fn check(after: &Config, change: &Change, violations: &mut Violations) {
-    let put: HashSet<&Name> = checked_names(change, Kind::Route);
-    for name in &put {
+    check_routes(after, change, violations);
+    check_tcp_routes(after, change, violations);
+}
+
+fn check_routes(after: &Config, change: &Change, violations: &mut Violations) {
+    let written: HashSet<&Name> = checked_names(change, Kind::Route);
+    for name in &written {
         let Some(entry) = after.routes.get(*name) else {
             continue;
         };
         violations.set_object(Kind::Route, name);
         for claim in claims::route_claims(&entry.spec) {
-            for other in other_routes(&after.claims, claim.hash, name, &put) {
+            for other in other_routes(&after.claims, claim.hash, name, &written) {
                 if violations.is_full() {
                     return;
                 }
@@ -25,15 +30,17 @@ pub(super) fn check(after: &Config, change: &Change, violations: &mut Violations
             }
         }
     }
+}
 
-    let put: HashSet<&Name> = checked_names(change, Kind::TcpRoute);
-    for name in &put {
+fn check_tcp_routes(after: &Config, change: &Change, violations: &mut Violations) {
+    let written: HashSet<&Name> = checked_names(change, Kind::TcpRoute);
+    for name in &written {
         let Some(entry) = after.tcp_routes.get(*name) else {
             continue;
         };
         violations.set_object(Kind::TcpRoute, name);
         for claim in claims::tcp_route_claims(&entry.spec) {
-            for other in other_routes(&after.tcp_claims, claim.hash, name, &put) {
+            for other in other_routes(&after.tcp_claims, claim.hash, name, &written) {
                 if violations.is_full() {
                     return;
                 }
@@ -55,12 +62,12 @@ fn other_routes<'c>(
     claims: &'c Claims,
     hash: u64,
     name: &Name,
-    put: &HashSet<&Name>,
+    written: &HashSet<&Name>,
 ) -> impl Iterator<Item = &'c Name> {
     // If both routes are new, only the one with the later name reports the overlap.
     claims
         .routes_with(hash)
-        .filter(move |other| *other != name && (!put.contains(other) || name > *other))
+        .filter(move |other| *other != name && (!written.contains(other) || name > *other))
 }
 
 /// Adds a violation if the TCP route `other` has the same claim.
@@ -92,13 +99,13 @@ fn report_equal_claims(
     let Some(entry) = after.routes.get(other) else {
         return;
     };
-    let same = |held: &Claim<'_>| {
+    let is_equal = |held: &Claim<'_>| {
         held.hash == claim.hash
             && held.host == claim.host
             && held.scheme == claim.scheme
             && claims::match_key(held.matching) == claims::match_key(claim.matching)
     };
-    for _ in claims::route_claims(&entry.spec).filter(same) {
+    for _ in claims::route_claims(&entry.spec).filter(is_equal) {
         let (_, path) = claims::path_key(claim.matching);
         let path = if path.is_empty() { "/" } else { path };
         let host = claim.host;

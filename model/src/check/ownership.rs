@@ -6,15 +6,12 @@ use crate::{Change, Config, Kind, Name, Op, Violation, controller::NAME_PREFIX};
 /// Returns a violation for each operation on an object that the author does not own. `controller`
 /// is the registry whose controller is the author, or `None` for any other author.
 pub fn ownership(ops: &[Op], controller: Option<&str>) -> Vec<Violation> {
-    let mut violations = Violations {
-        list: Vec::new(),
-        object: String::new(),
-    };
-    for (kind, name) in ops
-        .iter()
-        .map(Op::target)
-        .filter(|(_, name)| name.controller() != controller)
-    {
+    let mut violations = Violations::default();
+    for (kind, name) in ops.iter().map(Op::target) {
+        if name.controller() == controller {
+            continue;
+        }
+
         let message = match controller {
             Some(registry) => {
                 format!(
@@ -49,21 +46,19 @@ pub(super) fn check_reference(user: &Name, target: &Name) -> Result<(), String> 
 /// not exist.
 pub(super) fn check_uses(after: &Config, change: &Change, violations: &mut Violations) {
     for name in change.put_names(Kind::Registry) {
-        let Some(api) = after
-            .registries
-            .get(name)
-            .and_then(|entry| entry.spec.gateway_api.as_ref())
-        else {
+        let Some(registry) = after.registries.get(name) else {
             continue;
         };
+        let Some(api) = &registry.spec.gateway_api else {
+            continue;
+        };
+
         violations.set_object(Kind::Registry, name);
-        for (field, names) in [
-            ("policies", &api.uses.policies),
-            ("upstreams", &api.uses.upstreams),
-        ] {
-            for (at, used) in names.iter().enumerate() {
+        let uses = &api.uses;
+        for (field, names) in [("policies", &uses.policies), ("upstreams", &uses.upstreams)] {
+            for (index, used) in names.iter().enumerate() {
                 violations.report(
-                    format_args!("gateway_api.uses.{field}[{at}]"),
+                    format_args!("gateway_api.uses.{field}[{index}]"),
                     check_reference(name, used),
                 );
             }

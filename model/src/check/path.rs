@@ -21,19 +21,15 @@ pub(super) fn check_path(text: &str, is_raw: bool) -> Result<(), String> {
     if text.len() > PATH_BYTES_MAX {
         return Err(format!("is longer than {PATH_BYTES_MAX} bytes"));
     }
-    if let Some(bad) = text
-        .chars()
-        .find(|c| !c.is_ascii_graphic() || "?#\\\"<>^`|".contains(*c))
-    {
+
+    let is_forbidden = |c: &char| !c.is_ascii_graphic() || "?#\\\"<>^`|".contains(*c);
+    if let Some(bad) = text.chars().find(is_forbidden) {
         return Err(format!(
             "{text:?} contains {bad:?}, which never occurs in a normalised path"
         ));
     }
 
-    if text
-        .split('/')
-        .any(|segment| segment == "." || segment == "..")
-    {
+    if text.split('/').any(|segment| matches!(segment, "." | "..")) {
         return Err(format!(
             "{text:?} has dot segments, which never occur in a normalised path"
         ));
@@ -63,10 +59,10 @@ pub(super) fn check_match(
     };
 
     // The Gateway API defines how its paths are read. Its controller reports wildcards in a status.
-    if route.kubernetes.is_none() {
-        result = foreign_syntax::check(path)
-            .map_err(|error| error.to_string())
-            .and(result);
+    if route.kubernetes.is_none()
+        && let Err(error) = foreign_syntax::check(path)
+    {
+        result = Err(error.to_string());
     }
     violations.report(format!("{location}.{field}"), result);
 }
@@ -89,51 +85,49 @@ pub(super) fn check_rewrite(
     match rewrite {
         None => {}
         Some(PathRewrite::Full(text)) => {
-            let template::PathAndQuery { path, query } = template::split_query(text);
-            let path = template::without_expressions(path);
-            let query = template::without_expressions(query.unwrap_or_default());
-            let location = format!("{location}.full");
-            violations.report(&location, check_path(&path, route.raw_path));
-            violations.report(&location, check_placeholders(text, route));
-            if !route.raw_path && inserts_whole_path(text) {
-                let message = "can't contain request.path, whose slashes would be encoded: write \
-                               `prefix` instead of `full`. The rest of the path and the query \
-                               then follow";
-                violations.add(&location, message);
-            }
-            if let Some(bad) = query
-                .chars()
-                .find(|c| !c.is_ascii_graphic() || "#\"<>".contains(*c))
-            {
-                violations.add(
-                    location,
-                    format!("{text:?} contains {bad:?}, which must be percent-encoded"),
-                );
-            }
+            check_full_rewrite(&format!("{location}.full"), text, route, violations);
         }
         Some(PathRewrite::Prefix(path)) => {
-            violations.report(
-                format!("{location}.prefix"),
-                check_path(path, route.raw_path),
-            );
-            if route.kubernetes.is_none()
-                && (path.contains('{') || check_placeholders(path, route).is_err())
-            {
-                let message = "can't have variables: the rest of the path follows by itself. For \
-                               expressions, write `full`";
-                violations.add(format!("{location}.prefix"), message);
-            }
-
-            let prefix =
-                |matching: &Match| matches!(matching.path, None | Some(PathMatch::Prefix(_)));
-            if !route.matches.iter().all(prefix) {
-                violations.add(
-                    format!("{location}.prefix"),
-                    "replaces the matched prefix, so every match of the route must have a prefix \
-                     path",
-                );
-            }
+            check_prefix_rewrite(&format!("{location}.prefix"), path, route, violations);
         }
+    }
+}
+
+fn check_full_rewrite(location: &str, text: &str, route: &Route, violations: &mut Violations) {
+    let template::PathAndQuery { path, query } = template::split_query(text);
+    let path = template::without_expressions(path);
+    violations.report(location, check_path(&path, route.raw_path));
+    violations.report(location, check_placeholders(text, route));
+    if !route.raw_path && inserts_whole_path(text) {
+        let message = "can't contain request.path, whose slashes would be encoded: write `prefix` \
+                       instead of `full`. The rest of the path and the query then follow";
+        violations.add(location, message);
+    }
+
+    let query = template::without_expressions(query.unwrap_or_default());
+    let needs_encoding = |c: &char| !c.is_ascii_graphic() || "#\"<>".contains(*c);
+    if let Some(bad) = query.chars().find(needs_encoding) {
+        let message = format!("{text:?} contains {bad:?}, which must be percent-encoded");
+        violations.add(location, message);
+    }
+}
+
+fn check_prefix_rewrite(location: &str, path: &str, route: &Route, violations: &mut Violations) {
+    violations.report(location, check_path(path, route.raw_path));
+
+    let has_variables = path.contains('{') || check_placeholders(path, route).is_err();
+    if has_variables && route.kubernetes.is_none() {
+        let message = "can't have variables: the rest of the path follows by itself. For \
+                       expressions, write `full`";
+        violations.add(location, message);
+    }
+
+    let is_prefix = |matching: &Match| matches!(matching.path, None | Some(PathMatch::Prefix(_)));
+    if !route.matches.iter().all(is_prefix) {
+        violations.add(
+            location,
+            "replaces the matched prefix, so every match of the route must have a prefix path",
+        );
     }
 }
 
@@ -159,11 +153,9 @@ pub(super) fn check_placeholders(text: &str, route: &Route) -> Result<(), String
 
     let path = template::split_query(&literal).path;
     let is_placeholder = |segment: &&str| {
+        let mut after_dollars = segment.split('$').skip(1);
         segment.starts_with(['*', ':'])
-            || segment
-                .split('$')
-                .skip(1)
-                .any(|rest| starts_with_parameter(rest, route))
+            || after_dollars.any(|rest| starts_with_parameter(rest, route))
     };
     if let Some(segment) = path.split('/').find(is_placeholder) {
         return Err(format!(
@@ -274,19 +266,22 @@ impl PathMatches {
                 None => (repetition.min == 0).then_some(EMPTY),
             },
             HirKind::Capture(capture) => Self::from_hir(&capture.sub, is_raw),
-            HirKind::Concat(parts) => parts.iter().try_fold(EMPTY, |before, part| {
-                let part = Self::from_hir(part, is_raw)?;
-                Some(Self {
-                    is_optional: before.is_optional && part.is_optional,
-                    is_absolute: before.is_absolute || before.is_optional && part.is_absolute,
-                })
-            }),
+            HirKind::Concat(parts) => {
+                let mut whole = EMPTY;
+                for part in parts {
+                    let part = Self::from_hir(part, is_raw)?;
+                    // A part can only begin the match if all earlier parts are optional.
+                    whole.is_absolute |= whole.is_optional && part.is_absolute;
+                    whole.is_optional &= part.is_optional;
+                }
+                Some(whole)
+            }
             HirKind::Alternation(parts) => parts
                 .iter()
                 .filter_map(|part| Self::from_hir(part, is_raw))
-                .reduce(|one, other| Self {
-                    is_optional: one.is_optional || other.is_optional,
-                    is_absolute: one.is_absolute || other.is_absolute,
+                .reduce(|left, right| Self {
+                    is_optional: left.is_optional || right.is_optional,
+                    is_absolute: left.is_absolute || right.is_absolute,
                 }),
         }
     }
@@ -294,20 +289,32 @@ impl PathMatches {
 
 /// True if these bytes can occur in a normalised path.
 fn is_part_of_path(text: &[u8], is_raw: bool) -> bool {
-    let can_occur = |window: &[u8]| {
-        let digits = window
-            .strip_prefix(b"%")
-            .and_then(|digits| str::from_utf8(digits).ok());
-        let Some(byte) = digits.and_then(|digits| u8::from_str_radix(digits, 16).ok()) else {
-            return true;
-        };
-        let is_unreserved = byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
-        let needs_raw = byte.is_ascii_control() || b"/\\".contains(&byte);
-        !window.iter().any(u8::is_ascii_lowercase) && !is_unreserved && (is_raw || !needs_raw)
+    let has_empty_segment = text.windows(2).any(|pair| pair == b"//");
+    if has_empty_segment && !is_raw {
+        return false;
+    }
+
+    let has_impossible_escape = text
+        .windows(3)
+        .any(|window| is_impossible_escape(window, is_raw));
+    !has_impossible_escape && text.iter().all(|byte| is_in_path(*byte))
+}
+
+/// True if three bytes are a percent escape that no normalised path contains.
+fn is_impossible_escape(window: &[u8], is_raw: bool) -> bool {
+    let Some(byte) = decode_escape(window) else {
+        return false;
     };
-    text.iter().all(|byte| is_in_path(*byte))
-        && text.windows(3).all(can_occur)
-        && (is_raw || !text.windows(2).any(|pair| pair == b"//"))
+
+    let is_lowercase = window.iter().any(u8::is_ascii_lowercase);
+    let is_unreserved = byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
+    let needs_raw = byte.is_ascii_control() || b"/\\".contains(&byte);
+    is_lowercase || is_unreserved || (needs_raw && !is_raw)
+}
+
+fn decode_escape(escape: &[u8]) -> Option<u8> {
+    let digits = str::from_utf8(escape.strip_prefix(b"%")?).ok()?;
+    u8::from_str_radix(digits, 16).ok()
 }
 
 /// True if this byte can occur in a request path.

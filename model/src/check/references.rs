@@ -11,15 +11,14 @@ use crate::{
 
 /// The maximum number of missing objects in a change for which a similar name is searched.
 const SUGGESTIONS_MAX: usize = 10;
+/// The lengths of the groups of digits in a UUID.
+const UUID_GROUP_LENGTHS: [usize; 5] = [8, 4, 4, 4, 12];
 
 fn route_references(route: &Route) -> Vec<Reference> {
     let mut references = Reference::list("policies", Kind::Policy, &route.policies);
-    references.extend(
-        route
-            .upstream
-            .iter()
-            .map(|name| Reference::new("upstream", Kind::Upstream, name)),
-    );
+    if let Some(name) = &route.upstream {
+        references.push(Reference::new("upstream", Kind::Upstream, name));
+    }
     if let Some(canary) = &route.canary {
         references.push(Reference::new(
             "canary.upstream",
@@ -27,106 +26,89 @@ fn route_references(route: &Route) -> Vec<Reference> {
             &canary.upstream,
         ));
     }
-    for (at, split) in route.upstreams.iter().enumerate() {
-        let reference =
-            |name| Reference::new(format!("upstreams[{at}].upstream"), Kind::Upstream, name);
-        references.extend(split.upstream.as_ref().map(reference));
+    for (index, split) in route.upstreams.iter().enumerate() {
+        if let Some(name) = &split.upstream {
+            let field = format!("upstreams[{index}].upstream");
+            references.push(Reference::new(field, Kind::Upstream, name));
+        }
     }
-    references.extend(upstream_list(
-        "mirror",
-        route.mirror.iter().map(|mirror| &mirror.upstream),
-    ));
+    for (index, mirror) in route.mirror.iter().enumerate() {
+        let field = format!("mirror[{index}].upstream");
+        references.push(Reference::new(field, Kind::Upstream, &mirror.upstream));
+    }
+
     for (name, step) in route.compose.iter().flat_map(|compose| &compose.steps) {
-        let location = format!("compose.steps.{name}");
-        references.extend(Reference::list(
-            &format!("{location}.policies"),
-            Kind::Policy,
-            &step.policies,
-        ));
-        references.push(Reference::new(
-            format!("{location}.upstream"),
-            Kind::Upstream,
-            &step.upstream,
-        ));
+        let field = format!("compose.steps.{name}.policies");
+        references.extend(Reference::list(&field, Kind::Policy, &step.policies));
+        let field = format!("compose.steps.{name}.upstream");
+        references.push(Reference::new(field, Kind::Upstream, &step.upstream));
     }
+
     references.extend(route.secret_references());
     references
 }
 
 fn tcp_route_references(route: &TcpRoute) -> Vec<Reference> {
-    let one = route
-        .upstream
-        .iter()
-        .map(|name| Reference::new("upstream", Kind::Upstream, name));
-    one.chain(upstream_list(
-        "upstreams",
-        route.upstreams.iter().map(|split| &split.upstream),
-    ))
-    .collect()
-}
-
-/// Returns the references of a list whose items have the field `upstream`.
-fn upstream_list<'a>(list: &str, names: impl Iterator<Item = &'a Name>) -> Vec<Reference> {
-    let reference =
-        |(at, name)| Reference::new(format!("{list}[{at}].upstream"), Kind::Upstream, name);
-    names.enumerate().map(reference).collect()
+    let mut references = Vec::new();
+    if let Some(name) = &route.upstream {
+        references.push(Reference::new("upstream", Kind::Upstream, name));
+    }
+    for (index, split) in route.upstreams.iter().enumerate() {
+        let field = format!("upstreams[{index}].upstream");
+        references.push(Reference::new(field, Kind::Upstream, &split.upstream));
+    }
+    references
 }
 
 fn upstream_references(upstream: &Upstream) -> Vec<Reference> {
-    let certificate = upstream
-        .tls
-        .iter()
-        .filter_map(|tls| tls.certificate.as_ref());
-    let certificate =
-        certificate.map(|name| Reference::new("tls.certificate", Kind::Certificate, name));
-    let registries = upstream
-        .targets
-        .iter()
-        .enumerate()
-        .filter_map(|(at, target)| {
-            let name = target.registry.as_ref()?;
-            Some(Reference::new(
-                format!("targets[{at}].registry"),
-                Kind::Registry,
-                name,
-            ))
-        });
-    certificate
-        .chain(registries)
-        .chain(upstream.secret_references())
-        .collect()
+    let mut references = Vec::new();
+    if let Some(tls) = &upstream.tls
+        && let Some(name) = &tls.certificate
+    {
+        references.push(Reference::new("tls.certificate", Kind::Certificate, name));
+    }
+    for (index, target) in upstream.targets.iter().enumerate() {
+        if let Some(name) = &target.registry {
+            let field = format!("targets[{index}].registry");
+            references.push(Reference::new(field, Kind::Registry, name));
+        }
+    }
+    references.extend(upstream.secret_references());
+    references
 }
 
 /// The objects in `gateway_api.uses` are only permitted, so they need not exist.
 fn registry_references(registry: &Registry) -> Vec<Reference> {
-    let kubeconfig = registry
-        .kubeconfig
-        .iter()
-        .map(|name| Reference::new("kubeconfig", Kind::Secret, name));
-    kubeconfig
-        .chain(
-            registry
-                .token
-                .iter()
-                .map(|name| Reference::new("token", Kind::Secret, name)),
-        )
-        .collect()
+    let mut references = Vec::new();
+    if let Some(name) = &registry.kubeconfig {
+        references.push(Reference::new("kubeconfig", Kind::Secret, name));
+    }
+    if let Some(name) = &registry.token {
+        references.push(Reference::new("token", Kind::Secret, name));
+    }
+    references
 }
 
 fn certificate_references(certificate: &Certificate) -> Vec<Reference> {
-    let accounts = certificate
-        .acme
-        .iter()
-        .flat_map(|acme| &acme.external_account);
-    let field = "acme.external_account.secret";
-    let accounts = accounts.map(|account| Reference::new(field, Kind::Secret, &account.secret));
-    let dns = certificate
-        .acme
-        .iter()
-        .filter_map(|acme| acme.dns.as_ref()?.secret.as_ref());
-    accounts
-        .chain(dns.map(|secret| Reference::new("acme.dns.secret", Kind::Secret, secret)))
-        .collect()
+    let Some(acme) = &certificate.acme else {
+        return Vec::new();
+    };
+
+    let mut references = Vec::new();
+    if let Some(account) = &acme.external_account {
+        let field = "acme.external_account.secret";
+        references.push(Reference::new(field, Kind::Secret, &account.secret));
+    }
+    if let Some(dns) = &acme.dns
+        && let Some(secret) = &dns.secret
+    {
+        references.push(Reference::new("acme.dns.secret", Kind::Secret, secret));
+    }
+    references
+}
+
+fn key_references(key: &StoredKey) -> Vec<Reference> {
+    vec![Reference::new("consumer", Kind::Consumer, &key.consumer)]
 }
 
 fn consumer_references(consumer: &Consumer) -> Vec<Reference> {
@@ -146,25 +128,21 @@ fn requirement_references(requirement: &Requirement) -> Vec<Reference> {
 }
 
 fn sink_references(sink: &Sink) -> Vec<Reference> {
-    let secrets = text_or_secret::references("headers", &sink.headers).into_iter();
-    let path = sink
-        .path
-        .secret()
-        .map(|path| Reference::new("path.secret", Kind::Secret, &path.secret));
-    secrets
-        .chain(path)
-        .chain([Reference::new("upstream", Kind::Upstream, &sink.upstream)])
-        .collect()
+    let mut references = text_or_secret::references("headers", &sink.headers);
+    if let Some(path) = sink.path.secret() {
+        references.push(Reference::new("path.secret", Kind::Secret, &path.secret));
+    }
+    references.push(Reference::new("upstream", Kind::Upstream, &sink.upstream));
+    references
 }
 
 fn sso_references(sso: &Sso) -> Vec<Reference> {
-    let secret = sso
-        .client
-        .iter()
-        .filter_map(|client| client.secret.as_ref());
-    secret
-        .map(|name| Reference::new("client.secret", Kind::Secret, name))
-        .collect()
+    if let Some(client) = &sso.client
+        && let Some(secret) = &client.secret
+    {
+        return vec![Reference::new("client.secret", Kind::Secret, secret)];
+    }
+    Vec::new()
 }
 
 /// Returns a policy's references. If its settings can't be parsed, any of the `suspects` whose name
@@ -174,16 +152,17 @@ fn policy_references(
     catalog: &dyn PolicyCatalog,
     suspects: &BTreeSet<(Kind, Name)>,
 ) -> Vec<Reference> {
-    catalog.references(policy).unwrap_or_else(|| {
-        let find = |(kind, name): &(Kind, Name)| {
-            Some(Reference::new(
-                policy.field_with(name.as_str())?,
-                *kind,
-                name,
-            ))
-        };
-        suspects.iter().filter_map(find).collect()
-    })
+    if let Some(references) = catalog.references(policy) {
+        return references;
+    }
+
+    let mut references = Vec::new();
+    for (kind, name) in suspects {
+        if let Some(field) = policy.field_with(name.as_str()) {
+            references.push(Reference::new(field, *kind, name));
+        }
+    }
+    references
 }
 
 /// Returns the kinds of objects that can refer to objects of this kind.
@@ -224,62 +203,57 @@ fn for_each_reference(
     of_policy: &dyn Fn(&Policy) -> Vec<Reference>,
     mut each: impl FnMut(&Name, Vec<Reference>),
 ) {
-    fn of<T: 'static>(
-        map: &Objects<T>,
-        name: Option<&Name>,
-        references: impl Fn(&T) -> Vec<Reference>,
-        each: &mut dyn FnMut(&Name, Vec<Reference>),
-    ) {
-        match name {
-            Some(name) => map
-                .get(name)
-                .into_iter()
-                .for_each(|entry| each(name, references(&entry.spec))),
-            None => map
-                .iter()
-                .for_each(|(name, entry)| each(name, references(&entry.spec))),
-        }
-    }
+    let each = &mut each;
     match kind {
-        Kind::Route => of(&config.routes, name, route_references, &mut each),
-        Kind::TcpRoute => of(&config.tcp_routes, name, tcp_route_references, &mut each),
-        Kind::Consumer => of(&config.consumers, name, consumer_references, &mut each),
-        Kind::Group => of(&config.groups, name, group_references, &mut each),
-        Kind::Key => {
-            let visit = |key: &StoredKey| {
-                each(
-                    &key.name(),
-                    vec![Reference::new("consumer", Kind::Consumer, &key.consumer)],
-                )
-            };
-            match name {
-                Some(name) => config.keys.get(name.as_str()).into_iter().for_each(visit),
-                None => config.keys.iter().for_each(visit),
-            }
-        }
-        Kind::Upstream => of(&config.upstreams, name, upstream_references, &mut each),
-        Kind::Policy => of(&config.policies, name, of_policy, &mut each),
-        Kind::Sink => of(&config.sinks, name, sink_references, &mut each),
-        Kind::Requirement => of(
-            &config.requirements,
-            name,
-            requirement_references,
-            &mut each,
-        ),
-        Kind::Certificate => of(
-            &config.certificates,
-            name,
-            certificate_references,
-            &mut each,
-        ),
-        Kind::Sso => of(&config.sso, name, sso_references, &mut each),
-        Kind::Registry => of(&config.registries, name, registry_references, &mut each),
+        Kind::Route => scan(&config.routes, name, route_references, each),
+        Kind::TcpRoute => scan(&config.tcp_routes, name, tcp_route_references, each),
+        Kind::Consumer => scan(&config.consumers, name, consumer_references, each),
+        Kind::Group => scan(&config.groups, name, group_references, each),
+        Kind::Key => scan_keys(config, name, each),
+        Kind::Upstream => scan(&config.upstreams, name, upstream_references, each),
+        Kind::Policy => scan(&config.policies, name, of_policy, each),
+        Kind::Sink => scan(&config.sinks, name, sink_references, each),
+        Kind::Requirement => scan(&config.requirements, name, requirement_references, each),
+        Kind::Certificate => scan(&config.certificates, name, certificate_references, each),
+        Kind::Sso => scan(&config.sso, name, sso_references, each),
+        Kind::Registry => scan(&config.registries, name, registry_references, each),
         Kind::Secret
         | Kind::Revocation
         | Kind::RotatingKey
         | Kind::Schema
         | Kind::RuleSet
         | Kind::FloatingIp => {}
+    }
+}
+
+/// Calls `each` with the references of all `objects`, or of the object with this name.
+fn scan<T: 'static>(
+    objects: &Objects<T>,
+    name: Option<&Name>,
+    references: impl Fn(&T) -> Vec<Reference>,
+    each: &mut dyn FnMut(&Name, Vec<Reference>),
+) {
+    if let Some(name) = name {
+        if let Some(entry) = objects.get(name) {
+            each(name, references(&entry.spec));
+        }
+    } else {
+        for (name, entry) in objects {
+            each(name, references(&entry.spec));
+        }
+    }
+}
+
+/// Like [`scan`], for API keys, which have their own table.
+fn scan_keys(config: &Config, name: Option<&Name>, each: &mut dyn FnMut(&Name, Vec<Reference>)) {
+    if let Some(name) = name {
+        if let Some(key) = config.keys.get(name.as_str()) {
+            each(&key.name(), key_references(key));
+        }
+    } else {
+        for key in config.keys.iter() {
+            each(&key.name(), key_references(key));
+        }
     }
 }
 
@@ -293,11 +267,9 @@ pub(crate) fn references_of(
     let mut targets = Vec::new();
     let of_policy = |policy: &Policy| policy_references(policy, catalog, &BTreeSet::new());
     for_each_reference(config, kind, Some(name), &of_policy, |_, references| {
-        targets.extend(
-            references
-                .into_iter()
-                .map(|target| (target.kind, target.name)),
-        );
+        for reference in references {
+            targets.push((reference.kind, reference.name));
+        }
     });
     targets
 }
@@ -305,20 +277,20 @@ pub(crate) fn references_of(
 /// Returns the references to objects that documents can't contain, such as secrets. Each `field` is
 /// the whole path, such as `policies.hooks.secrets[0]`.
 pub fn outside_references(config: &Config, catalog: &dyn PolicyCatalog) -> Vec<Reference> {
-    let mut found = Vec::new();
+    let mut outside = Vec::new();
     let of_policy = |policy: &Policy| policy_references(policy, catalog, &BTreeSet::new());
     for kind in Kind::ALL {
         for_each_reference(config, kind, None, &of_policy, |name, references| {
-            for reference in references
-                .into_iter()
-                .filter(|reference| !reference.kind.is_in_documents())
-            {
+            for reference in references {
+                if reference.kind.is_in_documents() {
+                    continue;
+                }
                 let field = format!("{}.{name}.{}", kind.plural(), reference.field);
-                found.push(Reference { field, ..reference });
+                outside.push(Reference { field, ..reference });
             }
         });
     }
-    found
+    outside
 }
 
 /// Returns the upstreams that sinks use, and no other object.
@@ -337,16 +309,15 @@ pub fn upstreams_only_for_sinks(config: &Config, catalog: &dyn PolicyCatalog) ->
         .map(|name| (Kind::Upstream, name.clone()))
         .collect();
     let of_policy = |policy: &Policy| policy_references(policy, catalog, &suspects);
-    for kind in referring_kinds(Kind::Upstream)
-        .iter()
-        .filter(|kind| **kind != Kind::Sink)
-    {
-        for_each_reference(config, *kind, None, &of_policy, |_, references| {
-            for reference in references
-                .iter()
-                .filter(|reference| reference.kind == Kind::Upstream)
-            {
-                upstreams.remove(&reference.name);
+    for &kind in referring_kinds(Kind::Upstream) {
+        if kind == Kind::Sink {
+            continue;
+        }
+        for_each_reference(config, kind, None, &of_policy, |_, references| {
+            for reference in references {
+                if reference.kind == Kind::Upstream {
+                    upstreams.remove(&reference.name);
+                }
             }
         });
     }
@@ -356,10 +327,12 @@ pub fn upstreams_only_for_sinks(config: &Config, catalog: &dyn PolicyCatalog) ->
 /// Formats the error for a missing object, with a hint on how to create it or with a similar name
 /// from `config`.
 fn missing_object_message(kind: Kind, name: &Name, config: Option<&Config>) -> String {
+    let group_lengths = name.as_str().split('-').map(str::len);
+    let is_uuid = group_lengths.eq(UUID_GROUP_LENGTHS);
     match kind {
         // A UUID is probably the secret itself, such as a token of Consul, and this message is
         // logged.
-        Kind::Secret if name.as_str().split('-').map(str::len).eq([8, 4, 4, 4, 12]) => {
+        Kind::Secret if is_uuid => {
             "must be the name of a secret, not its value: store the value with `gwctl secret set \
              NAME`"
                 .to_owned()
@@ -388,12 +361,12 @@ pub(super) fn check(
     catalog: &dyn PolicyCatalog,
     violations: &mut Violations,
 ) {
-    let mut put = BTreeSet::new();
+    let mut written = BTreeSet::new();
     let mut deleted = BTreeSet::new();
     for op in &change.ops {
         match op {
             Op::Put { kind, name, .. } => {
-                put.insert((*kind, name));
+                written.insert((*kind, name));
             }
             Op::Delete { kind, name } => {
                 deleted.insert((*kind, name.clone()));
@@ -401,32 +374,47 @@ pub(super) fn check(
             Op::SetCreated { .. } => {}
         }
     }
-
     deleted.retain(|(kind, name)| after.get(*kind, name).is_none());
+
     let of_policy = |policy: &Policy| policy_references(policy, catalog, &deleted);
+    check_written(after, &written, &of_policy, violations);
+    check_deleted(after, &written, &deleted, &of_policy, violations);
+}
+
+/// Checks that the written objects only refer to objects that exist and that they may use.
+fn check_written(
+    after: &Config,
+    written: &BTreeSet<(Kind, &Name)>,
+    of_policy: &dyn Fn(&Policy) -> Vec<Reference>,
+    violations: &mut Violations,
+) {
     let mut missing = 0;
-    for (kind, name) in &put {
-        for_each_reference(after, *kind, Some(name), &of_policy, |name, references| {
-            for Reference {
-                field,
-                kind: of,
-                name: target,
-                ..
-            } in references
-            {
-                if let Err(message) = super::ownership::check_reference(name, &target) {
-                    violations.set_object(*kind, name);
-                    violations.add(field, message);
-                } else if after.get(of, &target).is_none() {
-                    violations.set_object(*kind, name);
+    for &(kind, name) in written {
+        for_each_reference(after, kind, Some(name), of_policy, |name, references| {
+            for reference in references {
+                if let Err(message) = super::ownership::check_reference(name, &reference.name) {
+                    violations.set_object(kind, name);
+                    violations.add(reference.field, message);
+                } else if after.get(reference.kind, &reference.name).is_none() {
                     missing += 1;
                     let config = (missing <= SUGGESTIONS_MAX).then_some(after);
-                    violations.add(field, missing_object_message(of, &target, config));
+                    let message = missing_object_message(reference.kind, &reference.name, config);
+                    violations.set_object(kind, name);
+                    violations.add(reference.field, message);
                 }
             }
         });
     }
+}
 
+/// Checks that no unchanged object refers to a deleted object.
+fn check_deleted(
+    after: &Config,
+    written: &BTreeSet<(Kind, &Name)>,
+    deleted: &BTreeSet<(Kind, Name)>,
+    of_policy: &dyn Fn(&Policy) -> Vec<Reference>,
+    violations: &mut Violations,
+) {
     // Only a deletion can leave an existing object with a dangling reference, so the full scan is
     // skipped otherwise.
     let referring: BTreeSet<Kind> = deleted
@@ -434,44 +422,47 @@ pub(super) fn check(
         .flat_map(|(kind, _)| referring_kinds(*kind))
         .copied()
         .collect();
-    let mut with_controller = BTreeSet::new();
+
+    let mut reported_registries = BTreeSet::new();
     for kind in referring {
-        for_each_reference(after, kind, None, &of_policy, |name, references| {
-            if put.contains(&(kind, name)) {
+        for_each_reference(after, kind, None, of_policy, |name, references| {
+            if written.contains(&(kind, name)) {
                 return;
             }
-            for Reference {
-                field,
-                kind: of,
-                name: target,
-                ..
-            } in references
-            {
-                if deleted.contains(&(of, target.clone())) {
-                    // One violation stands for all upstreams of a controller.
-                    let is_controller = of == Kind::Registry && name.belongs_to_controller();
-                    if is_controller && !with_controller.insert(target.clone()) {
+            for reference in references {
+                if !deleted.contains(&(reference.kind, reference.name.clone())) {
+                    continue;
+                }
+                // One violation stands for all upstreams of a controller.
+                if reference.kind == Kind::Registry && name.belongs_to_controller() {
+                    let is_first = reported_registries.insert(reference.name.clone());
+                    if !is_first {
                         continue;
                     }
-                    violations.set_object(of, &target);
-
-                    let user = format!("{}.{name}.{field}", kind.plural());
-                    let advice = match kind {
-                        // Documents have no keys.
-                        Kind::Key => format!("first run `gwctl key revoke --consumer {target}`"),
-                        _ if is_controller => {
-                            format!("first run `gwctl registry set {target} --remove gateway_api`")
-                        }
-                        _ if name.belongs_to_controller() => {
-                            "first remove it from the registry's `gateway_api.uses`, or from the \
-                             route in Kubernetes"
-                                .to_owned()
-                        }
-                        _ => "remove the reference first, or in the same change".to_owned(),
-                    };
-                    violations.add("", format!("is still used by {user}: {advice}"));
                 }
+
+                violations.set_object(reference.kind, &reference.name);
+                violations.add("", still_used_message(kind, name, &reference));
             }
         });
     }
+}
+
+/// Formats the error for a deleted object to which the object `name` still has this reference.
+fn still_used_message(kind: Kind, name: &Name, reference: &Reference) -> String {
+    let target = &reference.name;
+    let advice = if kind == Kind::Key {
+        // Documents have no keys.
+        format!("first run `gwctl key revoke --consumer {target}`")
+    } else if !name.belongs_to_controller() {
+        "remove the reference first, or in the same change".to_owned()
+    } else if reference.kind == Kind::Registry {
+        format!("first run `gwctl registry set {target} --remove gateway_api`")
+    } else {
+        "first remove it from the registry's `gateway_api.uses`, or from the route in Kubernetes"
+            .to_owned()
+    };
+
+    let user = format!("{}.{name}.{}", kind.plural(), reference.field);
+    format!("is still used by {user}: {advice}")
 }

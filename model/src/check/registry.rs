@@ -50,8 +50,8 @@ pub(super) fn check(name: &Name, registry: &Registry, violations: &mut Violation
 
 fn check_namespaces(namespaces: &[Name], violations: &mut Violations) {
     let mut seen = BTreeSet::new();
-    for (at, namespace) in namespaces.iter().enumerate() {
-        let location = format!("namespaces[{at}]");
+    for (index, namespace) in namespaces.iter().enumerate() {
+        let location = format!("namespaces[{index}]");
         if !is_label(namespace.as_str()) {
             violations.add(
                 location,
@@ -77,15 +77,7 @@ fn check_gateway_api(
         violations.add("gateway_api", message);
     }
 
-    let is_controller = settings
-        .controller
-        .split_once('/')
-        .is_some_and(|(domain, path)| {
-            text::check_host(domain).is_ok()
-                && !path.is_empty()
-                && path.bytes().all(|b| b.is_ascii_graphic())
-        });
-    if !is_controller {
+    if !is_controller_name(&settings.controller) {
         violations.add(
             "gateway_api.controller",
             "must be a domain and a path, as phalanx.internal/gateway",
@@ -97,13 +89,15 @@ fn check_gateway_api(
             "proxy and proxy-tls must be different ports",
         );
     }
-    for (at, address) in settings.addresses.iter().enumerate() {
+
+    for (index, address) in settings.addresses.iter().enumerate() {
         if !text::is_name_or_address(address) {
             let message =
                 format!("{address:?} is neither an IP address nor a DNS name in lower case");
-            violations.add(format!("gateway_api.addresses[{at}]"), message);
+            violations.add(format!("gateway_api.addresses[{index}]"), message);
         }
     }
+
     if let Some(service) = &settings.service {
         violations.report(
             "gateway_api.service",
@@ -116,6 +110,18 @@ fn check_gateway_api(
             );
         }
     }
+}
+
+/// True for `DOMAIN/PATH`.
+fn is_controller_name(name: &str) -> bool {
+    let Some((domain, path)) = name.split_once('/') else {
+        return false;
+    };
+    text::check_host(domain).is_ok() && !path.is_empty() && is_visible_ascii(path)
+}
+
+fn is_visible_ascii(text: &str) -> bool {
+    text.bytes().all(|byte| byte.is_ascii_graphic())
 }
 
 fn check_consul(registry: &Registry, violations: &mut Violations) {
@@ -137,10 +143,8 @@ fn check_consul(registry: &Registry, violations: &mut Violations) {
         );
     }
 
-    if registry
-        .datacenter
-        .as_ref()
-        .is_some_and(|name| !name.bytes().all(|byte| byte.is_ascii_graphic()))
+    if let Some(datacenter) = &registry.datacenter
+        && !is_visible_ascii(datacenter)
     {
         violations.add("datacenter", "must have only visible ASCII characters");
     }
@@ -160,12 +164,9 @@ pub(super) fn check_kubernetes_service(
             "{service:?} is not a Service: write NAMESPACE/NAME, as shop/orders"
         ));
     };
-    if registry.namespaces.is_empty()
-        || registry
-            .namespaces
-            .iter()
-            .any(|one| one.as_str() == namespace)
-    {
+
+    let watched = &registry.namespaces;
+    if watched.is_empty() || watched.iter().any(|name| name.as_str() == namespace) {
         return Ok(());
     }
 
@@ -190,8 +191,9 @@ pub(super) fn check_secrets(after: &Config, change: &Change, violations: &mut Vi
             ("token", &entry.spec.token, check_token),
         ];
         for (field, secret, check) in fields {
-            if let Some(secret) = secret
-                && (registries.contains(name) || secrets.contains(secret))
+            let Some(secret) = secret else { continue };
+            let is_written = registries.contains(name) || secrets.contains(secret);
+            if is_written
                 && let Some(stored) = after.secrets.get(secret)
                 && let Err(error) = check(&stored.spec.value.0)
             {
@@ -208,10 +210,10 @@ fn check_kubeconfig(text: &str) -> Result<(), String> {
 
 fn check_token(token: &str) -> Result<(), String> {
     let token = token.trim();
-    match !token.is_empty() && token.bytes().all(|byte| byte.is_ascii_graphic()) {
-        true => Ok(()),
-        false => Err("a token must be one word of visible ASCII characters".to_owned()),
+    if token.is_empty() || !is_visible_ascii(token) {
+        return Err("a token must be one word of visible ASCII characters".to_owned());
     }
+    Ok(())
 }
 
 #[cfg(test)]

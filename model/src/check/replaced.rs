@@ -6,7 +6,10 @@ use crate::{Change, Config, Kind, Name, Route, Upstream, route::HeaderChanges};
 
 pub(super) fn check(after: &Config, change: &Change, violations: &mut Violations) {
     check_sinks(after, change, violations);
+    check_routes(after, change, violations);
+}
 
+fn check_routes(after: &Config, change: &Change, violations: &mut Violations) {
     let replaces_any = |name: &Name| {
         after
             .upstreams
@@ -18,19 +21,15 @@ pub(super) fn check(after: &Config, change: &Change, violations: &mut Violations
     } else {
         change.put_names(Kind::Route).collect()
     };
+
     for name in names {
         let Some(entry) = after.routes.get(name) else {
             continue;
         };
-        for (location, header, upstreams) in settings(&entry.spec) {
-            let reason = |upstream: &Name| {
-                let reason = replacement(&after.upstreams.get(upstream)?.spec, header)?;
-                Some(format!("the upstream {upstream} {reason}"))
-            };
-            let reasons: Option<Vec<String>> = upstreams.into_iter().map(reason).collect();
-            if let Some(reason) = reasons.unwrap_or_default().first() {
+        for setting in settings(&entry.spec) {
+            if let Some(reason) = replacement_by_all(after, &setting) {
                 violations.set_object(Kind::Route, name);
-                violations.add(location, format!("has no effect, because {reason}"));
+                violations.add(setting.location, format!("has no effect, because {reason}"));
             }
         }
     }
@@ -57,18 +56,24 @@ fn check_sinks(after: &Config, change: &Change, violations: &mut Violations) {
     }
 }
 
+/// If all upstreams of a setting replace its header, returns the reason of the first upstream.
+fn replacement_by_all(config: &Config, setting: &Setting<'_>) -> Option<String> {
+    let mut first_reason = None;
+    for &name in &setting.upstreams {
+        let upstream = config.upstreams.get(name)?;
+        let reason = replacement(&upstream.spec, setting.header)?;
+        if first_reason.is_none() {
+            first_reason = Some(format!("the upstream {name} {reason}"));
+        }
+    }
+    first_reason
+}
+
 /// Says why an upstream replaces this header, and what to do. Returns `None` if it does not.
 fn replacement(upstream: &Upstream, header: &str) -> Option<String> {
-    let spelling = |name: &str| {
-        name.to_ascii_lowercase()
-            .replace(|char: char| !char.is_ascii_alphanumeric(), "-")
-    };
-    let header = spelling(header);
-    if let Some(name) = upstream
-        .headers
-        .keys()
-        .find(|name| spelling(name) == header)
-    {
+    let header = normalise_name(header);
+    let headers = &upstream.headers;
+    if let Some(name) = headers.keys().find(|name| normalise_name(name) == header) {
         return Some(format!(
             "replaces it with its `headers.{name}`: remove one of them"
         ));
@@ -78,12 +83,7 @@ fn replacement(upstream: &Upstream, header: &str) -> Option<String> {
         "authorization" if upstream.token.is_some() => {
             "replaces it with its `token`: remove one of them"
         }
-        "host"
-            if upstream
-                .headers
-                .values()
-                .any(|value| value.secret().is_some()) =>
-        {
+        "host" if headers.values().any(|value| value.secret().is_some()) => {
             "has a secret in `headers`, and so sends the address of the target as Host: \
              set `headers.host` of the upstream instead"
         }
@@ -92,30 +92,51 @@ fn replacement(upstream: &Upstream, header: &str) -> Option<String> {
     Some(reason.to_owned())
 }
 
-/// A location at which a route sets a header, the header, and the upstreams that the value is for.
-type Setting<'r> = (String, &'r str, Vec<&'r Name>);
+/// Returns the same spelling for header names that differ only in case and punctuation.
+fn normalise_name(name: &str) -> String {
+    name.to_ascii_lowercase()
+        .replace(|char: char| !char.is_ascii_alphanumeric(), "-")
+}
+
+/// A header that a route sets.
+struct Setting<'r> {
+    /// The path of the field within the route.
+    location: String,
+    header: &'r str,
+    /// The upstreams that the value is for.
+    upstreams: Vec<&'r Name>,
+}
 
 /// Returns all headers that a route sets for targets, including `Host`.
 fn settings(route: &Route) -> Vec<Setting<'_>> {
-    let mut all: Vec<&Name> = route.forwards_to().collect();
-    let mut settings = header_settings("request", &route.request.headers, &all);
+    let mut upstreams: Vec<&Name> = route.forwards_to().collect();
+    let mut settings = header_settings("request", &route.request.headers, &upstreams);
     if route.request.host.is_some() {
         // Copies keep the host, but not the other headers that the upstream replaces.
-        all.extend(route.mirror.iter().map(|mirror| &mirror.upstream));
-        settings.push(("request.host".to_owned(), "host", all));
+        upstreams.extend(route.mirror.iter().map(|mirror| &mirror.upstream));
+        settings.push(Setting {
+            location: "request.host".to_owned(),
+            header: "host",
+            upstreams,
+        });
     }
-    for (at, split) in route.upstreams.iter().enumerate() {
-        let field = format!("upstreams[{at}].request");
-        let mut own = Vec::from_iter(&split.upstream);
-        settings.extend(header_settings(&field, &split.request.headers, &own));
+
+    for (index, split) in route.upstreams.iter().enumerate() {
+        let field = format!("upstreams[{index}].request");
+        let mut upstreams = Vec::from_iter(&split.upstream);
+        settings.extend(header_settings(&field, &split.request.headers, &upstreams));
         if split.request.host.is_some() {
-            own.extend(route.mirror.iter().map(|mirror| &mirror.upstream));
-            settings.push((format!("{field}.host"), "host", own));
+            upstreams.extend(route.mirror.iter().map(|mirror| &mirror.upstream));
+            settings.push(Setting {
+                location: format!("{field}.host"),
+                header: "host",
+                upstreams,
+            });
         }
     }
 
-    for (at, mirror) in route.mirror.iter().enumerate() {
-        let field = format!("mirror[{at}].request");
+    for (index, mirror) in route.mirror.iter().enumerate() {
+        let field = format!("mirror[{index}].request");
         settings.extend(header_settings(
             &field,
             &mirror.request.headers,
@@ -124,21 +145,19 @@ fn settings(route: &Route) -> Vec<Setting<'_>> {
     }
 
     for (name, step) in route.compose.iter().flat_map(|compose| &compose.steps) {
-        let set = step
-            .headers
-            .keys()
-            .map(|header| (format!("headers.{header}"), header));
-        let sent = step
-            .send
-            .iter()
-            .enumerate()
-            .map(|(at, header)| (format!("send[{at}]"), header));
-        for (field, header) in set.chain(sent) {
-            settings.push((
-                format!("compose.steps.{name}.{field}"),
-                header.as_str(),
-                vec![&step.upstream],
-            ));
+        for header in step.headers.keys() {
+            settings.push(Setting {
+                location: format!("compose.steps.{name}.headers.{header}"),
+                header,
+                upstreams: vec![&step.upstream],
+            });
+        }
+        for (index, header) in step.send.iter().enumerate() {
+            settings.push(Setting {
+                location: format!("compose.steps.{name}.send[{index}]"),
+                header,
+                upstreams: vec![&step.upstream],
+            });
         }
     }
     settings
@@ -152,11 +171,11 @@ fn header_settings<'r>(
     let mut settings = Vec::new();
     for (verb, values) in [("set", &changes.set), ("add", &changes.add)] {
         for header in values.keys() {
-            settings.push((
-                format!("{field}.headers.{verb}.{header}"),
-                header.as_str(),
-                upstreams.to_vec(),
-            ));
+            settings.push(Setting {
+                location: format!("{field}.headers.{verb}.{header}"),
+                header,
+                upstreams: upstreams.to_vec(),
+            });
         }
     }
     settings

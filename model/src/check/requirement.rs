@@ -8,36 +8,41 @@ use crate::{
 
 pub(super) fn check(requirement: &Requirement, violations: &mut Violations) {
     check_policies("policies", &requirement.policies, violations);
-    for (field, shares) in [
-        ("for", &requirement.shares),
-        ("except", &requirement.except),
-    ] {
-        for (at, share) in shares.iter().enumerate().take(SHARES_MAX) {
-            violations.report(format!("{field}[{at}]"), check_share(share));
-            if shares[..at]
-                .iter()
-                .any(|other| Share::parse(other) == Share::parse(share))
-            {
-                violations.add(format!("{field}[{at}]"), format!("{share:?} occurs twice"));
-            }
-            if field == "for" && requirement.exempts_share(share) {
-                let message = format!(
-                    "{share:?} has no effect, because `except` contains it and wins: narrow \
-                     `except`"
-                );
-                violations.add(format!("{field}[{at}]"), message);
-            }
-            if field == "except" && matches!(share.as_str(), "/" | "*/") {
-                let message =
-                    format!("{share:?} would exempt all requests: it includes all paths below it");
-                violations.add(format!("{field}[{at}]"), message);
-            }
+
+    for (index, share) in requirement.shares.iter().enumerate().take(SHARES_MAX) {
+        let location = format!("for[{index}]");
+        check_entry(&location, share, &requirement.shares[..index], violations);
+        if requirement.exempts_share(share) {
+            let message = format!(
+                "{share:?} has no effect, because `except` contains it and wins: narrow `except`"
+            );
+            violations.add(location, message);
+        }
+    }
+
+    for (index, share) in requirement.except.iter().enumerate().take(SHARES_MAX) {
+        let location = format!("except[{index}]");
+        check_entry(&location, share, &requirement.except[..index], violations);
+        if matches!(share.as_str(), "/" | "*/") {
+            let message =
+                format!("{share:?} would exempt all requests: it includes all paths below it");
+            violations.add(location, message);
         }
     }
 }
 
+/// Checks that a share is valid, and repeats no `earlier` entry of its list.
+fn check_entry(location: &str, share: &str, earlier: &[String], violations: &mut Violations) {
+    violations.report(location, check_share(share));
+
+    let parsed = Share::parse(share);
+    if earlier.iter().any(|entry| Share::parse(entry) == parsed) {
+        violations.add(location, format!("{share:?} occurs twice"));
+    }
+}
+
 /// Accepts `HOST`, `HOST/PREFIX` or `/PREFIX`. The prefix must have its plainest spelling, because
-/// only this spelling is among the readings of all others.
+/// all other spellings of a request's path are reduced to it.
 fn check_share(share: &str) -> Result<(), String> {
     let Share { host, prefix } = Share::parse(share);
     if share.is_empty() || share.contains("://") {
@@ -58,14 +63,7 @@ fn check_share(share: &str) -> Result<(), String> {
         ));
     }
 
-    let is_needed = |escape: &str| {
-        let digits = escape
-            .get(..2)
-            .filter(|digits| !digits.contains(char::is_lowercase));
-        let byte = digits.and_then(|digits| u8::from_str_radix(digits, 16).ok());
-        byte.is_some_and(|byte| byte == b' ' || !byte.is_ascii())
-    };
-    if !prefix.split('%').skip(1).all(is_needed) {
+    if !prefix.split('%').skip(1).all(is_needed_escape) {
         return Err(format!(
             "{share:?} may have escapes only for spaces and characters outside ASCII, in upper \
              case, as %20 and %C3%BC"
@@ -76,6 +74,17 @@ fn check_share(share: &str) -> Result<(), String> {
     } else {
         path::check_path(prefix, false)
     }
+}
+
+/// True if the text after a `%` encodes a space or a byte outside ASCII, in upper case.
+fn is_needed_escape(after_percent: &str) -> bool {
+    let Some(digits) = after_percent.get(..2) else {
+        return false;
+    };
+    if digits.contains(char::is_lowercase) {
+        return false;
+    }
+    u8::from_str_radix(digits, 16).is_ok_and(|byte| byte == b' ' || !byte.is_ascii())
 }
 
 #[cfg(test)]

@@ -118,10 +118,8 @@ fn reserved_objects(
     let mut reserve_with_references = |kind: Kind, name: &Name, purpose: &str| {
         let mut pending = vec![(kind, name.clone())];
         while let Some((kind, name)) = pending.pop() {
-            if reserved
-                .insert((kind, name.clone()), purpose.to_owned())
-                .is_none()
-            {
+            let previous = reserved.insert((kind, name.clone()), purpose.to_owned());
+            if previous.is_none() {
                 pending.extend(references_of(config, kind, &name, catalog));
             }
         }
@@ -157,8 +155,9 @@ fn used_upstreams(
             .map(|api| api.uses.upstreams.clone())
             .unwrap_or_default();
     }
-    let references = references_of(config, kind, name, catalog).into_iter();
-    references
+
+    references_of(config, kind, name, catalog)
+        .into_iter()
         .filter(|(kind, _)| *kind == Kind::Upstream)
         .map(|(_, name)| name)
         .collect()

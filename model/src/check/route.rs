@@ -1,6 +1,6 @@
 //! Validates routes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Violations, canary, compose, path, text};
 use crate::{
@@ -12,6 +12,7 @@ use crate::{
     template,
 };
 
+/// The maximum number of changes to the headers of a message, or to a query.
 const CHANGES_MAX: usize = 64;
 
 /// Checks the labels of a route or consumer.
@@ -27,21 +28,9 @@ pub(super) fn check_labels(labels: &Labels, violations: &mut Violations) {
 }
 
 pub(super) fn check(route: &Route, violations: &mut Violations) {
-    for (at, host) in route.hosts.iter().enumerate() {
-        violations.report(format!("hosts[{at}]"), text::check_host_pattern(host));
-        if host == "_" {
-            violations.add(
-                format!("hosts[{at}]"),
-                "is not a wildcard: a route without hosts takes all",
-            );
-        }
-        if route.hosts[..at].contains(host) {
-            violations.add(format!("hosts[{at}]"), format!("{host:?} occurs twice"));
-        }
-    }
-
-    for (at, matching) in route.matches.iter().enumerate() {
-        check_match(at, matching, route, violations);
+    check_hosts(route, violations);
+    for (index, matching) in route.matches.iter().enumerate() {
+        check_match(index, matching, route, violations);
     }
     check_labels(&route.labels, violations);
     check_policies("policies", &route.policies, violations);
@@ -51,20 +40,36 @@ pub(super) fn check(route: &Route, violations: &mut Violations) {
     canary::check(route, violations);
     check_mirrors(route, violations);
     check_changes("", &route.request, &route.response, route, violations);
-    for (at, split) in route.upstreams.iter().enumerate() {
-        check_split(&format!("upstreams[{at}]"), split, route, violations);
+    for (index, split) in route.upstreams.iter().enumerate() {
+        check_split(&format!("upstreams[{index}]"), split, route, violations);
     }
 
     let names_scheme = |matching: &Match| matching.scheme.is_some();
     if route.https_redirect
-        && let Some(at) = route.matches.iter().position(names_scheme)
+        && let Some(index) = route.matches.iter().position(names_scheme)
     {
         violations.add(
             "https_redirect",
             format!(
-                "needs matches for both http and https: remove match[{at}].scheme or https_redirect"
+                "needs matches for both http and https: remove match[{index}].scheme or https_redirect"
             ),
         );
+    }
+}
+
+fn check_hosts(route: &Route, violations: &mut Violations) {
+    for (index, host) in route.hosts.iter().enumerate() {
+        let location = format!("hosts[{index}]");
+        violations.report(&location, text::check_host_pattern(host));
+        if host == "_" {
+            violations.add(
+                &location,
+                "is not a wildcard: a route without hosts takes all",
+            );
+        }
+        if route.hosts[..index].contains(host) {
+            violations.add(&location, format!("{host:?} occurs twice"));
+        }
     }
 }
 
@@ -92,15 +97,11 @@ fn check_replaced_by_splits(route: &Route, violations: &mut Violations) {
         return;
     }
 
+    let all_set_path = splits.iter().all(|split| split.request.path.is_some());
+    let all_set_host = splits.iter().all(|split| split.request.host.is_some());
     let fields = [
-        (
-            "path",
-            route.request.path.is_some() && splits.iter().all(|one| one.request.path.is_some()),
-        ),
-        (
-            "host",
-            route.request.host.is_some() && splits.iter().all(|one| one.request.host.is_some()),
-        ),
+        ("path", route.request.path.is_some() && all_set_path),
+        ("host", route.request.host.is_some() && all_set_host),
     ];
     let message = "has no effect, because each entry of upstreams replaces it: delete it";
     violations.refuse_fields("request.", &fields, message);
@@ -154,6 +155,7 @@ fn check_changes(
             "can't have a wildcard: list each name",
         );
     }
+
     if let Some(host) = &request.host {
         violations.report(
             format!("{location}request.host"),
@@ -170,18 +172,28 @@ fn check_changes(
     let has_regex = route
         .matches
         .iter()
-        .any(|one| matches!(one.path, Some(PathMatch::Regex(_))));
-    if !has_regex || route.kubernetes.is_some() {
-        return;
+        .any(|matching| matches!(matching.path, Some(PathMatch::Regex(_))));
+    if has_regex && route.kubernetes.is_none() {
+        check_numbered_groups(location, request, response, violations);
     }
-    for (field, values) in [
+}
+
+/// Refuses `$1` to `$9` in the new values of headers and query parameters.
+fn check_numbered_groups(
+    location: &str,
+    request: &RequestChanges,
+    response: &ResponseChanges,
+    violations: &mut Violations,
+) {
+    let fields = [
         ("request.headers.set", &request.headers.set),
         ("request.headers.add", &request.headers.add),
-        ("request.query.set", &query.set),
-        ("request.query.add", &query.add),
+        ("request.query.set", &request.query.set),
+        ("request.query.add", &request.query.add),
         ("response.headers.set", &response.headers.set),
         ("response.headers.add", &response.headers.add),
-    ] {
+    ];
+    for (field, values) in fields {
         for (name, value) in values {
             if let TextOrSecret::Text(text) = value {
                 let result = path::check_numbered_groups(&template::without_expressions(text));
@@ -192,67 +204,82 @@ fn check_changes(
 }
 
 pub(super) fn check_policies(location: &str, policies: &[Name], violations: &mut Violations) {
-    for (at, policy) in policies.iter().enumerate() {
-        if policies[..at].contains(policy) {
+    for (index, policy) in policies.iter().enumerate() {
+        if policies[..index].contains(policy) {
             violations.add(
-                format!("{location}[{at}]"),
+                format!("{location}[{index}]"),
                 format!("{policy} occurs twice"),
             );
         }
     }
 }
 
-fn check_match(at: usize, matching: &Match, route: &Route, violations: &mut Violations) {
-    let location = |rest: &str| format!("match[{at}].{rest}");
+fn check_match(index: usize, matching: &Match, route: &Route, violations: &mut Violations) {
+    let location = |rest: &str| format!("match[{index}].{rest}");
     if let Some(condition) = &matching.path {
         path::check_match(&location("path"), condition, route, violations);
     }
-    for (n, method) in matching.methods.iter().enumerate() {
+    for (position, method) in matching.methods.iter().enumerate() {
         violations.report(
-            location(&format!("methods[{n}]")),
+            location(&format!("methods[{position}]")),
             text::check_method(method),
         );
     }
-    check_values(&location("headers"), &matching.headers, true, violations);
-    check_values(&location("query"), &matching.query, false, violations);
+    check_header_matches(&location("headers"), &matching.headers, violations);
+    check_query_matches(&location("query"), &matching.query, violations);
 }
 
-fn check_values(
+fn check_header_matches(
     location: &str,
-    values: &BTreeMap<String, ValueMatch>,
-    headers: bool,
+    headers: &BTreeMap<String, ValueMatch>,
     violations: &mut Violations,
 ) {
-    let mut seen = std::collections::BTreeSet::new();
-    for (name, value) in values {
+    let mut seen = BTreeSet::new();
+    for (name, value) in headers {
         let location = format!("{location}.{name}");
-        if headers {
-            violations.report(&location, text::parse_header_name(name));
-            if !seen.insert(name.to_ascii_lowercase()) {
-                violations.add(
-                    &location,
-                    "occurs twice, with different upper and lower case",
-                );
-            }
-            if *value != ValueMatch::Present(false) && text::is_hop_by_hop(name) {
-                violations.add(
-                    &location,
-                    "fits no request: the gateway removes this header before it looks for a route",
-                );
-            }
-            if matches!(value, ValueMatch::Exact(text) if text.trim_matches([' ', '\t']).len() < text.len())
-            {
-                violations.add(
-                    &location,
-                    "fits no request: header values have no white space at their ends",
-                );
-            }
-        } else if name.is_empty() {
+        violations.report(&location, text::parse_header_name(name));
+        if !seen.insert(name.to_ascii_lowercase()) {
+            violations.add(
+                &location,
+                "occurs twice, with different upper and lower case",
+            );
+        }
+
+        if *value != ValueMatch::Present(false) && text::is_hop_by_hop(name) {
+            violations.add(
+                &location,
+                "fits no request: the gateway removes this header before it looks for a route",
+            );
+        }
+        if let ValueMatch::Exact(text) = value
+            && text.trim_matches([' ', '\t']).len() < text.len()
+        {
+            violations.add(
+                &location,
+                "fits no request: header values have no white space at their ends",
+            );
+        }
+        check_value_regex(&location, value, violations);
+    }
+}
+
+fn check_query_matches(
+    location: &str,
+    parameters: &BTreeMap<String, ValueMatch>,
+    violations: &mut Violations,
+) {
+    for (name, value) in parameters {
+        let location = format!("{location}.{name}");
+        if name.is_empty() {
             violations.add(&location, "the name of a query parameter must not be empty");
         }
-        if let ValueMatch::Regex(regex) = value {
-            violations.report(format!("{location}.regex"), text::check_regex(regex));
-        }
+        check_value_regex(&location, value, violations);
+    }
+}
+
+fn check_value_regex(location: &str, value: &ValueMatch, violations: &mut Violations) {
+    if let ValueMatch::Regex(regex) = value {
+        violations.report(format!("{location}.regex"), text::check_regex(regex));
     }
 }
 
@@ -264,7 +291,7 @@ fn check_action(route: &Route, violations: &mut Violations) {
         route.respond.is_some(),
         route.compose.is_some(),
     ];
-    match actions.iter().filter(|there| **there).count() {
+    match actions.iter().filter(|is_set| **is_set).count() {
         1 => {}
         0 => violations.add(
             "",
@@ -314,9 +341,9 @@ fn check_mirrors(route: &Route, violations: &mut Violations) {
             "only works for forwarded requests: also set upstream or upstreams",
         );
     }
-    for (at, mirror) in route.mirror.iter().enumerate() {
+    for (index, mirror) in route.mirror.iter().enumerate() {
         check_header_changes(
-            &format!("mirror[{at}].request.headers"),
+            &format!("mirror[{index}].request.headers"),
             &mirror.request.headers,
             violations,
         );
@@ -337,10 +364,10 @@ fn check_redirect(redirect: &Redirect, route: &Route, violations: &mut Violation
     if let Some(host) = &redirect.host {
         violations.report("redirect.host", text::check_host(host));
     }
-    if route
+    let is_loop = route
         .matches_or_any()
-        .any(|matching| route.redirects_to_itself(matching))
-    {
+        .any(|matching| route.redirects_to_itself(matching));
+    if is_loop {
         violations.add(
             "redirect",
             "leads back to the same URL: change the scheme, host, port or path, or match only \
@@ -362,28 +389,24 @@ fn check_respond(location: &str, respond: &Respond, violations: &mut Violations)
             "can't have expressions: write a fixed text, or build the body with a transform policy";
         violations.add(format!("{location}.body"), message);
     }
+
     for (name, value) in &respond.headers {
+        let location = format!("{location}.headers.{name}");
         if template::seems_to_have_expression(value) {
             let message = "can't have expressions: move the header to response.headers.set";
-            violations.add(format!("{location}.headers.{name}"), message);
+            violations.add(&location, message);
         }
-        violations.report(
-            format!("{location}.headers.{name}"),
-            text::check_header_is_changeable(name),
-        );
-        violations.report(
-            format!("{location}.headers.{name}"),
-            text::check_header_value(value),
-        );
+        violations.report(&location, text::check_header_is_changeable(name));
+        violations.report(&location, text::check_header_value(value));
     }
 }
 
 fn check_header_changes(location: &str, changes: &HeaderChanges, violations: &mut Violations) {
     let count = changes.remove.len() + changes.set.len() + changes.add.len();
     violations.check_length(location, count, CHANGES_MAX);
-    for (at, name) in changes.remove.iter().enumerate() {
+    for (index, name) in changes.remove.iter().enumerate() {
         violations.report(
-            format!("{location}.remove[{at}]"),
+            format!("{location}.remove[{index}]"),
             text::check_header_is_changeable(name),
         );
     }
@@ -397,15 +420,10 @@ fn check_headers(
     violations: &mut Violations,
 ) {
     for (name, value) in headers {
-        violations.report(
-            format!("{location}.{name}"),
-            text::check_header_is_changeable(name),
-        );
+        let location = format!("{location}.{name}");
+        violations.report(&location, text::check_header_is_changeable(name));
         if let TextOrSecret::Text(value) = value {
-            violations.report(
-                format!("{location}.{name}"),
-                text::check_header_value(value),
-            );
+            violations.report(&location, text::check_header_value(value));
         }
     }
 }

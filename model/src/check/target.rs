@@ -10,42 +10,12 @@ use crate::{Change, Config, Kind, Name, Registry, registry::RegistryKind, upstre
 /// Checks the rules that don't depend on a registry.
 pub(super) fn check(targets: &[Target], violations: &mut Violations) {
     let mut seen = BTreeSet::new();
-    for (at, target) in targets.iter().enumerate() {
-        let prefix = format!("targets[{at}].");
-        let source = match (
-            &target.address,
-            &target.registry,
-            target.registered.is_empty(),
-        ) {
-            (Some(address), None, true) => {
-                violations.report(
-                    format_args!("{prefix}address"),
-                    text::check_address(address),
-                );
-                let message = "is only for a target with registry or registered: remove it";
-                violations.refuse_fields(&prefix, &[("hold", target.hold.is_some())], message);
-                "address"
-            }
-            (None, Some(_), true) if target.service.is_some() => "service",
-            (None, Some(_), true) => {
-                let message =
-                    "is missing: write NAMESPACE/NAME for Kubernetes, or the name in Consul";
-                violations.add(format_args!("{prefix}service"), message);
-                continue;
-            }
-            (None, None, false) => {
-                for (at, network) in target.registered.iter().enumerate() {
-                    let parsed = network.parse::<Cidr>().map_err(|error| error.to_string());
-                    violations.report(format_args!("{prefix}registered[{at}]"), parsed);
-                }
-                "registered"
-            }
-            _ => {
-                let message = "needs exactly one of address, registry and registered";
-                violations.add(format_args!("targets[{at}]"), message);
-                continue;
-            }
+    for (index, target) in targets.iter().enumerate() {
+        let Some(source) = check_source(index, target, violations) else {
+            continue;
         };
+
+        let prefix = format!("targets[{index}].");
         if target.registry.is_none() {
             let fields = [
                 ("service", target.service.is_some()),
@@ -69,36 +39,65 @@ pub(super) fn check(targets: &[Target], violations: &mut Violations) {
     }
 }
 
+/// Checks the field from which a target gets its addresses, and returns the field's name. Returns
+/// `None` unless there is exactly one such field.
+fn check_source(
+    index: usize,
+    target: &Target,
+    violations: &mut Violations,
+) -> Option<&'static str> {
+    let prefix = format!("targets[{index}].");
+    match (&target.address, &target.registry, &target.registered[..]) {
+        (Some(address), None, []) => {
+            violations.report(
+                format_args!("{prefix}address"),
+                text::check_address(address),
+            );
+            let message = "is only for a target with registry or registered: remove it";
+            violations.refuse_fields(&prefix, &[("hold", target.hold.is_some())], message);
+            Some("address")
+        }
+        (None, Some(_), []) if target.service.is_some() => Some("service"),
+        (None, Some(_), []) => {
+            let message = "is missing: write NAMESPACE/NAME for Kubernetes, or the name in Consul";
+            violations.add(format_args!("{prefix}service"), message);
+            None
+        }
+        (None, None, networks) if !networks.is_empty() => {
+            for (position, network) in networks.iter().enumerate() {
+                let parsed = network.parse::<Cidr>().map_err(|error| error.to_string());
+                violations.report(format_args!("{prefix}registered[{position}]"), parsed);
+            }
+            Some("registered")
+        }
+        _ => {
+            let message = "needs exactly one of address, registry and registered";
+            violations.add(format_args!("targets[{index}]"), message);
+            None
+        }
+    }
+}
+
 /// Checks targets against their registries, if the change writes the upstream or the registry.
 pub(super) fn check_services(after: &Config, change: &Change, violations: &mut Violations) {
     let mut names: BTreeSet<&Name> = change.put_names(Kind::Upstream).collect();
     if change.put_names(Kind::Registry).next().is_some() {
         // A controller removes its upstreams that no longer fit, but only after this change.
-        names.extend(
-            after
-                .upstreams
-                .keys()
-                .filter(|name| !name.belongs_to_controller()),
-        );
+        let all_names = after.upstreams.keys();
+        names.extend(all_names.filter(|name| !name.belongs_to_controller()));
     }
+
     for name in names {
         let Some(entry) = after.upstreams.get(name) else {
             continue;
         };
-        for (at, target) in entry.spec.targets.iter().enumerate() {
-            if let Some(registry) = target
-                .registry
-                .as_ref()
-                .and_then(|name| after.registries.get(name))
+        for (index, target) in entry.spec.targets.iter().enumerate() {
+            if let Some(registry_name) = &target.registry
+                && let Some(registry) = after.registries.get(registry_name)
             {
+                let prefix = format!("targets[{index}].");
                 violations.set_object(Kind::Upstream, name);
-                check_service(
-                    name,
-                    &format!("targets[{at}]."),
-                    target,
-                    &registry.spec,
-                    violations,
-                );
+                check_service(name, &prefix, target, &registry.spec, violations);
             }
         }
     }
@@ -111,9 +110,11 @@ fn check_service(
     spec: &Registry,
     violations: &mut Violations,
 ) {
-    let (Some(name), Some(service)) = (&target.registry, &target.service) else {
+    let Some(name) = &target.registry else { return };
+    let Some(service) = &target.service else {
         return;
     };
+
     let location = format!("{prefix}service");
     match spec.kind {
         RegistryKind::Kubernetes => {
@@ -125,8 +126,8 @@ fn check_service(
             let message =
                 format!("is only for Consul, but the registry {name} has the type kubernetes");
             violations.refuse_fields(prefix, &[("tags", !target.tags.is_empty())], &message);
-            let Some(port) = &target.port else { return };
 
+            let Some(port) = &target.port else { return };
             // A port may have the name "8080". A controller has read that name from the Service,
             // but a person probably means the number.
             let is_number = port.bytes().all(|byte| byte.is_ascii_digit());

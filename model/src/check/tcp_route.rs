@@ -5,30 +5,33 @@ use std::net::Ipv4Addr;
 use super::{Violations, text};
 use crate::{Change, Config, Kind, Name, Op, TcpRoute};
 
+/// The maximum number of routes that a message lists.
+const LISTED_ROUTES_MAX: usize = 10;
+
 pub(super) fn check(route: &TcpRoute, violations: &mut Violations) {
     if route.listeners.is_empty() && route.hosts.is_empty() {
         violations.add("", "matches no connections: set listeners, hosts or both");
     }
-    for (at, listener) in route.listeners.iter().enumerate() {
-        if route.listeners[..at].contains(listener) {
+    for (index, listener) in route.listeners.iter().enumerate() {
+        if route.listeners[..index].contains(listener) {
             violations.add(
-                format!("listeners[{at}]"),
+                format!("listeners[{index}]"),
                 format!("{listener} occurs twice"),
             );
         }
     }
 
-    for (at, host) in route.hosts.iter().enumerate() {
+    for (index, host) in route.hosts.iter().enumerate() {
         if let Err(error) = text::check_host_pattern(host) {
-            violations.add(format!("hosts[{at}]"), error);
+            violations.add(format!("hosts[{index}]"), error);
         } else if host.parse::<Ipv4Addr>().is_ok() || host.starts_with('[') {
             violations.add(
-                format!("hosts[{at}]"),
+                format!("hosts[{index}]"),
                 "is an IP address, but clients only send host names in TLS",
             );
         }
-        if route.hosts[..at].contains(host) {
-            violations.add(format!("hosts[{at}]"), format!("{host:?} occurs twice"));
+        if route.hosts[..index].contains(host) {
+            violations.add(format!("hosts[{index}]"), format!("{host:?} occurs twice"));
         }
     }
 
@@ -36,7 +39,7 @@ pub(super) fn check(route: &TcpRoute, violations: &mut Violations) {
         (Some(_), []) => {}
         (None, []) => violations.add("", "has no upstream: set upstream or upstreams"),
         (Some(_), _) => violations.add("", "has both upstream and upstreams: set only one of them"),
-        (None, several) if several.iter().all(|one| one.weight == 0) => {
+        (None, splits) if splits.iter().all(|split| split.weight == 0) => {
             violations.add(
                 "upstreams",
                 "all have the weight 0, so none would receive connections",
@@ -49,65 +52,66 @@ pub(super) fn check(route: &TcpRoute, violations: &mut Violations) {
 /// Adds a violation for each TCP route whose upstream has TLS settings. The client's TLS connection
 /// would be wrapped in a second one.
 pub(super) fn check_upstreams(after: &Config, change: &Change, violations: &mut Violations) {
-    let speaks_tls = |name: &Name| {
-        after
-            .upstreams
-            .get(name)
-            .is_some_and(|upstream| upstream.spec.tls.is_some())
-    };
     for op in &change.ops {
-        match op {
-            Op::Put {
-                kind: Kind::TcpRoute,
-                name,
-                ..
-            } => {
-                let Some(route) = after.tcp_routes.get(name) else {
-                    continue;
-                };
-                violations.set_object(Kind::TcpRoute, name);
-                for (upstream, _) in route
-                    .spec
-                    .weighted_upstreams()
-                    .filter(|(upstream, _)| speaks_tls(upstream))
-                {
-                    violations.add(
-                        "upstream",
-                        format!(
-                            "upstream {upstream} has tls settings, but TCP routes forward the \
-                             client's own TLS connection: use an upstream without tls"
-                        ),
-                    );
-                }
-            }
-            Op::Put {
-                kind: Kind::Upstream,
-                name,
-                ..
-            } if speaks_tls(name) => {
-                let goes_there = |route: &TcpRoute| {
-                    route
-                        .weighted_upstreams()
-                        .any(|(upstream, _)| upstream == name)
-                };
-                let users = after
-                    .tcp_routes
-                    .iter()
-                    .filter(|(_, entry)| goes_there(&entry.spec));
-                let users: Vec<&str> = users.map(|(route, _)| route.as_str()).take(10).collect();
-                if !users.is_empty() {
-                    violations.set_object(Kind::Upstream, name);
-                    let users = users.join(", ");
-                    violations.add(
-                        "tls",
-                        format!(
-                            "must not be set, because these TCP routes use the upstream and \
-                             forward the client's own TLS connection: {users}"
-                        ),
-                    );
-                }
-            }
+        let Op::Put { kind, name, .. } = op else {
+            continue;
+        };
+        match kind {
+            Kind::TcpRoute => check_upstreams_of_route(after, name, violations),
+            Kind::Upstream if uses_tls(after, name) => check_tls_upstream(after, name, violations),
             _ => {}
         }
     }
+}
+
+fn uses_tls(config: &Config, upstream: &Name) -> bool {
+    config
+        .upstreams
+        .get(upstream)
+        .is_some_and(|entry| entry.spec.tls.is_some())
+}
+
+/// Checks that no upstream of the TCP route `name` uses TLS.
+fn check_upstreams_of_route(after: &Config, name: &Name, violations: &mut Violations) {
+    let Some(route) = after.tcp_routes.get(name) else {
+        return;
+    };
+
+    violations.set_object(Kind::TcpRoute, name);
+    for (upstream, _) in route.spec.weighted_upstreams() {
+        if uses_tls(after, upstream) {
+            let message = format!(
+                "upstream {upstream} has tls settings, but TCP routes forward the client's own \
+                 TLS connection: use an upstream without tls"
+            );
+            violations.add("upstream", message);
+        }
+    }
+}
+
+/// Checks that no TCP route uses the upstream `name`.
+fn check_tls_upstream(after: &Config, name: &Name, violations: &mut Violations) {
+    let uses_upstream = |route: &TcpRoute| {
+        route
+            .weighted_upstreams()
+            .any(|(upstream, _)| upstream == name)
+    };
+    let routes: Vec<&str> = after
+        .tcp_routes
+        .iter()
+        .filter(|(_, entry)| uses_upstream(&entry.spec))
+        .map(|(route, _)| route.as_str())
+        .take(LISTED_ROUTES_MAX)
+        .collect();
+    if routes.is_empty() {
+        return;
+    }
+
+    let message = format!(
+        "must not be set, because these TCP routes use the upstream and forward the client's own \
+         TLS connection: {}",
+        routes.join(", ")
+    );
+    violations.set_object(Kind::Upstream, name);
+    violations.add("tls", message);
 }

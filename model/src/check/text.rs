@@ -1,9 +1,14 @@
 //! Validates strings that several kinds of objects share: hosts, addresses, headers and methods.
 
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
 use http::{HeaderName, HeaderValue};
 
 /// The maximum length of a host name (RFC 1035, section 2.3.4).
 const HOST_BYTES_MAX: usize = 253;
+/// The maximum length of one label of a host name (RFC 1035, section 2.3.4).
+const LABEL_BYTES_MAX: usize = 63;
+const METHOD_BYTES_MAX: usize = 32;
 /// The maximum length of a regular expression in bytes.
 const REGEX_BYTES_MAX: usize = 1_024;
 /// The maximum memory of a compiled regular expression in bytes.
@@ -14,65 +19,63 @@ pub const REGEX_LEVELS_MAX: u32 = 64;
 
 /// Accepts an IP address or a DNS name in lower case, without a port.
 pub(super) fn check_host(text: &str) -> Result<(), String> {
-    if text.parse::<std::net::Ipv4Addr>().is_ok() {
+    if text.parse::<Ipv4Addr>().is_ok() || is_ipv6_in_brackets(text) || is_dns_name(text) {
         return Ok(());
     }
-    if let Some(v6) = text
-        .strip_prefix('[')
-        .and_then(|text| text.strip_suffix(']'))
-    {
-        return v6
-            .parse::<std::net::Ipv6Addr>()
-            .map(drop)
-            .map_err(|_| format!("{text:?} is not an IPv6 address"));
+    if strip_brackets(text).is_some() {
+        return Err(format!("{text:?} is not an IPv6 address"));
     }
 
-    if !is_dns_name(text) {
-        return Err(match suggest_host(text) {
-            Some(meant) => format!("{text:?} is not a host name: write {meant}"),
-            None => format!("{text:?} is not a host name: write one as api.example"),
-        });
-    }
-    Ok(())
+    Err(match suggest_host(text) {
+        Some(suggestion) => format!("{text:?} is not a host name: write {suggestion}"),
+        None => format!("{text:?} is not a host name: write one as api.example"),
+    })
+}
+
+fn is_ipv6_in_brackets(text: &str) -> bool {
+    strip_brackets(text).is_some_and(|address| address.parse::<Ipv6Addr>().is_ok())
+}
+
+fn strip_brackets(text: &str) -> Option<&str> {
+    text.strip_prefix('[')?.strip_suffix(']')
 }
 
 /// True for a DNS name in lower case, or an IP address without brackets.
 pub(super) fn is_name_or_address(name: &str) -> bool {
-    name.parse::<std::net::IpAddr>().is_ok() || (check_host(name).is_ok() && !name.starts_with('['))
+    name.parse::<IpAddr>().is_ok() || (check_host(name).is_ok() && !name.starts_with('['))
 }
 
 /// Accepts the value of a `Host` header: a host with an optional port.
 pub(super) fn check_host_header(text: &str) -> Result<(), String> {
-    let with_port = text
-        .rsplit_once(':')
-        .filter(|(_, port)| port.parse::<u16>().is_ok());
-    check_host(with_port.map_or(text, |(host, _)| host))
+    match text.rsplit_once(':') {
+        Some((host, port)) if port.parse::<u16>().is_ok() => check_host(host),
+        _ => check_host(text),
+    }
 }
 
 /// True for a DNS name in lower case, without a final dot. Its labels may contain `_`.
 pub fn is_dns_name(text: &str) -> bool {
-    let label = |label: &str| {
-        let plain = label
-            .bytes()
-            .all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-' || b == b'_');
-        (1..=63).contains(&label.len()) && plain && !label.starts_with('-') && !label.ends_with('-')
-    };
-    text.len() <= HOST_BYTES_MAX && text.split('.').all(label)
+    text.len() <= HOST_BYTES_MAX && text.split('.').all(is_dns_label)
+}
+
+fn is_dns_label(label: &str) -> bool {
+    let is_plain = label
+        .bytes()
+        .all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_'));
+    let has_outer_hyphen = label.starts_with('-') || label.ends_with('-');
+    (1..=LABEL_BYTES_MAX).contains(&label.len()) && is_plain && !has_outer_hyphen
 }
 
 /// Returns the host name that the user probably meant: extracted from a URL, without the port, in
 /// lower case, and with letters outside ASCII converted (RFC 5891).
 fn suggest_host(text: &str) -> Option<String> {
     let (_, text) = text.split_once("://").unwrap_or(("", text));
-    let host_of = text.split('/').next()?;
-    let (name, _port) = host_of.rsplit_once(':').unwrap_or((host_of, ""));
-    let is_ipv6 = name
-        .strip_prefix('[')
-        .and_then(|name| name.strip_suffix(']'));
-    let is_ipv6 = is_ipv6.is_some_and(|address| address.parse::<std::net::Ipv6Addr>().is_ok());
-    idna::domain_to_ascii(name.trim())
-        .ok()
-        .filter(|meant| is_ipv6 || is_dns_name(meant))
+    let authority = text.split('/').next()?;
+    let (name, _port) = authority.rsplit_once(':').unwrap_or((authority, ""));
+
+    let suggestion = idna::domain_to_ascii(name.trim()).ok()?;
+    let is_valid = is_ipv6_in_brackets(name) || is_dns_name(&suggestion);
+    is_valid.then_some(suggestion)
 }
 
 /// Accepts a host name, optionally with a `*.` in front.
@@ -88,7 +91,7 @@ pub(super) fn check_host_pattern(text: &str) -> Result<(), String> {
 
 /// Accepts `host:port`, or an SRV name (RFC 2782), which begins with `_` and has no port.
 pub(super) fn check_address(text: &str) -> Result<(), String> {
-    let wrong = || {
+    let malformed = || {
         format!(
             "{text:?} is not an address: write host:port, as 10.0.1.11:8080, or the name of a \
              service, as _http._tcp.orders"
@@ -96,17 +99,17 @@ pub(super) fn check_address(text: &str) -> Result<(), String> {
     };
 
     // A fully qualified name may end with a dot.
-    let whole =
+    let check_name =
         |name: &str| check_host(&name.strip_suffix('.').unwrap_or(name).to_ascii_lowercase());
     if text.starts_with('_') && !text.contains(':') {
-        return whole(text).map_err(|_| wrong());
+        return check_name(text).map_err(|_| malformed());
     }
 
-    let (name, port) = text.rsplit_once(':').ok_or_else(wrong)?;
+    let (name, port) = text.rsplit_once(':').ok_or_else(malformed)?;
     if !port.parse::<u16>().is_ok_and(|port| port > 0) || port.starts_with('+') {
         return Err(format!("{text:?}: the port must be 1 to 65535"));
     }
-    whole(name).map_err(|_| wrong())
+    check_name(name).map_err(|_| malformed())
 }
 
 /// Framing and hop-by-hop headers (RFC 9110, section 7.6.1). Routes and policies can't change them.
@@ -136,14 +139,17 @@ pub(super) fn check_header_is_changeable(text: &str) -> Result<(), String> {
             "{text:?} can't have a wildcard: write the whole name of each header"
         ));
     }
-    match PROTECTED_HEADERS.contains(&name.as_str()) {
-        true if name == "host" => Err("use request.host to change the Host header".to_owned()),
-        true => Err(format!(
+
+    if name == "host" {
+        return Err("use request.host to change the Host header".to_owned());
+    }
+    if PROTECTED_HEADERS.contains(&name.as_str()) {
+        return Err(format!(
             "{text:?} cannot be changed, because it defines the length of the message or belongs \
              to a connection"
-        )),
-        false => Ok(()),
+        ));
     }
+    Ok(())
 }
 
 /// True for a hop-by-hop header (RFC 9110, section 7.6.1), which routes and targets never see.
@@ -172,7 +178,7 @@ pub(super) fn check_header_value(text: &str) -> Result<(), String> {
 
 /// Accepts an HTTP method in upper case.
 pub(super) fn check_method(text: &str) -> Result<(), String> {
-    let plain = text
+    let is_uppercase = text
         .bytes()
         .all(|byte| byte.is_ascii_uppercase() || byte == b'-');
     match http::Method::from_bytes(text.as_bytes()) {
@@ -180,7 +186,7 @@ pub(super) fn check_method(text: &str) -> Result<(), String> {
         Ok(_) if super::foreign_syntax::is_method_wildcard(text) => Err(format!(
             "{text} is not a method: name each one. A match without methods takes all"
         )),
-        Ok(_) if plain && text.len() <= 32 => Ok(()),
+        Ok(_) if is_uppercase && text.len() <= METHOD_BYTES_MAX => Ok(()),
         _ => Err(format!(
             "{text:?} is not a valid method: write it in upper case, as GET"
         )),

@@ -3,7 +3,10 @@
 use std::{net::IpAddr, time::Duration};
 
 use super::{Violations, text::is_name_or_address};
-use crate::{Upstream, upstream::Http2};
+use crate::{
+    Upstream,
+    upstream::{Http2, UpstreamTls},
+};
 
 /// The maximum total size of the flow-control windows on one HTTP/2 connection.
 const CONNECTION_WINDOW_MAX: u64 = 1 << 30;
@@ -12,7 +15,12 @@ pub(super) fn check(upstream: &Upstream, violations: &mut Violations) {
     if let Some(http2) = &upstream.http2 {
         check_http2(http2, upstream, violations);
     }
-    let Some(tls) = &upstream.tls else { return };
+    if let Some(tls) = &upstream.tls {
+        check_tls(tls, violations);
+    }
+}
+
+fn check_tls(tls: &UpstreamTls, violations: &mut Violations) {
     if let Some(sni) = &tls.sni
         && (!is_name_or_address(sni) || sni.parse::<IpAddr>().is_ok())
     {
@@ -26,7 +34,10 @@ pub(super) fn check(upstream: &Upstream, violations: &mut Violations) {
             "has no effect if sni is set: remove one of them",
         );
     }
-    if let Some(name) = tls.name.as_ref().filter(|name| !is_name_or_address(name)) {
+
+    if let Some(name) = &tls.name
+        && !is_name_or_address(name)
+    {
         let rule = "write it in lower case, without a port";
         violations.add(
             "tls.name",
@@ -40,6 +51,7 @@ pub(super) fn check(upstream: &Upstream, violations: &mut Violations) {
             "can't be used together with names: write all names there",
         );
     }
+
     if !tls.verify {
         let fields = [
             ("name", tls.name.is_some()),
@@ -56,17 +68,10 @@ pub(super) fn check(upstream: &Upstream, violations: &mut Violations) {
 
 /// Checks the names and URIs that certificates of targets may have.
 fn check_names(names: &[String], violations: &mut Violations) {
-    for (at, name) in names.iter().enumerate() {
-        let is_uri = name.split_once("://").is_some_and(|(scheme, rest)| {
-            let is_scheme = |byte: u8| byte.is_ascii_alphanumeric() || b"+-.".contains(&byte);
-            scheme.starts_with(|first: char| first.is_ascii_alphabetic())
-                && scheme.bytes().all(is_scheme)
-                && !rest.is_empty()
-                && rest.bytes().all(|byte| byte.is_ascii_graphic())
-        });
-        if !is_uri && !is_name_or_address(name) {
+    for (index, name) in names.iter().enumerate() {
+        if !is_uri(name) && !is_name_or_address(name) {
             violations.add(
-                format!("tls.names[{at}]"),
+                format!("tls.names[{index}]"),
                 format!(
                     "{name:?} is neither a DNS name, an IP address nor a URI, as \
                      spiffe://example/shop"
@@ -74,6 +79,17 @@ fn check_names(names: &[String], violations: &mut Violations) {
             );
         }
     }
+}
+
+fn is_uri(text: &str) -> bool {
+    let Some((scheme, rest)) = text.split_once("://") else {
+        return false;
+    };
+
+    let is_scheme_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"+-.".contains(&byte);
+    let is_scheme = scheme.starts_with(|first: char| first.is_ascii_alphabetic())
+        && scheme.bytes().all(is_scheme_byte);
+    is_scheme && !rest.is_empty() && rest.bytes().all(|byte| byte.is_ascii_graphic())
 }
 
 fn check_http2(http2: &Http2, upstream: &Upstream, violations: &mut Violations) {
@@ -84,17 +100,18 @@ fn check_http2(http2: &Http2, upstream: &Upstream, violations: &mut Violations) 
              protocol: auto with tls",
         );
     }
-    if http2
+
+    let connection_window = http2
         .stream_window
-        .saturating_mul(u64::from(http2.streams_max))
-        > CONNECTION_WINDOW_MAX
-    {
-        let most = crate::size::format(CONNECTION_WINDOW_MAX);
+        .saturating_mul(u64::from(http2.streams_max));
+    if connection_window > CONNECTION_WINDOW_MAX {
+        let max = crate::size::format(CONNECTION_WINDOW_MAX);
         violations.add(
             "http2.stream_window",
-            format!("multiplied by streams_max, must be at most {most}"),
+            format!("multiplied by streams_max, must be at most {max}"),
         );
     }
+
     if !http2.ping_interval.is_zero() && http2.ping_interval < Duration::from_secs(1) {
         violations.add("http2.ping_interval", "must be at least 1s; 0s means never");
     }

@@ -16,6 +16,7 @@ pub(super) fn check(upstream: &Upstream, violations: &mut Violations) {
         );
     }
     super::target::check(targets, violations);
+
     check_headers(upstream, violations);
     check_retry(&upstream.retry, violations);
     if let Some(hedge) = &upstream.hedge {
@@ -27,6 +28,7 @@ pub(super) fn check(upstream: &Upstream, violations: &mut Violations) {
             "has no effect without limits.connections: set that too",
         );
     }
+
     transport::check(upstream, violations);
     health::check(upstream, violations);
 }
@@ -58,8 +60,11 @@ fn check_headers(upstream: &Upstream, violations: &mut Violations) {
 }
 
 fn check_retry(retry: &Retry, violations: &mut Violations) {
-    for (at, method) in retry.methods.iter().enumerate() {
-        violations.report(format!("retry.methods[{at}]"), text::check_method(method));
+    for (index, method) in retry.methods.iter().enumerate() {
+        violations.report(
+            format!("retry.methods[{index}]"),
+            text::check_method(method),
+        );
     }
     if retry.backoff.base > retry.backoff.max {
         violations.add("retry.backoff.base", "must be at most max");

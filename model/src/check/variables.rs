@@ -43,35 +43,42 @@ pub(super) fn check(
         return;
     }
 
-    schema.root(object).walk(&mut String::new(), object, &mut |location, field, value| {
-        let Some(text) = value.as_str() else { return };
-        let has_expressions = match field.text_kind() {
-            TextKind::Template | TextKind::Path => kind != Kind::Upstream,
-            TextKind::Credential if kind != Kind::Policy => false,
-            _ => return,
-        };
-        if matches!(field.text_kind(), TextKind::Path) && text.contains("$request_uri") {
-let message = "$request_uri is not replaced: write the new path as a `prefix`, such as `prefix: \
-               /`. The rest of the path and the query then follow";
-return violations.add(location, message);
-}
-
-        // A page or a script can have variables of its own.
-        if text.trim_end().contains('\n') {
-            return;
-        }
-        if let Some(message) =
-            VARIABLE.captures_iter(text).find_map(|found| describe(&found, has_expressions))
+    let root = schema.root(object);
+    root.walk(&mut String::new(), object, &mut |location, field, value| {
+        if let Some(text) = value.as_str()
+            && let Some(message) = find_variable(kind, field.text_kind(), text)
         {
             violations.add(location, message);
         }
     });
 }
 
+/// Returns the message for the first variable in a text field of an object of this kind.
+fn find_variable(kind: Kind, text_kind: TextKind, text: &str) -> Option<String> {
+    let has_expressions = match text_kind {
+        TextKind::Template | TextKind::Path => kind != Kind::Upstream,
+        TextKind::Credential if kind != Kind::Policy => false,
+        _ => return None,
+    };
+    if matches!(text_kind, TextKind::Path) && text.contains("$request_uri") {
+        let message = "$request_uri is not replaced: write the new path as a `prefix`, such as \
+                       `prefix: /`. The rest of the path and the query then follow";
+        return Some(message.to_owned());
+    }
+
+    // A page or a script can have variables of its own.
+    if text.trim_end().contains('\n') {
+        return None;
+    }
+    VARIABLE
+        .captures_iter(text)
+        .find_map(|variable| describe(&variable, has_expressions))
+}
+
 /// Says what to write instead, or returns `None` for an ordinary word such as `$filter`. The text
 /// can be a credential, so the message quotes only well-known names.
-fn describe(found: &Captures<'_>, has_expressions: bool) -> Option<String> {
-    if found.name("environment").is_some() {
+fn describe(variable: &Captures<'_>, has_expressions: bool) -> Option<String> {
+    if variable.name("environment").is_some() {
         let advice =
             "write !sub before the text and pass --value NAME=VALUE, or use a stored secret";
         return Some(format!("${{NAME}} is not replaced: {advice}"));
@@ -79,17 +86,19 @@ fn describe(found: &Captures<'_>, has_expressions: bool) -> Option<String> {
 
     let mut problem = "has a variable in a notation that is not replaced".to_owned();
     let mut expression = "an expression such as {request.host}".to_owned();
-    if let Some(name) = found.name("nginx").map(|name| name.as_str()) {
+    if let Some(name) = variable.name("nginx").map(|name| name.as_str()) {
         if name == "proxy_add_x_forwarded_for" {
             return Some(format!(
                 "${name} is not replaced: delete it, since the gateway sets X-Forwarded-For"
             ));
         }
+
+        let seems_variable =
+            name.contains('_') || matches!(name, "hostname" | "msec" | "request" | "status");
         if let Some(equivalent) = template::from_nginx_variable(name) {
             problem = format!("${name} is not replaced");
             expression = equivalent;
-        } else if !name.contains('_') && !matches!(name, "hostname" | "msec" | "request" | "status")
-        {
+        } else if !seems_variable {
             return None;
         }
     }
