@@ -7,7 +7,8 @@ use base::clock::Timestamp;
 use serde_json::Value;
 
 use crate::{
-    AccessList, Certificate, Config, Consumer, Kind, Op, Policy, PolicyCatalog, cluster::Login,
+    AccessList, Certificate, Config, Consumer, Kind, Name, Op, Policy, PolicyCatalog,
+    cluster::Login,
 };
 
 impl Config {
@@ -28,8 +29,11 @@ impl Config {
         else {
             return false;
         };
-        self.get(Kind::Consumer, name)
-            .is_none_or(|old| old.doc == *doc)
+        self.is_new_or_unchanged(Kind::Consumer, name, doc)
+    }
+
+    fn is_new_or_unchanged(&self, kind: Kind, name: &Name, doc: &[u8]) -> bool {
+        self.get(kind, name).is_none_or(|old| *old.doc == *doc)
     }
 
     /// True if this operation is part of revoking access, and can't grant any.
@@ -42,71 +46,60 @@ impl Config {
         match op {
             // Only the cluster creates rotating keys. It rotates them to invalidate tokens and
             // sessions.
-            Op::Delete {
-                kind: Kind::Key | Kind::Consumer | Kind::RotatingKey | Kind::Sso,
-                ..
-            }
-            | Op::Put {
+            Op::Put {
                 kind: Kind::RotatingKey,
                 ..
             } => true,
+            Op::Put { kind, name, doc } => self.put_only_revokes(*kind, name, doc, catalog),
+            Op::Delete { kind, name } => self.delete_only_revokes(*kind, name, now),
+            Op::SetCreated { .. } => false,
+        }
+    }
+
+    fn delete_only_revokes(&self, kind: Kind, name: &Name, now: Timestamp) -> bool {
+        match kind {
+            Kind::Key | Kind::Consumer | Kind::RotatingKey | Kind::Sso => true,
             // Expired revocations must be deleted, or they would use up the limit.
-            Op::Delete {
-                kind: Kind::Revocation,
-                name,
-            } => self
+            Kind::Revocation => self
                 .revocations
                 .get(name)
                 .is_some_and(|old| old.spec.has_expired(now)),
-            Op::Put {
-                kind: Kind::Revocation,
-                name,
-                doc,
-            } => self
-                .get(Kind::Revocation, name)
-                .is_none_or(|old| old.doc == *doc),
-            // Leaving a group is not enough, because a group can also restrict its members.
-            Op::Put {
-                kind: Kind::Consumer,
-                name,
-                doc,
-            } => {
-                let both = self
-                    .consumers
-                    .get(name)
-                    .zip(serde_json::from_slice::<Consumer>(doc).ok());
-                both.is_some_and(|(old, new)| {
-                    new.disabled
-                        && is_subset(&new.groups, &old.spec.groups)
-                        && is_subset(&new.aliases, &old.spec.aliases)
-                        && new.labels == old.spec.labels
-                })
+            _ => false,
+        }
+    }
+
+    fn put_only_revokes(
+        &self,
+        kind: Kind,
+        name: &Name,
+        doc: &[u8],
+        catalog: &dyn PolicyCatalog,
+    ) -> bool {
+        match kind {
+            Kind::Revocation => self.is_new_or_unchanged(kind, name, doc),
+            Kind::Consumer if let Some(old) = self.consumers.get(name) => {
+                serde_json::from_slice::<Consumer>(doc)
+                    .is_ok_and(|new| only_disables(&old.spec, &new))
             }
-            Op::Put {
-                kind: Kind::Policy,
-                name,
-                doc,
-            } => {
-                let both = self
-                    .policies
-                    .get(name)
-                    .zip(serde_json::from_slice::<Policy>(doc).ok());
-                both.is_some_and(|(old, new)| only_denies_more(&old.spec, &new, catalog))
+            Kind::Policy if let Some(old) = self.policies.get(name) => {
+                serde_json::from_slice::<Policy>(doc)
+                    .is_ok_and(|new| only_denies_more(&old.spec, &new, catalog))
             }
-            Op::Put {
-                kind: Kind::Certificate,
-                name,
-                doc,
-            } => {
-                let both = self
-                    .certificates
-                    .get(name)
-                    .zip(serde_json::from_slice::<Certificate>(doc).ok());
-                both.is_some_and(|(old, new)| only_sets_lists(&old.spec, new))
+            Kind::Certificate if let Some(old) = self.certificates.get(name) => {
+                serde_json::from_slice::<Certificate>(doc)
+                    .is_ok_and(|new| only_sets_lists(&old.spec, new))
             }
             _ => false,
         }
     }
+}
+
+/// True if the consumer is disabled, and gains nothing. Leaving a group is not enough, because a
+/// group can also restrict its members.
+fn only_disables(old: &Consumer, new: &Consumer) -> bool {
+    let gains_nothing =
+        is_subset(&new.groups, &old.groups) && is_subset(&new.aliases, &old.aliases);
+    new.disabled && gains_nothing && new.labels == old.labels
 }
 
 /// True if the only change is additional entries in deny lists. A policy in shadow mode denies
@@ -119,12 +112,9 @@ fn only_denies_more(old: &Policy, new: &Policy, catalog: &dyn PolicyCatalog) -> 
 
     let mut extended = old.clone();
     for (field, list) in &new.body {
-        if schema.access_list(field, list) == Some(AccessList::Deny)
-            && old
-                .body
-                .get(field)
-                .is_none_or(|old_list| keeps_entries(old_list, list))
-        {
+        let is_deny_list = schema.access_list(field, list) == Some(AccessList::Deny);
+        let old_list = old.body.get(field);
+        if is_deny_list && old_list.is_none_or(|old_list| keeps_entries(old_list, list)) {
             extended.body.insert(field.clone(), list.clone());
         }
     }
@@ -132,23 +122,22 @@ fn only_denies_more(old: &Policy, new: &Policy, catalog: &dyn PolicyCatalog) -> 
         return false;
     }
 
-    let count_secrets = |policy: &Policy| {
-        let references = catalog.references(policy)?;
-        Some(
-            references
-                .iter()
-                .filter(|reference| reference.kind == Kind::Secret)
-                .count(),
-        )
-    };
-    count_secrets(new).is_some_and(|count| count_secrets(old) == Some(count))
+    count_secrets(new, catalog).is_some_and(|count| count_secrets(old, catalog) == Some(count))
+}
+
+/// Counts a policy's references to secrets. Returns `None` if its settings can't be parsed.
+fn count_secrets(policy: &Policy, catalog: &dyn PolicyCatalog) -> Option<usize> {
+    let references = catalog.references(policy)?;
+    let secrets = references
+        .iter()
+        .filter(|reference| reference.kind == Kind::Secret);
+    Some(secrets.count())
 }
 
 /// True if both values are lists, and `new` has each entry at least as often as `old`.
 fn keeps_entries(old: &Value, new: &Value) -> bool {
-    let (Value::Array(old), Value::Array(new)) = (old, new) else {
-        return false;
-    };
+    let Value::Array(old) = old else { return false };
+    let Value::Array(new) = new else { return false };
 
     let mut unmatched: Vec<&Value> = new.iter().collect();
     for entry in old {
@@ -163,9 +152,13 @@ fn keeps_entries(old: &Value, new: &Value) -> bool {
 /// True if only the revocation lists change, and are not removed. The checks of the data plane
 /// refuse an older or missing list.
 fn only_sets_lists(old: &Certificate, mut new: Certificate) -> bool {
-    let (Some(before), Some(after)) = (&old.client, &mut new.client) else {
+    let Some(before) = &old.client else {
         return false;
     };
+    let Some(after) = &mut new.client else {
+        return false;
+    };
+
     let has_lists = !after.crl.is_empty();
     after.crl.clone_from(&before.crl);
     has_lists && *old == new

@@ -50,20 +50,13 @@ impl Certificate {
     /// True if an authority renews this certificate, and `new` differs only in the fields that an
     /// order replaces: the chain, the key and the account.
     pub fn is_renewed_by(&self, new: Self) -> bool {
-        let Self {
-            chain,
-            key,
-            acme_account,
-            ..
-        } = self.clone();
-        self.acme.is_some()
-            && *self
-                == Self {
-                    chain,
-                    key,
-                    acme_account,
-                    ..new
-                }
+        let without_renewal = Self {
+            chain: self.chain.clone(),
+            key: self.key.clone(),
+            acme_account: self.acme_account.clone(),
+            ..new
+        };
+        self.acme.is_some() && *self == without_renewal
     }
 }
 

@@ -111,6 +111,7 @@ impl Config {
         if change.base != self.revision {
             return Outcome::Conflict(self.revision);
         }
+
         let revision = self.revision.next();
         let mut changed = false;
         for op in &change.ops {
@@ -144,24 +145,23 @@ impl Config {
         after
     }
 
+    /// Returns true if the document is new or has changed.
     fn put(&mut self, kind: Kind, name: &Name, doc: &Arc<[u8]>, revision: Revision) -> bool {
         let created = match self.get(kind, name) {
             Some(old) if old.doc == *doc => return false,
             Some(old) => old.created,
             None => revision,
         };
-        self.insert(
-            kind,
-            name.clone(),
-            StoredObject {
-                created,
-                changed: revision,
-                doc: doc.clone(),
-            },
-        );
+        let object = StoredObject {
+            created,
+            changed: revision,
+            doc: doc.clone(),
+        };
+        self.insert(kind, name.clone(), object);
         true
     }
 
+    /// Returns true if the object exists, and had another creation revision.
     fn set_created(
         &mut self,
         kind: Kind,
@@ -171,15 +171,12 @@ impl Config {
     ) -> bool {
         match self.get(kind, name) {
             Some(old) if old.created != created => {
-                self.insert(
-                    kind,
-                    name.clone(),
-                    StoredObject {
-                        created,
-                        changed: revision,
-                        ..old
-                    },
-                );
+                let object = StoredObject {
+                    created,
+                    changed: revision,
+                    ..old
+                };
+                self.insert(kind, name.clone(), object);
                 true
             }
             _ => false,

@@ -52,7 +52,7 @@ impl Claims {
     pub(crate) fn routes_with(&self, hash: u64) -> impl Iterator<Item = &Name> {
         self.0
             .range((hash, Name::min())..)
-            .take_while(move |(of, _)| *of == hash)
+            .take_while(move |(claim_hash, _)| *claim_hash == hash)
             .map(|(_, name)| name)
     }
 }
@@ -62,21 +62,22 @@ pub(crate) fn route_claims(route: &Route) -> impl Iterator<Item = Claim<'_>> {
     route
         .matches_or_any()
         .take(route::MATCHES_MAX)
-        .flat_map(move |matching| {
-            let scheme = route.scheme(matching);
-            let of_match = hash_with_random_key(&(match_key(matching), scheme));
-            let hosts = route
-                .hosts
-                .iter()
-                .map(String::as_str)
-                .chain(route.hosts.is_empty().then_some("*"));
-            hosts.take(route::HOSTS_MAX).map(move |host| Claim {
-                hash: hash_with_random_key(&(host, of_match)),
-                host,
-                matching,
-                scheme,
-            })
-        })
+        .flat_map(move |matching| match_claims(route, matching))
+}
+
+/// Returns the claims of one match, for each host of its route.
+fn match_claims<'r>(route: &'r Route, matching: &'r Match) -> impl Iterator<Item = Claim<'r>> {
+    let scheme = route.scheme(matching);
+    let match_hash = hash_with_random_key(&(match_key(matching), scheme));
+
+    let any_host = route.hosts.is_empty().then_some("*");
+    let hosts = route.hosts.iter().map(String::as_str).chain(any_host);
+    hosts.take(route::HOSTS_MAX).map(move |host| Claim {
+        hash: hash_with_random_key(&(host, match_hash)),
+        host,
+        matching,
+        scheme,
+    })
 }
 
 /// One combination of a listener and a host of a TCP route.
@@ -92,41 +93,46 @@ pub(crate) struct TcpClaim<'r> {
 
 /// Returns all claims of a TCP route.
 pub(crate) fn tcp_route_claims(route: &TcpRoute) -> impl Iterator<Item = TcpClaim<'_>> {
-    route
-        .listener_names()
-        .take(tcp_route::LISTENERS_MAX)
-        .flat_map(move |listener| {
-            route
-                .host_patterns()
-                .take(tcp_route::HOSTS_MAX)
-                .map(move |host| TcpClaim {
-                    hash: hash_with_random_key(&(listener, host)),
-                    listener,
-                    host,
-                })
+    let listeners = route.listener_names().take(tcp_route::LISTENERS_MAX);
+    listeners.flat_map(move |listener| {
+        let hosts = route.host_patterns().take(tcp_route::HOSTS_MAX);
+        hosts.map(move |host| TcpClaim {
+            hash: hash_with_random_key(&(listener, host)),
+            listener,
+            host,
         })
+    })
+}
+
+/// The type of a [`PathMatch`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum PathType {
+    Exact,
+    Prefix,
+    Regex,
+    Template,
 }
 
 /// Returns the type and text of the path. `/a` and `/a/` are the same prefix, and a missing path is
 /// the prefix `/`.
-pub(crate) fn path_key(matching: &Match) -> (u8, &str) {
+pub(crate) fn path_key(matching: &Match) -> (PathType, &str) {
     match &matching.path {
-        None => (1, ""),
-        Some(PathMatch::Exact(path)) => (0, path),
-        Some(PathMatch::Prefix(path)) => (1, path.trim_end_matches('/')),
-        Some(PathMatch::Regex(regex)) => (2, regex),
-        Some(PathMatch::Template(path)) => (3, path),
+        None => (PathType::Prefix, ""),
+        Some(PathMatch::Exact(path)) => (PathType::Exact, path),
+        Some(PathMatch::Prefix(path)) => (PathType::Prefix, path.trim_end_matches('/')),
+        Some(PathMatch::Regex(regex)) => (PathType::Regex, regex),
+        Some(PathMatch::Template(path)) => (PathType::Template, path),
     }
 }
 
 /// Returns a value that is equal for matches with the same conditions, apart from the scheme.
 pub(crate) fn match_key(matching: &Match) -> impl Hash + Eq {
     let methods: BTreeSet<&String> = matching.methods.iter().collect();
-    let headers = matching
+    let headers: BTreeMap<_, _> = matching
         .headers
         .iter()
-        .map(|(name, value)| (name.to_ascii_lowercase(), value));
-    let headers: BTreeMap<_, _> = headers.collect();
+        .map(|(name, value)| (name.to_ascii_lowercase(), value))
+        .collect();
     (
         path_key(matching),
         matching.listener,

@@ -1,6 +1,7 @@
 //! The replicated state of a cluster besides the configuration: identity, members, tokens and
 //! secrets.
 
+mod apply;
 mod change;
 mod logins;
 mod voting;
@@ -219,7 +220,7 @@ pub struct MemberSecrets {
 }
 
 impl Cluster {
-    /// Returns the admin token with this id, also one from a login, and the id as it is stored.
+    /// Returns the stored id and the admin token with this id, including tokens from logins.
     pub fn admin_token(&self, id: &str) -> Option<(&String, &AdminToken)> {
         self.admin_tokens
             .get_key_value(id)
@@ -237,10 +238,11 @@ impl Cluster {
     /// several members have is followed by the id, as in `gw#4`.
     #[must_use]
     pub fn name_of(&self, id: NodeId) -> String {
-        let Some(Node { name, .. }) = self.nodes.get(&id).filter(|node| !node.name.is_empty())
-        else {
-            return id.to_string();
+        let name = match self.nodes.get(&id) {
+            Some(node) if !node.name.is_empty() => &node.name,
+            _ => return id.to_string(),
         };
+
         let is_shared = self
             .nodes
             .iter()

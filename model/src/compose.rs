@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use crate::{Name, TextOrSecret, pattern, policy::POLICIES_MAX};
 
+/// The maximum number of steps in a composition.
 pub(crate) const STEPS_MAX: usize = 32;
 /// The name of a variable in expressions.
 pub(crate) const VARIABLE: &str = "^[A-Za-z][A-Za-z0-9_]{0,63}$";

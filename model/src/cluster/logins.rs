@@ -36,7 +36,7 @@ impl Logins {
         self.0.get(id).map(|login| &**login)
     }
 
-    /// Returns the id as it is stored, and the token.
+    /// Returns the stored id, and the token.
     pub(super) fn token(&self, id: &str) -> Option<(&String, &AdminToken)> {
         self.0
             .get_key_value(id)
@@ -48,7 +48,7 @@ impl Logins {
         self.0.iter().map(|(id, login)| (id, &**login))
     }
 
-    /// Inserts a login as it was stored.
+    /// Inserts a login from storage, and keeps its number.
     pub fn insert(&mut self, id: String, login: Login) {
         self.0.insert(id, Arc::new(login));
     }
@@ -70,21 +70,13 @@ impl Logins {
         }
     }
 
-    /// Adds a new login, and deletes those that have expired at `at_ms`. At a limit, the oldest
-    /// token with the same label is deleted, or else the oldest of all. So a user who logs in again
-    /// and again loses only their own tokens.
+    /// Adds a new login, and deletes the logins that have expired at `at_ms`. At a limit, the
+    /// oldest token with the same label is deleted, or else the oldest of all. So a user who logs
+    /// in again and again loses only their own tokens.
     pub(crate) fn add(&mut self, id: &str, login: &Login, at_ms: u64) {
         self.retain(|old| old.token.expires_at_ms.is_none_or(|end| at_ms < end));
-        let own = || {
-            self.iter()
-                .filter(|(_, old)| old.token.label == login.token.label)
-        };
-        if self.0.len() >= LOGINS_MAX || own().count() >= PER_LABEL_MAX {
-            let oldest = own().min_by_key(|(_, old)| old.number);
-            let oldest = oldest.or_else(|| self.iter().min_by_key(|(_, old)| old.number));
-            if let Some(oldest) = oldest.map(|(id, _)| id.clone()) {
-                self.remove(&oldest);
-            }
+        if let Some(evicted) = self.login_to_evict(&login.token.label) {
+            self.remove(&evicted);
         }
 
         let number = self
@@ -92,13 +84,24 @@ impl Logins {
             .map(|(_, old)| old.number.saturating_add(1))
             .max()
             .unwrap_or(0);
-        self.insert(
-            id.to_owned(),
-            Login {
-                number,
-                ..login.clone()
-            },
-        );
+        let numbered = Login {
+            number,
+            ..login.clone()
+        };
+        self.insert(id.to_owned(), numbered);
+    }
+
+    /// Returns the id of the login that must make room for a new login with this label, if any.
+    fn login_to_evict(&self, label: &str) -> Option<String> {
+        let with_label = || self.iter().filter(|(_, login)| login.token.label == label);
+        if self.0.len() < LOGINS_MAX && with_label().count() < PER_LABEL_MAX {
+            return None;
+        }
+
+        let (oldest, _) = with_label()
+            .min_by_key(|(_, login)| login.number)
+            .or_else(|| self.iter().min_by_key(|(_, login)| login.number))?;
+        Some(oldest.clone())
     }
 
     /// Returns the ids whose logins differ in `newer`, each with its login there.

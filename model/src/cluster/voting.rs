@@ -7,6 +7,8 @@ use crate::NodeId;
 
 /// The maximum number of voters if no member sets one.
 const VOTERS_DEFAULT: u32 = 5;
+const VOTERS_MIN: u32 = 3;
+const VOTERS_MAX: u32 = 7;
 
 /// The settings of a member that decide who votes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,12 +39,14 @@ impl Cluster {
     /// The maximum number of voters, 3 to 7: the highest that a member asks for, or else 5. So the
     /// number does not depend on which node is the leader.
     pub fn voters_max(&self) -> usize {
-        let asked = self
+        let requested = self
             .nodes
             .values()
             .filter_map(|node| node.voting.voters_max)
             .max();
-        asked.unwrap_or(VOTERS_DEFAULT).clamp(3, 7) as usize
+        requested
+            .unwrap_or(VOTERS_DEFAULT)
+            .clamp(VOTERS_MIN, VOTERS_MAX) as usize
     }
 
     /// The number of members that may vote.
