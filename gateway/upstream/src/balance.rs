@@ -2,6 +2,7 @@
 //! takes precedence. Otherwise the upstream's strategy chooses. Endpoints that are unavailable or
 //! were tried before are skipped.
 
+mod candidates;
 mod load;
 mod slow_start;
 
@@ -13,15 +14,12 @@ use http::{HeaderMap, HeaderValue, Request, Response};
 use model::upstream::Balance;
 use smallvec::SmallVec;
 
+use self::candidates::Candidates;
 use crate::{
     compiled::{CompiledUpstream, affinity::Affinity},
     endpoint::{Endpoint, Level, health, levels::LevelHealth, maglev},
 };
 pub(crate) use load::Load;
-
-/// After this many draws of unavailable endpoints, the next available one is used regardless of its
-/// weight.
-const DRAWS_MAX: usize = 16;
 
 /// An extension of a response: the `Set-Cookie` value that binds the client to the target. It is no
 /// header yet, so that a cache can store the response for other clients.
@@ -77,7 +75,7 @@ impl<'u> Choice<'u> {
     /// then any. Returns `None` if the upstream has no endpoints, or only drained ones.
     pub fn pick(&mut self) -> Option<PickedEndpoint<'u>> {
         let endpoints = &self.upstream.endpoints;
-        let at = match (endpoints.all(), endpoints.levels()) {
+        let index = match (endpoints.all(), endpoints.levels()) {
             ([], _) => {
                 self.upstream.suspect_names();
                 return None;
@@ -85,7 +83,7 @@ impl<'u> Choice<'u> {
             ([only], [_]) if !is_drained(only) => 0,
             _ => self.choose()?,
         };
-        Some(self.take(at))
+        Some(self.take(index))
     }
 
     /// Returns the index of another available endpoint that was not tried.
@@ -94,13 +92,13 @@ impl<'u> Choice<'u> {
     }
 
     /// Marks the endpoint at this index as tried, and returns it.
-    pub(crate) fn take(&mut self, at: usize) -> PickedEndpoint<'u> {
-        let was_tried = self.tried.contains(&at);
+    pub(crate) fn take(&mut self, index: usize) -> PickedEndpoint<'u> {
+        let was_tried = self.tried.contains(&index);
         if !was_tried {
-            self.tried.push(at);
+            self.tried.push(index);
         }
         PickedEndpoint {
-            endpoint: &self.upstream.endpoints.all()[at],
+            endpoint: &self.upstream.endpoints.all()[index],
             was_tried,
         }
     }
@@ -113,130 +111,119 @@ impl<'u> Choice<'u> {
     /// True if an endpoint is left that was not tried. Endpoints that only get requests with a
     /// sticky cookie do not count.
     pub(crate) fn has_untried(&self) -> bool {
-        (0..self.upstream.endpoints.count_in_levels()).any(|at| !self.tried.contains(&at))
+        (0..self.upstream.endpoints.count_in_levels()).any(|index| self.is_untried(index))
+    }
+
+    fn is_untried(&self, index: usize) -> bool {
+        !self.tried.contains(&index)
     }
 
     /// Adds this endpoint's [`StickyCookie`] to its response, if the upstream uses sticky cookies
     /// and the client lacks this one. A response that counts as a failure gets no cookie.
-    pub(crate) fn bind<B>(&self, answered: &Endpoint, response: &mut Response<B>) {
+    pub(crate) fn bind<B>(&self, endpoint: &Endpoint, response: &mut Response<B>) {
         let is_failure = matches!(response.status().as_u16(), 502..=504);
-        if let Some(cookie) = self.cookie(answered).filter(|_| !is_failure) {
+        if let Some(cookie) = self.cookie(endpoint)
+            && !is_failure
+        {
             response.extensions_mut().insert(StickyCookie(cookie));
         }
     }
 
-    fn cookie(&self, answered: &Endpoint) -> Option<HeaderValue> {
+    fn cookie(&self, endpoint: &Endpoint) -> Option<HeaderValue> {
         let affinity = self.upstream.affinity.as_ref()?;
-        affinity.cookie(self.affinity, self.upstream.endpoints.index_of(answered)?)
+        affinity.cookie(self.affinity, self.upstream.endpoints.index_of(endpoint)?)
     }
 
     fn choose(&self) -> Option<usize> {
-        let is_untried = |at: usize| !self.tried.contains(&at);
-        let available = self.choose_available();
-        available
-            .or_else(|| self.draw(|at, _| is_untried(at)))
+        self.choose_available()
+            .or_else(|| self.draw(|index, _| self.is_untried(index)))
             .or_else(|| self.draw(|_, _| true))
     }
 
     /// Returns an available endpoint that was not tried.
     fn choose_available(&self) -> Option<usize> {
-        let endpoints = &self.upstream.endpoints;
-        let spec = &self.upstream.spec;
-        if let Some(shares) = endpoints.shares() {
-            let health = endpoints.levels().iter().map(|level| {
-                let available = endpoints
-                    .in_level(level)
-                    .iter()
-                    .filter(|endpoint| is_available(endpoint));
-                let available = available.map(|endpoint| u64::from(endpoint.weight)).sum();
-                LevelHealth {
-                    available,
-                    all: level.weight,
-                }
-            });
-            shares.refresh(spec.panic_percent, health);
+        self.refresh_shares();
+
+        let all = self.upstream.endpoints.all();
+        for index in self.login.into_iter().chain(self.affinity.bound) {
+            if self.is_untried(index) && is_available(&all[index]) {
+                return Some(index);
+            }
         }
 
-        let is_untried = |at: usize| !self.tried.contains(&at);
-        let all = endpoints.all();
-        let mut bound = self.login.into_iter().chain(self.affinity.bound);
-        if let Some(at) = bound.find(|at| is_untried(*at) && is_available(&all[*at])) {
-            return Some(at);
-        }
-
-        let is_eligible =
-            |at: usize, in_panic: bool| is_untried(at) && (in_panic || is_available(&all[at]));
-        let window_ms = timer::millis(spec.slow_start);
+        let is_eligible = |index: usize, in_panic: bool| {
+            self.is_untried(index) && (in_panic || is_available(&all[index]))
+        };
+        let window_ms = timer::millis(self.upstream.spec.slow_start);
         // Slow start does not apply to hashed requests: a key must always lead to the same target.
         if window_ms > 0 && self.affinity.hash.is_none() {
-            let is_accepted = |at: usize, in_panic| {
-                is_eligible(at, in_panic) && slow_start::accepts(&all[at].state, window_ms)
+            let is_accepted = |index: usize, in_panic| {
+                is_eligible(index, in_panic) && slow_start::accepts(&all[index].state, window_ms)
             };
-            if let Some(at) = self.draw(is_accepted) {
-                return Some(at);
+            if let Some(index) = self.draw(is_accepted) {
+                return Some(index);
             }
         }
         self.draw(is_eligible)
     }
 
+    /// Updates each level's share of the requests from the weight of its available endpoints.
+    fn refresh_shares(&self) {
+        let endpoints = &self.upstream.endpoints;
+        let Some(shares) = endpoints.shares() else {
+            return;
+        };
+        let health = endpoints.levels().iter().map(|level| LevelHealth {
+            available: available_weight(endpoints.in_level(level)),
+            all: level.weight,
+        });
+        shares.refresh(self.upstream.spec.panic_percent, health);
+    }
+
     /// Applies the strategy to the endpoints that `is_eligible` accepts. Picks a level first, and
-    /// falls back to the other levels if that has no eligible endpoint.
+    /// falls back to the other levels if that has no eligible endpoint. `is_eligible` gets the
+    /// index of an endpoint, and whether its level is in panic mode.
     fn draw(&self, is_eligible: impl Fn(usize, bool) -> bool) -> Option<usize> {
         let levels = self.upstream.endpoints.levels();
         let Some(shares) = self.upstream.endpoints.shares() else {
-            return self.draw_from_level(levels.first()?, |at| is_eligible(at, false));
+            return self.draw_from_level(levels.first()?, |index| is_eligible(index, false));
         };
 
-        let number = self
-            .affinity
-            .hash
-            .map_or_else(random::number, |hash| maglev::next_choice(hash, u64::MAX));
+        let number = match self.affinity.hash {
+            Some(hash) => maglev::next_choice(hash, u64::MAX),
+            None => random::number(),
+        };
         let first = shares.pick(number);
-        std::iter::once(first)
-            .chain((0..levels.len()).filter(|second| *second != first))
-            .find_map(|level| {
-                let in_panic = shares.is_in_panic(level);
-                self.draw_from_level(levels.get(level)?, |at| is_eligible(at, in_panic))
-            })
+        let fallbacks = (0..levels.len()).filter(|level| *level != first);
+        std::iter::once(first).chain(fallbacks).find_map(|level| {
+            let in_panic = shares.is_in_panic(level);
+            self.draw_from_level(levels.get(level)?, |index| is_eligible(index, in_panic))
+        })
     }
 
     fn draw_from_level(&self, level: &Level, is_eligible: impl Fn(usize) -> bool) -> Option<usize> {
         let endpoints = self.upstream.endpoints.in_level(level);
-        let draw = &level.draw;
-        let is_eligible =
-            |index: &usize| !is_drained(&endpoints[*index]) && is_eligible(level.first + *index);
-        let first_of = |choices: &mut dyn Iterator<Item = usize>| {
-            let mut last = 0;
-            let found = choices.inspect(|index| last = *index).find(&is_eligible);
-            found.or_else(|| (last..draw.count()).chain(0..last).find(is_eligible))
+        let candidates = Candidates {
+            endpoints,
+            level,
+            is_eligible: |index: usize| {
+                !is_drained(&endpoints[index]) && is_eligible(level.first + index)
+            },
         };
-        let in_rotation =
-            || (0..DRAWS_MAX).map(|_| draw.in_rotation(self.upstream.state.rotation.next()));
-        let at_random = || (0..DRAWS_MAX).map(|_| draw.at_random());
-        let better_of_two = |is_better: &dyn Fn(&Endpoint, &Endpoint) -> bool| {
-            let (mut first, mut second) = draw.two_at_random();
-            if !is_eligible(&first) || !is_eligible(&second) {
-                // Both candidates must be available endpoints.
-                (first, second) = (first_of(&mut at_random())?, first_of(&mut at_random())?);
-            }
-            let is_first = first == second || is_better(&endpoints[first], &endpoints[second]);
-            Some(if is_first { first } else { second })
-        };
-        let index = match (
-            &self.upstream.spec.balance,
-            self.affinity.hash,
-            &level.table,
-        ) {
+
+        let strategy = &self.upstream.spec.balance;
+        let index = match (strategy, self.affinity.hash, &level.table) {
             (Balance::Maglev(_), Some(hash), Some(table)) => {
-                let choices = 0..DRAWS_MAX as u64;
-                first_of(&mut choices.map(|choice| table.at(maglev::next_choice(hash, choice))))
+                candidates.first_eligible(|draw| table.at(maglev::next_choice(hash, draw)))
             }
-            (Balance::RoundRobin | Balance::Maglev(_), ..) => first_of(&mut in_rotation()),
-            (Balance::Random, ..) => first_of(&mut at_random()),
-            (Balance::LeastRequests, ..) => better_of_two(&load::has_less_load),
-            (Balance::P2c, ..) => {
-                better_of_two(&|first, second| load::is_faster(first, second, level.mean_weight))
+            (Balance::RoundRobin | Balance::Maglev(_), ..) => {
+                let rotation = &self.upstream.state.rotation;
+                candidates.first_eligible(|_| level.draw.in_rotation(rotation.next()))
             }
+            (Balance::Random, ..) => candidates.at_random(),
+            (Balance::LeastRequests, ..) => candidates.better_of_two(load::has_less_load),
+            (Balance::P2c, ..) => candidates
+                .better_of_two(|first, second| load::is_faster(first, second, level.mean_weight)),
         };
         Some(level.first + index?)
     }
@@ -248,6 +235,14 @@ pub fn has_session(upstream: &CompiledUpstream, headers: &HeaderMap) -> bool {
         return false;
     };
     rules.bound_endpoint(headers).is_some() && upstream.endpoints.all().iter().any(is_available)
+}
+
+fn available_weight(endpoints: &[Endpoint]) -> u64 {
+    endpoints
+        .iter()
+        .filter(|endpoint| is_available(endpoint))
+        .map(|endpoint| u64::from(endpoint.weight))
+        .sum()
 }
 
 /// True if requests may go to the endpoint.

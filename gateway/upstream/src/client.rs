@@ -97,7 +97,8 @@ impl Destination<'_> {
 impl Client {
     /// Creates the client of the worker with this number, without connections.
     pub fn new(
-        (number, worker_count): (usize, usize),
+        number: usize,
+        worker_count: usize,
         limits: Limits,
         metrics: Arc<Metrics>,
         counts: Arc<ClientCounts>,

@@ -36,6 +36,9 @@ const DEFAULT_FAILURES: [Condition; 4] = [
     Condition::GatewayError,
 ];
 
+/// The maximum length of a DNS name as text.
+const DNS_NAME_BYTES_MAX: usize = 253;
+
 /// A compiled upstream.
 #[derive(Debug)]
 pub struct CompiledUpstream {
@@ -99,15 +102,13 @@ impl TargetHost {
         if let Ok(address) = text.parse() {
             return Some(Self::Address(address));
         }
-        let is_valid =
-            |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
-        if text.starts_with('_') && text.len() <= 253 && text.bytes().all(is_valid) {
+        if text.starts_with('_') && is_dns_name(text) {
             return Some(Self::Service(text.to_ascii_lowercase().into()));
         }
+
         let (host, port) = text.rsplit_once(':')?;
         let port = port.parse().ok().filter(|port| *port != 0)?;
-        let is_name = !host.is_empty() && host.len() <= 253 && host.bytes().all(is_valid);
-        is_name.then(|| Self::Dns(host.to_ascii_lowercase().into(), port))
+        is_dns_name(host).then(|| Self::Dns(host.to_ascii_lowercase().into(), port))
     }
 
     /// Returns the error message for an address that can't be parsed.
@@ -116,9 +117,17 @@ impl TargetHost {
     }
 }
 
+fn is_dns_name(text: &str) -> bool {
+    let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
+    !text.is_empty() && text.len() <= DNS_NAME_BYTES_MAX && text.bytes().all(is_valid)
+}
+
 impl CompiledUpstream {
     /// Compiles an upstream, and carries over the state of everything that `old` also has.
     /// `certificates` looks up a client certificate by name.
+    ///
+    /// # Errors
+    /// The targets, the TLS settings, the session affinity, the headers or the token are invalid.
     pub fn compile(
         name: &Name,
         spec: &Arc<model::Upstream>,
@@ -135,15 +144,13 @@ impl CompiledUpstream {
         );
         let (gathered, transport) = match (gathered, transport) {
             (Ok(gathered), Ok(transport)) => (gathered, transport),
-            (first, second) => {
-                return Err(first
-                    .err()
-                    .into_iter()
-                    .chain(second.err())
-                    .flatten()
-                    .collect());
+            (gathered, transport) => {
+                let mut violations = gathered.err().unwrap_or_default();
+                violations.extend(transport.err().into_iter().flatten());
+                return Err(violations);
             }
         };
+
         let state = old.map_or_else(Arc::default, |old| old.state.clone());
         let GatheredEndpoints {
             endpoints,
@@ -157,6 +164,7 @@ impl CompiledUpstream {
         let headers = UpstreamHeaders::compile(name, spec, &context.secrets)?;
         let token = token::compile(name, spec, old, context)?;
         let connections = old.and_then(|old| old.connections.as_ref());
+
         Ok(Self {
             name: name.clone(),
             spec: spec.clone(),
@@ -202,9 +210,10 @@ impl CompiledUpstream {
         spec: &Arc<model::Upstream>,
         endpoints: &Endpoints,
     ) -> Timestamp {
-        let [old, new] =
-            [&self.endpoints, endpoints].map(|one| one.all().iter().map(|one| one.state.id));
-        let has_changed = Arc::ptr_eq(&self.spec, spec) && !self.has_pending_source && old.ne(new);
+        let old_ids = self.endpoints.all().iter().map(|old| old.state.id);
+        let new_ids = endpoints.all().iter().map(|new| new.state.id);
+        let has_changed =
+            Arc::ptr_eq(&self.spec, spec) && !self.has_pending_source && old_ids.ne(new_ids);
         if has_changed {
             Timestamp::now().truncate_to_millis()
         } else {
@@ -212,11 +221,6 @@ impl CompiledUpstream {
         }
     }
 }
-
-#[cfg(test)]
-mod discovery_tests;
-#[cfg(test)]
-mod tests;
 
 /// The inputs for compiling an upstream, besides its config.
 #[derive(Clone)]
@@ -259,3 +263,8 @@ impl CompileContext {
         }
     }
 }
+
+#[cfg(test)]
+mod discovery_tests;
+#[cfg(test)]
+mod tests;

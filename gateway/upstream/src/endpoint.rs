@@ -120,6 +120,33 @@ pub(crate) struct Level {
     pub(crate) table: Option<Arc<Table>>,
 }
 
+impl Level {
+    /// Creates the level of these endpoints, without a hash table.
+    fn new(first: usize, endpoints: &[Endpoint]) -> Self {
+        let weights = endpoints.iter().map(|endpoint| endpoint.weight);
+        let weight: u64 = weights.clone().map(u64::from).sum();
+        Self {
+            first,
+            draw: WeightedChoice::new(weights),
+            mean_weight: weight as f32 / endpoints.len() as f32,
+            weight,
+            table: None,
+        }
+    }
+}
+
+/// Builds the hash table of a level, or reuses an equal table of `old`.
+fn build_table(endpoints: &[Endpoint], old: Option<&Endpoints>) -> Arc<Table> {
+    let weights = endpoints
+        .iter()
+        .map(|endpoint| (&*endpoint.label, endpoint.weight));
+    let old_tables = old
+        .into_iter()
+        .flat_map(Endpoints::levels)
+        .filter_map(|level| level.table.as_ref());
+    Table::build(weights, old_tables)
+}
+
 impl Endpoints {
     /// Returns the index of the endpoint whose target has this id.
     pub fn index_of_target(&self, id: u64) -> Option<usize> {
@@ -129,7 +156,7 @@ impl Endpoints {
     }
 
     /// Groups the endpoints into levels. `is_hashed` builds hash tables for the strategy `maglev`,
-    /// or reuses those of `old` if the endpoints are the same. `may_panic` computes shares by
+    /// or reuses the tables of `old` if the endpoints are the same. `may_panic` computes shares by
     /// health even for a single level, as panic mode requires.
     pub(crate) fn new(
         mut all: Vec<Endpoint>,
@@ -138,41 +165,22 @@ impl Endpoints {
         old: Option<&Self>,
     ) -> Self {
         all.sort_by_key(|endpoint| (endpoint.weight == 0, endpoint.rank));
+        let weighted_count = all.partition_point(|endpoint| endpoint.weight > 0);
+
+        let mut levels = Vec::new();
         let mut first = 0;
-        let in_levels = all
-            .iter()
-            .take_while(|endpoint| endpoint.weight > 0)
-            .count();
-        let levels = all[..in_levels]
-            .chunk_by(|one, next| one.rank == next.rank)
-            .map(|level| {
-                let draw = WeightedChoice::new(level.iter().map(|endpoint| endpoint.weight));
-                let weight: u64 = level
-                    .iter()
-                    .map(|endpoint| u64::from(endpoint.weight))
-                    .sum();
-                let table = is_hashed.then(|| {
-                    let weights = level
-                        .iter()
-                        .map(|endpoint| (&*endpoint.label, endpoint.weight));
-                    let old = old.into_iter().flat_map(|old| old.levels.iter());
-                    Table::build(weights, old.filter_map(|level| level.table.as_ref()))
-                });
-                let mean_weight = weight as f32 / level.len() as f32;
-                let level = (first, level.len());
-                first += level.1;
-                Level {
-                    first: level.0,
-                    draw,
-                    mean_weight,
-                    weight,
-                    table,
-                }
-            });
-        let levels: Box<[Level]> = levels.collect();
+        for endpoints in all[..weighted_count].chunk_by(|left, right| left.rank == right.rank) {
+            let mut level = Level::new(first, endpoints);
+            if is_hashed {
+                level.table = Some(build_table(endpoints, old));
+            }
+            levels.push(level);
+            first += endpoints.len();
+        }
+
         let shares = (levels.len() > 1 || may_panic).then(|| LevelShares::new(levels.len()));
         Self {
-            levels,
+            levels: levels.into(),
             shares,
             all: all.into(),
         }
@@ -207,6 +215,8 @@ impl Endpoints {
 
     /// Returns the index of this endpoint in [`Self::all`].
     pub(crate) fn index_of(&self, endpoint: &Endpoint) -> Option<usize> {
-        self.all.iter().position(|one| std::ptr::eq(one, endpoint))
+        self.all
+            .iter()
+            .position(|candidate| std::ptr::eq(candidate, endpoint))
     }
 }

@@ -33,7 +33,8 @@ use smallvec::SmallVec;
 use self::{body_timeout::BodyTimeout, repeat::Repeat, response_body::TargetBody};
 use crate::{
     attempt::{
-        FailedAttempt, outcome::count_failure, response::TargetResponse, timeouts::Timeouts,
+        AttemptResult, FailedAttempt, outcome::count_failure, response::TargetResponse,
+        timeouts::Timeouts,
     },
     balance::Choice,
     client::{Client, Destination, caller::Caller},
@@ -42,9 +43,11 @@ use crate::{
     retry::{self, ClientMethod, FailureKind, SavedBody},
 };
 
-/// Counts the request as in flight until the returned guard is dropped. Fails if the upstream
-/// already has as many requests in flight as its `limits` allow. Returns `None` if the upstream has
-/// no such limit.
+/// Counts the request as in flight until the returned guard is dropped. Returns `None` if the
+/// upstream does not limit its requests.
+///
+/// # Errors
+/// The upstream already has as many requests in flight as its `limits` allow.
 pub fn admit(
     client: &Client,
     upstream: &CompiledUpstream,
@@ -53,12 +56,11 @@ pub fn admit(
     if limit == 0 {
         return Ok(None);
     }
-    InFlight::begin(&upstream.state, limit)
-        .map(Some)
-        .ok_or_else(|| {
-            client.stats(upstream).overflows.add(1);
-            ErrorResponse::OVERFLOW
-        })
+    let Some(in_flight) = InFlight::begin(&upstream.state, limit) else {
+        client.stats(upstream).overflows.add(1);
+        return Err(ErrorResponse::OVERFLOW);
+    };
+    Ok(Some(in_flight))
 }
 
 /// Marks a request of the gateway whose body is sent while its response arrives. Its sender limits
@@ -69,59 +71,66 @@ pub struct Duplex;
 impl Client {
     /// Sends a request of the gateway itself to an upstream, with the timeouts, retries and TLS
     /// settings of that upstream. A [`RouteTimeout`] among its extensions works as on a route.
+    ///
+    /// # Errors
+    /// See [`Self::request`].
     pub async fn send(
         self: &Rc<Self>,
         upstream: &Arc<CompiledUpstream>,
         request: Request<RequestBody>,
     ) -> Result<Response<ResponseBody>, ErrorResponse> {
-        let own: RouteTimeout = request.extensions().get().cloned().unwrap_or_default();
-        let times = match request.extensions().get::<Duplex>() {
+        let route_timeout: RouteTimeout = request.extensions().get().cloned().unwrap_or_default();
+        let timeouts = match request.extensions().get::<Duplex>() {
             Some(_) => Timeouts::default(),
-            None => Timeouts::new(&upstream.spec.timeout, &own),
+            None => Timeouts::new(&upstream.spec.timeout, &route_timeout),
         };
+
         let caller = Caller::gateway(&self.own_connection);
+        let mut record = ExchangeRecord::default();
         let response = self
-            .request(
-                upstream,
-                times,
-                &caller,
-                Box::new(request),
-                &mut ExchangeRecord::default(),
-            )
+            .request(upstream, timeouts, &caller, Box::new(request), &mut record)
             .await?;
         Ok(response.map(ResponseBody::stream))
     }
 
     /// Sends a request to an upstream. The request counts as in flight until its response ends.
     /// `record` gets the target and its time.
+    ///
+    /// # Errors
+    /// The upstream has reached its limit of requests, or [`forward`] fails.
     pub async fn request(
         self: &Rc<Self>,
         upstream: &Arc<CompiledUpstream>,
-        times: Timeouts,
+        timeouts: Timeouts,
         caller: &Caller<'_>,
         request: Box<Request<RequestBody>>,
         record: &mut ExchangeRecord,
     ) -> Result<Response<TargetBody>, ErrorResponse> {
         let in_flight = admit(self, upstream)?;
-        let answer = forward(self, upstream, times, caller, request, record).await?;
+        let answer = forward(self, upstream, timeouts, caller, request, record).await?;
+
         let TargetResponse {
             response,
             open_request,
             ..
         } = *answer;
-        let idle = times.idle(&upstream.spec.timeout);
-        let timeout = BodyTimeout::new(self.deadlines.clone(), idle, times.ends_at);
-        Ok(response.map(|body| TargetBody::new(body, timeout, (open_request, in_flight))))
+        let idle = timeouts.idle(&upstream.spec.timeout);
+        let timeout = BodyTimeout::new(self.deadlines.clone(), idle, timeouts.ends_at);
+        Ok(response.map(|body| TargetBody::new(body, timeout, open_request, in_flight)))
     }
 }
 
 /// Sends the request to a target of the upstream. After a failure it is sent again as the
 /// upstream's `retry` allows: only if nothing of it was sent, or if it may be sent twice and its
 /// body was saved.
+///
+/// # Errors
+/// The upstream's headers or token can't be added, the upstream has no target, the last attempt has
+/// failed, or the total timeout has expired. A response of a target is `Ok` with any status.
 pub async fn forward(
     client: &Rc<Client>,
     upstream: &Arc<CompiledUpstream>,
-    times: Timeouts,
+    timeouts: Timeouts,
     caller: &Caller<'_>,
     mut request: Box<Request<RequestBody>>,
     record: &mut ExchangeRecord,
@@ -144,7 +153,7 @@ pub async fn forward(
         client,
         upstream,
         stats,
-        times,
+        timeouts,
         caller,
         upload,
         call,
@@ -154,33 +163,26 @@ pub async fn forward(
         current_target: Cell::new(None),
         retries: Cell::new(0),
     };
-    let answer = match client
-        .deadlines
-        .until(times.ends_at, pin!(forwarding.run(request, record)))
-        .await
-    {
-        Some(answer) => answer,
-        None => {
-            // Any client can set a deadline that no target can meet.
-            if !times.is_from_client {
+
+    // The block drops an unfinished attempt before the request is counted.
+    let answer = {
+        let attempts = pin!(forwarding.run(request, record));
+        match client.deadlines.until(timeouts.ends_at, attempts).await {
+            Some(answer) => answer,
+            None => {
                 forwarding.record_total_timeout();
+                Err(ErrorResponse::from_target(Reason::RequestTimeout))
             }
-            Err(ErrorResponse::from_target(Reason::RequestTimeout))
         }
     };
-    let status = answer
-        .as_ref()
-        .map_or_else(|error| error.status, |answer| answer.status);
 
-    // An attempt with a response has just read the clock.
-    let now = if answer.is_ok() {
-        timer::last()
-    } else {
-        timer::refresh()
+    let (status, now) = match &answer {
+        // An attempt with a response has just read the clock.
+        Ok(answer) => (answer.status, timer::last()),
+        Err(error) => (error.status, timer::refresh()),
     };
-    stats
-        .responses
-        .add(status, now.saturating_duration_since(start));
+    let latency = now.saturating_duration_since(start);
+    stats.responses.add(status, latency);
     answer
 }
 
@@ -189,8 +191,9 @@ struct Forwarding<'a> {
     client: &'a Rc<Client>,
     upstream: &'a Arc<CompiledUpstream>,
     stats: &'a UpstreamStats,
-    times: Timeouts,
+    timeouts: Timeouts,
     caller: &'a Caller<'a>,
+    /// The progress of the request body, if a client streams one.
     upload: Option<Rc<Progress>>,
     /// Set if the target gets a gRPC call.
     call: Option<Call>,
@@ -228,9 +231,7 @@ impl<'a> NextTarget<'a> {
 }
 
 /// Returns the status of an attempt's response, or the reason why there is none.
-fn attempt_status(
-    attempted: &Result<Box<TargetResponse>, FailedAttempt>,
-) -> Result<StatusCode, Reason> {
+fn attempt_status(attempted: &AttemptResult) -> Result<StatusCode, Reason> {
     attempted
         .as_ref()
         .map(|answer| answer.status)
@@ -238,6 +239,7 @@ fn attempt_status(
 }
 
 impl<'a> Forwarding<'a> {
+    /// Makes attempts until one has a final response, or the request must not be retried.
     async fn run(
         &self,
         mut request: Box<Request<RequestBody>>,
@@ -249,6 +251,7 @@ impl<'a> Forwarding<'a> {
         // Ids of targets at which an attempt has failed. A retry there uses a new connection,
         // because their idle connections may be broken too.
         let mut suspect_targets = SmallVec::<[u64; 4]>::new();
+
         loop {
             let next = match same_target.take() {
                 Some(endpoint) => NextTarget {
@@ -274,13 +277,9 @@ impl<'a> Forwarding<'a> {
             };
             record.trail.end_attempt(attempt_status(&attempted));
 
-            let has_retries_left = self.retries.get() < self.upstream.spec.retry.attempts;
-            let has_untried_targets = choice.has_untried();
             match attempted {
                 Ok(mut answer) => {
-                    let delay = || self.delay_after_response(&mut answer, has_untried_targets);
-                    let retry = has_retries_left.then(delay).flatten();
-                    let Some((wait, next)) = retry.zip(answer.request.take()) else {
+                    let Some((wait, next)) = self.retry_after_response(&mut answer, &choice) else {
                         choice.bind(target, &mut answer.response);
                         return Ok(answer);
                     };
@@ -289,11 +288,7 @@ impl<'a> Forwarding<'a> {
                     self.wait_before_retry(FailureKind::Status, wait).await;
                     request = next;
                 }
-                Err(mut failed)
-                    if failed.reused
-                        && self.can_resend(&failed)
-                        && (failed.unsent || has_retries_left) =>
-                {
+                Err(mut failed) if self.can_resend_on_new_connection(&failed) => {
                     // The target closed an idle connection, which is not a failure. Resend on a new
                     // connection.
                     same_target = Some(target);
@@ -305,22 +300,15 @@ impl<'a> Forwarding<'a> {
                     }
                 }
                 Err(mut failed) => {
-                    if failed.why == FailureKind::Overflow {
+                    if failed.kind == FailureKind::Overflow {
                         self.stats.overflows.add(1);
                     }
-                    let is_last_chance = failed.why == FailureKind::Connect && !has_untried_targets;
-                    if is_last_chance && self.upstream.has_left_dns(target) {
-                        // A retry would only wait for the old address again.
-                        return Err(failed.error);
-                    }
-                    suspect_targets.push(target.state.id);
-
-                    let delay = || self.delay_after_failure(&failed, has_untried_targets);
-                    let Some(wait) = has_retries_left.then(delay).flatten() else {
+                    let Some(wait) = self.delay_after_failure(&failed, target, &choice) else {
                         return Err(failed.error);
                     };
+                    suspect_targets.push(target.state.id);
                     request = self.take_request(&mut failed).ok_or(failed.error)?;
-                    self.wait_before_retry(failed.why, wait).await;
+                    self.wait_before_retry(failed.kind, wait).await;
                 }
             }
             self.retries.set(self.retries.get() + 1);
@@ -345,6 +333,10 @@ impl<'a> Forwarding<'a> {
     /// Records a failure of the current target after the total timeout, unless the client was still
     /// sending the request.
     fn record_total_timeout(&self) {
+        // Any client can set a deadline that no target can meet.
+        if self.timeouts.is_from_client {
+            return;
+        }
         if let Some(target) = self.current_target.get()
             && self.is_fully_sent()
         {
@@ -352,12 +344,23 @@ impl<'a> Forwarding<'a> {
         }
     }
 
+    fn has_retries_left(&self) -> bool {
+        self.retries.get() < self.upstream.spec.retry.attempts
+    }
+
+    /// True if the attempt has failed on a pooled connection, and may be repeated at once.
+    fn can_resend_on_new_connection(&self, failed: &FailedAttempt) -> bool {
+        failed.reused && self.can_resend(failed) && (failed.unsent || self.has_retries_left())
+    }
+
     /// True if the request can be sent again after this failure.
     fn can_resend(&self, failed: &FailedAttempt) -> bool {
         let is_saved = self.saved_body.as_ref().is_some_and(SavedBody::is_complete);
-        failed.request.is_some() && (failed.unsent || self.repeat == Repeat::Always && is_saved)
+        let is_repeatable = self.repeat == Repeat::Always && is_saved;
+        failed.request.is_some() && (failed.unsent || is_repeatable)
     }
 
+    /// Takes the request out of a failed attempt, with its body from the beginning.
     fn take_request(&self, failed: &mut FailedAttempt) -> Option<Box<Request<RequestBody>>> {
         let request = failed.request.take()?;
         if failed.unsent {
@@ -371,56 +374,73 @@ impl<'a> Forwarding<'a> {
     fn delay_after_failure(
         &self,
         failed: &FailedAttempt,
-        has_untried_targets: bool,
+        target: &Endpoint,
+        choice: &Choice<'_>,
     ) -> Option<Duration> {
-        let is_over = !self.has_time_for(Duration::ZERO);
-        if is_over || !self.can_resend(failed) || !self.upstream.retry.allows_failure(failed.why) {
+        let has_untried_targets = choice.has_untried();
+        let is_last_chance = failed.kind == FailureKind::Connect && !has_untried_targets;
+        if is_last_chance && self.upstream.has_left_dns(target) {
+            // A retry would only wait for the old address again.
             return None;
         }
+        if !self.has_retries_left() || !self.has_time_for(Duration::ZERO) {
+            return None;
+        }
+        if !self.can_resend(failed) || !self.upstream.retry.allows_failure(failed.kind) {
+            return None;
+        }
+
         // An unsent request has caused no load. So it needs no backoff at another target, and no
         // retry budget.
-        let was_unsent = failed.unsent;
-        let wait = if was_unsent && has_untried_targets {
+        let wait = if failed.unsent && has_untried_targets {
             Duration::ZERO
         } else {
             retry::backoff(&self.upstream.spec.retry.backoff, self.retries.get())
         };
-        (was_unsent || self.reserve_retry()).then_some(wait)
+        if failed.unsent {
+            return Some(wait);
+        }
+        self.reserve_retry().then_some(wait)
     }
 
     /// Decides whether to retry a request whose response has a status from the upstream's `retry`.
-    /// Returns the backoff and leaves the request in `answer.request`, or returns `None` if the
-    /// client should get this response.
-    fn delay_after_response(
+    /// Returns the backoff and the request, or `None` if the client should get this response.
+    fn retry_after_response(
         &self,
         answer: &mut TargetResponse,
-        has_untried_targets: bool,
-    ) -> Option<Duration> {
+        choice: &Choice<'_>,
+    ) -> Option<(Duration, Box<Request<RequestBody>>)> {
         let request = answer.request.take()?;
-        let saved_body = self
-            .saved_body
-            .as_ref()
-            .filter(|saved_body| saved_body.is_complete())?;
-        let response = &answer.response;
+        let saved_body = self.saved_body.as_ref()?;
+        if !self.has_retries_left() || !saved_body.is_complete() {
+            return None;
+        }
+
         let backoff = &self.upstream.spec.retry.backoff;
         let mut wait = retry::backoff(backoff, self.retries.get());
-        if !has_untried_targets
-            && let Some(requested) = retry_after(response.headers(), SystemTime::now())
+        // `Retry-After` speaks only for the target that has sent it.
+        if !choice.has_untried()
+            && let Some(requested) = retry_after(answer.response.headers(), SystemTime::now())
         {
             if requested > backoff.max || !self.has_time_for(requested) {
                 return None;
             }
             wait = wait.max(requested);
         }
-        answer.request = self.reserve_retry().then(|| saved_body.restore(request))?;
-        Some(wait)
+
+        if !self.reserve_retry() {
+            return None;
+        }
+        Some((wait, saved_body.restore(request)?))
     }
 
     /// True if this wait ends before the total timeout. Don't call this with a random backoff:
     /// identical requests would then get different statuses.
     fn has_time_for(&self, wait: Duration) -> bool {
         let begins_at = timer::after(wait);
-        self.times.ends_at.is_none_or(|ends_at| begins_at < ends_at)
+        self.timeouts
+            .ends_at
+            .is_none_or(|ends_at| begins_at < ends_at)
     }
 
     /// Takes one retry from the upstream's retry budget. Returns `false` if the budget is empty.
@@ -434,6 +454,7 @@ impl<'a> Forwarding<'a> {
         )
     }
 
+    /// Like [`Self::spend_budget`], but also counts a refused retry.
     fn reserve_retry(&self) -> bool {
         let is_within_budget = self.spend_budget();
         if !is_within_budget {
@@ -442,9 +463,10 @@ impl<'a> Forwarding<'a> {
         is_within_budget
     }
 
-    async fn wait_before_retry(&self, why: FailureKind, wait: Duration) {
+    /// Counts a retry, and waits for its backoff.
+    async fn wait_before_retry(&self, kind: FailureKind, wait: Duration) {
         self.client.counts.retries.add(1);
-        self.stats.retried(why);
+        self.stats.retried(kind);
         if !wait.is_zero() {
             // If the total timeout expires during the backoff, no target is to blame.
             self.current_target.set(None);

@@ -45,8 +45,8 @@ impl FailureConditions {
     }
 
     /// True if the list contains this kind of failure.
-    pub(crate) fn has_failure(&self, why: FailureKind) -> bool {
-        match why {
+    pub(crate) fn has_failure(&self, kind: FailureKind) -> bool {
+        match kind {
             FailureKind::Connect | FailureKind::Exhausted => self.connect,
             FailureKind::Reset | FailureKind::InvalidResponse => self.reset,
             FailureKind::Timeout => self.timeout,
@@ -92,10 +92,10 @@ impl RetryRule {
     }
 
     /// True if an attempt is retried after this kind of failure.
-    pub(crate) fn allows_failure(&self, why: FailureKind) -> bool {
+    pub(crate) fn allows_failure(&self, kind: FailureKind) -> bool {
         // After an invalid response, the request was processed, and a second response could be
         // invalid in a way that the gateway does not notice.
-        why != FailureKind::InvalidResponse && self.on.has_failure(why)
+        kind != FailureKind::InvalidResponse && self.on.has_failure(kind)
     }
 
     /// True if a request is retried after a response with this status.
@@ -106,7 +106,7 @@ impl RetryRule {
     /// True if a response with this head may cause a retry, by its HTTP status or its gRPC status.
     pub(crate) fn may_allow(&self, status: StatusCode, headers: &HeaderMap) -> bool {
         self.allows_status(status)
-            || !self.on.statuses.is_empty() && headers.contains_key(GRPC_STATUS)
+            || (!self.on.statuses.is_empty() && headers.contains_key(GRPC_STATUS))
     }
 
     /// True if gRPC calls are retried after `UNAVAILABLE`, although their method is POST. A list of

@@ -47,7 +47,8 @@ async fn find_down(
     let limits = Limits::clone(&plan.limits);
     let shared = SharedState::new(&limits);
     let client = &Rc::new(Client::new(
-        (0, 1),
+        0,
+        1,
         limits,
         Arc::default(),
         Arc::default(),

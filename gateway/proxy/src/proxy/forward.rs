@@ -373,7 +373,7 @@ impl Flow<'_> {
 
         let idle = times.idle(&upstream.spec.timeout);
         let timeout = BodyTimeout::new(client.deadlines.clone(), idle, times.ends_at);
-        let mut body = ResponseBody::stream(TargetBody::new(body, timeout, (open_request, None)));
+        let mut body = ResponseBody::stream(TargetBody::new(body, timeout, open_request, None));
         if !self.hooks.is_response_shared() {
             self.watch_access(&mut body);
         }

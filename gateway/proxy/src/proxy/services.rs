@@ -143,7 +143,8 @@ impl Services {
 
         // The sink thread counts its requests as if it were an additional worker.
         let mut client = upstream::Client::new(
-            (number, workers + 1),
+            number,
+            workers + 1,
             limits.clone(),
             metrics.clone(),
             client_counts,

@@ -1,5 +1,7 @@
 //! Opens WebSockets on HTTP/2 connections to targets with an extended CONNECT (RFC 8441).
 
+use std::pin::pin;
+
 use gateway_core::{
     client::upload::RequestBody,
     message::{error::ErrorResponse, reason::Reason, websocket},
@@ -7,9 +9,8 @@ use gateway_core::{
 use http::{HeaderValue, Request, Response, StatusCode};
 
 use super::{
-    FailedAttempt,
-    response::TargetResponse,
-    response_on_stream,
+    AttemptResult, FailedAttempt,
+    http2::response_on_stream,
     timeouts::{AttemptLimits, next_check},
 };
 use crate::{
@@ -27,7 +28,7 @@ pub(crate) async fn open_websocket(
     slot: StreamSlot,
     request: Box<Request<RequestBody>>,
     accept: HeaderValue,
-) -> Result<Box<TargetResponse>, FailedAttempt> {
+) -> AttemptResult {
     let Destination {
         client,
         upstream,
@@ -38,11 +39,11 @@ pub(crate) async fn open_websocket(
     // The target must announce support for WebSockets first (RFC 8441, section 3). Its settings are
     // the first frame.
     let waiting = slot.supports_websockets();
-    match client
+    let is_supported = client
         .deadlines
-        .until(Some(connect_ends_at), std::pin::pin!(waiting))
-        .await
-    {
+        .until(Some(connect_ends_at), pin!(waiting))
+        .await;
+    match is_supported {
         Some(Some(true)) => {}
         Some(Some(false)) => {
             return Err(FailedAttempt::final_failure(
@@ -50,15 +51,13 @@ pub(crate) async fn open_websocket(
                 FailureKind::Client,
             ));
         }
-        Some(None) => return Err(FailedAttempt::reset(request, true)),
+        // The connection was closed before the settings arrived.
+        Some(None) => return Err(FailedAttempt::reset_unsent(request)),
         None => {
             slot.timed_out();
-            let why = FailureKind::Connect;
-            return Err(FailedAttempt::resendable(
+            return Err(FailedAttempt::no_connection(
                 Reason::ConnectTimeout,
-                why,
                 request,
-                true,
             ));
         }
     }
@@ -73,23 +72,19 @@ pub(crate) async fn open_websocket(
     let Ok((sent, Some(sender))) =
         SentRequest::send_head(slot.connection(), head, false, caller.account(client))
     else {
-        return Err(FailedAttempt::reset(request, true));
+        return Err(FailedAttempt::reset_unsent(request));
     };
 
-    let until = Some(next_check(limits.response, limits.ends_at));
-    let Some(received) = client
-        .deadlines
-        .until(until, std::pin::pin!(sent.response()))
-        .await
-    else {
+    let ends_at = Some(next_check(limits.response, limits.ends_at));
+    let Some(received) = client.deadlines.until(ends_at, pin!(sent.response())).await else {
         slot.timed_out();
-        return Err(FailedAttempt::resendable(
+        return Err(FailedAttempt::after_sending(
             Reason::ResponseTimeout,
             FailureKind::Timeout,
             request,
-            false,
         ));
     };
+
     match received {
         Ok(response) if response.status() == StatusCode::OK => {
             let (mut parts, body) = response.into_parts();
@@ -109,10 +104,10 @@ pub(crate) async fn open_websocket(
                 %error,
                 "an attempt at a target failed"
             );
-            Err(FailedAttempt::reset(
-                request,
-                http2::not_processed(&error).is_some(),
-            ))
+            Err(FailedAttempt {
+                unsent: http2::not_processed(&error).is_some(),
+                ..FailedAttempt::reset(request)
+            })
         }
     }
 }

@@ -10,8 +10,8 @@ use gateway_core::{
 use http::StatusCode;
 use http_body_util::BodyExt;
 
-use super::{FailedAttempt, response::TargetResponse};
-use crate::{connection::raw_body::RawBody, retry::FailureKind};
+use super::{AttemptResult, FailedAttempt, response::TargetResponse};
+use crate::retry::FailureKind;
 
 /// Holds the response back until its first message or its trailers arrive, for at most `wait`. The
 /// status in the trailers becomes the status of the response. Fails if the stream is reset.
@@ -20,7 +20,7 @@ pub(crate) async fn wait_for(
     call: &Call,
     deadlines: &Deadlines,
     wait: Duration,
-) -> Result<Box<TargetResponse>, FailedAttempt> {
+) -> AttemptResult {
     let first = deadlines
         .within(wait, answer.response.body_mut().frame())
         .await
@@ -32,26 +32,23 @@ pub(crate) async fn wait_for(
                 .trailers_ref()
                 .and_then(|trailers| call.http_status(trailers));
             answer.status = status.unwrap_or(StatusCode::OK);
-            answer.response = answer
-                .response
-                .map(|rest| RawBody::Peeked(Box::new((Some(first), rest))));
+            answer.response = answer.response.map(|rest| rest.prepend(first));
             Ok(answer)
         }
         Some(Err(error)) => {
-            let own_error = answer
-                .open_request
-                .upload
-                .as_ref()
-                .and_then(|upload| upload.error());
-            Err(match (own_error, answer.request) {
-                (Some(error), _) => FailedAttempt::final_failure(error, FailureKind::Client),
-                (None, _) if call.may_have_expired(&error) => FailedAttempt::final_failure(
-                    ErrorResponse::from_target(Reason::RequestTimeout),
-                    FailureKind::Client,
-                ),
-                (None, Some(head)) => FailedAttempt::reset(head, false),
-                (None, None) => FailedAttempt::invalid_response(),
-            })
+            if let Some(upload) = &answer.open_request.upload
+                && let Some(own_error) = upload.error()
+            {
+                return Err(FailedAttempt::final_failure(own_error, FailureKind::Client));
+            }
+            if call.may_have_expired(&error) {
+                let timeout = ErrorResponse::from_target(Reason::RequestTimeout);
+                return Err(FailedAttempt::final_failure(timeout, FailureKind::Client));
+            }
+            match answer.request {
+                Some(head) => Err(FailedAttempt::reset(head)),
+                None => Err(FailedAttempt::invalid_response()),
+            }
         }
     }
 }

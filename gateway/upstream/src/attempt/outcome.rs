@@ -38,14 +38,11 @@ impl Drop for OpenCall {
     fn drop(&mut self) {
         let client = &self.client;
         let upstream = &*self.upstream;
-        let Some(target) = upstream
-            .endpoints
-            .all()
-            .iter()
-            .find(|own| own.state.id == self.target)
-        else {
+        let mut endpoints = upstream.endpoints.all().iter();
+        let Some(target) = endpoints.find(|endpoint| endpoint.state.id == self.target) else {
             return;
         };
+
         client.traffic.count_attempt(
             self.route,
             &upstream.name,
@@ -53,15 +50,14 @@ impl Drop for OpenCall {
             Some(self.status),
             self.latency,
         );
+
+        let to = Destination {
+            client,
+            upstream,
+            target,
+        };
         match status_failure(upstream, self.status) {
-            Some(reason) => record_failure(
-                Destination {
-                    client,
-                    upstream,
-                    target,
-                },
-                Some(&reason),
-            ),
+            Some(reason) => record_failure(to, Some(&reason)),
             None => health::record_success(&target.state, &upstream.spec.health.passive),
         }
     }
@@ -84,28 +80,28 @@ pub(crate) fn status_failure(upstream: &CompiledUpstream, status: StatusCode) ->
 }
 
 /// Counts a failed attempt. It also counts against the target if the upstream's rule says so.
-pub(crate) fn count_failure(to: Destination<'_>, why: FailureKind) {
-    let is_counted = why.is_target_fault() && to.upstream.failures.has_failure(why);
-    record_failure(to, is_counted.then(|| why.description()));
+pub(crate) fn count_failure(to: Destination<'_>, kind: FailureKind) {
+    let is_counted = kind.is_target_fault() && to.upstream.failures.has_failure(kind);
+    record_failure(to, is_counted.then(|| kind.description()));
 }
 
 /// Counts a failed attempt. With a `reason`, it counts against the target, which may eject it.
-pub(crate) fn record_failure(
-    Destination {
+pub(crate) fn record_failure(to: Destination<'_>, reason: Option<&str>) {
+    let Destination {
         client,
         upstream,
         target,
-    }: Destination<'_>,
-    reason: Option<&str>,
-) {
+    } = to;
     client.counts.failures.add(1);
     client.stats(upstream).failures.add(1);
+
     let Some(reason) = reason else { return };
     upstream.suspect_address(target);
 
     let rule = &upstream.spec.health.passive;
     let may_eject = || health::may_eject(upstream.endpoints.all(), rule);
-    if health::record_failure(&target.state, rule, reason, may_eject) {
+    let is_ejected = health::record_failure(&target.state, rule, reason, may_eject);
+    if is_ejected {
         client.counts.ejections.add(1);
         client.stats(upstream).ejections.add(1);
         tracing::warn!(

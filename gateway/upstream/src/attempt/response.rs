@@ -62,12 +62,8 @@ impl TargetResponse {
             ..
         } = self;
         let mut body = response.into_body();
-        if body.is_end_stream()
-            || body
-                .size_hint()
-                .upper()
-                .is_none_or(|bytes| bytes > DISCARD_BYTES_MAX)
-        {
+        let size = body.size_hint().upper();
+        if body.is_end_stream() || size.is_none_or(|bytes| bytes > DISCARD_BYTES_MAX) {
             return;
         }
 

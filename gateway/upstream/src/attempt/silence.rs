@@ -40,6 +40,7 @@ pub(super) async fn wait<F: Future>(
         .unwrap_or(Waited::Deadline)
 }
 
+/// Completes when the target's address has left the DNS and its host is unreachable.
 async fn until_gone(to: Destination<'_>) {
     while !to.upstream.has_left_dns(to.target) {
         to.upstream.suspect_address(to.target);

@@ -42,7 +42,6 @@ impl Timeouts {
     /// Starts the clock. The route's limits take precedence over the limits of the upstream, and no
     /// default shortens a configured limit.
     pub fn new(upstream: &Timeout, route: &RouteTimeout) -> Self {
-        let non_zero = |limit: Duration| Some(limit).filter(|limit| !limit.is_zero());
         let attempt = non_zero(route.attempt.unwrap_or(upstream.attempt));
         let total = match route.request {
             Some(limit) => non_zero(limit),
@@ -98,27 +97,35 @@ impl Timeouts {
         }
     }
 
-    /// Caps the total timeout at `given`, a limit that the request itself asks for.
-    pub fn capped_at(self, given: Option<Duration>) -> Self {
-        match given.filter(|given| self.total.is_none_or(|total| *given < total)) {
-            None => self,
-            Some(given) => {
-                let ends_at = timer::after(given);
-                Self {
-                    total: Some(given),
-                    ends_at: Some(ends_at),
-                    is_from_client: true,
-                    ..self
-                }
-            }
+    /// Caps the total timeout at a limit that the request itself asks for.
+    pub fn capped_at(self, requested: Option<Duration>) -> Self {
+        let Some(requested) = requested else {
+            return self;
+        };
+        if self.total.is_some_and(|total| total <= requested) {
+            return self;
+        }
+        Self {
+            total: Some(requested),
+            ends_at: Some(timer::after(requested)),
+            is_from_client: true,
+            ..self
         }
     }
 }
 
+/// In the config, zero means no limit.
+fn non_zero(limit: Duration) -> Option<Duration> {
+    (!limit.is_zero()).then_some(limit)
+}
+
+fn has_passed(deadline: Option<CoarseInstant>) -> bool {
+    deadline.is_some_and(|deadline| timer::now() >= deadline)
+}
+
 /// Returns which timeout has expired: the total timeout or the response timeout.
 pub(super) fn timeout_reason(ends_at: Option<CoarseInstant>) -> Reason {
-    let is_over = ends_at.is_some_and(|ends_at| timer::now() >= ends_at);
-    if is_over {
+    if has_passed(ends_at) {
         Reason::RequestTimeout
     } else {
         Reason::ResponseTimeout
@@ -140,7 +147,7 @@ pub(super) fn remaining_time(
     upload: Option<&Progress>,
     unread_since: impl FnOnce(&Progress) -> CoarseInstant,
 ) -> Result<Duration, FailureKind> {
-    let is_over = ends_at.is_some_and(|ends_at| timer::now() >= ends_at);
+    let is_over = has_passed(ends_at);
     let Some(upload) = upload else {
         return Err(FailureKind::Timeout);
     };
@@ -153,11 +160,12 @@ pub(super) fn remaining_time(
         (None, CoarseInstant::ZERO) => return Ok(limit),
         (None, since) => since,
     };
-    let passed = timer::now().since(since);
-    limit
-        .checked_sub(passed)
-        .filter(|left| !is_over && !left.is_zero())
-        .ok_or(FailureKind::Timeout)
+
+    let remaining = limit.saturating_sub(timer::now().since(since));
+    if is_over || remaining.is_zero() {
+        return Err(FailureKind::Timeout);
+    }
+    Ok(remaining)
 }
 
 #[cfg(test)]
@@ -167,13 +175,13 @@ mod tests {
     /// Returns the seconds after which a silent target fails: before its response, and in the body.
     fn waits(upstream: &str, route: &str) -> [u64; 2] {
         let upstream: Timeout = serde_json::from_str(upstream).unwrap();
-        let times = Timeouts::new(&upstream, &serde_json::from_str(route).unwrap());
-        let total = times.total.unwrap_or(Duration::MAX);
+        let timeouts = Timeouts::new(&upstream, &serde_json::from_str(route).unwrap());
+        let total = timeouts.total.unwrap_or(Duration::MAX);
 
-        let head = times
+        let head = timeouts
             .response(&upstream)
-            .min(times.attempt.unwrap_or(total));
-        let idle = times.idle(&upstream);
+            .min(timeouts.attempt.unwrap_or(total));
+        let idle = timeouts.idle(&upstream);
         let body = if idle.is_zero() { total } else { idle };
         [head, body].map(|limit| limit.min(total).as_secs())
     }

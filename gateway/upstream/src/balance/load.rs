@@ -60,25 +60,22 @@ impl Load {
 
     /// Records the response time when the head of the response has arrived.
     pub(crate) fn record_response(&mut self) {
-        if let Some((state, sent)) = self.timed() {
-            state
-                .load
-                .latency
-                .record(micros_since(sent), timer::now().as_millis());
+        if let Some((state, sent)) = self.stop_timing() {
+            let latency = &state.load.latency;
+            latency.record(micros_since(sent), timer::now().as_millis());
         }
     }
 
     /// Records a failure, also for a response that counts as one.
     pub(crate) fn record_failure(&mut self) {
-        if let Some((state, sent)) = self.timed() {
-            state
-                .load
-                .latency
-                .record_failure(micros_since(sent), timer::now().as_millis());
+        if let Some((state, sent)) = self.stop_timing() {
+            let latency = &state.load.latency;
+            latency.record_failure(micros_since(sent), timer::now().as_millis());
         }
     }
 
-    fn timed(&mut self) -> Option<(&TargetState, Instant)> {
+    /// Returns the target and the start of a timed request. Later calls return `None`.
+    fn stop_timing(&mut self) -> Option<(&TargetState, Instant)> {
         let request = self.request.as_mut()?;
         Some((&request.state, request.sent.take()?))
     }
@@ -87,11 +84,9 @@ impl Load {
 impl Drop for Load {
     fn drop(&mut self) {
         // The attempt was dropped while it waited for the response.
-        if let Some((state, sent)) = self.timed() {
-            state
-                .load
-                .latency
-                .record_minimum(micros_since(sent), timer::now().as_millis());
+        if let Some((state, sent)) = self.stop_timing() {
+            let latency = &state.load.latency;
+            latency.record_minimum(micros_since(sent), timer::now().as_millis());
         }
         if let Some(request) = &self.request {
             request.state.load.in_flight.fetch_sub(1, Relaxed);
@@ -105,15 +100,15 @@ fn micros_since(sent: Instant) -> u32 {
 
 /// True if the first endpoint has at most as many requests in flight as the other, relative to
 /// their weights.
-pub(super) fn has_less_load(one: &Endpoint, other: &Endpoint) -> bool {
+pub(super) fn has_less_load(first: &Endpoint, second: &Endpoint) -> bool {
     let load = |endpoint: &Endpoint| u64::from(endpoint.state.load.in_flight.load(Relaxed));
-    load(one) * u64::from(other.weight) <= load(other) * u64::from(one.weight)
+    load(first) * u64::from(second.weight) <= load(second) * u64::from(first.weight)
 }
 
 /// True if the first endpoint is expected to respond at least as fast as the other. The estimate is
 /// the recent response time, multiplied by the requests in flight relative to the endpoint's
 /// weight. `mean` is the average weight.
-pub(super) fn is_faster(one: &Endpoint, other: &Endpoint, mean: f32) -> bool {
+pub(super) fn is_faster(first: &Endpoint, second: &Endpoint, mean: f32) -> bool {
     let now_ms = timer::now().as_millis();
     let cost = |endpoint: &Endpoint| {
         let in_flight = endpoint.state.load.in_flight.load(Relaxed);
@@ -123,5 +118,5 @@ pub(super) fn is_faster(one: &Endpoint, other: &Endpoint, mean: f32) -> bool {
             Some(us) => us * (1.0 + in_flight as f32 * mean / endpoint.weight as f32),
         }
     };
-    cost(one) <= cost(other)
+    cost(first) <= cost(second)
 }

@@ -9,12 +9,9 @@ use crate::endpoint::state::TargetState;
 
 /// True if the target accepts this request. During the window, it accepts only a fraction.
 pub(super) fn accepts(target: &TargetState, window_ms: u64) -> bool {
-    is_accepted(
-        timer::now()
-            .as_millis()
-            .saturating_sub(target.in_use_since_ms.load(Relaxed)),
-        window_ms,
-    )
+    let now_ms = timer::now().as_millis();
+    let passed_ms = now_ms.saturating_sub(target.in_use_since_ms.load(Relaxed));
+    is_accepted(passed_ms, window_ms)
 }
 
 /// The fraction grows linearly from a tenth (Envoy's "Slow start mode" with an aggression of 1).

@@ -52,14 +52,12 @@ impl<'a> Caller<'a> {
 
     /// The gateway itself, which sends a request because of this client connection.
     pub fn gateway(connection: &'a Connection) -> Self {
-        let address = connection.peer.ip();
-        let route = RouteLabel::default();
         Self {
             connection,
-            address,
+            address: connection.peer.ip(),
             gets_interim_responses: false,
             is_client: false,
-            route,
+            route: RouteLabel::default(),
             delivery: None,
         }
     }
@@ -146,10 +144,10 @@ impl<'a> Caller<'a> {
         }
         headers::clean_response(&mut head.headers, false);
         self.connection.interims.push(|out| {
-            let at = out.len();
+            let start = out.len();
             encode::interim(out, head.status, &head.headers);
             if client.has_title_case {
-                encode::to_title_case(&mut out[at..]);
+                encode::to_title_case(&mut out[start..]);
             }
         });
         client.counts.interims.add(1);

@@ -182,12 +182,8 @@ pub(crate) async fn connect(
     offer: Offer,
 ) -> Result<TargetConnection, Reason> {
     // Boxed, because this future is large and connections are opened rarely.
-    let connection = with_connect_timeout(
-        to,
-        pool,
-        Box::pin(try_connect(to, pool, reservation, permit, offer)),
-    )
-    .await?;
+    let connecting = Box::pin(try_connect(to, pool, reservation, permit, offer));
+    let connection = with_connect_timeout(to, pool, connecting).await?;
     to.client.counts.connections.add(1);
     Ok(connection)
 }
@@ -217,21 +213,17 @@ pub(crate) async fn connect_raw(to: Destination<'_>) -> Result<Io, Reason> {
 
         let connector = TlsConnector::from(Arc::new(config));
         let connecting = connector.connect(name.ok_or(ConnectError::NoServerName)?, stream);
-        Ok(Io::Layered(Box::new(
-            connecting.await.map_err(ConnectError::from_handshake)?,
-        )))
+        let stream = connecting.await.map_err(ConnectError::from_handshake)?;
+        Ok(Io::Layered(Box::new(stream)))
     };
     with_connect_timeout(to, &to.pool(), Box::pin(connecting)).await
 }
 
 /// True if the target's host neither accepts nor refuses a connection within `timeout.connect`.
 pub(crate) async fn is_unreachable(to: Destination<'_>) -> bool {
-    match to
-        .client
-        .deadlines
-        .within(to.upstream.spec.timeout.connect, Box::pin(open(to)))
-        .await
-    {
+    let timeout = to.upstream.spec.timeout.connect;
+    let opening = Box::pin(open(to));
+    match to.client.deadlines.within(timeout, opening).await {
         None => true,
         Some(Err(ConnectError::Refused(error))) => {
             matches!(
@@ -258,12 +250,14 @@ async fn with_connect_timeout<T>(
         to.upstream.suspect_address(to.target);
         connected = deadlines.until(Some(ends_at), &mut connecting).await;
     }
-    connected
-        .unwrap_or(Err(ConnectError::Timeout))
-        .map_err(|error| {
-            report(to, pool, &error);
-            error.reason()
-        })
+
+    let error = match connected {
+        Some(Ok(connection)) => return Ok(connection),
+        Some(Err(error)) => error,
+        None => ConnectError::Timeout,
+    };
+    report(to, pool, &error);
+    Err(error.reason())
 }
 
 /// Counts and logs an error. If an operator must act, it is logged as a warning, but not more often
@@ -278,11 +272,8 @@ pub(crate) fn report(to: Destination<'_>, pool: &Pool, error: &ConnectError) {
     if !matches!(error, ConnectError::Exhausted(_)) {
         upstream.suspect_address(target);
         upstream.drop_if_held(target);
-        target
-            .state
-            .outcomes
-            .connect_failure
-            .store(Some(Arc::new(error.to_failure())));
+        let failure = Arc::new(error.to_failure());
+        target.state.outcomes.connect_failure.store(Some(failure));
     }
 
     let upstream = &upstream.name;
@@ -295,6 +286,7 @@ pub(crate) fn report(to: Destination<'_>, pool: &Pool, error: &ConnectError) {
     }
 }
 
+/// Opens a connection and does its handshakes, without a time limit.
 async fn try_connect(
     to: Destination<'_>,
     pool: &Pool,
@@ -309,8 +301,10 @@ async fn try_connect(
     let addresses = reservation
         .as_ref()
         .and_then(|reservation| reservation.client);
-    if let Some((version, (from, to))) = upstream.transport.proxy_protocol.zip(addresses) {
-        let header = proxy_header::header(version, from, to);
+    if let Some(version) = upstream.transport.proxy_protocol
+        && let Some((source, destination)) = addresses
+    {
+        let header = proxy_header::header(version, source, destination);
         stream
             .write_all(&header)
             .await
@@ -337,26 +331,23 @@ async fn try_connect(
             .and_then(|reserved| transport::server_name(reserved.host.as_deref()?)),
     };
     let name = name.ok_or(ConnectError::NoServerName)?;
-    let config = if offer == Offer::Http1 {
-        &tls.http1
-    } else {
-        &tls.config
+    let config = match offer {
+        Offer::Http1 => &tls.http1,
+        Offer::All => &tls.config,
     };
     let connecting = TlsConnector::from(config.clone()).connect(name, stream);
     let stream = connecting.await.map_err(ConnectError::from_handshake)?;
-    match stream.get_ref().1.alpn_protocol() {
+
+    let (_, session) = stream.get_ref();
+    match session.alpn_protocol() {
         Some(transport::HTTP2) => {
             begin_http2(to, Io::Layered(Box::new(stream)), pool, reservation, permit).await
         }
         _ if only_http2 => Err(ConnectError::NoHttp2),
         _ => {
             let io = Io::Layered(Box::new(stream));
-            Ok(TargetConnection::Http1(Http1Connection::new(
-                io,
-                reservation,
-                permit,
-                keep_alive,
-            )))
+            let connection = Http1Connection::new(io, reservation, permit, keep_alive);
+            Ok(TargetConnection::Http1(connection))
         }
     }
 }
@@ -391,14 +382,13 @@ async fn socket(client: &Client, address: SocketAddr) -> io::Result<TcpSocket> {
     }
 }
 
+/// Opens a TCP connection to the target, directly or through the node's HTTP proxy.
 async fn open(to: Destination<'_>) -> Result<TcpStream, ConnectError> {
     let opening = async {
         let stream = match &to.target.tunnel {
             None => {
-                socket(to.client, to.target.address)
-                    .await?
-                    .connect(to.target.address)
-                    .await?
+                let socket = socket(to.client, to.target.address).await?;
+                socket.connect(to.target.address).await?
             }
             Some(connector) => Box::pin(connector.connect(&to.target.authority, true)).await?,
         };
@@ -415,6 +405,7 @@ async fn open(to: Destination<'_>) -> Result<TcpStream, ConnectError> {
     })
 }
 
+/// Does the HTTP/2 handshake, and spawns the task that drives the connection.
 async fn begin_http2(
     Destination {
         client, upstream, ..
@@ -431,18 +422,24 @@ async fn begin_http2(
     // request.
     let handshake = http2::builder(&client.limits, spec).handshake(transport.clone());
     let (sender, mut h2) = handshake.await.map_err(ConnectError::Http)?;
+
     let keep_alive = upstream.spec.timeout.keep_alive;
     let connection = Http2Connection::new(
-        (sender, transport.inboxes()),
+        sender,
+        transport.inboxes(),
         settings.clone(),
         reservation,
         keep_alive,
     );
+
     let streams = connection.streams();
     let ping_timeout = spec.ping_timeout;
-    let pings = (!spec.ping_interval.is_zero())
-        .then(|| Some((h2.ping_pong()?, spec.ping_interval)))
-        .flatten();
+    let pings = if spec.ping_interval.is_zero() {
+        None
+    } else {
+        h2.ping_pong()
+            .map(|ping_pong| (ping_pong, spec.ping_interval))
+    };
     let announced = settings.clone();
     let running = async move {
         let _open = permit;
@@ -456,14 +453,16 @@ async fn begin_http2(
             ended = serving => ended,
             () = transport.watch_with_pings(pings, ping_timeout, || streams.get() > 0) => return,
         };
+
         tracing::trace!(?ended, "an HTTP/2 connection to a target has ended");
         drop(h2);
         announced.end();
         // If the target takes nothing, the socket is closed without the last frames.
         let _ = tokio::time::timeout(CLOSE_TIMEOUT, poll_fn(|cx| transport.poll_close(cx))).await;
     };
-    tokio::task::spawn_local(
-        panics::contain(Operation::Connection, running).map(move |()| settings.end()),
-    );
+
+    // Requests that wait for the settings must also wake up after a panic or a failed ping.
+    let task = panics::contain(Operation::Connection, running).map(move |()| settings.end());
+    tokio::task::spawn_local(task);
     Ok(TargetConnection::Http2(connection.slot()))
 }

@@ -20,11 +20,11 @@ pub struct ClientCounts {
 
 impl ClientCounts {
     /// Counts a connection to a target that could not be opened.
-    pub(crate) fn connect_failed(&self, why: &ConnectError) {
-        if let Some(index) = ConnectError::REASONS
+    pub(crate) fn connect_failed(&self, error: &ConnectError) {
+        let index = ConnectError::REASONS
             .iter()
-            .position(|reason| *reason == why.reason())
-        {
+            .position(|reason| *reason == error.reason());
+        if let Some(index) = index {
             self.connect_failures[index].add(1);
         }
     }
@@ -40,38 +40,39 @@ pub fn families(all: &[Arc<ClientCounts>]) -> Vec<Family> {
         &["reason"],
         "Connections to targets that could not be opened, by reason.",
     );
-    for (at, reason) in ConnectError::REASONS.into_iter().enumerate() {
+    for (index, reason) in ConnectError::REASONS.into_iter().enumerate() {
         connect_failures.add(
             &[reason.as_str()],
-            Count::sum(all, |counts| &counts.connect_failures[at]),
+            Count::sum(all, |counts| &counts.connect_failures[index]),
         );
     }
+
     vec![
         total(
             "phalanx_upstream_failures_total",
             "Attempts at targets that failed.",
-            |c| &c.failures,
+            |counts| &counts.failures,
         ),
         total(
             "phalanx_upstream_connections_total",
             "Connections opened to targets.",
-            |c| &c.connections,
+            |counts| &counts.connections,
         ),
         connect_failures,
         total(
             "phalanx_interim_responses_total",
             "Interim responses (1xx) of targets that were passed on to clients.",
-            |c| &c.interims,
+            |counts| &counts.interims,
         ),
         total(
             "phalanx_retries_total",
             "Attempts after the first attempt of a request.",
-            |c| &c.retries,
+            |counts| &counts.retries,
         ),
         total(
             "phalanx_ejections_total",
             "Targets that this node ejected.",
-            |c| &c.ejections,
+            |counts| &counts.ejections,
         ),
     ]
 }

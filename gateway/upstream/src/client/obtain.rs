@@ -17,16 +17,41 @@ use crate::connection::{
     pool::{Pool, Reservation, TargetConnection},
 };
 
-/// Returns an HTTP/1.1 connection to this target for requests with this reservation, and `true` if
-/// it was idle before. If the upstream's limit is reached, waits until `ends_at` for a permit or an
-/// idle connection. With `fresh`, it never uses an idle connection.
+/// A connection for an attempt.
+pub(crate) struct Obtained {
+    pub(crate) connection: TargetConnection,
+    /// True if the connection comes from the pool, so that the target may have just closed it.
+    pub(crate) reused: bool,
+}
+
+impl Obtained {
+    /// An idle connection from the pool.
+    pub(crate) fn idle(connection: Http1Connection) -> Self {
+        Self {
+            connection: TargetConnection::Http1(connection),
+            reused: true,
+        }
+    }
+
+    /// A connection that was opened for this attempt.
+    fn opened(connection: TargetConnection) -> Self {
+        Self {
+            connection,
+            reused: false,
+        }
+    }
+}
+
+/// Returns an HTTP/1.1 connection to this target for requests with this reservation. If the
+/// upstream's limit is reached, waits until `ends_at` for a permit or an idle connection. With
+/// `fresh`, it never uses an idle connection.
 pub(crate) async fn http1(
     to: Destination<'_>,
     pool: &Pool,
     reservation: Option<Box<Reservation>>,
     fresh: bool,
     ends_at: Option<CoarseInstant>,
-) -> Result<(TargetConnection, bool), Reason> {
+) -> Result<Obtained, Reason> {
     let permit = match &to.upstream.connections {
         None => None,
         Some(connections) => {
@@ -36,28 +61,25 @@ pub(crate) async fn http1(
                 Some(reservation.as_deref())
             };
             match Box::pin(acquire(to, connections, pool, idle, ends_at)).await? {
-                Acquired::Idle(idle) => return Ok((TargetConnection::Http1(idle), true)),
+                Acquired::Idle(idle) => return Ok(Obtained::idle(idle)),
                 Acquired::Permit(permit) => Some(permit),
             }
         }
     };
-    Ok((
-        connect(to, pool, reservation, permit, Offer::Http1).await?,
-        false,
-    ))
+    let connection = connect(to, pool, reservation, permit, Offer::Http1).await?;
+    Ok(Obtained::opened(connection))
 }
 
-/// Returns a connection to a target that may use HTTP/2, and `true` if it was open before. In this
-/// order: a stream on an open connection, an idle HTTP/1.1 connection unless `fresh`, a connection
-/// that is being opened, or a new one. If the upstream limits connections, waits for a permit until
-/// `ends_at`.
+/// Returns a connection to a target that may use HTTP/2. In this order: a stream on an open
+/// connection, an idle HTTP/1.1 connection unless `fresh`, a connection that is being opened, or a
+/// new one. If the upstream limits connections, waits for a permit until `ends_at`.
 pub(crate) async fn http2(
     to: Destination<'_>,
     pool: &Pool,
     reservation: Option<Box<Reservation>>,
     fresh: bool,
     ends_at: Option<CoarseInstant>,
-) -> Result<(TargetConnection, bool), Reason> {
+) -> Result<Obtained, Reason> {
     let connections = &pool.http2;
     let limit = to.upstream.transport.http2.streams_max as usize;
     loop {
@@ -67,14 +89,17 @@ pub(crate) async fn http2(
             .as_ref()
             .is_none_or(|limited| limited.has_spare_permits());
         if let Some(slot) = connections.take(reservation.as_deref(), has_permit) {
-            return Ok((TargetConnection::Http2(slot), !fresh));
+            return Ok(Obtained {
+                connection: TargetConnection::Http2(slot),
+                reused: !fresh,
+            });
         }
         if !fresh && let Some(idle) = pool.take(reservation.as_deref()) {
-            return Ok((TargetConnection::Http1(idle), true));
+            return Ok(Obtained::idle(idle));
         }
         if connections.speaks_http1.get() {
             let connection = open(to, pool, reservation, ends_at).await?;
-            return Ok((connection, false));
+            return Ok(Obtained::opened(connection));
         }
 
         let Some(opening) = connections.opening(reservation.as_deref(), limit) else {
@@ -82,8 +107,12 @@ pub(crate) async fn http2(
             let opened = open(to, pool, reservation, ends_at).await;
             // If only this request has timed out, don't fail the other waiting requests.
             let is_late = ends_at.is_some_and(|ends_at| timer::now() >= ends_at);
-            guard.end(opened.as_ref().err().copied().filter(|_| !is_late));
-            return opened.map(|connection| (connection, false));
+            let shared_failure = match &opened {
+                Err(reason) if !is_late => Some(*reason),
+                _ => None,
+            };
+            guard.end(shared_failure);
+            return opened.map(Obtained::opened);
         };
         opening.wait().await?;
     }
@@ -117,6 +146,7 @@ pub(crate) async fn permit(
     }
 }
 
+/// The result of waiting at the upstream's limit of connections.
 enum Acquired {
     Idle(Http1Connection),
     Permit(Rc<ConnectionPermit>),
@@ -134,10 +164,11 @@ async fn acquire(
     if let Some(permit) = connections.try_acquire() {
         return Ok(Acquired::Permit(permit));
     }
+
     let spec = &to.upstream.spec;
-    let here = idle.map(|_| &pool.waiting);
-    let _waiting =
-        WaitingGuard::begin(connections, here, spec.limits.pending).ok_or(Reason::Overflow)?;
+    let pool_waiters = idle.map(|_| &pool.waiting);
+    let _waiting = WaitingGuard::begin(connections, pool_waiters, spec.limits.pending)
+        .ok_or(Reason::Overflow)?;
     make_room(to);
 
     let waiting = async {
@@ -156,6 +187,7 @@ async fn acquire(
             }
         }
     };
+
     let connect_ends_at = timer::after(spec.timeout.connect);
     let until = ends_at.map_or(connect_ends_at, |ends_at| ends_at.min(connect_ends_at));
     let acquired = to.client.deadlines.until(Some(until), pin!(waiting)).await;
@@ -172,12 +204,19 @@ fn make_room(to: Destination<'_>) {
             .iter()
             .map(move |target| Destination { target, ..to }.pool())
     };
-    let unreserved = pools().find_map(|pool| pool.take(None));
-    if unreserved.is_none()
-        && pools()
-            .find_map(|pool| pool.take_oldest_reserved())
-            .is_none()
-    {
-        let _ = pools().any(|pool| pool.http2.close_idle(|reservation| reservation.is_some()));
+
+    let idle = pools()
+        .find_map(|pool| pool.take(None))
+        .or_else(|| pools().find_map(|pool| pool.take_oldest_reserved()));
+    if let Some(connection) = idle {
+        drop(connection);
+        return;
+    }
+
+    for pool in pools() {
+        let is_closed = pool.http2.close_idle(|reservation| reservation.is_some());
+        if is_closed {
+            return;
+        }
     }
 }

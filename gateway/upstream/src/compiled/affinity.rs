@@ -112,6 +112,7 @@ impl Key {
     }
 }
 
+/// The sticky cookie of an upstream.
 struct Cookie {
     name: Box<str>,
     /// The attributes of the cookie, with the separator before them.
@@ -122,6 +123,23 @@ struct Cookie {
 
 /// A digest of an endpoint, in Base64.
 type Value = [u8; 22];
+
+impl Cookie {
+    fn new(sticky: &Sticky, upstream: &Name, endpoints: &Endpoints, secret: HashSecret) -> Self {
+        let mut values: Vec<(Value, usize)> = endpoints
+            .all()
+            .iter()
+            .enumerate()
+            .map(|(index, endpoint)| (value(secret, upstream, &endpoint.label), index))
+            .collect();
+        values.sort_unstable();
+        Self {
+            name: sticky.cookie.as_str().into(),
+            attributes: attributes(sticky).into(),
+            values: values.into(),
+        }
+    }
+}
 
 impl AffinityRules {
     /// Compiles the rules of an upstream. Returns `None` if it uses neither hash keys nor sticky
@@ -145,20 +163,11 @@ impl AffinityRules {
             ),
             _ => None,
         };
-        let sticky = spec.sticky.as_ref().map(|sticky| {
-            let all = endpoints.all().iter().enumerate();
-            let mut values: Vec<(Value, usize)> = all
-                .map(|(at, endpoint)| (value(secret, name, &endpoint.label), at))
-                .collect();
-            values.sort_unstable();
-            let cookie = sticky.cookie.as_str().into();
-            let attributes = attributes(sticky).into();
-            Cookie {
-                name: cookie,
-                attributes,
-                values: values.into(),
-            }
-        });
+
+        let sticky = spec
+            .sticky
+            .as_ref()
+            .map(|sticky| Cookie::new(sticky, name, endpoints, secret));
         if let Some(cookie) = &sticky
             && HeaderValue::from_str(&format!("{}={}", cookie.name, cookie.attributes)).is_err()
         {
@@ -166,14 +175,14 @@ impl AffinityRules {
             return Err(invalid("sticky", message.to_owned()));
         }
 
-        let is_used = hash_key.is_some() || sticky.is_some();
-        Ok(is_used.then(|| {
-            Box::new(Self {
-                hash_key,
-                sticky,
-                secret,
-            })
-        }))
+        if hash_key.is_none() && sticky.is_none() {
+            return Ok(None);
+        }
+        Ok(Some(Box::new(Self {
+            hash_key,
+            sticky,
+            secret,
+        })))
     }
 
     /// Reads the affinity of a request.
@@ -197,26 +206,32 @@ impl AffinityRules {
     pub(crate) fn bound_endpoint(&self, headers: &HeaderMap) -> Option<usize> {
         let cookie = self.sticky.as_ref()?;
         let value: Value = base::cookie::get(headers, &cookie.name)?.try_into().ok()?;
-        let at = cookie
+        let position = cookie
             .values
             .binary_search_by_key(&value, |(value, _)| *value)
             .ok()?;
-        Some(cookie.values[at].1)
+        let (_, index) = cookie.values[position];
+        Some(index)
     }
 
     /// Returns the sticky cookie for the endpoint at this index. Returns `None` if the upstream
     /// uses no such cookies or the request already has this one.
     pub(crate) fn cookie(&self, affinity: Affinity, index: usize) -> Option<HeaderValue> {
-        let cookie = self
-            .sticky
-            .as_ref()
-            .filter(|_| affinity.bound != Some(index))?;
-        let (value, _) = cookie.values.iter().find(|(_, at)| *at == index)?;
+        let cookie = self.sticky.as_ref()?;
+        if affinity.bound == Some(index) {
+            return None;
+        }
+
+        let (value, _) = cookie
+            .values
+            .iter()
+            .find(|(_, endpoint)| *endpoint == index)?;
         let value = std::str::from_utf8(value).ok()?;
         HeaderValue::try_from(format!("{}={value}{}", cookie.name, cookie.attributes)).ok()
     }
 }
 
+/// Returns the cookie's value for the endpoint with this label.
 fn value(secret: HashSecret, upstream: &Name, label: &str) -> Value {
     let text = format!("{upstream}\n{label}");
     let digest = SipHasher13::new_with_keys(secret.key0, secret.key1)
@@ -239,8 +254,12 @@ fn attributes(sticky: &Sticky) -> String {
         Some(SameSite::Lax) => "; SameSite=Lax",
         Some(SameSite::None) => "; SameSite=None",
     });
-    text.push_str(if sticky.secure { "; Secure" } else { "" });
-    text.push_str(if sticky.http_only { "; HttpOnly" } else { "" });
+    if sticky.secure {
+        text.push_str("; Secure");
+    }
+    if sticky.http_only {
+        text.push_str("; HttpOnly");
+    }
     text
 }
 

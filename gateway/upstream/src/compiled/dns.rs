@@ -17,7 +17,8 @@ pub(crate) const SILENCE_MAX: Duration = Duration::from_millis(500);
 impl CompiledUpstream {
     /// Returns the DNS name from which an endpoint has its address.
     fn dns_name(&self, endpoint: &Endpoint) -> Option<&WatchedSource> {
-        let query = match TargetHost::parse(endpoint.label.rsplit_once('/')?.0)? {
+        let (target, _address) = endpoint.label.rsplit_once('/')?;
+        let query = match TargetHost::parse(target)? {
             TargetHost::Address(_) => return None,
             TargetHost::Dns(host, _) => DnsQuery::Host(host),
             TargetHost::Service(name) => DnsQuery::Service(name),
@@ -38,9 +39,9 @@ impl CompiledUpstream {
 
     /// Resolves all names again, because a request has found no target.
     pub(crate) fn suspect_names(&self) {
-        self.names
-            .iter()
-            .for_each(|name| name.entry.schedule.report_failure());
+        for name in &self.names {
+            name.entry.schedule.report_failure();
+        }
     }
 
     /// Returns when a wait for a target that begins now counts as silence, at the latest `ends_at`.
@@ -54,16 +55,21 @@ impl CompiledUpstream {
 
     /// True if the endpoint's name no longer has this address.
     pub(crate) fn has_left_dns(&self, endpoint: &Endpoint) -> bool {
-        let is_same = |resolved: &ResolvedAddress| {
-            resolved.ip == endpoint.address.ip()
-                && resolved
-                    .record
-                    .as_ref()
-                    .is_none_or(|record| record.port == endpoint.address.port())
+        let Some(name) = self.dns_name(endpoint) else {
+            return false;
         };
-        match self.dns_name(endpoint).map(|name| name.resolution().0) {
-            Some(Resolution::Resolved(addresses)) => !addresses.iter().any(is_same),
-            _ => false,
-        }
+        let (Resolution::Resolved(addresses), _) = name.resolution() else {
+            return false;
+        };
+        !addresses
+            .iter()
+            .any(|resolved| is_address_of(resolved, endpoint))
     }
+}
+
+/// Compares the IP address, and also the port if an SRV record provides it.
+fn is_address_of(resolved: &ResolvedAddress, endpoint: &Endpoint) -> bool {
+    let record = resolved.record.as_ref();
+    resolved.ip == endpoint.address.ip()
+        && record.is_none_or(|record| record.port == endpoint.address.port())
 }

@@ -32,52 +32,47 @@ impl Drained {
         drains: BTreeSet<String>,
         old: Option<&CompiledUpstream>,
     ) -> Self {
-        let this = Self {
+        let mut drained = Self {
             drains,
             endpoints: Vec::new(),
-            departed: Vec::new(),
-        };
-        let has_drain = |endpoint: &Endpoint| {
-            this.drain(endpoint.target(), Some(endpoint.address))
-                .is_some()
+            departed: old.map(|old| find_departed(old, all)).unwrap_or_default(),
         };
 
-        // Requests use the endpoints of `old` until this version is installed, so the idle ones
-        // count too.
-        let departed = old
-            .into_iter()
-            .flat_map(|old| old.drained.all().chain(old.endpoints.all()));
-        let labels: HashSet<&str> = all.iter().map(|new| &*new.label).collect();
-        let departed = departed
-            .filter(|old| !labels.contains(&*old.label))
-            .cloned()
-            .collect();
-        let is_unused = |one: &mut Endpoint| {
-            has_drain(one)
-                || one.readiness() == Readiness::NotReady
-                || (one.weight == 0 && spec.sticky.is_none())
+        let is_unused = |endpoint: &mut Endpoint| {
+            let has_no_share = endpoint.weight == 0 && spec.sticky.is_none();
+            drained.has_drain(endpoint)
+                || endpoint.readiness() == Readiness::NotReady
+                || has_no_share
         };
-        let mut endpoints: Vec<_> = all.extract_if(.., is_unused).collect();
-        if all
+        let mut unused: Vec<_> = all.extract_if(.., is_unused).collect();
+
+        // Terminating instances get requests only as the last resort.
+        let has_ready = all
             .iter()
-            .any(|one| one.weight > 0 && one.readiness() == Readiness::Ready)
-        {
-            endpoints.extend(all.extract_if(.., |one| one.readiness() == Readiness::Terminating));
+            .any(|endpoint| endpoint.weight > 0 && endpoint.readiness() == Readiness::Ready);
+        if has_ready {
+            let terminating = all.extract_if(.., |endpoint| {
+                endpoint.readiness() == Readiness::Terminating
+            });
+            unused.extend(terminating);
         }
-        Self {
-            endpoints,
-            departed,
-            ..this
-        }
+
+        drained.endpoints = unused;
+        drained
     }
 
     /// Returns the endpoints, also the departed ones with open requests.
     pub(crate) fn all(&self) -> impl Iterator<Item = &Endpoint> {
-        self.endpoints.iter().chain(
-            self.departed
-                .iter()
-                .filter(|one| one.state.open_requests.count() > 0),
-        )
+        let still_busy = self
+            .departed
+            .iter()
+            .filter(|endpoint| endpoint.state.open_requests.count() > 0);
+        self.endpoints.iter().chain(still_busy)
+    }
+
+    fn has_drain(&self, endpoint: &Endpoint) -> bool {
+        self.drain(endpoint.target(), Some(endpoint.address))
+            .is_some()
     }
 
     /// Returns the drain of a target of the config, or else the drain of this address of the
@@ -92,6 +87,18 @@ impl Drained {
     }
 }
 
+/// Returns the endpoints of `old` that are not in `current`. Requests use `old` until the new
+/// version is installed, so its idle endpoints count too.
+fn find_departed(old: &CompiledUpstream, current: &[Endpoint]) -> Vec<Endpoint> {
+    let labels: HashSet<&str> = current.iter().map(|endpoint| &*endpoint.label).collect();
+    old.drained
+        .all()
+        .chain(old.endpoints.all())
+        .filter(|endpoint| !labels.contains(&*endpoint.label))
+        .cloned()
+        .collect()
+}
+
 impl CompiledUpstream {
     /// Makes drains and ended leases also hold for requests that use an older version of this
     /// upstream. Call it only for an upstream that will serve requests, because the versions share
@@ -99,31 +106,25 @@ impl CompiledUpstream {
     pub fn enforce_drains(&self) {
         timer::refresh();
         for endpoint in &self.drained.endpoints {
-            let has_drain = self
-                .drained
-                .drain(endpoint.target(), Some(endpoint.address))
-                .is_some();
+            let has_drain = self.drained.has_drain(endpoint);
             endpoint.state.is_drained.store(has_drain, Relaxed);
         }
 
         // A host stops as soon as its deregistration has found no open request.
         for endpoint in &self.drained.departed {
-            if endpoint
-                .discovery
-                .as_ref()
-                .is_some_and(|found| found.source == REGISTERED)
+            if let Some(discovery) = &endpoint.discovery
+                && discovery.source == REGISTERED
             {
                 endpoint.state.is_drained.store(true, Relaxed);
             }
         }
 
         for endpoint in self.endpoints.all() {
-            if endpoint.state.is_drained.swap(false, Relaxed) {
+            let was_drained = endpoint.state.is_drained.swap(false, Relaxed);
+            if was_drained {
                 // The slow start begins again.
-                endpoint
-                    .state
-                    .in_use_since_ms
-                    .fetch_max(timer::now().as_millis(), Relaxed);
+                let now_ms = timer::now().as_millis();
+                endpoint.state.in_use_since_ms.fetch_max(now_ms, Relaxed);
             }
         }
     }

@@ -42,19 +42,7 @@ pub(crate) fn gather(
     old: Option<&CompiledUpstream>,
     context: &CompileContext,
 ) -> Result<GatheredEndpoints, Vec<Violation>> {
-    let known = old
-        .into_iter()
-        .flat_map(|old| old.endpoints.all().iter().chain(old.drained.all()));
-    let mut collector = Collector {
-        upstream,
-        context,
-        known: known.map(|endpoint| (&*endpoint.label, endpoint)).collect(),
-        discovered: HashSet::new(),
-        all: Vec::with_capacity(spec.targets.len()),
-        names: Vec::new(),
-        services: Vec::new(),
-        has_pending_source: false,
-    };
+    let mut collector = Collector::new(upstream, spec, old, context);
     let mut violations = Vec::new();
     for (index, target) in spec.targets.iter().enumerate() {
         match (&target.address, target.service_query()) {
@@ -69,10 +57,10 @@ pub(crate) fn gather(
             (None, None) => collector.add_leases(target),
         }
     }
-
     if !violations.is_empty() {
         return Err(violations);
     }
+
     let Collector {
         mut all,
         names,
@@ -98,23 +86,22 @@ pub(crate) fn gather(
         spec.panic_percent > 0,
         old.map(|old| &old.endpoints),
     );
-    let names = names.into();
-    let services = services.into();
     Ok(GatheredEndpoints {
         endpoints,
         drained,
         hold,
-        names,
-        services,
+        names: names.into(),
+        services: services.into(),
         has_pending_source,
     })
 }
 
+/// Collects the endpoints of one target after the other, and subscribes to their sources.
 struct Collector<'c> {
     upstream: &'c Name,
     context: &'c CompileContext,
     /// The endpoints of the previous version, by label.
-    known: HashMap<&'c str, &'c Endpoint>,
+    previous: HashMap<&'c str, &'c Endpoint>,
     /// The labels of the endpoints from registries and leases.
     discovered: HashSet<Box<str>>,
     all: Vec<Endpoint>,
@@ -123,34 +110,60 @@ struct Collector<'c> {
     has_pending_source: bool,
 }
 
-impl Collector<'_> {
+impl<'c> Collector<'c> {
+    fn new(
+        upstream: &'c Name,
+        spec: &Upstream,
+        old: Option<&'c CompiledUpstream>,
+        context: &'c CompileContext,
+    ) -> Self {
+        let previous = old
+            .into_iter()
+            .flat_map(|old| old.endpoints.all().iter().chain(old.drained.all()))
+            .map(|endpoint| (&*endpoint.label, endpoint))
+            .collect();
+        Self {
+            upstream,
+            context,
+            previous,
+            discovered: HashSet::new(),
+            all: Vec::with_capacity(spec.targets.len()),
+            names: Vec::new(),
+            services: Vec::new(),
+            has_pending_source: false,
+        }
+    }
+
     /// Adds the endpoints of a target whose `address` is `text`.
     fn add_host(&mut self, target: &Target, text: &str, host: TargetHost, has_tls: bool) {
+        match host {
+            TargetHost::Address(_) | TargetHost::Dns(..) if self.is_proxied(text, has_tls) => {
+                self.add_proxied(target, text);
+            }
+            TargetHost::Address(address) => self.add(self.endpoint(target, text, text, address)),
+            TargetHost::Dns(host, port) => self.add_name(target, text, DnsQuery::Host(host), port),
+            TargetHost::Service(name) => self.add_name(target, text, DnsQuery::Service(name), 0),
+        }
+    }
+
+    /// True if connections to this authority go through the node's HTTP proxy.
+    fn is_proxied(&self, authority: &str, has_tls: bool) -> bool {
         let context = self.context;
-        let (query, port) = match host {
-            TargetHost::Address(_) | TargetHost::Dns(..)
-                if context.proxied.contains(self.upstream)
-                    && context.connector.proxy_for(text, has_tls).is_some() =>
-            {
-                // The HTTP proxy resolves the name. The label differs from that of a direct
-                // endpoint, so a route never inherits its connections.
-                let direct = self.endpoint(
-                    target,
-                    &format!("{text}/http_proxy"),
-                    text,
-                    ([0; 4], 0).into(),
-                );
-                return self.add(Endpoint {
-                    tunnel: Some(context.connector.clone()),
-                    ..direct
-                });
-            }
-            TargetHost::Address(address) => {
-                return self.add(self.endpoint(target, text, text, address));
-            }
-            TargetHost::Dns(host, port) => (DnsQuery::Host(host), port),
-            TargetHost::Service(name) => (DnsQuery::Service(name), 0),
-        };
+        context.proxied.contains(self.upstream)
+            && context.connector.proxy_for(authority, has_tls).is_some()
+    }
+
+    /// Adds an endpoint behind the HTTP proxy, which resolves its name.
+    fn add_proxied(&mut self, target: &Target, authority: &str) {
+        // A direct endpoint has another label, so a route never inherits these connections.
+        let label = format!("{authority}/http_proxy");
+        let mut endpoint = self.endpoint(target, &label, authority, ([0; 4], 0).into());
+        endpoint.tunnel = Some(self.context.connector.clone());
+        self.add(endpoint);
+    }
+
+    /// Adds an endpoint for each address of a DNS name. The port of an SRV record replaces `port`.
+    fn add_name(&mut self, target: &Target, text: &str, query: DnsQuery, port: u16) {
         let (subscription, resolution) = self.subscribe(target, Source::Dns(query));
         self.names.push(subscription);
 
@@ -177,6 +190,8 @@ impl Collector<'_> {
         let Resolution::Listed(listing) = resolution else {
             return;
         };
+
+        // A service that has lost all instances keeps them until its hold ends.
         if let Some(vanished_ms) = listing.vanished_ms {
             let hold_ms = clock::millis(target.hold_or_default());
             let end_ms = vanished_ms.saturating_add(hold_ms);
@@ -195,10 +210,10 @@ impl Collector<'_> {
         let Some(leases) = self.context.leases.get(self.upstream).cloned() else {
             return;
         };
-        for (address, lease) in leases
-            .iter()
-            .filter(|(address, _)| target.admits(address.ip()))
-        {
+        for (address, lease) in leases.iter() {
+            if !target.admits(address.ip()) {
+                continue;
+            }
             let instance = Instance {
                 address: *address,
                 readiness: Readiness::Ready,
@@ -217,16 +232,15 @@ impl Collector<'_> {
         let zone = target.zone.clone().or_else(|| instance.zone.clone());
         endpoint.rank.is_other_zone = self.is_other_zone(zone.as_ref());
         endpoint.weight *= u32::from(instance.weight);
-
-        let source = source_name(target);
-        let readiness = instance.readiness;
         endpoint.discovery = Some(Box::new(Discovery {
-            source,
-            readiness,
+            source: source_name(target),
+            readiness: instance.readiness,
             zone,
             is_held,
         }));
-        if self.discovered.insert(label.into()) {
+
+        let is_new = self.discovered.insert(label.into());
+        if is_new {
             self.add(endpoint);
         }
     }
@@ -267,17 +281,15 @@ impl Collector<'_> {
         }
     }
 
+    /// Adds an endpoint. It takes over the state of the previous endpoint with the same label.
     fn add(&mut self, mut endpoint: Endpoint) {
-        if let Some(known) = self.known.get(&*endpoint.label) {
-            if known.readiness() == Readiness::NotReady && endpoint.readiness() == Readiness::Ready
-            {
+        if let Some(old) = self.previous.get(&*endpoint.label) {
+            if old.readiness() == Readiness::NotReady && endpoint.readiness() == Readiness::Ready {
                 // The slow start begins now.
-                known
-                    .state
-                    .in_use_since_ms
-                    .fetch_max(endpoint.state.in_use_since_ms.load(Relaxed), Relaxed);
+                let now_ms = endpoint.state.in_use_since_ms.load(Relaxed);
+                old.state.in_use_since_ms.fetch_max(now_ms, Relaxed);
             }
-            endpoint.state = Arc::clone(&known.state);
+            endpoint.state = Arc::clone(&old.state);
         }
         if self.all.len() < ENDPOINTS_MAX {
             self.all.push(endpoint);

@@ -27,7 +27,7 @@ impl UpstreamHeaders {
     /// Compiles the headers. Returns `None` if the upstream has neither `headers` nor a `token`.
     ///
     /// # Errors
-    /// The values that no header can have. `model` checks the names.
+    /// A value is not valid in a header. `model` checks the names.
     pub fn compile(
         name: &Name,
         spec: &Upstream,
@@ -58,8 +58,8 @@ impl UpstreamHeaders {
                 replaced.push(header);
             }
         }
-
         violations.into_result()?;
+
         let has_secrets = spec.headers.values().any(|value| value.secret().is_some());
         Ok(Some(Box::new(Self {
             replaced: replaced.into(),
@@ -98,11 +98,8 @@ impl UpstreamHeaders {
     /// never keeps its own `Host`, which could lead them to another virtual host.
     pub fn add_to(&self, headers: &mut HeaderMap, authority: &str) {
         if self.has_secrets {
-            let address = HeaderValue::from_str(authority);
-            headers.insert(
-                header::HOST,
-                address.unwrap_or(HeaderValue::from_static("")),
-            );
+            let host = HeaderValue::from_str(authority).unwrap_or(HeaderValue::from_static(""));
+            headers.insert(header::HOST, host);
         }
         for (name, value) in &self.values {
             headers.insert(name, value.clone());

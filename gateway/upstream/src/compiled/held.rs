@@ -26,18 +26,21 @@ impl Hold {
     ) -> Option<Box<Self>> {
         let held: BTreeSet<_> = all
             .iter()
-            .filter(|one| one.is_held())
-            .map(|one| one.address)
+            .filter(|endpoint| endpoint.is_held())
+            .map(|endpoint| endpoint.address)
             .collect();
         if held.is_empty() {
             return None;
         }
 
-        let old = old.and_then(|old| old.hold.as_ref());
-        let dropped = old
-            .map(|old| &*old.dropped.lock() & &held)
-            .unwrap_or_default();
-        all.retain(|one| !(one.is_held() && dropped.contains(&one.address)));
+        let dropped = match old.and_then(|old| old.hold.as_ref()) {
+            Some(hold) => {
+                let dropped = hold.dropped.lock();
+                dropped.intersection(&held).copied().collect()
+            }
+            None => BTreeSet::<SocketAddr>::new(),
+        };
+        all.retain(|endpoint| !(endpoint.is_held() && dropped.contains(&endpoint.address)));
         Some(Box::new(Self {
             sources: context.sources.clone(),
             dropped: Mutex::new(dropped),
@@ -49,10 +52,15 @@ impl CompiledUpstream {
     /// Drops an endpoint after a failed connection if it is held, because its address may be given
     /// away.
     pub(crate) fn drop_if_held(&self, endpoint: &Endpoint) {
-        let Some(hold) = self.hold.as_ref().filter(|_| endpoint.is_held()) else {
+        let Some(hold) = &self.hold else {
             return;
         };
-        if hold.dropped.lock().insert(endpoint.address) {
+        if !endpoint.is_held() {
+            return;
+        }
+
+        let is_new = hold.dropped.lock().insert(endpoint.address);
+        if is_new {
             tracing::info!(
                 upstream = %self.name,
                 target = %endpoint.label,
@@ -64,15 +72,9 @@ impl CompiledUpstream {
 
     /// Returns why the first held endpoint is held, or `None` if there is none.
     pub fn why_held(&self) -> Option<String> {
-        Some(
-            self.why_empty(
-                self.endpoints
-                    .all()
-                    .iter()
-                    .find(|one| one.is_held())?
-                    .target(),
-            ),
-        )
+        let mut endpoints = self.endpoints.all().iter();
+        let held = endpoints.find(|endpoint| endpoint.is_held())?;
+        Some(self.why_empty(held.target()))
     }
 
     /// Returns the labels of the held endpoints that get requests.
@@ -80,8 +82,8 @@ impl CompiledUpstream {
         self.endpoints
             .all()
             .iter()
-            .filter(|one| one.is_held())
-            .map(|one| one.label.to_string())
+            .filter(|endpoint| endpoint.is_held())
+            .map(|endpoint| endpoint.label.to_string())
             .collect()
     }
 }

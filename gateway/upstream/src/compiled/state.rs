@@ -35,10 +35,10 @@ pub struct InFlight(Arc<UpstreamState>);
 impl InFlight {
     /// Counts a request. Returns `None` if the limit is reached.
     pub(crate) fn begin(state: &Arc<UpstreamState>, limit: u32) -> Option<Self> {
-        let more = |in_flight| (in_flight < limit).then_some(in_flight + 1);
+        let increment = |in_flight| (in_flight < limit).then_some(in_flight + 1);
         state
             .in_flight
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, more)
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, increment)
             .ok()?;
         Some(Self(state.clone()))
     }
@@ -66,11 +66,10 @@ impl Rotation {
     pub fn next(&self) -> u64 {
         let rotation = self.0.get_or_init(Box::default);
         let stripe = stripes::thread_number();
+        let RotationCounter(counter) = &rotation[stripe % STRIPES];
+        let position = counter.fetch_add(1, Ordering::Relaxed);
         // Each thread starts at another position, so that not all begin with the same target.
-        rotation[stripe % STRIPES]
-            .0
-            .fetch_add(1, Ordering::Relaxed)
-            .wrapping_add(stripe as u64)
+        position.wrapping_add(stripe as u64)
     }
 }
 

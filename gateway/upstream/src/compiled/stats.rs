@@ -47,8 +47,8 @@ pub struct UpstreamStats {
 
 impl UpstreamStats {
     /// Counts a retry after a failure of this kind.
-    pub(crate) fn retried(&self, why: FailureKind) {
-        let at = match why {
+    pub(crate) fn retried(&self, kind: FailureKind) {
+        let index = match kind {
             FailureKind::Connect | FailureKind::Exhausted => 0,
             FailureKind::Reset => 1,
             FailureKind::Timeout => 2,
@@ -57,7 +57,7 @@ impl UpstreamStats {
             | FailureKind::Client
             | FailureKind::Overflow => 3,
         };
-        self.retries[at].add(1);
+        self.retries[index].add(1);
     }
 }
 
@@ -81,8 +81,10 @@ impl<T: Default> ByWorker<T> {
     }
 
     /// Reads the statistics of each worker.
-    pub fn each(&self, read: impl FnMut(&T)) {
-        self.0.get().into_iter().flatten().for_each(read);
+    pub fn each(&self, mut read: impl FnMut(&T)) {
+        for stats in self.0.get().into_iter().flatten() {
+            read(stats);
+        }
     }
 
     /// Returns the sum over all workers.

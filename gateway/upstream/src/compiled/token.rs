@@ -76,11 +76,10 @@ pub(crate) fn compile(
         method: token.client.method,
         form,
     };
-    if let Some(known) = old
-        .and_then(|old| old.token.as_ref())
-        .filter(|old| old.request == request)
+    if let Some(old) = old.and_then(|old| old.token.as_ref())
+        && old.request == request
     {
-        return Ok(Some(known.clone()));
+        return Ok(Some(old.clone()));
     }
 
     let (sender, header) = watch::channel(None);
@@ -117,13 +116,20 @@ pub fn check(
     if let Some(Err(error)) = token.tls.ca.as_deref().map(roots::read_trusted) {
         violations.add(format!("upstreams.{name}.token.tls.ca"), error.to_string());
     }
+    encode_form(name, token, stored, violations)
+}
 
+/// Encodes the form of a client credentials request (RFC 6749, section 4.4.2).
+fn encode_form(
+    name: &Name,
+    token: &model::upstream::UpstreamToken,
+    stored: &Secrets,
+    violations: &mut Violations,
+) -> String {
     let mut form = "grant_type=client_credentials".to_owned();
     if !token.scopes.is_empty() {
-        form += &format!(
-            "&scope={}",
-            percent::encode_component(&token.scopes.join(" "))
-        );
+        let scope = token.scopes.join(" ");
+        form += &format!("&scope={}", percent::encode_component(&scope));
     }
     if let Some(audience) = &token.audience {
         form += &format!("&audience={}", percent::encode_component(audience));
@@ -141,13 +147,14 @@ pub fn check(
         parameters.insert(name.clone(), value.unwrap_or_default());
     }
 
-    form + encode_parameters(
+    let reserved = ["audience", "grant_type", "scope"];
+    form.push_str(&encode_parameters(
         &parameters,
-        &["audience", "grant_type", "scope"],
+        &reserved,
         &path,
         violations,
-    )
-    .as_str()
+    ));
+    form
 }
 
 /// Adds the token of the upstream to a request.
@@ -170,9 +177,6 @@ pub(crate) async fn add<B>(token: &Token, request: &mut Request<B>) -> Result<()
 async fn wait(token: &Token) -> Option<HeaderValue> {
     let mut receiver = token.header.clone();
     let issued = receiver.wait_for(Option::is_some);
-    tokio::time::timeout(WAIT_MAX, issued)
-        .await
-        .ok()?
-        .ok()?
-        .clone()
+    let received = tokio::time::timeout(WAIT_MAX, issued).await.ok()?;
+    received.ok()?.clone()
 }

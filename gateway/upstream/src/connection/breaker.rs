@@ -41,17 +41,14 @@ impl Connections {
             return Some(old.clone());
         }
 
-        let permits = |count: u32| {
-            Arc::new(Semaphore::new(
-                usize::try_from(count).unwrap_or(Semaphore::MAX_PERMITS),
-            ))
+        let semaphore = |permits: u32| {
+            let permits = usize::try_from(permits).unwrap_or(Semaphore::MAX_PERMITS);
+            Arc::new(Semaphore::new(permits))
         };
-        let free = permits(limit);
-        let unprotected = permits(limit / 2);
         Some(Arc::new(Self {
             limit,
-            free,
-            unprotected,
+            free: semaphore(limit),
+            unprotected: semaphore(limit / 2),
             waiting: AtomicU32::new(0),
         }))
     }
@@ -68,12 +65,14 @@ impl Connections {
 
     /// Returns a permit for a new connection, if one is free.
     pub(crate) fn try_acquire(self: &Arc<Self>) -> Option<Rc<ConnectionPermit>> {
-        Some(self.permit(self.free.clone().try_acquire_owned().ok()?))
+        let permit = self.free.clone().try_acquire_owned().ok()?;
+        Some(self.permit(permit))
     }
 
     /// Waits for a permit for a new connection.
     pub(crate) async fn acquire(self: &Arc<Self>) -> Option<Rc<ConnectionPermit>> {
-        Some(self.permit(self.free.clone().acquire_owned().await.ok()?))
+        let permit = self.free.clone().acquire_owned().await.ok()?;
+        Some(self.permit(permit))
     }
 
     fn permit(self: &Arc<Self>, permit: OwnedSemaphorePermit) -> Rc<ConnectionPermit> {
@@ -107,33 +106,36 @@ pub(crate) struct WaitingGuard<'a> {
     connections: &'a Connections,
     /// The number of waiting requests of this worker that could use an idle connection to the
     /// target.
-    here: Option<&'a Cell<u32>>,
+    pool_waiters: Option<&'a Cell<u32>>,
 }
 
 impl<'a> WaitingGuard<'a> {
     /// Returns `None` if `limits.pending` is reached.
     pub(crate) fn begin(
         connections: &'a Connections,
-        here: Option<&'a Cell<u32>>,
+        pool_waiters: Option<&'a Cell<u32>>,
         pending_max: u32,
     ) -> Option<Self> {
-        let more = |waiting| (waiting < pending_max).then_some(waiting + 1);
+        let increment = |waiting| (waiting < pending_max).then_some(waiting + 1);
         connections
             .waiting
-            .fetch_update(Relaxed, Relaxed, more)
+            .fetch_update(Relaxed, Relaxed, increment)
             .ok()?;
-        for here in here {
-            here.set(here.get() + 1);
+        if let Some(waiters) = pool_waiters {
+            waiters.update(|count| count + 1);
         }
-        Some(Self { connections, here })
+        Some(Self {
+            connections,
+            pool_waiters,
+        })
     }
 }
 
 impl Drop for WaitingGuard<'_> {
     fn drop(&mut self) {
         self.connections.waiting.fetch_sub(1, Relaxed);
-        for here in self.here {
-            here.set(here.get() - 1);
+        if let Some(waiters) = self.pool_waiters {
+            waiters.update(|count| count - 1);
         }
     }
 }

@@ -75,20 +75,12 @@ impl Http1Connection {
     /// Reads the target's announced idle timeout, such as `Keep-Alive: timeout=5`, so that the
     /// gateway closes the connection first. It is read only once, because the value rarely changes.
     pub(crate) fn read_keep_alive(&mut self, response: &HeaderMap) {
-        if std::mem::replace(&mut self.is_used, true) {
+        if self.is_used {
             return;
         }
-        let parameters = response
-            .get("keep-alive")
-            .and_then(|value| value.to_str().ok())
-            .unwrap_or_default();
-        let timeout = parameters.split(',').find_map(|parameter| {
-            let (name, value) = parameter.split_once('=')?;
-            name.trim()
-                .eq_ignore_ascii_case("timeout")
-                .then(|| value.trim().parse::<u32>().ok())?
-        });
-        if let Some(seconds) = timeout {
+        self.is_used = true;
+
+        if let Some(seconds) = keep_alive_seconds(response) {
             let ms = u64::from(seconds) * 1_000;
             self.idle_ms_max = self.idle_ms_max.min(ms - KEEP_ALIVE_MARGIN_MS.min(ms / 2));
         }
@@ -121,6 +113,16 @@ impl Http1Connection {
     }
 }
 
+/// Returns the first valid `timeout` parameter of a `Keep-Alive` header.
+fn keep_alive_seconds(headers: &HeaderMap) -> Option<u32> {
+    let parameters = headers.get("keep-alive")?.to_str().ok()?;
+    parameters
+        .split(',')
+        .filter_map(|parameter| parameter.split_once('='))
+        .filter(|(name, _)| name.trim().eq_ignore_ascii_case("timeout"))
+        .find_map(|(_, value)| value.trim().parse().ok())
+}
+
 /// Why an exchange failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ExchangeError {
@@ -145,6 +147,20 @@ fn can_omit_length(method: &Method) -> bool {
         *method,
         Method::GET | Method::HEAD | Method::DELETE | Method::OPTIONS | Method::TRACE
     )
+}
+
+/// Decides how the end of the request body is marked.
+fn choose_framing(request: &Request<RequestBody>) -> Framing {
+    let has_length = request.headers().contains_key(header::CONTENT_LENGTH);
+    match request.body() {
+        RequestBody::Empty if !has_length && can_omit_length(request.method()) => Framing::None,
+        RequestBody::Empty => Framing::Length(0),
+        body if has_length => body
+            .size_hint()
+            .exact()
+            .map_or(Framing::Chunked, Framing::Length),
+        _ => Framing::Chunked,
+    }
 }
 
 /// One request and its response on an HTTP/1.1 connection.
@@ -176,18 +192,7 @@ impl Exchange {
         authority: &str,
         has_title_case: bool,
     ) -> Box<Self> {
-        let framing = match (
-            request.body(),
-            request.headers().get(header::CONTENT_LENGTH),
-        ) {
-            (RequestBody::Empty, None) if can_omit_length(request.method()) => Framing::None,
-            (RequestBody::Empty, _) => Framing::Length(0),
-            (body, Some(_)) => body
-                .size_hint()
-                .exact()
-                .map_or(Framing::Chunked, Framing::Length),
-            _ => Framing::Chunked,
-        };
+        let framing = choose_framing(&request);
         let outbox = Outbox::new(framing, |out| {
             encode::request(
                 out,
@@ -201,6 +206,7 @@ impl Exchange {
                 encode::to_title_case(out);
             }
         });
+
         Box::new(Self {
             connection,
             request,
@@ -232,11 +238,10 @@ impl Exchange {
     /// Returns when the target stopped accepting data, or zero if it accepts data.
     pub(crate) fn blocked_since(&self) -> CoarseInstant {
         let is_blocked = self.outbox.as_ref().is_some_and(Outbox::is_waiting);
-        self.request
-            .body()
-            .progress()
-            .filter(|_| is_blocked)
-            .map_or(CoarseInstant::ZERO, |upload| upload.moved_at())
+        match self.request.body().progress() {
+            Some(upload) if is_blocked => upload.moved_at(),
+            _ => CoarseInstant::ZERO,
+        }
     }
 
     /// Returns the request, and `true` if nothing of it was sent or read from the client.
@@ -254,10 +259,8 @@ impl Exchange {
     /// Returns the connection after a `101 Switching Protocols`.
     fn into_tunnel(mut self) -> (WithFirstBytes, Option<Rc<ConnectionPermit>>) {
         let Http1Connection { io, permit, .. } = self.connection;
-        (
-            WithFirstBytes::new(std::mem::take(&mut self.buf), io.into_inner()),
-            permit,
-        )
+        let first_bytes = std::mem::take(&mut self.buf);
+        (WithFirstBytes::new(first_bytes, io.into_inner()), permit)
     }
 
     /// Sends the request as far as possible. Ready when all of it is sent, or if the target accepts
@@ -266,7 +269,8 @@ impl Exchange {
         let Some(outbox) = &mut self.outbox else {
             return Poll::Ready(Ok(()));
         };
-        let before = outbox.written_bytes();
+
+        let written_before = outbox.written_bytes();
         let sent = outbox.poll_send(
             &self.connection.io,
             Pin::new(self.request.body_mut()),
@@ -275,16 +279,13 @@ impl Exchange {
         );
 
         // A buffered body is one large chunk, so only the writes show its progress.
-        if let Some(progress) = self
-            .request
-            .body()
-            .progress()
-            .filter(|_| outbox.written_bytes() > before)
+        if outbox.written_bytes() > written_before
+            && let Some(progress) = self.request.body().progress()
         {
             progress.record_movement();
         }
-
         self.sent |= outbox.written_bytes() > 0;
+
         let sent = ready!(sent);
         self.outbox = None;
         Poll::Ready(match sent {
@@ -318,24 +319,23 @@ impl Exchange {
         if let Poll::Ready(Err(error)) = self.poll_upload(cx) {
             return Poll::Ready(Err(error));
         }
+
         loop {
             if !self.buf.is_empty() {
-                let before = self.buf.len();
-                let head = response::read(
-                    &mut self.lines,
-                    &mut self.buf,
-                    self.request.method(),
-                    bytes_max,
-                );
-                if let Some(head) = head.map_err(ExchangeError::InvalidResponse)? {
+                let unparsed_before = self.buf.len();
+                let method = self.request.method();
+                let parsed = response::read(&mut self.lines, &mut self.buf, method, bytes_max);
+                if let Some(head) = parsed.map_err(ExchangeError::InvalidResponse)? {
                     if head.is_interim() {
-                        self.count_interim(before - self.buf.len(), bytes_max)
+                        self.count_interim(unparsed_before - self.buf.len(), bytes_max)
                             .map_err(ExchangeError::InvalidResponse)?;
                     }
                     return Poll::Ready(Ok(head));
                 }
             }
-            if ready!(self.poll_fill(buffers::BYTES, cx))? == 0 {
+
+            let read_bytes = ready!(self.poll_fill(buffers::BYTES, cx))?;
+            if read_bytes == 0 {
                 return Poll::Ready(Err(ExchangeError::Closed));
             }
         }
@@ -348,10 +348,9 @@ impl Exchange {
             return Err(ParseError::HeadersTooMany);
         }
         if self.interim_bytes > bytes_max {
-            Err(ParseError::HeadTooLarge)
-        } else {
-            Ok(())
+            return Err(ParseError::HeadTooLarge);
         }
+        Ok(())
     }
 
     /// Reads available data into a buffer with room for `room` bytes.
@@ -372,7 +371,8 @@ impl Exchange {
     fn finish(mut self: Box<Self>, keep_alive: bool, pool: &Pool) -> BytesMut {
         buffers::recycle_headers(self.request.headers_mut());
         let buf = std::mem::take(&mut self.buf);
-        if keep_alive && self.is_reusable && self.outbox.is_none() && buf.is_empty() {
+        let is_complete = self.outbox.is_none() && buf.is_empty();
+        if keep_alive && self.is_reusable && is_complete {
             pool.put(self.connection);
         }
         buf
@@ -408,16 +408,15 @@ impl ResponseBytes {
         keep_alive: bool,
         pool: Rc<Pool>,
     ) -> Self {
-        let buf = BytesMut::new();
         let mut body = Self {
             exchange: Some(exchange),
             decoder,
             keep_alive,
             is_broken: false,
             pool,
-            buf,
+            buf: BytesMut::new(),
         };
-        body.finish();
+        body.release_if_done();
         body
     }
 
@@ -429,7 +428,7 @@ impl ResponseBytes {
         if ready!(exchange.poll_upload(cx)).is_err() {
             exchange.is_reusable = false;
         }
-        self.finish();
+        self.release_if_done();
         Poll::Ready(())
     }
 
@@ -441,7 +440,8 @@ impl ResponseBytes {
         (exchange.outbox.is_none() && exchange.is_reusable).then(|| exchange.into_tunnel())
     }
 
-    fn finish(&mut self) {
+    /// Releases the connection if both the request and the response have ended.
+    fn release_if_done(&mut self) {
         if self.decoder.is_done()
             && let Some(exchange) = self.exchange.take_if(|exchange| exchange.outbox.is_none())
         {
@@ -454,28 +454,27 @@ impl ResponseBytes {
             let Some(exchange) = &mut self.exchange else {
                 return Poll::Ready(self.is_broken.then_some(Err(BodyError::Short)));
             };
-            let frame = match self
-                .decoder
-                .decode(&mut exchange.buf)
-                .map_err(BodyError::Target)?
-            {
+
+            let decoded = self.decoder.decode(&mut exchange.buf);
+            let frame = match decoded.map_err(BodyError::Target)? {
                 Decoded::Data(data) => Some(Frame::data(data)),
                 Decoded::Trailers(trailers) => Some(Frame::trailers(trailers)),
                 Decoded::End => None,
                 Decoded::More => {
-                    if ready!(exchange.poll_fill(self.decoder.read_room(), cx))? > 0 {
+                    let read_bytes = ready!(exchange.poll_fill(self.decoder.read_room(), cx))?;
+                    if read_bytes > 0 {
                         continue;
                     }
+
+                    // The target has closed the connection.
                     self.exchange = None;
-                    let ended = self.ends_with_connection();
-                    return Poll::Ready(if ended {
-                        None
-                    } else {
-                        Some(Err(BodyError::Short))
-                    });
+                    if self.ends_with_connection() {
+                        return Poll::Ready(None);
+                    }
+                    return Poll::Ready(Some(Err(BodyError::Short)));
                 }
             };
-            self.finish();
+            self.release_if_done();
             return Poll::Ready(frame.map(Ok));
         }
     }
@@ -496,10 +495,8 @@ impl Body for ResponseBytes {
         let mut frame = this.poll_data(cx);
         // The target may wait for the rest of a request that will never come.
         if frame.is_pending()
-            && let Some(upload) = this
-                .exchange
-                .as_ref()
-                .and_then(|exchange| exchange.request.body().progress())
+            && let Some(exchange) = &this.exchange
+            && let Some(upload) = exchange.request.body().progress()
             && let Some(error) = upload.error()
         {
             frame = Poll::Ready(Some(Err(BodyError::Gateway(Box::new(error)))));

@@ -1,5 +1,7 @@
 //! HTTP/2 to targets (RFC 9113): connection settings, and the conversion of requests.
 
+use std::ops::RangeInclusive;
+
 use gateway_core::{
     client::upload::RequestBody,
     message::http2::{self, WINDOW_MAX},
@@ -16,20 +18,25 @@ use model::upstream::Http2;
 use super::peer_settings::STREAMS_UNKNOWN;
 
 /// The permitted sizes of frames (RFC 9113, section 6.5.2).
-const FRAMES: (u32, u32) = (1 << 14, (1 << 24) - 1);
+const FRAME_SIZES: RangeInclusive<u32> = 16_384..=16_777_215;
+
+/// Clamps a size from the config. h2 panics if a value is out of range, and the config may come
+/// from a node with other checks.
+fn clamp(bytes: u64, range: RangeInclusive<u32>) -> u32 {
+    u32::try_from(bytes)
+        .unwrap_or(u32::MAX)
+        .clamp(*range.start(), *range.end())
+}
 
 /// Returns the settings for connections of this upstream.
 pub(crate) fn builder(limits: &Limits, spec: &Http2) -> client::Builder {
-    // h2 panics if a value is out of range, and the config may come from a node with other checks.
-    let within = |bytes: u64, (least, most): (u32, u32)| {
-        u32::try_from(bytes).unwrap_or(most).clamp(least, most)
-    };
-    let window = within(spec.stream_window, (1, WINDOW_MAX));
+    let stream_window = clamp(spec.stream_window, 1..=WINDOW_MAX);
+    let connection_window = http2::connection_window(stream_window, spec.streams_max.max(1));
+
     let mut client = client::Builder::new();
-    client.initial_window_size(window);
-    client
-        .initial_connection_window_size(http2::connection_window(window, spec.streams_max.max(1)));
-    client.max_frame_size(within(spec.frame_max, FRAMES));
+    client.initial_window_size(stream_window);
+    client.initial_connection_window_size(connection_window);
+    client.max_frame_size(clamp(spec.frame_max, FRAME_SIZES));
     client.initial_max_send_streams(STREAMS_UNKNOWN);
     client.max_header_list_size(u32::try_from(limits.head_bytes_max).unwrap_or(u32::MAX));
     client.enable_push(false);
@@ -54,11 +61,8 @@ pub(crate) fn to_http2(request: &Request<RequestBody>, target: &str, secure: boo
         *request.method(),
         Method::POST | Method::PUT | Method::PATCH
     );
-    if let Some(length) = request
-        .body()
-        .size_hint()
-        .exact()
-        .filter(|length| *length > 0 || needs_length)
+    if let Some(length) = request.body().size_hint().exact()
+        && (length > 0 || needs_length)
     {
         headers
             .entry(header::CONTENT_LENGTH)
@@ -99,15 +103,15 @@ pub(crate) enum NotProcessed {
 /// Returns the reason if the target guarantees that it has not processed the request.
 pub(crate) fn not_processed(error: &h2::Error) -> Option<NotProcessed> {
     if !error.is_remote() {
-        None
-    } else if error.is_go_away() {
-        Some(NotProcessed::GoneAway)
-    } else {
-        match error.reason().filter(|_| error.is_reset())? {
-            Reason::REFUSED_STREAM => Some(NotProcessed::Refused),
-            Reason::HTTP_1_1_REQUIRED => Some(NotProcessed::NeedsHttp1),
-            _ => None,
-        }
+        return None;
+    }
+    if error.is_go_away() {
+        return Some(NotProcessed::GoneAway);
+    }
+    match error.reason()? {
+        Reason::REFUSED_STREAM if error.is_reset() => Some(NotProcessed::Refused),
+        Reason::HTTP_1_1_REQUIRED if error.is_reset() => Some(NotProcessed::NeedsHttp1),
+        _ => None,
     }
 }
 

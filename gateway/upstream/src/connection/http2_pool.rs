@@ -69,7 +69,8 @@ impl Http2Connection {
     /// `sender` sends the requests, and `settings` has the target's settings. Only requests with
     /// this reservation may use the connection. `keep_alive` limits how long it may be idle.
     pub(crate) fn new(
-        (sender, inboxes): (SendRequest<Chunk>, Inboxes),
+        sender: SendRequest<Chunk>,
+        inboxes: Inboxes,
         settings: Rc<PeerSettings>,
         reservation: Option<Box<Reservation>>,
         keep_alive: Duration,
@@ -123,23 +124,34 @@ impl Http2Connection {
 
     fn has_blocked_upload(&self) -> bool {
         let uploads = self.uploads.borrow();
-        let mut uploads = uploads.iter().filter_map(Weak::upgrade);
-        uploads.any(|upload| upload.is_stalled(BLOCKED_AFTER))
+        uploads
+            .iter()
+            .filter_map(Weak::upgrade)
+            .any(|upload| upload.is_stalled(BLOCKED_AFTER))
+    }
+
+    /// True if other requests may make the target end the connection, or may have filled its
+    /// window.
+    fn is_strained(&self) -> bool {
+        self.has_many_resets() || self.has_blocked_upload()
+    }
+
+    fn has_reservation(&self, reservation: Option<&Reservation>) -> bool {
+        self.reservation.as_deref() == reservation
     }
 
     /// True if the connection accepts new requests.
     fn is_usable(&self) -> bool {
-        // h2 panics if a panic has ended its task.
-        let ready = || {
-            self.sender
-                .borrow_mut()
-                .poll_ready(&mut Context::from_waker(Waker::noop()))
-        };
-        let is_lost = self.retired.get()
-            || self.settings.has_ended()
-            || matches!(ready(), Poll::Ready(Err(_)));
+        // This comes first, because polling h2 panics if a panic has ended its task.
+        if self.retired.get() || self.settings.has_ended() {
+            return false;
+        }
+
+        let mut cx = Context::from_waker(Waker::noop());
+        let readiness = self.sender.borrow_mut().poll_ready(&mut cx);
+        let is_broken = matches!(readiness, Poll::Ready(Err(_)));
         let is_expired = self.is_idle() && self.is_expired();
-        !is_lost && !is_expired
+        !is_broken && !is_expired
     }
 
     /// True if the connection's idle timeout has passed since its last request ended.
@@ -181,12 +193,11 @@ impl StreamSlot {
     /// `None` if the connection ends before that.
     pub(crate) async fn supports_websockets(&self) -> Option<bool> {
         let has_settings = self.connection.settings.arrival().await;
-        has_settings.then(|| {
-            self.connection
-                .sender
-                .borrow()
-                .is_extended_connect_protocol_enabled()
-        })
+        if !has_settings {
+            return None;
+        }
+        let sender = self.connection.sender.borrow();
+        Some(sender.is_extended_connect_protocol_enabled())
     }
 
     /// Records that the target has answered.
@@ -205,9 +216,7 @@ impl StreamSlot {
 
 impl Drop for StreamSlot {
     fn drop(&mut self) {
-        self.connection
-            .streams
-            .set(self.connection.streams.get() - 1);
+        self.connection.streams.update(|count| count - 1);
         self.connection.ended_at.set(timer::now());
     }
 }
@@ -234,22 +243,25 @@ pub(crate) struct PendingConnection {
 }
 
 /// On drop, unregisters a pending connection and wakes the requests that wait for it.
-pub(crate) struct PendingConnectionGuard<'a>(&'a Http2Connections, Rc<PendingConnection>);
+pub(crate) struct PendingConnectionGuard<'a> {
+    pool: &'a Http2Connections,
+    opening: Rc<PendingConnection>,
+}
 
 impl PendingConnectionGuard<'_> {
     /// Wakes the waiting requests. They fail with `failure`, if there is one.
     pub(crate) fn end(self, failure: Option<Reason>) {
-        self.1.failed.set(failure);
+        self.opening.failed.set(failure);
     }
 }
 
 impl Drop for PendingConnectionGuard<'_> {
     fn drop(&mut self) {
-        self.0
+        self.pool
             .openings
             .borrow_mut()
-            .retain(|opening| !Rc::ptr_eq(opening, &self.1));
-        self.1.ended.notify_waiters();
+            .retain(|opening| !Rc::ptr_eq(opening, &self.opening));
+        self.opening.ended.notify_waiters();
     }
 }
 
@@ -285,10 +297,14 @@ impl Http2Connections {
     /// if there is none.
     pub(crate) fn close_idle(&self, may_close: impl Fn(Option<&Reservation>) -> bool) -> bool {
         let mut connections = self.connections.borrow_mut();
-        let at = connections.iter().position(|connection| {
+        let index = connections.iter().position(|connection| {
             connection.is_idle() && may_close(connection.reservation.as_deref())
         });
-        at.map(|at| connections.remove(at)).is_some()
+        let Some(index) = index else {
+            return false;
+        };
+        connections.remove(index);
+        true
     }
 
     /// Reserves a stream on a connection with this reservation. If none has room and no more
@@ -306,41 +322,33 @@ impl Http2Connections {
             connection.is_usable() && !(connection.is_idle() && connection.has_many_resets())
         });
 
-        let is_good = |connection: &&Rc<Http2Connection>| {
-            connection.has_room()
-                && !(has_permit
-                    && (connection.has_many_resets() || connection.has_blocked_upload()))
-        };
-        let matching = || {
-            connections
-                .iter()
-                .filter(|connection| connection.reservation.as_deref() == reservation)
-        };
-        if let Some(connection) = matching().find(is_good) {
+        let available = connections
+            .iter()
+            .filter(|connection| connection.has_reservation(reservation) && connection.has_room())
+            .find(|connection| !has_permit || !connection.is_strained());
+        if let Some(connection) = available {
             return Some(connection.slot());
         }
-
-        let may_open = |open: usize| open + self.openings.borrow().len() < CONNECTIONS_MAX;
-        if may_open(connections.len()) {
+        if self.may_open_another(connections.len()) {
             return None;
         }
 
         // Evict idle connections with other reservations to make room.
-        connections.retain(|connection| {
-            !connection.is_idle() || connection.reservation.as_deref() == reservation
-        });
-        if may_open(connections.len()) {
+        connections
+            .retain(|connection| !connection.is_idle() || connection.has_reservation(reservation));
+        if self.may_open_another(connections.len()) {
             return None;
         }
 
-        let matching = || {
-            connections
-                .iter()
-                .filter(|connection| connection.reservation.as_deref() == reservation)
-        };
-        matching()
+        connections
+            .iter()
+            .filter(|connection| connection.has_reservation(reservation))
             .min_by_key(|connection| connection.streams.get())
             .map(Http2Connection::slot)
+    }
+
+    fn may_open_another(&self, open_count: usize) -> bool {
+        open_count + self.openings.borrow().len() < CONNECTIONS_MAX
     }
 
     /// Returns a connection that is being opened with this reservation, unless it already has as
@@ -350,13 +358,12 @@ impl Http2Connections {
         reservation: Option<&Reservation>,
         limit: usize,
     ) -> Option<Rc<PendingConnection>> {
-        let most = self.streams_max.get().min(limit);
+        let streams_max = self.streams_max.get().min(limit);
         let openings = self.openings.borrow();
-        let mut matching = openings
+        openings
             .iter()
-            .filter(|opening| opening.reservation.as_deref() == reservation);
-        matching
-            .find(|opening| opening.waiting.get() + 1 < most)
+            .filter(|opening| opening.reservation.as_deref() == reservation)
+            .find(|opening| opening.waiting.get() + 1 < streams_max)
             .cloned()
     }
 
@@ -377,7 +384,10 @@ impl Http2Connections {
             ..PendingConnection::default()
         });
         self.openings.borrow_mut().push(opening.clone());
-        PendingConnectionGuard(self, opening)
+        PendingConnectionGuard {
+            pool: self,
+            opening,
+        }
     }
 }
 

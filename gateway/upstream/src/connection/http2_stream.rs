@@ -73,15 +73,13 @@ impl SentRequest {
             is_closed: false,
             upload: None,
         };
-        Ok((
-            Self {
-                response,
-                stream,
-                account,
-                is_head,
-            },
-            sender,
-        ))
+        let sent = Self {
+            response,
+            stream,
+            account,
+            is_head,
+        };
+        Ok((sent, sender))
     }
 
     /// Sends the body of the request in a task of its own, because the response may be read later.
@@ -97,10 +95,8 @@ impl SentRequest {
         ));
 
         // The data that has already arrived leaves together with the head.
-        if poll_fn(|cx| Poll::Ready(uploading.as_mut().poll(cx)))
-            .await
-            .is_pending()
-        {
+        let first_poll = poll_fn(|cx| Poll::Ready(uploading.as_mut().poll(cx))).await;
+        if first_poll.is_pending() {
             task::spawn(Operation::Connection, uploading);
         }
     }
@@ -113,9 +109,14 @@ impl SentRequest {
             account,
             is_head,
         } = self;
-        let response = response
-            .await
-            .inspect_err(|error| stream.is_closed = error.is_remote())?;
+        let response = match response.await {
+            Ok(response) => response,
+            Err(error) => {
+                stream.is_closed = error.is_remote();
+                return Err(error);
+            }
+        };
+
         let has_no_body = is_head
             || matches!(
                 response.status(),
@@ -139,7 +140,7 @@ fn has_all_data(body: &ReceivedBody) -> bool {
     body.size_hint().exact() == Some(0) || body.is_end_stream()
 }
 
-/// Sends a request body. After the end of the response, it goes on only while it makes progress.
+/// Sends a request body. After the end of the response, it continues only while it makes progress.
 async fn upload(
     connection: Rc<Http2Connection>,
     sender: BodySender,
@@ -148,16 +149,21 @@ async fn upload(
 ) {
     let progress = body.progress();
     let sent_bytes = || progress.as_ref().map(|progress| progress.bytes());
-    let is_abandoned = pin!(async {
+    let abandoned = pin!(async {
+        // The request was canceled before its response ended.
         if response_end.await.is_err() {
             return;
         }
-        let mut before = None;
-        while before.replace(sent_bytes()) != Some(sent_bytes()) {
+        loop {
+            let sent_before = sent_bytes();
             tokio::time::sleep(UPLOAD_WAIT).await;
+            if sent_bytes() == sent_before {
+                break;
+            }
         }
         connection.count_reset();
     });
+
     tokio::select! {
         biased;
         sent = poll_fn(|cx| sender.poll_send(&mut body, cx)) => match sent {
@@ -165,11 +171,13 @@ async fn upload(
             Err(SendError::Body(error)) if error.is_cancellation() => sender.reset(Reason::CANCEL),
             Err(SendError::Body(_)) => sender.reset(Reason::INTERNAL_ERROR),
             Err(SendError::OverBudget) => {
-                progress.iter().for_each(|progress| progress.reject(ErrorResponse::OVER_BUDGET));
+                if let Some(progress) = &progress {
+                    progress.reject(ErrorResponse::OVER_BUDGET);
+                }
                 sender.reset(Reason::INTERNAL_ERROR);
             }
         },
-        () = is_abandoned => {}
+        () = abandoned => {}
     }
 }
 

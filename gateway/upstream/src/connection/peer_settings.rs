@@ -45,11 +45,13 @@ impl PeerSettings {
 
     /// Copies the current stream limit from h2.
     pub(crate) fn update(&self, streams_max: usize) {
-        if streams_max != STREAMS_UNKNOWN {
-            self.streams_max.set(streams_max.max(1));
-            if !self.has_arrived.replace(true) {
-                self.changed.notify_waiters();
-            }
+        if streams_max == STREAMS_UNKNOWN {
+            return;
+        }
+        self.streams_max.set(streams_max.max(1));
+        if !self.has_arrived.get() {
+            self.has_arrived.set(true);
+            self.changed.notify_waiters();
         }
     }
 

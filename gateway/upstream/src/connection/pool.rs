@@ -134,14 +134,9 @@ impl Pools {
     pub fn sweep(&self, now: CoarseInstant) {
         let now_ms = now.as_millis();
         self.by_target.borrow_mut().retain(|_, pool| {
-            let mut idle = pool.idle.borrow_mut();
-            pool.idle_limit.expire(now_ms);
-            idle.retain(|idle| pool.is_open(idle, now_ms) && !pool.should_close(idle, now_ms));
-            pool.http2.sweep();
-            !idle.is_empty()
-                || !pool.http2.is_empty()
-                || pool.idle_limit.is_known()
-                || Rc::strong_count(pool) > 1
+            pool.sweep(now_ms);
+            let is_in_use = Rc::strong_count(pool) > 1;
+            is_in_use || pool.has_connections() || pool.idle_limit.is_known()
         });
     }
 
@@ -149,15 +144,17 @@ impl Pools {
     /// none is idle.
     pub fn close_oldest(&self) -> bool {
         let pools = self.by_target.borrow();
-        let since_ms = |pool: &&Rc<Pool>| pool.idle.borrow().first().map(|idle| idle.since_ms);
-        let idle = pools.values().filter(|pool| since_ms(pool).is_some());
-        match idle.min_by_key(since_ms) {
-            Some(pool) => {
-                drop(pool.idle.borrow_mut().remove(0));
-                true
-            }
-            None => pools.values().any(|pool| pool.http2.close_idle(|_| true)),
+        let oldest = pools
+            .values()
+            .filter_map(|pool| Some((pool, pool.oldest_idle_since_ms()?)))
+            .min_by_key(|(_, since_ms)| *since_ms);
+        if let Some((pool, _)) = oldest {
+            pool.idle.borrow_mut().remove(0);
+            return true;
         }
+
+        // `any` stops after the first pool that closes a connection.
+        pools.values().any(|pool| pool.http2.close_idle(|_| true))
     }
 }
 
@@ -165,14 +162,14 @@ impl Pool {
     /// Takes the most recently used idle connection with this reservation, if it has not expired
     /// and the target has not closed it.
     pub(crate) fn take(&self, reservation: Option<&Reservation>) -> Option<Http1Connection> {
-        let now = timer::now().as_millis();
+        let now_ms = timer::now().as_millis();
         let mut idle = self.idle.borrow_mut();
         loop {
-            let at = idle
+            let index = idle
                 .iter()
                 .rposition(|idle| idle.connection.reservation.as_deref() == reservation)?;
-            let taken = idle.remove(at);
-            if !self.is_expired(&taken, now) && self.is_open(&taken, now) {
+            let taken = idle.remove(index);
+            if !self.is_expired(&taken, now_ms) && self.is_open(&taken, now_ms) {
                 return Some(taken.connection);
             }
         }
@@ -180,11 +177,12 @@ impl Pool {
 
     /// Takes the reserved connection that has been idle for longest, to make room for another one.
     pub(crate) fn take_oldest_reserved(&self) -> Option<Http1Connection> {
-        let now = timer::now().as_millis();
+        let now_ms = timer::now().as_millis();
         let mut idle = self.idle.borrow_mut();
-        let can_go = |idle: &Idle| idle.connection.reservation.is_some() && idle.can_be_closed(now);
-        let at = idle.iter().position(can_go)?;
-        Some(idle.remove(at).connection)
+        let is_evictable =
+            |idle: &Idle| idle.connection.reservation.is_some() && idle.can_be_closed(now_ms);
+        let index = idle.iter().position(is_evictable)?;
+        Some(idle.remove(index).connection)
     }
 
     /// Closes all idle connections except authenticated ones.
@@ -194,12 +192,28 @@ impl Pool {
             .retain(|idle| idle.connection.has_login());
     }
 
+    /// Closes the idle connections that are broken, too old or useless.
+    fn sweep(&self, now_ms: u64) {
+        self.idle_limit.expire(now_ms);
+        let mut idle = self.idle.borrow_mut();
+        idle.retain(|idle| self.is_open(idle, now_ms) && !self.should_close(idle, now_ms));
+        self.http2.sweep();
+    }
+
+    fn has_connections(&self) -> bool {
+        !self.idle.borrow().is_empty() || !self.http2.is_empty()
+    }
+
+    fn oldest_idle_since_ms(&self) -> Option<u64> {
+        self.idle.borrow().first().map(|idle| idle.since_ms)
+    }
+
     /// True if the connection has been idle for too long. Its target may close it at any moment.
     fn is_expired(&self, idle: &Idle, now_ms: u64) -> bool {
         let idle_ms = now_ms.saturating_sub(idle.since_ms);
         // The learned limit spares authenticated connections, to avoid another login.
         idle_ms > idle.connection.idle_ms_max
-            || self.idle_limit.is_exceeded(idle_ms) && !idle.connection.has_login()
+            || (self.idle_limit.is_exceeded(idle_ms) && !idle.connection.has_login())
     }
 
     /// True if the target has not closed this idle connection. Otherwise, learns its idle limit.
@@ -214,14 +228,14 @@ impl Pool {
 
     /// True if an idle connection is too old or useless, or if its permit is needed.
     fn should_close(&self, idle: &Idle, now_ms: u64) -> bool {
-        self.is_expired(idle, now_ms)
-            || match &idle.connection.reservation {
-                None => idle.connection.is_needed_elsewhere(self.waiting.get()),
-                Some(reservation) => {
-                    reservation.is_obsolete()
-                        || idle.can_be_closed(now_ms) && idle.connection.is_needed_elsewhere(0)
-                }
-            }
+        if self.is_expired(idle, now_ms) {
+            return true;
+        }
+        match &idle.connection.reservation {
+            None => idle.connection.is_needed_elsewhere(self.waiting.get()),
+            Some(reservation) if reservation.is_obsolete() => true,
+            Some(_) => idle.can_be_closed(now_ms) && idle.connection.is_needed_elsewhere(0),
+        }
     }
 
     /// Returns a connection to the pool after its request has ended.
@@ -229,12 +243,9 @@ impl Pool {
         let waiting = self.waiting.get();
         let returned_count = self.returned_count.get().wrapping_add(1);
         self.returned_count.set(returned_count);
-        if connection
-            .reservation
-            .as_deref()
-            .is_some_and(Reservation::is_obsolete)
-            || connection.idle_ms_max == 0
-        {
+
+        let reservation = connection.reservation.as_deref();
+        if reservation.is_some_and(Reservation::is_obsolete) || connection.idle_ms_max == 0 {
             return;
         }
 
@@ -252,28 +263,7 @@ impl Pool {
         }
 
         let mut idle = self.idle.borrow_mut();
-        if connection
-            .reservation
-            .as_ref()
-            .is_some_and(|reservation| reservation.is_for_one_client())
-        {
-            let is_same = |idle: &&Idle| idle.connection.reservation == connection.reservation;
-            if idle.iter().filter(is_same).count() >= IDLE_BY_CLIENT_MAX
-                && let Some(oldest) = idle.iter().position(|idle| is_same(&idle))
-            {
-                idle.remove(oldest);
-            }
-        }
-
-        if idle.len() >= self.idle_max
-            && let Some(oldest) = idle.first()
-            && (connection.reservation.is_some() || oldest.connection.reservation.is_some())
-        {
-            // Few requests can use a reserved connection, so the latest one is the most likely to
-            // be needed.
-            idle.remove(0);
-        }
-
+        self.make_room(&mut idle, reservation);
         if idle.len() < self.idle_max {
             idle.push(Idle {
                 connection,
@@ -283,6 +273,29 @@ impl Pool {
         }
         if waiting > 0 {
             self.returned.notify_one();
+        }
+    }
+
+    /// Closes old idle connections in favor of a returned connection with this reservation.
+    fn make_room(&self, idle: &mut Vec<Idle>, reservation: Option<&Reservation>) {
+        if reservation.is_some_and(Reservation::is_for_one_client) {
+            let is_same_client =
+                |idle: &Idle| idle.connection.reservation.as_deref() == reservation;
+            let count = idle.iter().filter(|idle| is_same_client(idle)).count();
+            if count >= IDLE_BY_CLIENT_MAX
+                && let Some(oldest) = idle.iter().position(is_same_client)
+            {
+                idle.remove(oldest);
+            }
+        }
+
+        // Few requests can use a reserved connection, so the latest one is the most likely to be
+        // needed.
+        if idle.len() >= self.idle_max
+            && let Some(oldest) = idle.first()
+            && (reservation.is_some() || oldest.connection.reservation.is_some())
+        {
+            idle.remove(0);
         }
     }
 }

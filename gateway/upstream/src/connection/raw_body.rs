@@ -21,10 +21,28 @@ pub enum RawBody {
     Http1(ResponseBytes),
     /// HTTP/2.
     Http2(Http2Body),
-    /// The first frame of an HTTP/2 body, which was read ahead, and the rest.
-    Peeked(Box<(Option<Frame<Bytes>>, RawBody)>),
+    /// An HTTP/2 body whose first frame was read ahead.
+    Peeked(Box<PeekedBody>),
     /// A WebSocket over HTTP/2: the response has no body, and the stream has become a tunnel.
     WebSocket(Box<TunnelStream>),
+}
+
+/// A body whose first frame was read ahead.
+#[derive(Debug)]
+pub struct PeekedBody {
+    /// `None` after the frame was passed on.
+    first: Option<Frame<Bytes>>,
+    rest: RawBody,
+}
+
+impl RawBody {
+    /// Puts a frame that was read ahead back in front of the body.
+    pub(crate) fn prepend(self, first: Frame<Bytes>) -> Self {
+        Self::Peeked(Box::new(PeekedBody {
+            first: Some(first),
+            rest: self,
+        }))
+    }
 }
 
 impl Body for RawBody {
@@ -35,9 +53,9 @@ impl Body for RawBody {
         match self.get_mut() {
             Self::Http1(body) => Pin::new(body).poll_frame(cx),
             Self::Http2(body) => Pin::new(body).poll_frame(cx),
-            Self::Peeked(body) => match body.0.take() {
+            Self::Peeked(body) => match body.first.take() {
                 Some(first) => Poll::Ready(Some(Ok(first))),
-                None => Pin::new(&mut body.1).poll_frame(cx),
+                None => Pin::new(&mut body.rest).poll_frame(cx),
             },
             Self::WebSocket(_) => Poll::Ready(None),
         }
@@ -47,7 +65,7 @@ impl Body for RawBody {
         match self {
             Self::Http1(body) => body.is_end_stream(),
             Self::Http2(body) => body.is_end_stream(),
-            Self::Peeked(body) => body.0.is_none() && body.1.is_end_stream(),
+            Self::Peeked(body) => body.first.is_none() && body.rest.is_end_stream(),
             Self::WebSocket(_) => true,
         }
     }
@@ -57,17 +75,12 @@ impl Body for RawBody {
             Self::Http1(body) => body.size_hint(),
             Self::Http2(body) => body.size_hint(),
             Self::Peeked(body) => {
-                let first = body
-                    .0
-                    .as_ref()
-                    .and_then(Frame::data_ref)
-                    .map_or(0, Bytes::len) as u64;
-                let length = body
-                    .1
-                    .size_hint()
-                    .exact()
-                    .map(|rest| rest.saturating_add(first));
-                length.map_or_else(SizeHint::default, SizeHint::with_exact)
+                let Some(rest_bytes) = body.rest.size_hint().exact() else {
+                    return SizeHint::default();
+                };
+                let first_data = body.first.as_ref().and_then(Frame::data_ref);
+                let first_bytes = first_data.map_or(0, Bytes::len) as u64;
+                SizeHint::with_exact(rest_bytes.saturating_add(first_bytes))
             }
             Self::WebSocket(_) => SizeHint::with_exact(0),
         }

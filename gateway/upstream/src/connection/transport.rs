@@ -99,11 +99,11 @@ impl fmt::Debug for Tls {
 impl Transport {
     /// True if this is the client certificate in use.
     fn uses_certificate(&self, client_certificate: Option<&Arc<CertifiedKey>>) -> bool {
-        let before = self
+        let current = self
             .tls
             .as_ref()
             .and_then(|tls| tls.client_certificate.as_ref());
-        before.map(Arc::as_ptr) == client_certificate.map(Arc::as_ptr)
+        current.map(Arc::as_ptr) == client_certificate.map(Arc::as_ptr)
     }
 
     /// Returns the reservation that a connection needs for a request with these headers on this
@@ -119,17 +119,17 @@ impl Transport {
             return None;
         }
 
-        let host = || {
-            headers
+        let host = by_host.then(|| {
+            let host = headers
                 .get(header::HOST)
-                .and_then(|host| host.to_str().ok())
-                .unwrap_or_default()
-        };
+                .and_then(|host| host.to_str().ok());
+            host.unwrap_or_default().to_ascii_lowercase()
+        });
+        let addresses = (connection.peer, connection.local.unwrap_or(UNKNOWN));
+        let client = self.proxy_protocol.is_some().then_some(addresses);
         Some(Box::new(Reservation {
-            host: by_host.then(|| host().to_ascii_lowercase()),
-            client: self
-                .proxy_protocol
-                .map(|_| (connection.peer, connection.local.unwrap_or(UNKNOWN))),
+            host,
+            client,
             login,
         }))
     }
@@ -141,17 +141,14 @@ impl Transport {
         old: Option<(&Upstream, &Arc<Self>)>,
         certificates: impl Fn(&Name) -> Option<Arc<CertifiedKey>>,
     ) -> Result<Arc<Self>, Vec<Violation>> {
+        static NEXT_ID: AtomicU64 = AtomicU64::new(1);
+
         let client_certificate = spec
             .tls
             .as_ref()
             .and_then(|tls| certificates(tls.certificate.as_ref()?));
-        if let Some((before, transport)) = old
-            && (
-                &before.tls,
-                before.protocol,
-                before.proxy_protocol,
-                &before.http2,
-            ) == (&spec.tls, spec.protocol, spec.proxy_protocol, &spec.http2)
+        if let Some((old_spec, transport)) = old
+            && has_same_transport(old_spec, spec)
             && transport.uses_certificate(client_certificate.as_ref())
         {
             return Ok(transport.clone());
@@ -162,34 +159,13 @@ impl Transport {
             (Protocol::Http2, _) => Protocols::Http2,
             (Protocol::Auto, Some(_)) => Protocols::Both,
         };
-        let proxy_protocol = spec.proxy_protocol;
-        let http2 = spec.http2.as_deref().cloned().unwrap_or_default();
-        static NEXT: AtomicU64 = AtomicU64::new(1);
-
-        let Some(tls) = &spec.tls else {
-            let is_plain = protocols == Protocols::Http1 && proxy_protocol.is_none();
-            let id = if is_plain {
-                0
-            } else {
-                NEXT.fetch_add(1, Relaxed)
-            };
-            return Ok(Arc::new(Self {
-                id,
-                protocols,
-                http2,
-                tls: None,
-                proxy_protocol,
-            }));
-        };
-
-        let tls =
-            Tls::compile(tls, protocols, client_certificate).map_err(|(field, message)| {
-                vec![Violation {
-                    path: format!("upstreams.{name}.tls.{field}"),
-                    message,
-                }]
-            })?;
-        if !spec.tls.as_ref().is_some_and(|tls| tls.verify) {
+        let tls = spec
+            .tls
+            .as_ref()
+            .map(|tls| Tls::compile(tls, protocols, client_certificate))
+            .transpose()
+            .map_err(|error| vec![error.into_violation(name)])?;
+        if spec.tls.as_ref().is_some_and(|tls| !tls.verify) {
             tracing::warn!(
                 upstream = %name,
                 "`tls.verify` is false: an attacker on the network can read and change the \
@@ -197,14 +173,48 @@ impl Transport {
             );
         }
 
-        let id = NEXT.fetch_add(1, Relaxed);
+        let is_plain =
+            tls.is_none() && protocols == Protocols::Http1 && spec.proxy_protocol.is_none();
+        let id = if is_plain {
+            0
+        } else {
+            NEXT_ID.fetch_add(1, Relaxed)
+        };
         Ok(Arc::new(Self {
             id,
             protocols,
-            http2,
-            tls: Some(tls),
-            proxy_protocol,
+            http2: spec.http2.as_deref().cloned().unwrap_or_default(),
+            tls,
+            proxy_protocol: spec.proxy_protocol,
         }))
+    }
+}
+
+/// True if two versions of an upstream have the same settings for connections.
+fn has_same_transport(old: &Upstream, new: &Upstream) -> bool {
+    old.tls == new.tls
+        && old.protocol == new.protocol
+        && old.proxy_protocol == new.proxy_protocol
+        && old.http2 == new.http2
+}
+
+/// An invalid field in the `tls` of an upstream.
+#[derive(Debug)]
+struct InvalidField {
+    field: &'static str,
+    message: String,
+}
+
+impl InvalidField {
+    fn new(field: &'static str, message: String) -> Self {
+        Self { field, message }
+    }
+
+    fn into_violation(self, upstream: &Name) -> Violation {
+        Violation {
+            path: format!("upstreams.{upstream}.tls.{}", self.field),
+            message: self.message,
+        }
     }
 }
 
@@ -213,51 +223,25 @@ impl Tls {
         spec: &UpstreamTls,
         protocols: Protocols,
         client_certificate: Option<Arc<CertifiedKey>>,
-    ) -> Result<Self, (&'static str, String)> {
-        let name = |field, text: &str| {
-            let name = ServerName::try_from(text.to_owned());
-            name.map_err(|_| (field, format!("{text:?} is not a DNS name")))
+    ) -> Result<Self, InvalidField> {
+        let builder = ClientConfig::builder_with_provider(provider());
+        let with_versions = match spec.min_version {
+            TlsVersion::V12 => builder.with_protocol_versions(&[&TLS13, &TLS12]),
+            TlsVersion::V13 => builder.with_protocol_versions(&[&TLS13]),
         };
-        let config = ClientConfig::builder_with_provider(provider());
-        let config = match spec.min_version {
-            TlsVersion::V12 => config.with_protocol_versions(&[&TLS13, &TLS12]),
-            TlsVersion::V13 => config.with_protocol_versions(&[&TLS13]),
-        };
-        let config = config
-            .map_err(|error| ("min_version", error.to_string()))?
-            .dangerous();
-        let config = if spec.verify {
-            let trusted = match &spec.ca {
-                Some(pem) => read_trusted(pem).map_err(|error| ("ca", error.to_string()))?,
-                None => trusted_by_system(),
-            };
-            let names = spec.name.iter().map(|name| ("name", name));
-            let names = names
-                .chain(spec.names.iter().map(|name| ("names", name)))
-                .map(|(field, text)| {
-                    let wrong = || {
-                        (
-                            field,
-                            format!("{text:?} is neither a DNS name, an IP address nor a URI"),
-                        )
-                    };
-                    ExpectedName::parse(text).ok_or_else(wrong)
-                });
-            let verifier = ServerVerifier::new(trusted, names.collect::<Result<_, _>>()?);
-            config.with_custom_certificate_verifier(Arc::new(verifier))
-        } else {
-            config.with_custom_certificate_verifier(Arc::new(ServerVerifier::insecure()))
-        };
+        let builder = with_versions
+            .map_err(|error| InvalidField::new("min_version", error.to_string()))?
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(build_verifier(spec)?));
+
         let mut http1 = match (&spec.certificate, &client_certificate) {
-            (None, _) => config.with_no_client_auth(),
+            (None, _) => builder.with_no_client_auth(),
             (Some(_), Some(key)) => {
-                config.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(key.clone())))
+                builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(key.clone())))
             }
             (Some(name), None) => {
-                return Err((
-                    "certificate",
-                    format!("the certificate {name} does not exist"),
-                ));
+                let message = format!("the certificate {name} does not exist");
+                return Err(InvalidField::new("certificate", message));
             }
         };
         http1.alpn_protocols = vec![HTTP1.to_vec()];
@@ -270,7 +254,7 @@ impl Tls {
         };
 
         let sni = match (&spec.sni, spec.sni_from) {
-            (Some(sni), _) => Sni::Name(name("sni", sni)?),
+            (Some(sni), _) => Sni::Name(parse_sni(sni)?),
             (None, SniFrom::Target) => Sni::Target,
             (None, SniFrom::Host) => Sni::Host,
         };
@@ -281,6 +265,36 @@ impl Tls {
             client_certificate,
         })
     }
+}
+
+/// Builds the verifier for the certificates of targets.
+fn build_verifier(spec: &UpstreamTls) -> Result<ServerVerifier, InvalidField> {
+    if !spec.verify {
+        return Ok(ServerVerifier::insecure());
+    }
+
+    let trusted = match &spec.ca {
+        Some(pem) => {
+            read_trusted(pem).map_err(|error| InvalidField::new("ca", error.to_string()))?
+        }
+        None => trusted_by_system(),
+    };
+    let name = spec.name.iter().map(|text| parse_name("name", text));
+    let names = spec.names.iter().map(|text| parse_name("names", text));
+    let expected = name.chain(names).collect::<Result<_, _>>()?;
+    Ok(ServerVerifier::new(trusted, expected))
+}
+
+fn parse_name(field: &'static str, text: &str) -> Result<ExpectedName, InvalidField> {
+    ExpectedName::parse(text).ok_or_else(|| {
+        let message = format!("{text:?} is neither a DNS name, an IP address nor a URI");
+        InvalidField::new(field, message)
+    })
+}
+
+fn parse_sni(text: &str) -> Result<ServerName<'static>, InvalidField> {
+    ServerName::try_from(text.to_owned())
+        .map_err(|_| InvalidField::new("sni", format!("{text:?} is not a DNS name")))
 }
 
 /// Finds settings that can't work on this node, although they may work on others.
@@ -308,6 +322,7 @@ pub fn check(
 /// host.
 pub fn server_name(authority: &str) -> Option<ServerName<'static>> {
     let (host, port) = authority.rsplit_once(':').unwrap_or((authority, ""));
+    // The last colon may be inside an IPv6 address.
     let host = if port.contains(']') { authority } else { host };
     let host = base::address::without_brackets(host);
     if let Ok(address) = host.parse::<IpAddr>() {

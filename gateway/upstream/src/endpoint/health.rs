@@ -11,10 +11,11 @@ use super::{Endpoint, state::TargetState};
 /// Each ejection in a row is twice as long as the one before, up to 2^4 = 16 times the configured
 /// duration.
 const DOUBLINGS_MAX: u32 = 4;
-/// The failures and requests of a window are packed into 64 bits: number of the window, failures,
-/// requests.
+/// The width of each count in a packed [`FailureWindow`].
 const COUNT_BITS: u32 = 24;
 const COUNT_MAX: u64 = (1 << COUNT_BITS) - 1;
+/// The number of a window has the remaining bits, and wraps around.
+const WINDOW_NUMBER_MASK: u64 = 0xFFFF;
 
 /// True if the target is ejected, or its health checks fail.
 pub fn is_unavailable(target: &TargetState) -> bool {
@@ -31,12 +32,12 @@ pub(crate) fn is_ejected(target: &TargetState) -> bool {
 
 /// True if the limit `max_ejected` permits one more ejection among these endpoints.
 pub(crate) fn may_eject(all: &[Endpoint], rule: &Passive) -> bool {
-    let out = all
+    let unavailable = all
         .iter()
         .filter(|endpoint| is_unavailable(&endpoint.state))
         .count();
     let percent = usize::try_from(rule.max_ejected).unwrap_or(100);
-    out < (all.len() * percent).div_ceil(100)
+    unavailable < (all.len() * percent).div_ceil(100)
 }
 
 /// Records a successful request.
@@ -64,60 +65,94 @@ pub(crate) fn record_failure(
     is_allowed: impl FnOnce() -> bool,
 ) -> bool {
     target.outcomes.record_failure();
-    if !is_unavailable(target)
-        && target
-            .problem
-            .load()
-            .as_deref()
-            .is_none_or(|known| known != reason)
-    {
+    if !is_unavailable(target) && !has_problem(target, reason) {
         target.problem.store(Some(Arc::new(reason.to_owned())));
     }
 
     let failures = target.failures.fetch_add(1, Relaxed).saturating_add(1);
     let is_rate_exceeded = rule.rate.percent > 0 && count_in_window(target, &rule.rate, true);
     let has_too_many_in_a_row = rule.failures > 0 && failures >= rule.failures;
-    if !(is_rate_exceeded || has_too_many_in_a_row) || is_ejected(target) || !is_allowed() {
+    let is_failing = is_rate_exceeded || has_too_many_in_a_row;
+    if !is_failing || is_ejected(target) || !is_allowed() {
         return false;
     }
 
+    eject(target, rule, reason);
+    true
+}
+
+fn has_problem(target: &TargetState, reason: &str) -> bool {
+    let problem = target.problem.load();
+    problem.as_deref().is_some_and(|problem| problem == reason)
+}
+
+fn eject(target: &TargetState, rule: &Passive, reason: &str) {
     let ejections = target.ejections.fetch_add(1, Relaxed);
     let eject_ms = timer::millis(rule.eject).saturating_mul(1 << ejections.min(DOUBLINGS_MAX));
-    target.problem.store(Some(Arc::new(reason.to_owned())));
     let until_ms = timer::now().as_millis().saturating_add(eject_ms);
+    target.problem.store(Some(Arc::new(reason.to_owned())));
     target.ejected_until_ms.store(until_ms, Relaxed);
     target.in_use_since_ms.store(until_ms, Relaxed);
 
     // After the ejection, a single failure ejects the target again, for longer.
-    target
-        .failures
-        .store(rule.failures.saturating_sub(1), Relaxed);
+    let failures = rule.failures.saturating_sub(1);
+    target.failures.store(failures, Relaxed);
     target.failure_window.store(0, Relaxed);
-    true
+}
+
+/// The counts of one time window. They are packed into 64 bits, so that they change atomically.
+#[derive(Clone, Copy, Default)]
+struct FailureWindow {
+    number: u64,
+    failures: u64,
+    requests: u64,
+}
+
+impl FailureWindow {
+    fn unpack(packed: u64) -> Self {
+        Self {
+            number: packed >> (2 * COUNT_BITS),
+            failures: (packed >> COUNT_BITS) & COUNT_MAX,
+            requests: packed & COUNT_MAX,
+        }
+    }
+
+    fn pack(self) -> u64 {
+        (self.number << (2 * COUNT_BITS)) | (self.failures << COUNT_BITS) | self.requests
+    }
+
+    /// Adds a request to the window with this number. A new window starts from zero.
+    fn with_request(self, number: u64, failed: bool) -> Self {
+        let mut window = if self.number == number {
+            self
+        } else {
+            Self {
+                number,
+                ..Self::default()
+            }
+        };
+        window.requests = (window.requests + 1).min(COUNT_MAX);
+        if failed {
+            window.failures = (window.failures + 1).min(COUNT_MAX);
+        }
+        window
+    }
 }
 
 /// Counts a request in the current window. Returns `true` if the share of failures has reached the
 /// limit.
 fn count_in_window(target: &TargetState, rule: &FailureRate, failed: bool) -> bool {
-    let window = (timer::now().as_millis() / timer::millis(rule.window).max(1)) & 0xFFFF;
-    let add = |packed: u64| {
-        let is_same = packed >> (2 * COUNT_BITS) == window;
-        let (failures, requests) = if is_same {
-            ((packed >> COUNT_BITS) & COUNT_MAX, packed & COUNT_MAX)
-        } else {
-            (0, 0)
-        };
-        let failures = (failures + u64::from(failed)).min(COUNT_MAX);
-        let requests = (requests + 1).min(COUNT_MAX);
-        Some((window << (2 * COUNT_BITS)) | (failures << COUNT_BITS) | requests)
-    };
-    let before = target
+    let window_ms = timer::millis(rule.window).max(1);
+    let number = (timer::now().as_millis() / window_ms) & WINDOW_NUMBER_MASK;
+    let add_request = |packed| FailureWindow::unpack(packed).with_request(number, failed);
+    let previous = target
         .failure_window
-        .fetch_update(Relaxed, Relaxed, add)
+        .fetch_update(Relaxed, Relaxed, |packed| Some(add_request(packed).pack()))
         .unwrap_or_default();
-    let now = add(before).unwrap_or_default();
-    let failures = (now >> COUNT_BITS) & COUNT_MAX;
-    let requests = now & COUNT_MAX;
+
+    let FailureWindow {
+        failures, requests, ..
+    } = add_request(previous);
     requests >= u64::from(rule.requests) && failures * 100 >= requests * u64::from(rule.percent)
 }
 

@@ -17,28 +17,36 @@ pub struct Latency(
     AtomicU64,
 );
 
+/// The unpacked value of a [`Latency`].
+struct Average {
+    us: u32,
+    age_ms: u32,
+}
+
+impl Average {
+    /// Returns the weight that the value still has at its age, from 1 down to 0.
+    fn weight(&self) -> f32 {
+        (-(self.age_ms as f32) / DECAY_MS).exp()
+    }
+}
+
 impl Latency {
     /// Records a response time.
     pub(crate) fn record(&self, took_us: u32, now_ms: u64) {
-        self.update(now_ms, |before| {
-            let Some((before_us, passed_ms)) = before else {
-                return took_us;
-            };
-            if took_us >= before_us {
-                return took_us;
+        self.update(now_ms, |average| match average {
+            Some(average) if took_us < average.us => {
+                let weight = average.weight();
+                to_us(average.us as f32 * weight + took_us as f32 * (1.0 - weight))
             }
-            let kept = (-(passed_ms as f32) / DECAY_MS).exp();
-            to_us(before_us as f32 * kept + took_us as f32 * (1.0 - kept))
+            _ => took_us,
         });
     }
 
     /// Records an attempt that was dropped after this time. The response would have taken longer,
     /// so this never lowers the average.
     pub(crate) fn record_minimum(&self, took_us: u32, now_ms: u64) {
-        if self
-            .expected_us(now_ms)
-            .is_none_or(|expected| took_us as f32 > expected)
-        {
+        let expected_us = self.expected_us(now_ms);
+        if expected_us.is_none_or(|expected_us| took_us as f32 > expected_us) {
             self.record(took_us, now_ms);
         }
     }
@@ -46,40 +54,40 @@ impl Latency {
     /// Records a failure as twice the previous value. Otherwise a target that fails fast would look
     /// like the best one.
     pub(crate) fn record_failure(&self, took_us: u32, now_ms: u64) {
-        self.update(now_ms, |before| {
-            let before_us = before.map_or(0, |(before_us, _)| before_us);
-            before_us.saturating_mul(2).max(took_us).max(FAILURE_US)
+        self.update(now_ms, |average| {
+            let average_us = average.map_or(0, |average| average.us);
+            average_us.saturating_mul(2).max(took_us).max(FAILURE_US)
         });
     }
 
     /// Returns the expected response time in microseconds. Without new responses it falls with
     /// time, so that a slow target is tried again. Returns `None` before the first response.
     pub(crate) fn expected_us(&self, now_ms: u64) -> Option<f32> {
-        let (us, passed_ms) = unpack(self.0.load(Relaxed), now_ms)?;
-        Some(us as f32 * (-(passed_ms as f32) / DECAY_MS).exp())
+        let average = unpack(self.0.load(Relaxed), now_ms)?;
+        Some(average.us as f32 * average.weight())
     }
 
-    fn update(&self, now_ms: u64, next: impl Fn(Option<(u32, u32)>) -> u32) {
+    fn update(&self, now_ms: u64, next: impl Fn(Option<Average>) -> u32) {
         let _ = self.0.fetch_update(Relaxed, Relaxed, |packed| {
             // At least 1, because 0 means that nothing is recorded.
             let us = next(unpack(packed, now_ms)).max(1);
-            Some(u64::from(us) << 32 | now_ms & u64::from(u32::MAX))
+            Some((u64::from(us) << 32) | (now_ms & u64::from(u32::MAX)))
         });
     }
 }
 
-/// Returns the value in microseconds, and its age in milliseconds.
-fn unpack(packed: u64, now_ms: u64) -> Option<(u32, u32)> {
+/// Returns `None` if nothing is recorded.
+fn unpack(packed: u64, now_ms: u64) -> Option<Average> {
     let us = u32::try_from(packed >> 32).unwrap_or(u32::MAX);
     let seen_ms = packed & u64::from(u32::MAX);
-    // The clocks of threads differ slightly, so the recorded time may be in the future.
     let passed_ms = u32::try_from(now_ms.wrapping_sub(seen_ms) & u64::from(u32::MAX)).unwrap_or(0);
-    let passed_ms = if passed_ms > u32::MAX / 2 {
+    // The clocks of threads differ slightly, so the recorded time may be in the future.
+    let age_ms = if passed_ms > u32::MAX / 2 {
         0
     } else {
         passed_ms
     };
-    (us != 0).then_some((us, passed_ms))
+    (us != 0).then_some(Average { us, age_ms })
 }
 
 #[expect(

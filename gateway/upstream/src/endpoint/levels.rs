@@ -54,6 +54,7 @@ impl LevelShares {
             return;
         }
         self.computed_ms.store(now_ms, Relaxed);
+
         let mut sum = 0;
         let health: Vec<LevelHealth> = health.collect();
         for (level, share) in self.levels.iter().zip(split(&health, panic_percent)) {
@@ -83,32 +84,43 @@ impl LevelShares {
 /// requests, in levels whose available part is below `panic_percent`. If nothing is available, the
 /// requests are divided by size.
 fn split(levels: &[LevelHealth], panic_percent: u32) -> Vec<Share> {
-    let part = |value: u64, whole: u64, percent: u64| {
-        let part = (u128::from(value) * u128::from(TOTAL_SHARE * percent))
-            .checked_div(u128::from(whole) * 100);
-        part.map(|part| u64::try_from(part).unwrap_or(TOTAL_SHARE).min(TOTAL_SHARE))
-    };
-    let capacity =
-        |level: &LevelHealth| part(level.available, level.all, CAPACITY_PERCENT).unwrap_or(0);
     let total_capacity = levels.iter().map(capacity).sum::<u64>().min(TOTAL_SHARE);
-    let all: u64 = levels.iter().map(|level| level.all).sum();
+    let total_weight: u64 = levels.iter().map(|level| level.all).sum();
     let last = levels.iter().rposition(|level| level.all > 0).unwrap_or(0);
-    let mut left = TOTAL_SHARE;
-    let shares = levels.iter().enumerate().map(|(at, level)| {
-        let wanted = match (capacity(level) * TOTAL_SHARE).checked_div(total_capacity) {
-            Some(part) => part,
-            None => part(level.all, all, 100).unwrap_or(0),
+
+    let mut shares = Vec::with_capacity(levels.len());
+    let mut remaining = TOTAL_SHARE;
+    for (index, level) in levels.iter().enumerate() {
+        let wanted = (capacity(level) * TOTAL_SHARE)
+            .checked_div(total_capacity)
+            .unwrap_or_else(|| to_share(level.all, total_weight, 100));
+        // The last level also gets the rounding errors.
+        let part = if index == last {
+            remaining
+        } else {
+            wanted.min(remaining)
         };
-        let part = if at == last { left } else { wanted.min(left) };
-        left -= part;
-        let is_in_panic = total_capacity < TOTAL_SHARE
-            && level.available * 100 < level.all * u64::from(panic_percent);
-        Share {
+        remaining -= part;
+
+        let is_below_threshold = level.available * 100 < level.all * u64::from(panic_percent);
+        shares.push(Share {
             part: u32::try_from(part).unwrap_or(0),
-            is_in_panic,
-        }
-    });
-    shares.collect()
+            is_in_panic: total_capacity < TOTAL_SHARE && is_below_threshold,
+        });
+    }
+    shares
+}
+
+/// Returns the share of all requests that the available part of a level can handle.
+fn capacity(level: &LevelHealth) -> u64 {
+    to_share(level.available, level.all, CAPACITY_PERCENT)
+}
+
+/// Converts `percent` of `weight / total` to a share, at most [`TOTAL_SHARE`]. 0 if `total` is 0.
+fn to_share(weight: u64, total: u64, percent: u64) -> u64 {
+    let scaled = u128::from(weight) * u128::from(TOTAL_SHARE * percent);
+    let share = scaled.checked_div(u128::from(total) * 100).unwrap_or(0);
+    u64::try_from(share).unwrap_or(TOTAL_SHARE).min(TOTAL_SHARE)
 }
 
 #[cfg(test)]

@@ -11,6 +11,8 @@ const SIZE: usize = 65_537;
 /// The keys of the hash function: digits of pi. They must never change, because all nodes must
 /// build the same table.
 const SEED: (u64, u64) = (0x2435_F6A8_885A_308D, 0x1319_8A2E_0370_7344);
+/// Marks an entry without an endpoint while the table is filled.
+const FREE: u16 = u16::MAX;
 
 /// A hash table for consistent hashing (D. E. Eisenbud et al., "Maglev: A fast and reliable
 /// software network load balancer", NSDI 2016, section 3.4; weights as in Envoy).
@@ -25,11 +27,41 @@ pub(crate) struct Table {
 /// The state of one endpoint while the table is filled.
 struct FillState {
     index: u16,
+    /// The first entry of the endpoint's permutation.
     offset: usize,
+    /// The distance between two entries of the permutation.
     skip: usize,
+    /// How many entries of the permutation were tried.
     tried: usize,
     weight: u64,
+    /// The endpoint gets its next entry when `turn * weight` reaches this value.
     due: u64,
+}
+
+impl FillState {
+    fn new(index: u16, label: &str, weight: u32) -> Self {
+        let hash = SipHasher13::new_with_keys(SEED.0, SEED.1).hash(label.as_bytes());
+        Self {
+            index,
+            offset: usize::try_from(hash.h1 % SIZE as u64).unwrap_or(0),
+            skip: usize::try_from(hash.h2 % (SIZE as u64 - 1)).unwrap_or(0) + 1,
+            tried: 0,
+            weight: weight.into(),
+            due: 0,
+        }
+    }
+
+    /// Takes the next free entry of the endpoint's permutation. The table must not be full.
+    fn claim_entry(&mut self, entries: &mut [u16]) {
+        loop {
+            let entry = (self.offset + self.skip * self.tried) % SIZE;
+            self.tried += 1;
+            if entries[entry] == FREE {
+                entries[entry] = self.index;
+                return;
+            }
+        }
+    }
 }
 
 impl Table {
@@ -41,12 +73,12 @@ impl Table {
         mut before: impl Iterator<Item = &'a Arc<Table>>,
     ) -> Arc<Self> {
         let fingerprint = fingerprint_of(endpoints.clone());
-        let known = before.find(|table| table.fingerprint == fingerprint);
-        known.cloned().unwrap_or_else(|| {
-            Arc::new(Self {
-                entries: entries(endpoints),
-                fingerprint,
-            })
+        if let Some(table) = before.find(|table| table.fingerprint == fingerprint) {
+            return table.clone();
+        }
+        Arc::new(Self {
+            entries: entries(endpoints),
+            fingerprint,
         })
     }
 
@@ -75,54 +107,34 @@ fn fingerprint_of<'a>(endpoints: impl Iterator<Item = (&'a str, u32)>) -> u128 {
         .as_u128()
 }
 
+/// Fills the entries of a table. Returns no entries if all weights are 0.
 fn entries<'a>(endpoints: impl Iterator<Item = (&'a str, u32)>) -> Box<[u16]> {
-    let mut labelled: Vec<(&str, FillState)> = (endpoints.zip(0_u16..))
-        .map(|((label, weight), index)| {
-            let hash = SipHasher13::new_with_keys(SEED.0, SEED.1).hash(label.as_bytes());
-            let offset = usize::try_from(hash.h1 % SIZE as u64).unwrap_or(0);
-            let skip = usize::try_from(hash.h2 % (SIZE as u64 - 1)).unwrap_or(0) + 1;
-            (
-                label,
-                FillState {
-                    index,
-                    offset,
-                    skip,
-                    tried: 0,
-                    weight: weight.into(),
-                    due: 0,
-                },
-            )
-        })
+    let mut labelled: Vec<(&str, FillState)> = endpoints
+        .zip(0_u16..)
+        .map(|((label, weight), index)| (label, FillState::new(index, label, weight)))
         .collect();
     labelled.sort_unstable_by_key(|(label, _)| *label);
 
     let heaviest = labelled
         .iter()
-        .map(|(_, turns)| turns.weight)
+        .map(|(_, endpoint)| endpoint.weight)
         .max()
         .unwrap_or(0);
     if heaviest == 0 {
         return Box::default();
     }
 
-    let mut entries = vec![u16::MAX; SIZE];
+    let mut entries = vec![FREE; SIZE];
     let mut filled = 0;
     // In each turn, an endpoint takes the next free entry of its own permutation. An endpoint with
     // a third of the largest weight takes part in every third turn.
     for turn in 1_u64.. {
-        for (_, turns) in labelled.iter_mut().filter(|(_, turns)| turns.weight > 0) {
-            if turn * turns.weight < turns.due {
+        for (_, endpoint) in &mut labelled {
+            if endpoint.weight == 0 || turn * endpoint.weight < endpoint.due {
                 continue;
             }
-            turns.due += heaviest;
-            loop {
-                let entry = (turns.offset + turns.skip * turns.tried) % SIZE;
-                turns.tried += 1;
-                if entries[entry] == u16::MAX {
-                    entries[entry] = turns.index;
-                    break;
-                }
-            }
+            endpoint.due += heaviest;
+            endpoint.claim_entry(&mut entries);
 
             filled += 1;
             if filled == SIZE {

@@ -62,9 +62,11 @@ impl Outcomes {
         }
     }
 
+    /// Records the time of the first failure. Later failures leave it unchanged.
     fn begin_failing(&self) {
-        let _ =
-            self.failing_since_ms
-                .compare_exchange(0, timer::now().as_millis(), Relaxed, Relaxed);
+        let now_ms = timer::now().as_millis();
+        let _ = self
+            .failing_since_ms
+            .compare_exchange(0, now_ms, Relaxed, Relaxed);
     }
 }

@@ -106,7 +106,6 @@ pub struct NodeResult {
     pub by: u64,
     /// True if the target is healthy.
     pub is_healthy: bool,
-    /// When the result was found or received, in milliseconds of the health checker's monotonic
-    /// clock.
+    /// When the result was found or received.
     pub(crate) at: CoarseInstant,
 }

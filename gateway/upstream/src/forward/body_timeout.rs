@@ -12,6 +12,7 @@ pub struct BodyTimeout {
     ends_at: CoarseInstant,
     /// When the wait for the next part of the body began, or zero if there is no wait.
     waiting_since: CoarseInstant,
+    /// The entry in `deadlines`, while a wake-up is scheduled.
     slot: Option<usize>,
 }
 

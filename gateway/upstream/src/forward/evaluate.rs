@@ -10,7 +10,7 @@ use http_body::Body;
 use super::{Forwarding, NextTarget, repeat::Repeat};
 use crate::{
     attempt::{
-        FailedAttempt, attempt, first_message,
+        AttemptResult, FailedAttempt, attempt, first_message,
         outcome::{self, OpenCall},
         response::TargetResponse,
     },
@@ -32,7 +32,9 @@ struct CountedAttempt<'f, 'a> {
     forwarding: &'f Forwarding<'a>,
     target: &'f Endpoint,
     sent: Instant,
+    /// `None` if the attempt has failed without a response.
     status: Option<StatusCode>,
+    /// False if the drop must not count the attempt.
     is_counted: bool,
 }
 
@@ -80,7 +82,7 @@ impl<'a> Forwarding<'a> {
             fresh,
         }: NextTarget<'a>,
         mut request: Box<Request<RequestBody>>,
-    ) -> Result<Box<TargetResponse>, FailedAttempt> {
+    ) -> AttemptResult {
         let upstream = self.upstream;
         if let Some(headers) = &upstream.headers {
             headers.add_to(request.headers_mut(), &target.authority);
@@ -89,30 +91,36 @@ impl<'a> Forwarding<'a> {
 
         let mut load = Load::begin(&upstream.spec.balance, target);
         let began = (!upstream.spec.health.passive.slow.is_zero()).then(Instant::now);
-        // A hedged request abandons its slower attempts on purpose.
-        let status = Some(StatusCode::REQUEST_TIMEOUT);
-        let is_counted = upstream.spec.hedge.is_none();
         let mut counted = CountedAttempt {
             forwarding: self,
             target,
             sent: timer::last(),
-            status,
-            is_counted,
+            status: Some(StatusCode::REQUEST_TIMEOUT),
+            // A hedged request abandons its slower attempts on purpose.
+            is_counted: upstream.spec.hedge.is_none(),
         };
-        let mut attempted =
-            attempt(self.destination(target), caller, self.times, request, fresh).await;
+
+        let mut attempted = attempt(
+            self.destination(target),
+            caller,
+            self.timeouts,
+            request,
+            fresh,
+        )
+        .await;
         let took = began.map(|began| began.elapsed());
         if self.call.is_some() {
             attempted = Box::pin(self.read_call_status(attempted)).await;
         }
+
         counted.status = attempted.as_ref().ok().map(|answer| answer.status);
         counted.is_counted = true;
         match attempted {
             Ok(mut answer) => {
                 match self.failure_reason(answer.status, took) {
-                    Some(why) => {
+                    Some(reason) => {
                         load.record_failure();
-                        outcome::record_failure(self.destination(target), Some(&why));
+                        outcome::record_failure(self.destination(target), Some(&reason));
                     }
                     None => {
                         load.record_response();
@@ -120,9 +128,7 @@ impl<'a> Forwarding<'a> {
                     }
                 }
 
-                if !(upstream.retry.allows_status(answer.status)
-                    && self.repeat.allows(answer.status))
-                {
+                if !self.is_retryable(answer.status) {
                     answer.request = None;
                 }
                 answer.open_request.load = load;
@@ -130,34 +136,41 @@ impl<'a> Forwarding<'a> {
                 Ok(answer)
             }
             Err(mut failed) => {
-                if failed.unprocessed && !failed.unsent && self.repeat == Repeat::IfUnavailable {
-                    // Any request may be sent again if it was not processed (RFC 9113, section
-                    // 8.7).
-                    failed.request = self.take_request(&mut failed);
-                    failed.unsent = failed.request.is_some();
-                }
-                if failed.why.is_target_fault() && !(failed.reused && self.can_resend(&failed)) {
+                self.restore_unprocessed(&mut failed);
+                // A target may close an idle connection at any time.
+                let is_harmless = failed.reused && self.can_resend(&failed);
+                if failed.kind.is_target_fault() && !is_harmless {
                     load.record_failure();
-                    outcome::count_failure(self.destination(target), failed.why);
+                    outcome::count_failure(self.destination(target), failed.kind);
                 }
                 Err(failed)
             }
         }
     }
 
+    /// True if the request may be sent again after a response with this status.
+    fn is_retryable(&self, status: StatusCode) -> bool {
+        self.upstream.retry.allows_status(status) && self.repeat.allows(status)
+    }
+
+    /// Makes a gRPC call count as unsent if the target has not processed it. Any such request may
+    /// be sent again (RFC 9113, section 8.7).
+    fn restore_unprocessed(&self, failed: &mut FailedAttempt) {
+        if failed.unprocessed && !failed.unsent && self.repeat == Repeat::IfUnavailable {
+            failed.request = self.take_request(failed);
+            failed.unsent = failed.request.is_some();
+        }
+    }
+
     /// Gives the response to a gRPC call the HTTP status that its `grpc-status` counts as.
-    async fn read_call_status(
-        &self,
-        attempted: Result<Box<TargetResponse>, FailedAttempt>,
-    ) -> Result<Box<TargetResponse>, FailedAttempt> {
+    async fn read_call_status(&self, attempted: AttemptResult) -> AttemptResult {
         let mut answer = attempted?;
-        let Some(call) = self
-            .call
-            .as_ref()
-            .filter(|_| answer.status == StatusCode::OK)
-        else {
+        let Some(call) = &self.call else {
             return Ok(answer);
         };
+        if answer.status != StatusCode::OK {
+            return Ok(answer);
+        }
         if let Some(status) = call.http_status(answer.response.headers()) {
             answer.status = status;
             return Ok(answer);
@@ -166,11 +179,13 @@ impl<'a> Forwarding<'a> {
             return Ok(answer);
         }
 
-        let wait = match (self.is_grpc_client, self.is_fully_sent()) {
+        let wait = if !self.is_grpc_client {
             // Other clients get no head before the first message anyway.
-            (false, _) => self.times.response(&self.upstream.spec.timeout),
-            (true, true) => FIRST_MESSAGE_WAIT,
-            (true, false) => FIRST_MESSAGE_WAIT_IN_UPLOAD,
+            self.timeouts.response(&self.upstream.spec.timeout)
+        } else if self.is_fully_sent() {
+            FIRST_MESSAGE_WAIT
+        } else {
+            FIRST_MESSAGE_WAIT_IN_UPLOAD
         };
         first_message::wait_for(answer, call, &self.client.deadlines, wait).await
     }
@@ -198,10 +213,12 @@ impl<'a> Forwarding<'a> {
     /// Returns a description of the failure if a response counts as one, by its status or by the
     /// time that its head `took`.
     fn failure_reason(&self, status: StatusCode, took: Option<Duration>) -> Option<String> {
-        outcome::status_failure(self.upstream, status).or_else(|| {
-            let took = took?;
-            let is_slow = self.upload.is_none() && took > self.upstream.spec.health.passive.slow;
-            is_slow.then(|| format!("the response took {} ms", took.as_millis()))
-        })
+        if let Some(reason) = outcome::status_failure(self.upstream, status) {
+            return Some(reason);
+        }
+
+        let took = took?;
+        let is_slow = self.upload.is_none() && took > self.upstream.spec.health.passive.slow;
+        is_slow.then(|| format!("the response took {} ms", took.as_millis()))
     }
 }

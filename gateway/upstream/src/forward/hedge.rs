@@ -22,7 +22,7 @@ use smallvec::SmallVec;
 
 use super::{Forwarding, NextTarget, attempt_status, repeat::Repeat};
 use crate::{
-    attempt::{FailedAttempt, response::TargetResponse},
+    attempt::AttemptResult,
     balance::Choice,
     client::caller::Caller,
     compiled::{CompiledUpstream, state::InFlight},
@@ -54,7 +54,7 @@ pub(super) async fn race<'a>(
     first: NextTarget<'a>,
     request: Box<Request<RequestBody>>,
     record: &mut ExchangeRecord,
-) -> (&'a Endpoint, Result<Box<TargetResponse>, FailedAttempt>) {
+) -> (&'a Endpoint, AttemptResult) {
     // Only interim responses of the first target are forwarded to the client.
     let silent_caller =
         Caller::gateway(forwarding.caller.connection).with_delivery(forwarding.caller.delivery);
@@ -66,7 +66,7 @@ pub(super) async fn race<'a>(
         head,
         attempts: SmallVec::new(),
     };
-    race.first(first, request);
+    race.send_first(first, request);
 
     let retries_max = forwarding.upstream.spec.retry.attempts;
     let mut hedges_left = hedge
@@ -76,8 +76,8 @@ pub(super) async fn race<'a>(
     loop {
         tokio::select! {
             biased;
-            (at, attempted) = first_finished(&mut race.attempts) => {
-                let running = race.attempts.remove(at);
+            (index, attempted) = first_finished(&mut race.attempts) => {
+                let running = race.attempts.remove(index);
                 if let Some(finished) = race.evaluate_attempt(running, attempted, record) {
                     return finished;
                 }
@@ -112,7 +112,7 @@ struct Race<'r, 'a> {
 /// A running attempt.
 struct RunningAttempt<'r, 'a> {
     target: &'a Endpoint,
-    attempt: Pin<Box<dyn Future<Output = Result<Box<TargetResponse>, FailedAttempt>> + 'r>>,
+    attempt: Pin<Box<dyn Future<Output = AttemptResult> + 'r>>,
     is_hedge: bool,
     /// Counts a hedge at the upstream, if that limits requests. The first attempt is already
     /// counted.
@@ -128,7 +128,7 @@ enum HedgeOutcome {
 }
 
 impl<'r, 'a> Race<'r, 'a> {
-    fn first(&mut self, next: NextTarget<'a>, request: Box<Request<RequestBody>>) {
+    fn send_first(&mut self, next: NextTarget<'a>, request: Box<Request<RequestBody>>) {
         let forwarding = self.forwarding;
         forwarding.current_target.set(Some(next.endpoint));
         self.attempts.push(RunningAttempt {
@@ -185,25 +185,25 @@ impl<'r, 'a> Race<'r, 'a> {
     fn evaluate_attempt(
         &mut self,
         running: RunningAttempt<'r, 'a>,
-        attempted: Result<Box<TargetResponse>, FailedAttempt>,
+        attempted: AttemptResult,
         record: &mut ExchangeRecord,
-    ) -> Option<(&'a Endpoint, Result<Box<TargetResponse>, FailedAttempt>)> {
+    ) -> Option<(&'a Endpoint, AttemptResult)> {
         record
             .trail
             .end_attempt_at(&running.target.label, attempt_status(&attempted));
+
         let is_final = match &attempted {
             // A response carries the request only if its status is retryable.
             Ok(answer) => answer.request.is_none(),
             // A client error would occur at every target.
-            Err(failed) => failed.why == FailureKind::Client,
+            Err(failed) => failed.kind == FailureKind::Client,
         };
         if !is_final && !self.attempts.is_empty() {
             if let Ok(answer) = attempted {
                 answer.discard();
             }
-            self.forwarding
-                .current_target
-                .set(self.attempts.first().map(|oldest| oldest.target));
+            let oldest_target = self.attempts.first().map(|oldest| oldest.target);
+            self.forwarding.current_target.set(oldest_target);
             return None;
         }
 
@@ -223,10 +223,8 @@ impl<'r, 'a> Race<'r, 'a> {
     reason = "an upstream without a limit has nothing to count"
 )]
 fn admit_hedge(upstream: &CompiledUpstream) -> Option<Option<InFlight>> {
-    if upstream
-        .connections
-        .as_ref()
-        .is_some_and(|connections| connections.has_waiting_requests())
+    if let Some(connections) = &upstream.connections
+        && connections.has_waiting_requests()
     {
         return None;
     }
@@ -237,17 +235,14 @@ fn admit_hedge(upstream: &CompiledUpstream) -> Option<Option<InFlight>> {
 }
 
 /// Waits for the first attempt that ends. Returns its index and result.
-async fn first_finished(
-    attempts: &mut [RunningAttempt<'_, '_>],
-) -> (usize, Result<Box<TargetResponse>, FailedAttempt>) {
+async fn first_finished(attempts: &mut [RunningAttempt<'_, '_>]) -> (usize, AttemptResult) {
     poll_fn(|cx| {
-        let finished = attempts.iter_mut().enumerate().find_map(|(at, running)| {
-            let Poll::Ready(attempted) = running.attempt.as_mut().poll(cx) else {
-                return None;
-            };
-            Some((at, attempted))
-        });
-        finished.map_or(Poll::Pending, Poll::Ready)
+        for (index, running) in attempts.iter_mut().enumerate() {
+            if let Poll::Ready(attempted) = running.attempt.as_mut().poll(cx) {
+                return Poll::Ready((index, attempted));
+            }
+        }
+        Poll::Pending
     })
     .await
 }

@@ -35,10 +35,15 @@ struct MirrorPermit(Rc<Client>);
 
 impl MirrorPermit {
     fn acquire(client: &Rc<Client>) -> Option<Self> {
-        (client.mirrors.get() < IN_FLIGHT_MAX).then(|| {
-            client.mirrors.update(|count| count + 1);
-            Self(client.clone())
-        })
+        if client.mirrors.get() >= IN_FLIGHT_MAX {
+            return None;
+        }
+        client.mirrors.update(|count| count + 1);
+        Some(Self(client.clone()))
+    }
+
+    fn client(&self) -> &Rc<Client> {
+        &self.0
     }
 }
 
@@ -50,7 +55,8 @@ impl Drop for MirrorPermit {
 
 /// The copies of one request.
 pub struct Copies {
-    to: SmallVec<[MirroredRequest; 1]>,
+    requests: SmallVec<[MirroredRequest; 1]>,
+    /// The saved body. `None` if the request has no body.
     body: Option<Rc<Replay>>,
 }
 
@@ -81,38 +87,25 @@ impl Copies {
             return None;
         }
 
-        let mut to = SmallVec::<[MirroredRequest; 1]>::new();
-        for (at, mirror) in mirrors.iter().enumerate() {
+        let mut requests = SmallVec::<[MirroredRequest; 1]>::new();
+        for (index, mirror) in mirrors.iter().enumerate() {
             if random::below(100) < u64::from(mirror.percent)
                 && let Some(upstream) = upstream(&mirror.upstream)
             {
                 let mut request = retry::without_body(request);
-                change(at, &mut request);
-                to.push(MirroredRequest {
+                change(index, &mut request);
+                requests.push(MirroredRequest {
                     upstream: upstream.clone(),
                     request,
                 });
             }
         }
-
-        if to.is_empty() {
+        if requests.is_empty() {
             return None;
         }
-        let has_body = !matches!(request.body(), RequestBody::Empty);
-        let body = has_body.then(|| {
-            let body = std::mem::replace(request.body_mut(), RequestBody::Empty);
-            // A body that is known to be too large is not saved.
-            let too_large = body.size_hint().lower() > BODY_BYTES_MAX as u64;
-            Replay::new(
-                body,
-                if too_large { 0 } else { BODY_BYTES_MAX },
-                &client.replay_memory,
-            )
-        });
-        if let Some(body) = body.clone().and_then(Replay::restart) {
-            *request.body_mut() = body;
-        }
-        Some(Box::new(Self { to, body }))
+
+        let body = save_body(client, request.body_mut());
+        Some(Box::new(Self { requests, body }))
     }
 
     /// True if the copies can be sent before the request's body has ended.
@@ -124,46 +117,61 @@ impl Copies {
     /// counted.
     pub fn send(self, client: &Rc<Client>, connection: &Rc<Connection>) {
         let body = self.body.as_ref().map(|body| body.copy());
-        for MirroredRequest {
-            upstream,
-            mut request,
-        } in self.to
-        {
-            let body = match &body {
-                None => Some(RequestBody::Empty),
-                Some(Some(bytes)) => Some(RequestBody::Full(Some(bytes.clone()))),
-                Some(None) => None,
+        for mut copy in self.requests {
+            let stats = client.stats(&copy.upstream);
+            *copy.request.body_mut() = match &body {
+                None => RequestBody::Empty,
+                Some(Some(bytes)) => RequestBody::Full(Some(bytes.clone())),
+                Some(None) => {
+                    stats.mirrors_dropped.add(1);
+                    continue;
+                }
             };
-            let Some((body, permit)) = body.zip(MirrorPermit::acquire(client)) else {
-                client.stats(&upstream).mirrors_dropped.add(1);
+            let Some(permit) = MirrorPermit::acquire(client) else {
+                stats.mirrors_dropped.add(1);
                 continue;
             };
-            *request.body_mut() = body;
-            client.stats(&upstream).mirrors.add(1);
 
-            let client = client.clone();
-            let connection = connection.clone();
-            task::spawn(Operation::Background, async move {
-                let _counted = permit;
-                let Ok(_in_flight) = admit(&client, &upstream) else {
-                    return;
-                };
-
-                let times = Timeouts::new(&upstream.spec.timeout, &RouteTimeout::default());
-                let caller = Caller::gateway(&connection);
-                let mut record = ExchangeRecord::default();
-                let forwarding = Box::pin(forward(
-                    &client,
-                    &upstream,
-                    times,
-                    &caller,
-                    request,
-                    &mut record,
-                ));
-                if let Ok(answer) = forwarding.await {
-                    answer.discard();
-                }
-            });
+            stats.mirrors.add(1);
+            copy.spawn(permit, connection.clone());
         }
     }
+}
+
+impl MirroredRequest {
+    /// Sends the copy in a task of its own, and discards the response.
+    fn spawn(self, permit: MirrorPermit, connection: Rc<Connection>) {
+        let Self { upstream, request } = self;
+        task::spawn(Operation::Background, async move {
+            let client = permit.client();
+            let Ok(_in_flight) = admit(client, &upstream) else {
+                return;
+            };
+
+            let timeouts = Timeouts::new(&upstream.spec.timeout, &RouteTimeout::default());
+            let caller = Caller::gateway(&connection);
+            let mut record = ExchangeRecord::default();
+            let forwarding = forward(client, &upstream, timeouts, &caller, request, &mut record);
+            if let Ok(answer) = Box::pin(forwarding).await {
+                answer.discard();
+            }
+        });
+    }
+}
+
+/// Starts saving a body while the original request sends it. Returns `None` for an empty body.
+fn save_body(client: &Client, body: &mut RequestBody) -> Option<Rc<Replay>> {
+    if matches!(body, RequestBody::Empty) {
+        return None;
+    }
+
+    let original = std::mem::replace(body, RequestBody::Empty);
+    // A body that is known to be too large is not saved.
+    let is_too_large = original.size_hint().lower() > BODY_BYTES_MAX as u64;
+    let bytes_max = if is_too_large { 0 } else { BODY_BYTES_MAX };
+    let replay = Replay::new(original, bytes_max, &client.replay_memory);
+    if let Some(reader) = replay.clone().restart() {
+        *body = reader;
+    }
+    Some(replay)
 }

@@ -25,8 +25,11 @@ pub(super) enum Repeat {
 impl Repeat {
     /// True if the request may be sent again after a response with this status.
     pub(super) fn allows(self, status: StatusCode) -> bool {
-        self == Self::Always
-            || self == Self::IfUnavailable && status == StatusCode::SERVICE_UNAVAILABLE
+        match self {
+            Self::Never => false,
+            Self::IfUnavailable => status == StatusCode::SERVICE_UNAVAILABLE,
+            Self::Always => true,
+        }
     }
 }
 
@@ -39,18 +42,22 @@ pub(super) fn prepare(
     is_grpc_client: bool,
 ) -> (Repeat, Option<SavedBody>) {
     let retry = &upstream.spec.retry;
-    let method = request
-        .extensions()
-        .get::<ClientMethod>()
-        .map_or(request.method(), |method| &method.0);
-    let repeat = match () {
-        () if retry.attempts == 0 || request.extensions().get::<Duplex>().is_some() => {
-            return (Repeat::Never, None);
-        }
-        () if upstream.retry.allows_method(method) => Repeat::Always,
-        () if is_grpc_client && upstream.retry.allows_unavailable_calls() => Repeat::IfUnavailable,
-        () => return (Repeat::Never, None),
+    if retry.attempts == 0 || request.extensions().get::<Duplex>().is_some() {
+        return (Repeat::Never, None);
+    }
+
+    let method = match request.extensions().get::<ClientMethod>() {
+        Some(ClientMethod(original)) => original,
+        None => request.method(),
     };
+    let repeat = if upstream.retry.allows_method(method) {
+        Repeat::Always
+    } else if is_grpc_client && upstream.retry.allows_unavailable_calls() {
+        Repeat::IfUnavailable
+    } else {
+        return (Repeat::Never, None);
+    };
+
     let bytes_max = match retry.body_bytes_max {
         // Every call has a body, and each HTTP/2 attempt saves this much anyway.
         0 if is_grpc_client => SAVED_BYTES_MAX,
@@ -58,15 +65,10 @@ pub(super) fn prepare(
         0 if !retry.methods.is_empty() => SAVED_BYTES_MAX,
         bytes_max => usize::try_from(bytes_max).unwrap_or(0),
     };
-    let saved_body = save_body(client, request.body_mut(), bytes_max);
-    (
-        if saved_body.is_some() {
-            repeat
-        } else {
-            Repeat::Never
-        },
-        saved_body,
-    )
+    match save_body(client, request.body_mut(), bytes_max) {
+        Some(saved_body) => (repeat, Some(saved_body)),
+        None => (Repeat::Never, None),
+    }
 }
 
 /// Starts saving a body. Returns `None` if it is known to have more than `bytes_max` bytes. The

@@ -35,7 +35,8 @@ impl TargetBody {
     pub fn new(
         body: RawBody,
         timeout: BodyTimeout,
-        (open_request, in_flight): (OpenRequest, Option<InFlight>),
+        open_request: OpenRequest,
+        in_flight: Option<InFlight>,
     ) -> Self {
         Self {
             body,
@@ -91,10 +92,8 @@ impl Body for TargetBody {
             }
             Some(Err(error)) => {
                 // The gateway itself has reset the stream, so the target is not to blame.
-                if let Some(cause) = open_request
-                    .upload
-                    .as_ref()
-                    .and_then(|upload| upload.error())
+                if let Some(upload) = &open_request.upload
+                    && let Some(cause) = upload.error()
                 {
                     *error = BodyError::Gateway(Box::new(cause));
                 }

@@ -51,6 +51,9 @@ pub struct TargetStream {
 }
 
 /// Opens a connection to a target of this upstream, for this client connection.
+///
+/// # Errors
+/// The upstream has no target or has reached its limits, or the last attempt has failed.
 pub async fn open(
     client: &Rc<Client>,
     upstream: Arc<CompiledUpstream>,
@@ -61,6 +64,7 @@ pub async fn open(
     let stats = client.stats(&upstream);
     stats.requests.add(1);
     record.upstream = Some(upstream.name.clone());
+
     // A TCP connection can only be hashed by the client's address.
     let address = || connection.peer.ip();
     let affinity = upstream
@@ -68,6 +72,7 @@ pub async fn open(
         .as_ref()
         .map(|rules| rules.read(&HeaderMap::new(), None, address));
     let mut choice = Choice::with_affinity(&upstream, affinity.unwrap_or_default());
+
     let mut retries = 0;
     loop {
         let target = choice.pick().ok_or(FailureKind::Connect)?.endpoint;
@@ -84,29 +89,25 @@ pub async fn open(
         let connected = attempt(to).await;
         record.took = Some(began.elapsed());
 
-        let why = match connected {
-            Ok((stream, load, permit)) => {
+        let kind = match connected {
+            Ok(mut stream) => {
                 health::record_success(&target.state, &upstream.spec.health.passive);
-                let proxy_header = encode_proxy_header(&upstream, connection, socket);
-                return Ok(TargetStream {
-                    stream,
-                    proxy_header,
-                    load,
-                    permit,
-                });
+                stream.proxy_header = encode_proxy_header(&upstream, connection, socket);
+                return Ok(stream);
             }
             Err(FailureKind::Overflow) => {
                 stats.overflows.add(1);
                 return Err(FailureKind::Overflow);
             }
-            Err(why) => why,
+            Err(kind) => kind,
         };
-        count_failure(to, why);
-        if retries >= upstream.spec.retry.attempts || !upstream.retry.allows_failure(why) {
-            return Err(why);
+
+        count_failure(to, kind);
+        if retries >= upstream.spec.retry.attempts || !upstream.retry.allows_failure(kind) {
+            return Err(kind);
         }
         client.counts.retries.add(1);
-        stats.retried(why);
+        stats.retried(kind);
 
         // Another target can be tried at once. The same target needs a backoff.
         if !choice.has_untried() {
@@ -118,6 +119,9 @@ pub async fn open(
 
 /// Opens a connection to a target of this upstream for data of the gateway itself, over TLS if the
 /// upstream uses it. Tries each target once.
+///
+/// # Errors
+/// The upstream has no target, or no target accepts the connection. The last failure is returned.
 pub async fn open_for_gateway(
     client: &Rc<Client>,
     upstream: &CompiledUpstream,
@@ -125,22 +129,20 @@ pub async fn open_for_gateway(
     let mut choice = Choice::with_affinity(upstream, Affinity::default());
     loop {
         let target = choice.pick().ok_or(Reason::NoTarget)?.endpoint;
-        match connect::connect_raw(Destination {
+        let to = Destination {
             client,
             upstream,
             target,
-        })
-        .await
-        {
+        };
+        match connect::connect_raw(to).await {
             Err(_) if choice.has_untried() => {}
             connected => return connected,
         }
     }
 }
 
-async fn attempt(
-    to: Destination<'_>,
-) -> Result<(TcpStream, Load, Option<Rc<ConnectionPermit>>), FailureKind> {
+/// Connects to one target. The caller adds the PROXY header.
+async fn attempt(to: Destination<'_>) -> Result<TargetStream, FailureKind> {
     let pool = to.pool();
     let mut load = Load::begin(&to.upstream.spec.balance, to.target);
     let permit = obtain::permit(to, &pool, None)
@@ -149,14 +151,19 @@ async fn attempt(
     match connect::connect_tcp(to, &pool).await {
         Ok(stream) => {
             load.record_response();
-            Ok((stream, load, permit))
+            Ok(TargetStream {
+                stream,
+                proxy_header: Vec::new(),
+                load,
+                permit,
+            })
         }
         Err(reason) => {
-            let why = FailureKind::from_reason(reason);
-            if why.is_target_fault() {
+            let kind = FailureKind::from_reason(reason);
+            if kind.is_target_fault() {
                 load.record_failure();
             }
-            Err(why)
+            Err(kind)
         }
     }
 }
@@ -168,8 +175,8 @@ fn encode_proxy_header(
     socket: &TcpStream,
 ) -> Vec<u8> {
     let local = connection.local.or_else(|| socket.local_addr().ok());
-    let wanted = upstream.transport.proxy_protocol.zip(local);
-    wanted
-        .map(|(version, local)| proxy_header::header(version, connection.peer, local))
-        .unwrap_or_default()
+    match (upstream.transport.proxy_protocol, local) {
+        (Some(version), Some(local)) => proxy_header::header(version, connection.peer, local),
+        _ => Vec::new(),
+    }
 }

@@ -21,7 +21,7 @@ use crate::{
 const INTERVAL: Duration = Duration::from_millis(50);
 /// The interval while no upstream has health checks.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
-/// How often the list of targets is updated, in milliseconds.
+/// How often the list of targets is updated.
 const LIST_INTERVAL: Duration = Duration::from_millis(500);
 /// The maximum number of checks that run at the same time.
 const RUNNING_MAX: usize = 256;
@@ -40,33 +40,32 @@ pub async fn run(
     checks: Arc<Checks>,
     checked: impl Fn() -> Vec<Arc<CompiledUpstream>>,
 ) {
-    let mut all = CheckedTargets::default();
+    let mut targets = CheckedTargets::default();
     let running = Rc::new(Cell::new(0));
     let _reported = checks.mark_running();
     let mut listed_at = CoarseInstant::ZERO;
     loop {
-        tokio::time::sleep(if all.by_id.is_empty() {
+        let interval = if targets.by_id.is_empty() {
             IDLE_INTERVAL
         } else {
             INTERVAL
-        })
-        .await;
+        };
+        tokio::time::sleep(interval).await;
         timer::refresh();
 
         let now = timer::now();
-        if all.by_id.is_empty() || now.since(listed_at) >= LIST_INTERVAL {
+        if targets.by_id.is_empty() || now.since(listed_at) >= LIST_INTERVAL {
             listed_at = now;
-            all.list(&checked(), !checks.nodes().is_alone());
+            targets.list(&checked(), !checks.nodes().is_alone());
         }
         while let Some((from, result)) = checks.next_received() {
-            let id = all.by_digest.get(&result.target);
-            if let Some(checked) = id.and_then(|id| all.by_id.get(id)) {
+            if let Some(checked) = targets.find_by_digest(result.target) {
                 checked.receive(from, result.is_healthy);
             }
         }
 
         let nodes = checks.nodes();
-        for checked in all.by_id.values() {
+        for checked in targets.by_id.values() {
             if running.get() >= RUNNING_MAX {
                 break;
             }
@@ -91,6 +90,10 @@ pub async fn run(
 }
 
 impl CheckedTargets {
+    fn find_by_digest(&self, digest: u64) -> Option<&Rc<CheckedTarget>> {
+        self.by_id.get(self.by_digest.get(&digest)?)
+    }
+
     /// Updates the list from the upstreams of the current config.
     fn list(&mut self, upstreams: &[Arc<CompiledUpstream>], is_shared: bool) {
         let mut current = HashSet::new();
@@ -98,32 +101,24 @@ impl CheckedTargets {
             let Some(active) = &upstream.spec.health.active else {
                 continue;
             };
-            for (at, endpoint) in upstream.endpoints.all().iter().enumerate() {
+            for (index, endpoint) in upstream.endpoints.all().iter().enumerate() {
                 let id = endpoint.state.id;
                 current.insert(id);
                 let checked = self.by_id.entry(id).or_insert_with(|| {
-                    Rc::new(CheckedTarget::new(upstream, at, active, is_shared))
+                    Rc::new(CheckedTarget::new(upstream, index, active, is_shared))
                 });
-                checked.follow(upstream, at, active);
+                checked.follow(upstream, index, active);
                 self.by_digest.insert(checked.digest(), id);
             }
         }
 
-        self.by_id.retain(|id, checked| {
-            let is_current = current.contains(id);
-            if !is_current {
-                checked.reset();
-            }
-            is_current
+        for (_, removed) in self.by_id.extract_if(|id, _| !current.contains(id)) {
+            removed.reset();
+        }
+        self.by_digest.retain(|digest, id| {
+            let checked = self.by_id.get(&*id);
+            checked.is_some_and(|checked| checked.digest() == *digest)
         });
-
-        let by_id = &self.by_id;
-        let is_of = |digest: u64, id: &u64| {
-            by_id
-                .get(id)
-                .is_some_and(|checked| checked.digest() == digest)
-        };
-        self.by_digest.retain(|digest, id| is_of(*digest, id));
     }
 }
 
@@ -132,18 +127,15 @@ async fn check(
     client: &Rc<Client>,
     checked: &CheckedTarget,
 ) -> Option<Result<(), probe::CheckFailure>> {
-    let (upstream, at) = checked.upstream();
+    let (upstream, index) = checked.upstream();
     let active = upstream.spec.health.active.as_ref()?;
-    let target = upstream.endpoints.all().get(at)?;
-    let result = probe::run(
-        Destination {
-            client,
-            upstream: &upstream,
-            target,
-        },
-        active,
-    )
-    .await;
+    let target = upstream.endpoints.all().get(index)?;
+    let to = Destination {
+        client,
+        upstream: &upstream,
+        target,
+    };
+    let result = probe::run(to, active).await;
     timer::refresh();
 
     let result = result?;

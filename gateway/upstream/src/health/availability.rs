@@ -42,22 +42,16 @@ pub async fn is_down(
         return true;
     };
 
+    let endpoints = upstream.endpoints.all();
+    let weighted = endpoints.iter().filter(|target| target.weight > 0);
     let mut checks = FuturesUnordered::new();
-    for target in upstream
-        .endpoints
-        .all()
-        .iter()
-        .filter(|target| target.weight > 0)
-        .take(TARGETS_MAX)
-    {
-        checks.push(passes(
-            Destination {
-                client,
-                upstream: &upstream,
-                target,
-            },
-            default,
-        ));
+    for target in weighted.take(TARGETS_MAX) {
+        let to = Destination {
+            client,
+            upstream: &upstream,
+            target,
+        };
+        checks.push(passes(to, default));
     }
 
     while let Some(has_passed) = checks.next().await {
@@ -79,6 +73,7 @@ async fn resolve(compile: impl Fn() -> Option<CompiledUpstream>) -> Option<Compi
     Some(upstream)
 }
 
+/// True unless the check of the target fails. A check without a result counts as passed.
 async fn passes(to: Destination<'_>, default: &DefaultCheck) -> bool {
     let connection_check = Active {
         timeout: TIMEOUT,

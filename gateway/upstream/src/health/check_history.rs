@@ -30,9 +30,26 @@ pub(super) enum OtherNodes {
 /// The recent health check results of a target.
 #[derive(Debug, Default)]
 pub(super) struct CheckHistory {
-    /// The outcome of the latest local check, and how many consecutive checks had that outcome.
-    streak: (bool, u32),
+    streak: Streak,
     results: SmallVec<[NodeResult; 2]>,
+}
+
+/// The outcome of the latest local check, and how many consecutive checks had that outcome.
+#[derive(Debug, Default)]
+struct Streak {
+    has_passed: bool,
+    count: u32,
+}
+
+impl Streak {
+    /// Returns the length of the streak if it has this outcome, or else 0.
+    fn count_of(&self, has_passed: bool) -> u32 {
+        if self.has_passed == has_passed {
+            self.count
+        } else {
+            0
+        }
+    }
 }
 
 /// Returns how long another node's result is valid: long enough to tolerate one lost message.
@@ -71,15 +88,18 @@ impl CheckHistory {
     }
 
     /// Records a check by this node. Returns `true` if the target is unhealthy after it.
-    pub(super) fn record_own(&mut self, active: &Active, unhealthy: bool, good: bool) -> bool {
-        let count = match self.streak {
-            (before, count) if before == good => count.saturating_add(1),
-            _ => 1,
-        };
-        self.streak = (good, count);
-        match good {
-            true => unhealthy && count < active.healthy,
-            false => unhealthy || count >= active.unhealthy,
+    pub(super) fn record_own(
+        &mut self,
+        active: &Active,
+        unhealthy: bool,
+        has_passed: bool,
+    ) -> bool {
+        let count = self.streak.count_of(has_passed).saturating_add(1);
+        self.streak = Streak { has_passed, count };
+        if has_passed {
+            unhealthy && count < active.healthy
+        } else {
+            unhealthy || count >= active.unhealthy
         }
     }
 
@@ -87,15 +107,15 @@ impl CheckHistory {
     /// because the result contradicts its current state.
     pub(super) fn receive(&mut self, active: &Active, unhealthy: bool, result: NodeResult) -> bool {
         let result_ttl = result_ttl(active);
-        let is_valid = |known: &NodeResult| result.at.since(known.at) <= result_ttl;
-        let before = match self.results.iter_mut().find(|known| known.by == result.by) {
-            Some(known) => {
-                let before = is_valid(known).then_some(known.is_healthy);
-                *known = result;
-                before
+        let is_valid = |old: &NodeResult| result.at.since(old.at) <= result_ttl;
+        let was_healthy = match self.results.iter_mut().find(|old| old.by == result.by) {
+            Some(old) => {
+                let was_healthy = is_valid(old).then_some(old.is_healthy);
+                *old = result;
+                was_healthy
             }
             None => {
-                self.results.retain(|known| is_valid(known));
+                self.results.retain(|old| is_valid(old));
                 if self.results.len() >= RESULTS_MAX {
                     return false;
                 }
@@ -106,19 +126,23 @@ impl CheckHistory {
 
         // Only a changed result counts. Otherwise, while two nodes disagree about a target, the
         // repeated reports would let every single local failure flip its status.
-        if result.is_healthy != unhealthy || before == Some(result.is_healthy) {
+        let contradicts_own_status = result.is_healthy == unhealthy;
+        if !contradicts_own_status || was_healthy == Some(result.is_healthy) {
             return false;
         }
-        let enough = if result.is_healthy {
+
+        // The result stands in for all but the last of the consecutive checks.
+        let has_passed = result.is_healthy;
+        let threshold = if has_passed {
             active.healthy
         } else {
             active.unhealthy
         };
-        let known = Some(self.streak).filter(|(good, _)| *good == result.is_healthy);
-        let count = known
-            .map_or(0, |(_, count)| count)
-            .max(enough.saturating_sub(1));
-        self.streak = (result.is_healthy, count);
+        let count = self
+            .streak
+            .count_of(has_passed)
+            .max(threshold.saturating_sub(1));
+        self.streak = Streak { has_passed, count };
         true
     }
 }

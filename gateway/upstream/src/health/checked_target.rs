@@ -9,7 +9,7 @@ use std::{
 
 use base::random;
 use gateway_core::support::timer::{self, CoarseInstant};
-use model::upstream::Active;
+use model::{Name, upstream::Active};
 use siphasher::sip128::SipHasher13;
 
 use super::{
@@ -32,7 +32,7 @@ const OWN_CHECK_INTERVALS: u64 = 10;
 pub(super) struct CheckedTarget {
     upstream: RefCell<Arc<CompiledUpstream>>,
     /// The index of its endpoint in the upstream.
-    at: Cell<usize>,
+    index: Cell<usize>,
     digest: Cell<u64>,
     due_at: Cell<CoarseInstant>,
     is_running: Cell<bool>,
@@ -51,7 +51,7 @@ impl CheckedTarget {
     /// Starts the health checks of the endpoint at this index.
     pub(super) fn new(
         upstream: &Arc<CompiledUpstream>,
-        at: usize,
+        index: usize,
         active: &Active,
         is_shared: bool,
     ) -> Self {
@@ -59,7 +59,7 @@ impl CheckedTarget {
         let now = timer::now();
         let new = Self {
             upstream: RefCell::new(upstream.clone()),
-            at: Cell::new(at),
+            index: Cell::new(index),
             digest: Cell::new(0),
             // The random delay keeps all nodes from checking all targets at once after a change.
             due_at: Cell::new(now + Duration::from_millis(random::below(interval_ms / 4))),
@@ -85,28 +85,31 @@ impl CheckedTarget {
 
     fn compute_digest(&self, active: &Active) -> u64 {
         let upstream = self.upstream.borrow();
-        let Some(target) = upstream.endpoints.all().get(self.at.get()) else {
+        let Some(target) = upstream.endpoints.all().get(self.index.get()) else {
             return 0;
         };
         // Can't fail: all fields are plain values.
-        let how = serde_json::to_string(active).unwrap_or_default();
-        let text = format!("{}\0{}\0{how}", upstream.name, target.label);
+        let settings = serde_json::to_string(active).unwrap_or_default();
+        let text = format!("{}\0{}\0{settings}", upstream.name, target.label);
         SipHasher13::new_with_keys(SEED.0, SEED.1)
             .hash(text.as_bytes())
             .h1
     }
 
     /// Continues the checks with a new version of the upstream, where the endpoint has this index.
-    pub(super) fn follow(&self, upstream: &Arc<CompiledUpstream>, at: usize, active: &Active) {
+    pub(super) fn follow(&self, upstream: &Arc<CompiledUpstream>, index: usize, active: &Active) {
         if self.is_current(upstream) {
             return;
         }
+
         *self.upstream.borrow_mut() = upstream.clone();
-        self.at.set(at);
+        self.index.set(index);
         let next = timer::after(active.interval);
         self.due_at.set(self.due_at.get().min(next));
+
         let digest = self.compute_digest(active);
-        if self.digest.replace(digest) != digest {
+        let old_digest = self.digest.replace(digest);
+        if old_digest != digest {
             self.history.borrow_mut().forget_others();
             self.waits_until.set(timer::after(result_ttl(active)));
         }
@@ -119,22 +122,25 @@ impl CheckedTarget {
 
     /// Returns the upstream, and the index of the endpoint.
     pub(super) fn upstream(&self) -> (Arc<CompiledUpstream>, usize) {
-        (self.upstream.borrow().clone(), self.at.get())
+        (self.upstream.borrow().clone(), self.index.get())
     }
 
     /// Resets the target to healthy, because no further check will run that could restore it.
     pub(super) fn reset(&self) {
-        let _ = self.with(|_, target| {
-            target.state.unhealthy.store(false, Relaxed);
-            target.state.check_results.store(None);
-            target.state.is_checked_by_others.store(false, Relaxed);
-        });
+        let upstream = self.upstream.borrow();
+        let Some((_, target)) = self.find_in(&upstream) else {
+            return;
+        };
+        target.state.unhealthy.store(false, Relaxed);
+        target.state.check_results.store(None);
+        target.state.is_checked_by_others.store(false, Relaxed);
     }
 
-    fn with<T>(&self, then: impl FnOnce(&Active, &Endpoint) -> T) -> Option<T> {
-        let upstream = self.upstream.borrow();
-        let active = upstream.spec.health.active.as_ref()?;
-        Some(then(active, upstream.endpoints.all().get(self.at.get())?))
+    /// Returns the settings of the health check, and the endpoint.
+    fn find_in<'u>(&self, upstream: &'u CompiledUpstream) -> Option<(&'u Active, &'u Endpoint)> {
+        let active: &Active = upstream.spec.health.active.as_ref()?;
+        let target = upstream.endpoints.all().get(self.index.get())?;
+        Some((active, target))
     }
 
     /// Starts a check if it is due and this node must run it. The check is then in progress until
@@ -143,25 +149,44 @@ impl CheckedTarget {
         if self.due_at.get() > timer::now() || self.is_running.get() {
             return false;
         }
-        let is_skipped = self.with(|active, target| {
-            let is_skipped = self.is_checked_by_others(active, target, nodes);
-            if target.state.is_checked_by_others.load(Relaxed) != is_skipped {
-                target.state.is_checked_by_others.store(is_skipped, Relaxed);
-            }
-            let interval_ms = timer::millis(active.interval);
-            // If other nodes check the target, re-evaluate sooner, because they may stop reporting.
-            let (least_ms, spread_ms) = match is_skipped {
-                true => (interval_ms / 8, interval_ms / 8),
-                false => (interval_ms - interval_ms / 10, interval_ms / 5),
-            };
-            let delay = Duration::from_millis(least_ms + random::below(spread_ms));
-            self.due_at.set(timer::after(delay));
-            is_skipped
-        });
-        self.is_running.set(is_skipped == Some(false));
-        self.is_running.get()
+        let upstream = self.upstream.borrow();
+        let Some((active, target)) = self.find_in(&upstream) else {
+            return false;
+        };
+
+        self.watch_request_failures(active, target);
+        let is_skipped = self.is_checked_by_others(active, target, nodes);
+        // Read before writing, to avoid invalidating the cache line on other cores.
+        if target.state.is_checked_by_others.load(Relaxed) != is_skipped {
+            target.state.is_checked_by_others.store(is_skipped, Relaxed);
+        }
+
+        let interval_ms = timer::millis(active.interval);
+        let delay_ms = if is_skipped {
+            // Re-evaluate sooner, because the other nodes may stop reporting.
+            interval_ms / 8 + random::below(interval_ms / 8)
+        } else {
+            // The interval, with a jitter of 10 %.
+            interval_ms - interval_ms / 10 + random::below(interval_ms / 5)
+        };
+        self.due_at
+            .set(timer::after(Duration::from_millis(delay_ms)));
+        self.is_running.set(!is_skipped);
+        !is_skipped
     }
 
+    /// After a new failed request, makes this node check the target itself for a while.
+    fn watch_request_failures(&self, active: &Active, target: &Endpoint) {
+        let failures = target.state.failures.load(Relaxed);
+        let seen_failures = self.seen_failures.replace(failures);
+        if failures > seen_failures {
+            let own_checks_ms = timer::millis(active.interval).saturating_mul(OWN_CHECK_INTERVALS);
+            self.own_checks_until
+                .set(timer::now() + Duration::from_millis(own_checks_ms));
+        }
+    }
+
+    /// True if this node can rely on the checks of other nodes.
     fn is_checked_by_others(
         &self,
         active: &Active,
@@ -169,18 +194,9 @@ impl CheckedTarget {
         nodes: &CheckingNodes,
     ) -> bool {
         let now = timer::now();
-        let failures = target.state.failures.load(Relaxed);
-        if failures > self.seen_failures.replace(failures) {
-            let own_checks_ms = timer::millis(active.interval).saturating_mul(OWN_CHECK_INTERVALS);
-            self.own_checks_until
-                .set(now + Duration::from_millis(own_checks_ms));
-        }
-        if active.checkers == 0
-            || nodes.is_alone()
-            || target.state.unhealthy.load(Relaxed)
-            || now < self.own_checks_until.get()
-            || nodes.is_responsible(self.digest.get(), active.checkers)
-        {
+        let is_shared = active.checkers > 0 && !nodes.is_alone();
+        let is_suspect = target.state.unhealthy.load(Relaxed) || now < self.own_checks_until.get();
+        if !is_shared || is_suspect || nodes.is_responsible(self.digest.get(), active.checkers) {
             return false;
         }
 
@@ -198,21 +214,53 @@ impl CheckedTarget {
 
     /// Applies the result of a check by this node, and sends it to the other nodes if this node is
     /// responsible for the target.
-    pub(super) fn apply(&self, checks: &Checks, found: Result<(), CheckFailure>) {
+    pub(super) fn apply(&self, checks: &Checks, result: Result<(), CheckFailure>) {
         let nodes = checks.nodes();
-        let upstream = self.upstream.borrow().name.clone();
-        let outgoing = self.with(|active, target| {
-            let state = &target.state;
-            let before = state.unhealthy.load(Relaxed);
-            let after = self
-                .history
-                .borrow_mut()
-                .record_own(active, before, found.is_ok());
-            state.outcomes.record_check(found.is_ok());
+        let upstream = self.upstream.borrow();
+        let Some((active, target)) = self.find_in(&upstream) else {
+            return;
+        };
 
-            let target = &target.label;
-            if let Err(failure) = found {
-                if !before && after {
+        let is_healthy = self.update_health(&upstream.name, active, target, result);
+        let previous = self.last_own_result.replace(Some(NodeResult {
+            by: nodes.me,
+            is_healthy,
+            at: timer::now(),
+        }));
+
+        let is_shared = active.checkers > 0 && !nodes.is_alone();
+        if is_shared && nodes.is_responsible(self.digest.get(), active.checkers) {
+            let has_changed = previous.is_none_or(|previous| previous.is_healthy != is_healthy);
+            let outgoing = CheckResult {
+                target: self.digest.get(),
+                is_healthy,
+            };
+            checks.publish(outgoing, has_changed);
+        }
+        self.update_view(active, target);
+    }
+
+    /// Records a check in the target's state, and logs a change. Returns `true` if the target is
+    /// healthy now.
+    fn update_health(
+        &self,
+        upstream: &Name,
+        active: &Active,
+        endpoint: &Endpoint,
+        result: Result<(), CheckFailure>,
+    ) -> bool {
+        let state = &endpoint.state;
+        let was_unhealthy = state.unhealthy.load(Relaxed);
+        let is_unhealthy =
+            self.history
+                .borrow_mut()
+                .record_own(active, was_unhealthy, result.is_ok());
+        state.outcomes.record_check(result.is_ok());
+
+        let target = &endpoint.label;
+        match result {
+            Err(failure) if is_unhealthy => {
+                if !was_unhealthy {
                     tracing::warn!(
                         %upstream,
                         %target,
@@ -220,78 +268,57 @@ impl CheckedTarget {
                         "a target gets no more requests, because its health checks fail"
                     );
                 }
-                if after {
-                    state.problem.store(Some(Arc::new(failure.into_owned())));
-                }
-            } else if before && !after {
-                state
-                    .in_use_since_ms
-                    .store(timer::now().as_millis(), Relaxed);
+                state.problem.store(Some(Arc::new(failure.into_owned())));
+            }
+            Ok(()) if was_unhealthy && !is_unhealthy => {
+                let now_ms = timer::now().as_millis();
+                state.in_use_since_ms.store(now_ms, Relaxed);
                 tracing::info!(
                     %upstream,
                     %target,
                     "a target gets requests again: its health checks succeed"
                 );
             }
-
-            state.unhealthy.store(after, Relaxed);
-            let current = NodeResult {
-                by: nodes.me,
-                is_healthy: !after,
-                at: timer::now(),
-            };
-            let is_responsible =
-                active.checkers > 0 && nodes.is_responsible(self.digest.get(), active.checkers);
-            let is_new = self
-                .last_own_result
-                .replace(Some(current))
-                .is_none_or(|result| result.is_healthy != current.is_healthy);
-            (is_responsible && !nodes.is_alone()).then_some((current.is_healthy, is_new))
-        });
-        if let Some((is_healthy, is_new)) = outgoing.flatten() {
-            checks.publish(
-                CheckResult {
-                    target: self.digest.get(),
-                    is_healthy,
-                },
-                is_new,
-            );
+            _ => {}
         }
-        self.update_view();
+
+        state.unhealthy.store(is_unhealthy, Relaxed);
+        !is_unhealthy
     }
 
     /// Applies a result of another node.
     pub(super) fn receive(&self, by: u64, is_healthy: bool) {
-        let is_shared_check = self.with(|active, target| {
-            let result = NodeResult {
-                by,
-                is_healthy,
-                at: timer::now(),
-            };
-            let unhealthy = target.state.unhealthy.load(Relaxed);
-            let is_new = self.history.borrow_mut().receive(active, unhealthy, result);
-            if active.checkers > 0 && is_new {
-                // A random delay keeps all nodes from checking at the same moment.
-                let delay_ms = random::below(timer::millis(active.interval) / 8);
-                let soon = timer::after(Duration::from_millis(delay_ms));
-                self.due_at.set(self.due_at.get().min(soon));
-            }
-            active.checkers > 0
-        });
-        if is_shared_check == Some(true) {
-            self.update_view();
+        let upstream = self.upstream.borrow();
+        let Some((active, target)) = self.find_in(&upstream) else {
+            return;
+        };
+
+        let result = NodeResult {
+            by,
+            is_healthy,
+            at: timer::now(),
+        };
+        let unhealthy = target.state.unhealthy.load(Relaxed);
+        let needs_check = self.history.borrow_mut().receive(active, unhealthy, result);
+        if active.checkers == 0 {
+            return;
         }
+
+        if needs_check {
+            // A random delay keeps all nodes from checking at the same moment.
+            let delay_ms = random::below(timer::millis(active.interval) / 8);
+            let soon = timer::after(Duration::from_millis(delay_ms));
+            self.due_at.set(self.due_at.get().min(soon));
+        }
+        self.update_view(active, target);
     }
 
     /// Updates the results that the admin API shows.
-    fn update_view(&self) {
-        let now = timer::now();
-        let _ = self.with(|active, target| {
-            let history = self.history.borrow();
-            let mut results: Vec<NodeResult> = history.results(active, now).copied().collect();
-            results.extend(self.last_own_result.get());
-            results.sort_by_key(|result| result.by);
-            target.state.check_results.store(Some(Arc::new(results)));
-        });
+    fn update_view(&self, active: &Active, target: &Endpoint) {
+        let history = self.history.borrow();
+        let mut results: Vec<NodeResult> = history.results(active, timer::now()).copied().collect();
+        results.extend(self.last_own_result.get());
+        results.sort_by_key(|result| result.by);
+        target.state.check_results.store(Some(Arc::new(results)));
     }
 }

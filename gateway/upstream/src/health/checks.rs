@@ -66,6 +66,7 @@ impl CheckingNodes {
 pub struct Checks {
     nodes: ArcSwap<CheckingNodes>,
     outgoing: ArrayQueue<CheckResult>,
+    /// The results of other nodes, each with the id of its node.
     received: ArrayQueue<(u64, CheckResult)>,
     is_urgent: Notify,
     is_running: AtomicBool,

@@ -123,9 +123,10 @@ impl CompiledUpstream {
     /// Returns the service of the target with this label.
     pub(crate) fn service(&self, target: &str) -> Option<&WatchedSource> {
         let mut services = self.services.iter().map(|service| &*service.entry);
-        services.find(
-            |one| matches!(&one.source, Source::Service(query) if query.to_string() == target),
-        )
+        services.find(|service| match &service.source {
+            Source::Service(query) => query.to_string() == target,
+            Source::Dns(_) => false,
+        })
     }
 
     /// Returns why the registry provides no instance for the target with this label.
@@ -152,15 +153,17 @@ fn elapsed(at_ms: &AtomicU64) -> Option<Duration> {
     (at_ms != 0).then(|| Duration::from_millis(timer::now().as_millis().saturating_sub(at_ms)))
 }
 
+/// Describes a failing target. Returns `None` if the target works.
 fn diagnose(label: &str, state: &TargetState, is_last_resort: bool) -> Option<FailingTarget> {
     let outcomes = &state.outcomes;
     let failures = state.failures.load(Relaxed);
     let has_failed_within =
         |limit| elapsed(&outcomes.request_failed_ms).is_some_and(|ago| ago <= limit);
     let is_unhealthy = state.unhealthy.load(Relaxed);
-    let is_failing = match is_ejected(state) {
-        true => !is_last_resort || failures > 0 || has_failed_within(RECOVERED_AFTER),
-        false => failures >= FAILURES_MIN && has_failed_within(FAILING_FOR),
+    let is_failing = if is_ejected(state) {
+        !is_last_resort || failures > 0 || has_failed_within(RECOVERED_AFTER)
+    } else {
+        failures >= FAILURES_MIN && has_failed_within(FAILING_FOR)
     };
     if !is_unhealthy && !is_failing {
         return None;
@@ -169,9 +172,9 @@ fn diagnose(label: &str, state: &TargetState, is_last_resort: bool) -> Option<Fa
     let (fault, error) = find_fault(state);
     let served = elapsed(&outcomes.request_succeeded_ms);
     let passed = elapsed(&outcomes.check_passed_ms);
-    let worked_ago = match (fault, is_unhealthy) {
-        (TargetFault::Response, true) => passed,
-        (TargetFault::Response, false) => served,
+    let worked_ago = match fault {
+        TargetFault::Response if is_unhealthy => passed,
+        TargetFault::Response => served,
         _ => served.into_iter().chain(passed).min(),
     };
     Some(FailingTarget {
@@ -193,18 +196,16 @@ fn find_fault(state: &TargetState) -> (TargetFault, String) {
         .load_full()
         .map(|problem| problem.to_string())
         .unwrap_or_default();
-    let connect_failure = state
-        .outcomes
-        .connect_failure
-        .load_full()
-        .filter(|failure| {
-            problem == FailureKind::Connect.description()
-                || (problem == FailureKind::InvalidResponse.description()
-                    && failure.reason == Reason::WrongProtocol)
-        });
-    let Some(failure) = connect_failure else {
+    let Some(failure) = state.outcomes.connect_failure.load_full() else {
         return (TargetFault::Response, problem);
     };
+
+    // The last failed connection may be older than the current problem.
+    let is_wrong_protocol = problem == FailureKind::InvalidResponse.description()
+        && failure.reason == Reason::WrongProtocol;
+    if problem != FailureKind::Connect.description() && !is_wrong_protocol {
+        return (TargetFault::Response, problem);
+    }
 
     let fault = match failure.reason {
         _ if failure.is_expired => TargetFault::ExpiredCertificate,

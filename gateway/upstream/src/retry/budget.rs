@@ -31,36 +31,56 @@ impl Budget {
     /// Takes one retry from the budget. Returns `false` if the balance is too low. `requests` is
     /// the total number of requests so far.
     pub(crate) fn take(&self, config: &BudgetConfig, requests: u64, now_ms: u64) -> bool {
-        let new_requests =
-            requests.saturating_sub(self.counted_requests.fetch_max(requests, Relaxed));
+        let counted_requests = self.counted_requests.fetch_max(requests, Relaxed);
+        let new_requests = requests.saturating_sub(counted_requests);
         let now = now_ms & LOW_32_BITS;
-        let mut is_taken = false;
-        let update = |packed: u64| {
-            let old_balance = packed >> 32;
-            let at = packed & LOW_32_BITS;
-            let passed = match now.wrapping_sub(at) & LOW_32_BITS {
-                _ if packed == 0 => TOKEN_TTL_MS,
-                // The clocks of threads differ by some milliseconds.
-                passed if passed > LOW_32_BITS / 2 => 0,
-                passed => passed,
+
+        let mut packed = self.balance.load(Relaxed);
+        loop {
+            let updated_at = packed & LOW_32_BITS;
+            let passed_ms = if packed == 0 {
+                TOKEN_TTL_MS
+            } else {
+                millis_between(updated_at, now)
             };
-            let recent = passed.min(TOKEN_TTL_MS);
-            let kept = old_balance * (TOKEN_TTL_MS - recent) / TOKEN_TTL_MS;
-            let by_requests = new_requests.saturating_mul(u64::from(config.percent) * 10);
-            let by_requests = by_requests.saturating_mul(TOKEN_TTL_MS) / passed.max(TOKEN_TTL_MS);
-            let by_time = u64::from(config.min_per_s) * recent;
-            let balance = kept
-                .saturating_add(by_requests)
-                .saturating_add(by_time)
-                .min(LOW_32_BITS);
-            let left = balance.checked_sub(RETRY_PRICE);
-            is_taken = left.is_some();
-            let at = if passed == 0 && packed != 0 { at } else { now };
-            Some(left.unwrap_or(balance) << 32 | at.max(1))
-        };
-        let _ = self.balance.fetch_update(Relaxed, Relaxed, update);
-        is_taken
+            let balance = refill(config, packed >> 32, new_requests, passed_ms);
+            let remaining = balance.checked_sub(RETRY_PRICE);
+
+            // The time never goes back, and is never 0, which marks an unused budget.
+            let time = if passed_ms == 0 { updated_at } else { now };
+            let next = remaining.unwrap_or(balance) << 32 | time.max(1);
+            match self
+                .balance
+                .compare_exchange_weak(packed, next, Relaxed, Relaxed)
+            {
+                Ok(_) => return remaining.is_some(),
+                Err(current) => packed = current,
+            }
+        }
     }
+}
+
+/// Returns the milliseconds between two wrapping 32-bit times. Returns 0 if `now` is earlier,
+/// because the clocks of threads differ by some milliseconds.
+fn millis_between(earlier: u64, now: u64) -> u64 {
+    let passed = now.wrapping_sub(earlier) & LOW_32_BITS;
+    if passed > LOW_32_BITS / 2 { 0 } else { passed }
+}
+
+/// Returns the balance after `passed_ms`: without the expired tokens, and with the new deposits.
+fn refill(config: &BudgetConfig, balance: u64, new_requests: u64, passed_ms: u64) -> u64 {
+    let recent_ms = passed_ms.min(TOKEN_TTL_MS);
+    let unexpired = balance * (TOKEN_TTL_MS - recent_ms) / TOKEN_TTL_MS;
+    let by_time = u64::from(config.min_per_s) * recent_ms;
+
+    // The requests are assumed to be spread evenly, so some of their deposits may have expired.
+    let deposits = new_requests.saturating_mul(u64::from(config.percent) * 10);
+    let by_requests = deposits.saturating_mul(TOKEN_TTL_MS) / passed_ms.max(TOKEN_TTL_MS);
+
+    unexpired
+        .saturating_add(by_requests)
+        .saturating_add(by_time)
+        .min(LOW_32_BITS)
 }
 
 #[cfg(test)]
