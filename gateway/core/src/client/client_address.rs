@@ -8,7 +8,7 @@ use http::{HeaderMap, HeaderName, header};
 use crate::message::forwarded::X_FORWARDED_FOR;
 
 /// Alternatives to `X-Forwarded-For` that some proxies use. The gateway ignores them, because a
-/// proxy that sets one of these headers may forward the others unchanged from the client.
+/// proxy that sets such a header may forward the remaining headers unchanged from the client.
 pub(crate) const IGNORED_HEADERS: [HeaderName; 16] = [
     header::FORWARDED,
     HeaderName::from_static("x-real-ip"),
@@ -31,7 +31,9 @@ pub(crate) const IGNORED_HEADERS: [HeaderName; 16] = [
 /// The address of the client that sent a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ClientAddress {
+    /// The last valid address on the way from the gateway to the client.
     nearest: IpAddr,
+    /// False if a trusted proxy reports the client in a form that the gateway does not read.
     is_exact: bool,
     /// True if the address is a trusted proxy, which is shared by many clients.
     is_proxy: bool,
@@ -51,43 +53,34 @@ impl ClientAddress {
     /// Returns the address of the client behind this peer. If the peer is trusted, this is the last
     /// address in `X-Forwarded-For` that does not belong to a trusted proxy.
     pub fn behind(peer: IpAddr, headers: &HeaderMap, trusted_proxies: &[Cidr]) -> Self {
-        let is_trusted =
-            |address: IpAddr| trusted_proxies.iter().any(|range| range.contains(address));
         let mut client = Self {
             is_proxy: true,
             ..Self::from(peer)
         };
+
         let lines = headers.get_all(X_FORWARDED_FOR);
-        for node in lines
+        let nearest_first = lines
             .iter()
             .rev()
-            .flat_map(|line| line.as_bytes().rsplit(|byte| *byte == b','))
-        {
-            match read(node) {
-                Some(address) => client.nearest = address,
-                None => {
-                    return Self {
-                        is_exact: false,
-                        ..client
-                    };
-                }
-            }
-            if !is_trusted(client.nearest) {
-                return Self {
-                    is_proxy: false,
-                    ..client
-                };
+            .flat_map(|line| line.as_bytes().rsplit(|byte| *byte == b','));
+        for node in nearest_first {
+            let Some(address) = parse_node(node) else {
+                client.is_exact = false;
+                return client;
+            };
+            client.nearest = address;
+            if !trusted_proxies.iter().any(|range| range.contains(address)) {
+                client.is_proxy = false;
+                return client;
             }
         }
 
-        let is_unread = !headers.contains_key(X_FORWARDED_FOR)
+        let is_reported_elsewhere = !headers.contains_key(X_FORWARDED_FOR)
             && IGNORED_HEADERS
                 .iter()
                 .any(|name| headers.contains_key(name));
-        Self {
-            is_exact: !is_unread,
-            ..client
-        }
+        client.is_exact = !is_reported_elsewhere;
+        client
     }
 
     /// Returns the client's address, or `None` if a trusted proxy reports something that is not an
@@ -111,31 +104,36 @@ impl ClientAddress {
 
 /// Parses `192.0.2.1`, `2001:db8::1` or `[2001:db8::1]`, with or without a port, a zone, spaces and
 /// quotes (RFC 7239, section 6). Returns `None` for `unknown` and for obfuscated identifiers.
-fn read(node: &[u8]) -> Option<IpAddr> {
+fn parse_node(node: &[u8]) -> Option<IpAddr> {
     let node = std::str::from_utf8(node).ok()?.trim_matches([' ', '\t']);
     let node = node
         .strip_prefix('"')
         .and_then(|node| node.strip_suffix('"'))
         .unwrap_or(node);
-    let address = if let Some(bracketed) = node.strip_prefix('[') {
+    let address: IpAddr = strip_zone(strip_port(node)?).parse().ok()?;
+    Some(address.to_canonical())
+}
+
+/// Removes the port, and the brackets around an IPv6 address. Returns `None` if either is invalid.
+fn strip_port(node: &str) -> Option<&str> {
+    if let Some(bracketed) = node.strip_prefix('[') {
         let (address, port) = bracketed.split_once(']')?;
         let is_v6 = address.contains(':');
-        (is_v6 && (port.is_empty() || port.strip_prefix(':').is_some_and(is_port)))
-            .then_some(address)?
-    } else {
-        match node.split_once(':') {
-            Some((address, port)) if !port.contains(':') => is_port(port).then_some(address)?,
-            _ => node,
-        }
-    };
-    let address = match address.split_once('%') {
-        Some((address, zone)) if address.contains(':') && !zone.is_empty() => address,
+        let is_valid_port = port.is_empty() || port.strip_prefix(':').is_some_and(is_port);
+        return (is_v6 && is_valid_port).then_some(address);
+    }
+    match node.split_once(':') {
+        Some((address, port)) if !port.contains(':') => is_port(port).then_some(address),
+        _ => Some(node),
+    }
+}
+
+/// Removes the zone of an IPv6 address, such as `%eth0`.
+fn strip_zone(address: &str) -> &str {
+    match address.split_once('%') {
+        Some((ip, zone)) if ip.contains(':') && !zone.is_empty() => ip,
         _ => address,
-    };
-    address
-        .parse()
-        .ok()
-        .map(|address: IpAddr| address.to_canonical())
+    }
 }
 
 /// True for a number, or an obfuscated identifier (RFC 7239, section 6.3).
@@ -192,9 +190,9 @@ mod tests {
             ("unix:", None),
         ] {
             let address = address.map(|address| address.parse().unwrap());
-            assert_eq!(read(text.as_bytes()), address, "{text:?}");
+            assert_eq!(parse_node(text.as_bytes()), address, "{text:?}");
         }
-        assert_eq!(read(b"203.0.113.7\xff"), None);
+        assert_eq!(parse_node(b"203.0.113.7\xff"), None);
     }
 
     #[test]

@@ -46,6 +46,7 @@ pub struct Watch {
     parse_error: OnceCell<h1::ParseError>,
     /// When the client closed its sending side while it waited for a response.
     half_closed_at: OnceCell<Instant>,
+    /// When the gateway began to wait for the rest of a request head.
     head_since_ms: Cell<u64>,
     /// How far the client is behind with sending request bodies.
     sending: ClientLag,
@@ -81,21 +82,19 @@ impl Watch {
         self.half_closed_at.get_or_init(Instant::now);
     }
 
-    /// Records that the gateway is waiting for the client. `in_message` is true if part of a
-    /// request has arrived, and `in_head` if the request head is incomplete.
-    pub(crate) fn wait_for_data(&self, in_message: bool, in_head: bool) {
-        if !in_message {
+    /// Records that the gateway is waiting for more of a request body.
+    pub(crate) fn wait_for_body(&self) {
+        self.sending.start_waiting(timer::now_ms());
+    }
+
+    /// Records that the gateway is waiting for a request head. The header timeout runs only while
+    /// `has_begun` is true, that is, once a part of the head has arrived.
+    pub fn wait_for_head(&self, has_begun: bool) {
+        if !has_begun {
             self.head_since_ms.set(0);
-        } else if !in_head {
-            self.sending.start_waiting(timer::now_ms());
         } else if self.head_since_ms.get() == 0 {
             self.head_since_ms.set(timer::now_ms());
         }
-    }
-
-    /// Records whether a part of an HTTP/2 head is missing.
-    pub fn wait_for_head(&self, in_head: bool) {
-        self.wait_for_data(in_head, true);
     }
 
     /// Records bytes read from the client. This does not extend the timeout for the request head,
@@ -173,11 +172,13 @@ pub struct Connection {
     pub interims: Interims,
     /// The number of exchanges in progress.
     exchanges: Cell<u32>,
+    /// True once the connection has carried a request.
     used: Cell<bool>,
     idle_since_ms: Cell<u64>,
     /// When the end of the connection was requested, or 0.
     finish_since_ms: Cell<u64>,
     ending: Cell<Ending>,
+    /// The task that serves the connection.
     waker: RefCell<Option<Waker>>,
 }
 
@@ -250,19 +251,17 @@ impl Connection {
             return true;
         };
         // A resumed session is not verified again, and gets a new ticket each time.
-        if handshake
-            .client
-            .as_ref()
-            .is_some_and(|client| client.info.not_after_s < Timestamp::now().as_secs())
+        if let Some(client) = &handshake.client
+            && client.info.not_after_s < Timestamp::now().as_secs()
         {
             return false;
         }
-
-        !handshake
-            .chain
-            .as_ref()
-            .is_some_and(|chain| certificates.is_revoked(chain))
-            && certificates.may_serve(host, handshake.context)
+        if let Some(chain) = &handshake.chain
+            && certificates.is_revoked(chain)
+        {
+            return false;
+        }
+        certificates.may_serve(host, handshake.context)
     }
 
     /// Returns the listener on which the requests of this connection arrive.
@@ -325,9 +324,7 @@ impl Connection {
         if self.ending.get() == Ending::None {
             self.ending.set(Ending::Soon);
             // Wake the task, because HTTP/2 announces the close immediately.
-            if let Some(waker) = self.waker.borrow_mut().take() {
-                waker.wake();
-            }
+            self.wake();
         }
     }
 
@@ -361,7 +358,6 @@ impl Connection {
     /// the limit that was newly exceeded, if any.
     pub fn sweep(&self, limits: &Limits) -> Option<Limit> {
         let now = timer::now_ms();
-        let over = |since: u64, limit_ms: u64| since != 0 && now.saturating_sub(since) > limit_ms;
         let watch = &self.watch;
         if watch.is_tunnel() {
             return None;
@@ -374,27 +370,37 @@ impl Connection {
         }
 
         let stall_ms = timer::millis(limits.stall_timeout);
-        let exceeded = |lag: &ClientLag| lag.exceeded_limit(now, stall_ms);
-        if let Some(limit) = exceeded(&watch.sending).or_else(|| exceeded(&watch.reading)) {
-            return self.request_end(Ending::Now).then_some(limit);
+        let lag_limit = watch
+            .sending
+            .exceeded_limit(now, stall_ms)
+            .or_else(|| watch.reading.exceeded_limit(now, stall_ms));
+        if let Some(limit) = lag_limit {
+            return self.enforce(limit, Ending::Now);
         }
 
-        let streams = self.streams.sweep(now, stall_ms);
+        let stream_limit = self.streams.sweep(now, stall_ms);
         if self.exchanges.get() > 0 {
-            return streams;
-        }
-        if over(self.finish_since_ms.get(), stall_ms) {
-            return self.request_end(Ending::Now).then_some(Limit::StallTimeout);
+            return stream_limit;
         }
 
-        let head_since = watch.head_since_ms.get();
-        if over(head_since, timer::millis(limits.header_timeout)) {
-            return self
-                .request_end(Ending::Now)
-                .then_some(Limit::HeaderTimeout);
+        // The remaining timeouts apply only between exchanges.
+        if has_timed_out(self.finish_since_ms.get(), now, limits.stall_timeout) {
+            return self.enforce(Limit::StallTimeout, Ending::Now);
         }
-        let idle = self.is_idle_for(limits.idle_timeout);
-        (idle && self.request_end(Ending::AfterExchanges)).then_some(Limit::IdleTimeout)
+        if has_timed_out(watch.head_since_ms.get(), now, limits.header_timeout) {
+            return self.enforce(Limit::HeaderTimeout, Ending::Now);
+        }
+        if self.is_idle_for(limits.idle_timeout) {
+            return self.enforce(Limit::IdleTimeout, Ending::AfterExchanges);
+        }
+        None
+    }
+
+    /// Ends the connection because of `limit`. Returns the limit, unless this end was already
+    /// requested.
+    fn enforce(&self, limit: Limit, ending: Ending) -> Option<Limit> {
+        let is_new = self.request_end(ending);
+        is_new.then_some(limit)
     }
 
     /// Records the bytes written to the client, and whether the gateway waits for the client to
@@ -445,15 +451,27 @@ impl Connection {
     /// Requests that the connection closes. Returns `false` if the same or an immediate close was
     /// already requested.
     fn request_end(&self, ending: Ending) -> bool {
-        if self.ending.get() == Ending::Now || self.ending.replace(ending) == ending {
+        let current = self.ending.get();
+        if current == Ending::Now || current == ending {
             return false;
         }
+
+        self.ending.set(ending);
         self.finish_since_ms.set(timer::now_ms());
+        self.wake();
+        true
+    }
+
+    fn wake(&self) {
         if let Some(waker) = self.waker.borrow_mut().take() {
             waker.wake();
         }
-        true
     }
+}
+
+/// True if a wait has lasted longer than `timeout`. A `since_ms` of 0 means that there is no wait.
+fn has_timed_out(since_ms: u64, now_ms: u64, timeout: Duration) -> bool {
+    since_ms != 0 && now_ms.saturating_sub(since_ms) > timer::millis(timeout)
 }
 
 /// Keeps a connection open for work other than requests.

@@ -39,21 +39,22 @@ pub fn is_requested(response: &HeaderMap) -> bool {
 /// True if any comma-separated element of this header begins with a scheme in [`SCHEMES`]. Quoted
 /// commas are treated as separators too; at worst, a connection is then pinned needlessly.
 fn has_connection_scheme(headers: &HeaderMap, name: &HeaderName) -> bool {
-    headers.get_all(name).iter().any(|value| {
-        value
-            .as_bytes()
-            .split(|byte| *byte == b',')
-            .map(<[u8]>::trim_ascii)
-            .any(|part| {
-                let end = part
-                    .iter()
-                    .position(|byte| !byte.is_ascii_alphanumeric())
-                    .unwrap_or(part.len());
-                SCHEMES
-                    .iter()
-                    .any(|scheme| part[..end].eq_ignore_ascii_case(scheme))
-            })
-    })
+    headers
+        .get_all(name)
+        .iter()
+        .flat_map(|value| value.as_bytes().split(|byte| *byte == b','))
+        .any(starts_with_connection_scheme)
+}
+
+fn starts_with_connection_scheme(element: &[u8]) -> bool {
+    let element = element.trim_ascii();
+    let end = element
+        .iter()
+        .position(|byte| !byte.is_ascii_alphanumeric())
+        .unwrap_or(element.len());
+    SCHEMES
+        .iter()
+        .any(|scheme| element[..end].eq_ignore_ascii_case(scheme))
 }
 
 /// The client to which an authenticated upstream connection is pinned.
@@ -104,7 +105,7 @@ impl Logins {
     /// Records a login at this target, as the most recent one.
     pub fn add(&self, target: u64) {
         let mut targets = self.targets.borrow_mut();
-        targets.retain(|known| *known != target);
+        targets.retain(|id| *id != target);
         if targets.len() >= TARGETS_MAX {
             targets.remove(0);
         }

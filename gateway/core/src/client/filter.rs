@@ -12,7 +12,7 @@ use http_body::{Body, Frame, SizeHint};
 use super::upload::{ChangedBody, RequestBody};
 use crate::message::body::{BodyError, BodyStream, FramePoll, ResponseBody};
 
-/// Inspects or changes the chunks of a body as they are forwarded. An error aborts the message.
+/// Inspects or changes the chunks of a body while it is forwarded. An error aborts the message.
 /// Trailers pass unseen, after the last chunk.
 ///
 /// A filter that waits keeps the chunks that [`data`](Self::data) gets, and returns them later from
@@ -24,6 +24,10 @@ pub trait BodyFilter: Debug + Unpin {
     const KEEPS_LENGTH: bool = true;
 
     /// Returns the bytes to forward for this chunk. They may be empty.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the filter rejects the chunk, which aborts the message.
     fn data(&mut self, data: Bytes) -> Result<Bytes, BodyError> {
         Ok(data)
     }
@@ -48,6 +52,10 @@ pub trait BodyFilter: Debug + Unpin {
     fn end(&mut self, _end: BodyEnd) {}
 
     /// Checks that the body is valid if it ends here.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the filter needs more data, for example in the middle of a message.
     fn check_end(&self) -> Result<(), BodyError> {
         Ok(())
     }
@@ -119,17 +127,19 @@ impl<B: Body<Data = Bytes, Error = BodyError> + Unpin, F: BodyFilter> FilteredBo
     /// Passes the next frame of the source to the filter. Returns the bytes to forward at once.
     fn poll_input(&mut self, cx: &mut Context<'_>) -> Poll<Result<Bytes, BodyError>> {
         let frame = ready!(Pin::new(&mut self.source).poll_frame(cx)).transpose()?;
-        let (data, is_last) = match frame.map(Frame::into_data) {
-            Some(Ok(data)) => (self.filter.data(data)?, self.source.is_end_stream()),
-            last => {
-                self.trailers = last.and_then(Result::err);
-                (Bytes::new(), true)
+        match frame.map(Frame::into_data) {
+            Some(Ok(data)) => {
+                let output = self.filter.data(data)?;
+                if self.source.is_end_stream() {
+                    self.end(BodyEnd::Complete);
+                }
+                return Poll::Ready(Ok(output));
             }
-        };
-        if is_last {
-            self.end(BodyEnd::Complete);
+            Some(Err(trailers)) => self.trailers = Some(trailers),
+            None => self.trailers = None,
         }
-        Poll::Ready(Ok(data))
+        self.end(BodyEnd::Complete);
+        Poll::Ready(Ok(Bytes::new()))
     }
 }
 

@@ -54,19 +54,16 @@ pub(super) fn socket(io: &Io) -> Option<&Socket> {
         Io::Tcp(socket) => Some(socket),
         Io::Layered(layer) => {
             let layer: &dyn Any = &**layer;
-            layer
-                .downcast_ref::<TlsStream<Watched>>()
-                .map(|tls| tls.get_ref().0.inner())
+            let (watched, _session) = layer.downcast_ref::<TlsStream<Watched>>()?.get_ref();
+            Some(watched.inner())
         }
     }
 }
 
-/// Removes the status line prefix that was sent early. The response starts at `at`.
-pub(super) fn remove_status_line_prefix(out: &mut Vec<u8>, at: usize) {
-    if out
-        .get(at..)
-        .is_some_and(|head| head.starts_with(STATUS_LINE_PREFIX))
-    {
-        out.drain(at..at + STATUS_LINE_PREFIX.len());
+/// Removes the status line prefix that was sent early. The response begins at the offset `start`.
+pub(super) fn remove_status_line_prefix(out: &mut Vec<u8>, start: usize) {
+    let prefix = start..start + STATUS_LINE_PREFIX.len();
+    if out.get(prefix.clone()) == Some(STATUS_LINE_PREFIX) {
+        out.drain(prefix);
     }
 }

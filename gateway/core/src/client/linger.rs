@@ -16,6 +16,8 @@ use crate::support::{socket::Socket, timer};
 
 /// A lingering close ends if the client sends nothing for this long.
 const SILENCE_MS_MAX: u64 = 5_000;
+/// How many bytes one read can discard.
+const DISCARD_BYTES: usize = 16 * 1024;
 
 /// The state of a lingering close. Times come from [`timer::now`].
 #[derive(Debug, Default)]
@@ -50,13 +52,13 @@ impl Linger {
             }
             self.since_ms.set(timer::now_ms());
         }
-        let mut scratch = [0; 16 * 1024];
+
+        let mut scratch = [0; DISCARD_BYTES];
         // Each read uses some of the task's tokio budget, so the loop yields to other tasks.
         loop {
             let mut buf = ReadBuf::new(&mut scratch);
-            if ready!(Pin::new(&mut *socket).poll_read(cx, &mut buf)).is_err()
-                || buf.filled().is_empty()
-            {
+            let read = ready!(Pin::new(&mut *socket).poll_read(cx, &mut buf));
+            if read.is_err() || buf.filled().is_empty() {
                 return Poll::Ready(Ok(()));
             }
             self.read_at_ms.set(timer::now_ms());
@@ -66,13 +68,18 @@ impl Linger {
     /// Returns when lingering must end, or `None` if it has not begun. `is_urgent` selects the
     /// short time limit.
     pub(super) fn end_ms(&self, is_urgent: bool) -> Option<u64> {
-        let since_ms = Some(self.since_ms.get()).filter(|since_ms| *since_ms != 0)?;
+        let since_ms = self.since_ms.get();
+        if since_ms == 0 {
+            return None;
+        }
+
         let limit_ms = if is_urgent {
             timer::millis(Self::SHORT)
         } else {
             self.limit_ms.get()
         };
-        Some((since_ms + limit_ms).min(since_ms.max(self.read_at_ms.get()) + SILENCE_MS_MAX))
+        let silent_since_ms = since_ms.max(self.read_at_ms.get());
+        Some((since_ms + limit_ms).min(silent_since_ms + SILENCE_MS_MAX))
     }
 }
 

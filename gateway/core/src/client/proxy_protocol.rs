@@ -32,6 +32,15 @@ const V2_HEAD_BYTES: usize = 16;
 /// Real headers are far shorter.
 const V2_BYTES_MAX: usize = 4_096;
 
+// The byte of version 2 that has the version and the command (section 2.2).
+const COMMAND_LOCAL: u8 = 0x20;
+const COMMAND_PROXY: u8 = 0x21;
+
+// The byte of version 2 that has the address family and the transport protocol (section 2.2).
+const FAMILY_UNSPECIFIED: u8 = 0x00;
+const FAMILY_TCP4: u8 = 0x11;
+const FAMILY_TCP6: u8 = 0x21;
+
 /// The result of parsing the beginning of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Parsed {
@@ -48,16 +57,21 @@ pub enum Parsed {
 pub struct Malformed;
 
 /// Parses the header at the beginning of these bytes.
+///
+/// # Errors
+///
+/// Fails if the bytes can't be the beginning of a header of an accepted version.
 pub fn parse(bytes: &[u8], accepted: ProxyProtocol) -> Result<Parsed, Malformed> {
-    let begins = |with: &[u8]| bytes.iter().zip(with).all(|(have, want)| have == want);
+    // The bytes may still be shorter than the prefix.
+    let begins = |prefix: &[u8]| bytes.starts_with(prefix) || prefix.starts_with(bytes);
     match accepted {
-        ProxyProtocol::V1 | ProxyProtocol::Any if begins(V1_PREFIX) => v1(bytes),
-        ProxyProtocol::V2 | ProxyProtocol::Any if begins(V2_SIGNATURE) => v2(bytes),
+        ProxyProtocol::V1 | ProxyProtocol::Any if begins(V1_PREFIX) => parse_v1(bytes),
+        ProxyProtocol::V2 | ProxyProtocol::Any if begins(V2_SIGNATURE) => parse_v2(bytes),
         _ => Err(Malformed),
     }
 }
 
-fn v1(bytes: &[u8]) -> Result<Parsed, Malformed> {
+fn parse_v1(bytes: &[u8]) -> Result<Parsed, Malformed> {
     let within = &bytes[..bytes.len().min(V1_BYTES_MAX)];
     let Some(end) = memchr::memchr(b'\n', within) else {
         return if within.len() < V1_BYTES_MAX {
@@ -73,8 +87,8 @@ fn v1(bytes: &[u8]) -> Result<Parsed, Malformed> {
     let source = match words.next() {
         // The receiver must ignore the rest of the line.
         Some("UNKNOWN") => return Ok(Parsed::Header(end + 1, None)),
-        Some("TCP4") => addresses::<Ipv4Addr>(&mut words)?,
-        Some("TCP6") => addresses::<Ipv6Addr>(&mut words)?,
+        Some("TCP4") => parse_v1_source::<Ipv4Addr>(&mut words)?,
+        Some("TCP6") => parse_v1_source::<Ipv6Addr>(&mut words)?,
         _ => return Err(Malformed),
     };
     if words.next().is_some() {
@@ -85,32 +99,34 @@ fn v1(bytes: &[u8]) -> Result<Parsed, Malformed> {
 
 /// Parses source address, destination address, source port and destination port. Returns the
 /// source.
-fn addresses<'w, A>(words: &mut impl Iterator<Item = &'w str>) -> Result<SocketAddr, Malformed>
+fn parse_v1_source<'w, A>(
+    words: &mut impl Iterator<Item = &'w str>,
+) -> Result<SocketAddr, Malformed>
 where
     A: std::str::FromStr + Into<IpAddr>,
 {
-    let mut address = || {
-        words
-            .next()
-            .and_then(|word| word.parse::<A>().ok())
-            .ok_or(Malformed)
-    };
-    let source = address()?;
-    let _destination = address()?;
-    let mut port = || words.next().and_then(port).ok_or(Malformed);
-    let source_port = port()?;
-    let _destination_port = port()?;
+    let source: A = parse_address(words.next())?;
+    let _destination: A = parse_address(words.next())?;
+    let source_port = parse_port(words.next())?;
+    let _destination_port = parse_port(words.next())?;
     Ok(SocketAddr::new(source.into(), source_port))
 }
 
-/// Parses a decimal port without sign and leading zeros.
-fn port(word: &str) -> Option<u16> {
-    let is_plain =
-        word.bytes().all(|byte| byte.is_ascii_digit()) && (word == "0" || !word.starts_with('0'));
-    word.parse().ok().filter(|_| is_plain)
+fn parse_address<A: std::str::FromStr>(word: Option<&str>) -> Result<A, Malformed> {
+    word.ok_or(Malformed)?.parse().map_err(|_| Malformed)
 }
 
-fn v2(bytes: &[u8]) -> Result<Parsed, Malformed> {
+/// Parses a decimal port without sign and leading zeros.
+fn parse_port(word: Option<&str>) -> Result<u16, Malformed> {
+    let word = word.ok_or(Malformed)?;
+    let has_leading_zero = word.starts_with('0') && word != "0";
+    if has_leading_zero || !word.bytes().all(|byte| byte.is_ascii_digit()) {
+        return Err(Malformed);
+    }
+    word.parse().map_err(|_| Malformed)
+}
+
+fn parse_v2(bytes: &[u8]) -> Result<Parsed, Malformed> {
     let Some((head, rest)) = bytes.split_first_chunk::<V2_HEAD_BYTES>() else {
         return Ok(Parsed::Incomplete);
     };
@@ -122,45 +138,42 @@ fn v2(bytes: &[u8]) -> Result<Parsed, Malformed> {
 
     let Some(rest) = rest.get(..length) else {
         return match command {
-            0x20 | 0x21 => Ok(Parsed::Incomplete),
+            COMMAND_LOCAL | COMMAND_PROXY => Ok(Parsed::Incomplete),
             _ => Err(Malformed),
         };
     };
 
     let source = match (command, family) {
-        // LOCAL: the proxy itself is the client, for example for a health check.
-        (0x20, _) => None,
-        // PROXY with an unspecified address family.
-        (0x21, 0x00) => None,
-        (0x21, 0x11) => {
-            let (source, port) = rest
-                .first_chunk::<4>()
-                .zip(rest.get(8..10))
-                .ok_or(Malformed)?;
-            // The destination must be complete too.
-            rest.get(..12).ok_or(Malformed)?;
-            Some(SocketAddr::new(
-                Ipv4Addr::from(*source).into(),
-                u16::from_be_bytes([port[0], port[1]]),
-            ))
-        }
-        (0x21, 0x21) => {
-            let (source, port) = rest
-                .first_chunk::<16>()
-                .zip(rest.get(32..34))
-                .ok_or(Malformed)?;
-            rest.get(..36).ok_or(Malformed)?;
-            Some(SocketAddr::new(
-                Ipv6Addr::from(*source).into(),
-                u16::from_be_bytes([port[0], port[1]]),
-            ))
-        }
+        // The proxy itself is the client, for example for a health check.
+        (COMMAND_LOCAL, _) => None,
+        (COMMAND_PROXY, FAMILY_UNSPECIFIED) => None,
+        (COMMAND_PROXY, FAMILY_TCP4) => Some(parse_v2_source::<4>(rest)?),
+        (COMMAND_PROXY, FAMILY_TCP6) => Some(parse_v2_source::<16>(rest)?),
         _ => return Err(Malformed),
     };
     Ok(Parsed::Header(V2_HEAD_BYTES + length, source))
 }
 
+/// Parses two addresses of `N` bytes each, and two ports. Returns the source.
+fn parse_v2_source<const N: usize>(bytes: &[u8]) -> Result<SocketAddr, Malformed>
+where
+    IpAddr: From<[u8; N]>,
+{
+    let (source, rest) = bytes.split_first_chunk::<N>().ok_or(Malformed)?;
+    let (_destination, rest) = rest.split_first_chunk::<N>().ok_or(Malformed)?;
+    let (source_port, rest) = rest.split_first_chunk::<2>().ok_or(Malformed)?;
+    let _destination_port = rest.first_chunk::<2>().ok_or(Malformed)?;
+    Ok(SocketAddr::new(
+        IpAddr::from(*source),
+        u16::from_be_bytes(*source_port),
+    ))
+}
+
 /// Reads the header from the connection, and no byte after it. Returns the client's address.
+///
+/// # Errors
+///
+/// Fails if the header is malformed, or if the connection fails or ends before the header does.
 pub async fn read(
     stream: &mut TcpStream,
     accepted: ProxyProtocol,
@@ -168,22 +181,23 @@ pub async fn read(
     let malformed = |error| io::Error::new(io::ErrorKind::InvalidData, error);
     let mut header = Vec::with_capacity(V1_BYTES_MAX);
     loop {
-        let known = header.len();
-        header.resize(known + V1_BYTES_MAX, 0);
-        let seen = stream.peek(&mut header[known..]).await?;
-        header.truncate(known + seen);
-        if seen == 0 {
+        let consumed = header.len();
+        header.resize(consumed + V1_BYTES_MAX, 0);
+        let peeked = stream.peek(&mut header[consumed..]).await?;
+        header.truncate(consumed + peeked);
+        if peeked == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
 
-        // Bytes after the header stay in the socket.
-        let (end, source) = match parse(&header, accepted).map_err(malformed)? {
-            Parsed::Incomplete => (header.len(), None),
-            Parsed::Header(end, source) => (end, Some(source)),
-        };
-        stream.read_exact(&mut header[known..end]).await?;
-        if let Some(source) = source {
-            return Ok(source);
+        match parse(&header, accepted).map_err(malformed)? {
+            Parsed::Incomplete => {
+                stream.read_exact(&mut header[consumed..]).await?;
+            }
+            Parsed::Header(end, source) => {
+                // Bytes after the header stay in the socket.
+                stream.read_exact(&mut header[consumed..end]).await?;
+                return Ok(source);
+            }
         }
     }
 }

@@ -12,7 +12,7 @@ use http::HeaderMap;
 use http_body::{Body, Frame, SizeHint};
 
 use crate::{
-    client::upload::RequestBody,
+    client::upload::{Progress, RequestBody},
     message::body::{BodyError, FramePoll},
 };
 
@@ -52,11 +52,36 @@ enum Part {
     Trailers(Box<HeaderMap>),
 }
 
+impl Part {
+    fn from_frame(frame: &Frame<Bytes>) -> Option<Self> {
+        if let Some(data) = frame.data_ref() {
+            return Some(Self::Data(data.clone()));
+        }
+        let trailers = frame.trailers_ref()?;
+        Some(Self::Trailers(Box::new(trailers.clone())))
+    }
+
+    fn to_frame(&self) -> Frame<Bytes> {
+        match self {
+            Self::Data(data) => Frame::data(data.clone()),
+            Self::Trailers(trailers) => Frame::trailers(HeaderMap::clone(trailers)),
+        }
+    }
+
+    fn data(&self) -> Option<&Bytes> {
+        match self {
+            Self::Data(data) => Some(data),
+            Self::Trailers(_) => None,
+        }
+    }
+}
+
 /// Reads a body from its beginning.
 #[derive(Debug)]
 pub struct ReplayReader {
     replay: Rc<Replay>,
     number: u32,
+    /// The index of the next buffered frame.
     next: usize,
 }
 
@@ -99,19 +124,21 @@ impl Replay {
     /// Returns a second reader of the body, which does not affect the current reader. Returns
     /// `None` unless the whole body is buffered.
     pub fn additional_reader(self: Rc<Self>) -> Option<RequestBody> {
+        if !self.is_complete() {
+            return None;
+        }
         let number = self.latest_reader.get();
-        self.is_complete()
-            .then_some(RequestBody::Replayable(ReplayReader {
-                replay: self,
-                number,
-                next: 0,
-            }))
+        Some(RequestBody::Replayable(ReplayReader {
+            replay: self,
+            number,
+            next: 0,
+        }))
     }
 
     /// True if the whole body has arrived and is buffered.
     fn is_complete(&self) -> bool {
         let source = self.source.borrow();
-        source.is_kept && (source.is_at_end || source.body.is_end_stream())
+        source.is_kept && source.has_ended()
     }
 
     /// Returns the body without its trailers, or `None` unless the whole body is buffered.
@@ -120,21 +147,13 @@ impl Replay {
             return None;
         }
         let source = self.source.borrow();
-        let parts = source.frames.iter().filter_map(|part| match part {
-            Part::Data(data) => Some(data),
-            Part::Trailers(_) => None,
-        });
-        let mut parts = parts.peekable();
-        let first = parts.next().cloned().unwrap_or_default();
-        Some(if parts.peek().is_none() {
-            first
-        } else {
-            [&first]
-                .into_iter()
-                .chain(parts)
-                .flat_map(|data| data.iter().copied())
-                .collect()
-        })
+        let mut chunks = source.frames.iter().filter_map(Part::data).peekable();
+        let first = chunks.next().cloned().unwrap_or_default();
+        if chunks.peek().is_none() {
+            return Some(first);
+        }
+        let rest = chunks.flat_map(|data| data.iter());
+        Some(first.iter().chain(rest).copied().collect())
     }
 
     /// True if all data received so far is buffered.
@@ -144,17 +163,21 @@ impl Replay {
 }
 
 impl Source {
+    fn has_ended(&self) -> bool {
+        self.is_at_end || self.body.is_end_stream()
+    }
+
     /// Buffers a frame, or drops the buffer if it would become too large.
     fn keep(&mut self, part: Part, bytes_max: usize, memory: &Cell<usize>) {
-        let more = match &part {
+        let part_bytes = match &part {
             Part::Data(data) => data.len(),
             Part::Trailers(trailers) => trailers
                 .iter()
                 .map(|(name, value)| name.as_str().len() + value.len())
                 .sum(),
         };
-        let bytes = self.bytes + more;
-        let used_bytes = more + size_of::<Part>();
+        let bytes = self.bytes + part_bytes;
+        let used_bytes = part_bytes + size_of::<Part>();
         if bytes > bytes_max || memory.get() + used_bytes > MEMORY_BYTES_MAX {
             self.drop_copy(memory);
         } else if self.is_kept {
@@ -190,7 +213,7 @@ impl ReplayReader {
     }
 
     /// Returns how much of the body has been forwarded.
-    pub(crate) fn progress(&self) -> Option<Rc<crate::client::upload::Progress>> {
+    pub(crate) fn progress(&self) -> Option<Rc<Progress>> {
         self.replay.source.borrow().body.progress()
     }
 }
@@ -210,20 +233,15 @@ impl Body for ReplayReader {
         let source = &mut *replay.source.borrow_mut();
         if let Some(part) = source.frames.get(this.next) {
             this.next += 1;
-            let is_last = this.next == source.frames.len()
-                && (source.is_at_end || source.body.is_end_stream());
+            let is_last = this.next == source.frames.len() && source.has_ended();
             // Another reader may have reached the end before.
-            let progress = source
-                .body
-                .progress()
-                .filter(|progress| progress.ended_at().is_none());
-            if is_last && let Some(progress) = progress {
+            if is_last
+                && let Some(progress) = source.body.progress()
+                && progress.ended_at().is_none()
+            {
                 progress.end();
             }
-            return Poll::Ready(Some(Ok(match part.clone() {
-                Part::Data(data) => Frame::data(data),
-                Part::Trailers(trailers) => Frame::trailers(*trailers),
-            })));
+            return Poll::Ready(Some(Ok(part.to_frame())));
         }
 
         if source.is_at_end {
@@ -233,10 +251,7 @@ impl Body for ReplayReader {
         match &frame {
             None => source.is_at_end = true,
             Some(Ok(frame)) => {
-                let data = frame.data_ref().cloned().map(Part::Data);
-                let part =
-                    data.or_else(|| Some(Part::Trailers(Box::new(frame.trailers_ref()?.clone()))));
-                if let Some(part) = part {
+                if let Some(part) = Part::from_frame(frame) {
                     source.keep(part, replay.bytes_max, &replay.memory.0);
                     this.next = source.frames.len();
                 }
@@ -249,21 +264,19 @@ impl Body for ReplayReader {
 
     fn is_end_stream(&self) -> bool {
         let source = self.replay.source.borrow();
-        self.next >= source.frames.len() && (source.is_at_end || source.body.is_end_stream())
+        self.next >= source.frames.len() && source.has_ended()
     }
 
     fn size_hint(&self) -> SizeHint {
         let source = self.replay.source.borrow();
         let rest = source.body.size_hint();
-        let ahead = source.frames.iter().skip(self.next).map(|part| match part {
-            Part::Data(data) => data.len() as u64,
-            Part::Trailers(_) => 0,
-        });
-        let ahead: u64 = ahead.sum();
+        let chunks = source.frames.iter().skip(self.next).filter_map(Part::data);
+        let buffered: u64 = chunks.map(|data| data.len() as u64).sum();
+
         let mut hint = SizeHint::new();
-        hint.set_lower(ahead + rest.lower());
+        hint.set_lower(buffered + rest.lower());
         if let Some(upper) = rest.upper() {
-            hint.set_upper(ahead + upper);
+            hint.set_upper(buffered + upper);
         }
         hint
     }

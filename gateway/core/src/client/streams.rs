@@ -139,14 +139,12 @@ impl Streams {
 
     /// Removes a request that has ended. Must be called once for each stream.
     pub fn close(&self, stream: &Stream) {
-        self.cut.update(|cut| {
-            cut + u32::from(
-                stream
-                    .backlog
-                    .get()
-                    .is_some_and(|backlog| backlog.is_discarded()),
-            )
-        });
+        if let Some(backlog) = stream.backlog.get()
+            && backlog.is_discarded()
+        {
+            self.cut.update(|cut| cut + 1);
+        }
+
         let mut open = self.open.borrow_mut();
         let index = stream.index.get();
         open.swap_remove(index);

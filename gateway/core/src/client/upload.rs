@@ -73,7 +73,8 @@ pub struct Progress {
 impl Progress {
     /// Returns when the last byte was forwarded.
     pub fn ended_at(&self) -> Option<CoarseInstant> {
-        Some(self.ended_at.get()).filter(|at| *at != CoarseInstant::ZERO)
+        let ended_at = self.ended_at.get();
+        (ended_at != CoarseInstant::ZERO).then_some(ended_at)
     }
 
     /// Records that the last byte was forwarded.
@@ -106,7 +107,7 @@ impl Progress {
     /// Returns the part of `elapsed`, a time that ends now, that follows the last wait for the
     /// client.
     pub fn exclude_upload_time(&self, elapsed: Duration) -> Duration {
-        // Rounded up, so that a body without waits leaves `elapsed` as it is.
+        // Rounded up, so that a body without waits leaves `elapsed` unchanged.
         let since_wait = timer::after(Duration::from_millis(1)).since(self.waited_until.get());
         elapsed.min(since_wait)
     }
@@ -123,13 +124,14 @@ impl Progress {
 
     /// Returns the error for the client if the body is too large, invalid or incomplete.
     pub fn error(&self) -> Option<ErrorResponse> {
-        match (self.exceeded(), self.rejection.get()) {
-            (Some(bytes_max), _) => Some(ErrorResponse::body_too_large(bytes_max)),
-            (None, Some(error)) => Some(ErrorResponse::clone(error)),
-            (None, None) => self
-                .is_broken()
-                .then(|| ErrorResponse::bad_request("The body is incomplete")),
+        if let Some(bytes_max) = self.exceeded() {
+            return Some(ErrorResponse::body_too_large(bytes_max));
         }
+        if let Some(rejection) = self.rejection.get() {
+            return Some(ErrorResponse::clone(rejection));
+        }
+        self.is_broken()
+            .then(|| ErrorResponse::bad_request("The body is incomplete"))
     }
 
     /// Marks the body as broken. The client gets this error, unless there is an earlier one.
@@ -178,7 +180,7 @@ pub struct Upload {
     body: Option<RequestBody>,
     progress: Rc<Progress>,
     /// True if the client may wait for a 100 response before it sends the body.
-    expected: bool,
+    expects_continue: bool,
     content: Content,
     /// The part that was read into memory, until the body is sent.
     beginning: Bytes,
@@ -247,22 +249,19 @@ impl Upload {
         if body.is_end_stream() {
             return None;
         }
-        let expected = head.headers.contains_key(header::EXPECT);
+        let expects_continue = head.headers.contains_key(header::EXPECT);
         let progress = Rc::<Progress>::default();
         if let Incoming::H1(body) = &body {
             // The cell is new, so this can't fail.
             let _ = progress.unread.set(body.unread());
         }
 
-        let body = Some(RequestBody::Incoming(body, progress.clone()));
-        let content = Content::Unread;
-        let beginning = Bytes::new();
         Some(Self {
-            body,
+            body: Some(RequestBody::Incoming(body, progress.clone())),
             progress,
-            expected,
-            content,
-            beginning,
+            expects_continue,
+            content: Content::Unread,
+            beginning: Bytes::new(),
             memory: None,
         })
     }
@@ -271,14 +270,12 @@ impl Upload {
     pub fn from_bytes(bytes: Bytes) -> Self {
         let progress = Rc::<Progress>::default();
         progress.end();
-        let body = Some(RequestBody::Full(Some(bytes.clone())));
-        let beginning = bytes.clone();
         Self {
-            body,
+            body: Some(RequestBody::Full(Some(bytes.clone()))),
             progress,
-            expected: false,
-            content: Content::Whole(bytes),
-            beginning,
+            expects_continue: false,
+            content: Content::Whole(bytes.clone()),
+            beginning: bytes,
             memory: None,
         }
     }
@@ -288,14 +285,13 @@ impl Upload {
         self.progress.clone()
     }
 
-    /// Limits the size of the body. If the body is already known to exceed the lowest limit so far,
-    /// returns that limit as the error.
+    /// Limits the size of the body.
+    ///
+    /// # Errors
+    ///
+    /// Returns the lowest limit so far if the body is already known to exceed it.
     pub fn limit(&self, bytes_max: u64) -> Result<(), u64> {
-        let lowest = self
-            .progress
-            .bytes_max
-            .get()
-            .map_or(bytes_max, |max| max.min(bytes_max));
+        let lowest = self.bytes_max().map_or(bytes_max, |max| max.min(bytes_max));
         self.progress.bytes_max.set(Some(lowest));
         match &self.body {
             Some(body) if body.size_hint().lower() > lowest => Err(lowest),
@@ -316,9 +312,8 @@ impl Upload {
     /// Lets a filter check or change the body that the target gets.
     pub fn filter<F: BodyFilter + 'static>(&mut self, filter: F) {
         if let Some(source) = self.body.take() {
-            self.body = Some(RequestBody::Changed(Box::new(FilteredBody::new(
-                source, filter,
-            ))));
+            let filtered = FilteredBody::new(source, filter);
+            self.body = Some(RequestBody::Changed(Box::new(filtered)));
         }
         if !F::KEEPS_LENGTH {
             // Later policies must read the changed body.
@@ -344,10 +339,15 @@ impl Upload {
 
     /// Buffers up to `bytes_max` bytes of the body, charged to `memory`. The target still gets the
     /// whole body.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the body is broken or the memory budget is exhausted. A longer body is no error.
     pub async fn read(&mut self, bytes_max: usize, memory: Permit) -> Result<(), Missing> {
         let Some(body) = self.body.take() else {
             return Ok(());
         };
+
         let (body, content) = buffered::read(body, bytes_max, memory).await;
         self.beginning = body.bytes().clone();
         self.content = match content {
@@ -355,13 +355,18 @@ impl Upload {
             Err(Missing::Larger) => Content::TooLarge(bytes_max),
             Err(missing) => return Err(missing),
         };
+
         // From now on, progress counts the bytes that the target has received.
         self.progress.begin_again();
         self.body = Some(RequestBody::Changed(Box::new(InMemory(body))));
         Ok(())
     }
 
-    /// Replaces a buffered body. Fails if the memory budget can't cover a longer body.
+    /// Replaces a buffered body.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Missing::NoMemory`] if the memory budget can't cover a longer body.
     pub fn replace(&mut self, bytes: Bytes) -> Result<(), Missing> {
         self.progress.end();
         if let Some(RequestBody::Changed(body)) = &mut self.body {
@@ -372,6 +377,7 @@ impl Upload {
         {
             return Err(Missing::NoMemory);
         }
+
         self.beginning = bytes.clone();
         self.content = Content::Whole(bytes.clone());
         self.body = Some(if bytes.is_empty() {
@@ -396,17 +402,14 @@ impl Upload {
         if self.progress.ended_at().is_some() {
             return;
         }
-        let is_valid = !self.expected && !self.progress.is_broken();
-        match self
-            .progress
-            .unread
-            .get()
-            .filter(|rest| is_valid && rest.bytes_min() <= UNWANTED_BYTES_MAX)
+        let can_drain = !self.expects_continue && !self.progress.is_broken();
+        if can_drain
+            && let Some(rest) = self.progress.unread.get()
+            && rest.bytes_min() <= UNWANTED_BYTES_MAX
         {
-            Some(rest) => rest.discard(),
-            None => {
-                response.insert(header::CONNECTION, CLOSE);
-            }
+            rest.discard();
+        } else {
+            response.insert(header::CONNECTION, CLOSE);
         }
     }
 }

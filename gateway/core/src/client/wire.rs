@@ -42,7 +42,7 @@ const CONTINUE: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
 pub struct Wire {
     /// The socket. It must not stay borrowed while a request body is polled.
     pub io: RefCell<Io>,
-    incoming: RefCell<Incoming>,
+    incoming: RefCell<ReadState>,
     watch: Rc<Watch>,
 }
 
@@ -52,9 +52,9 @@ impl std::fmt::Debug for Wire {
     }
 }
 
-/// The data that the client sends.
+/// The state of the reading side of a connection.
 #[derive(Default)]
-struct Incoming {
+struct ReadState {
     /// Data that was read from the socket but not parsed.
     buf: BytesMut,
     reader: Reader,
@@ -119,6 +119,7 @@ impl Wire {
                     }
                 }
             }
+
             if incoming.is_closed {
                 return Poll::Ready(NextRequest::End);
             }
@@ -126,7 +127,7 @@ impl Wire {
                 Poll::Ready(Ok(1..)) => {}
                 Poll::Ready(_) => incoming.is_closed = true,
                 Poll::Pending => {
-                    self.watch.wait_for_data(!incoming.buf.is_empty(), true);
+                    self.watch.wait_for_head(!incoming.buf.is_empty());
                     incoming.release_buffer();
                     return Poll::Pending;
                 }
@@ -139,16 +140,24 @@ impl Wire {
         self.incoming.borrow().buf.is_empty()
     }
 
-    /// Starts reading the body of the current request. `expects` is true if the client waits for a
-    /// 100 response. Returns `None` if the request has no body.
-    pub fn begin(self: &Rc<Self>, decoder: Decoder, expects: bool) -> Option<RequestBytes> {
+    /// Starts reading the body of the current request. `expects_continue` is true if the client
+    /// waits for a 100 response. Returns `None` if the request has no body.
+    pub fn begin(
+        self: &Rc<Self>,
+        decoder: Decoder,
+        expects_continue: bool,
+    ) -> Option<RequestBytes> {
         let incoming = &mut *self.incoming.borrow_mut();
-        incoming.unsent_100 = expects.then_some(CONTINUE);
+        incoming.unsent_100 = expects_continue.then_some(CONTINUE);
         incoming.is_unwanted = false;
         incoming.is_body_dropped = false;
         incoming.decoder = decoder;
         incoming.number += 1;
-        (!incoming.decoder.is_done()).then(|| RequestBytes {
+
+        if incoming.decoder.is_done() {
+            return None;
+        }
+        Some(RequestBytes {
             wire: self.clone(),
             number: incoming.number,
         })
@@ -168,22 +177,22 @@ impl Wire {
     /// partly sent interim responses, and queued interim responses of targets, to `out`.
     pub fn begin_response(&self, out: &mut Vec<u8>) {
         let incoming = &mut *self.incoming.borrow_mut();
-        if let Some(left) = incoming
-            .unsent_100
-            .take()
-            .filter(|left| left.len() < CONTINUE.len())
+        if let Some(unsent) = incoming.unsent_100.take()
+            && is_partly_sent(unsent)
         {
-            out.extend_from_slice(left);
+            out.extend_from_slice(unsent);
         }
         if let Some(interims) = incoming.interims.take() {
             out.extend_from_slice(&interims);
         }
     }
 
-    /// Removes the status line prefix from `out` if it was sent early. The head starts at `at`.
-    pub fn continue_response(&self, out: &mut Vec<u8>, at: usize) {
-        if std::mem::take(&mut self.incoming.borrow_mut().has_begun_response) {
-            half_closed::remove_status_line_prefix(out, at);
+    /// Removes the status line prefix from `out` if it was sent early. The head begins at the
+    /// offset `start`.
+    pub fn continue_response(&self, out: &mut Vec<u8>, start: usize) {
+        let has_begun = std::mem::take(&mut self.incoming.borrow_mut().has_begun_response);
+        if has_begun {
+            half_closed::remove_status_line_prefix(out, start);
         }
     }
 
@@ -193,20 +202,18 @@ impl Wire {
             return;
         }
         let incoming = &mut *self.incoming.borrow_mut();
-        let is_begun = std::mem::take(&mut incoming.has_begun_response);
-        let heads = heads
-            .strip_prefix(STATUS_LINE_PREFIX)
-            .filter(|_| is_begun)
-            .unwrap_or(heads);
+        let has_begun = std::mem::take(&mut incoming.has_begun_response);
+        let heads = match heads.strip_prefix(STATUS_LINE_PREFIX) {
+            Some(rest) if has_begun => rest,
+            _ => heads,
+        };
+
         let interims = incoming.interims.get_or_insert_default();
         if !interims.is_empty() && interims.len() + heads.len() > INTERIM_BYTES_MAX {
             return;
         }
-        if let Some(left) = incoming
-            .unsent_100
-            .take_if(|left| left.len() < CONTINUE.len())
-        {
-            interims.extend_from_slice(left);
+        if let Some(unsent) = incoming.unsent_100.take_if(|unsent| is_partly_sent(unsent)) {
+            interims.extend_from_slice(unsent);
         }
         interims.extend_from_slice(heads);
     }
@@ -218,7 +225,7 @@ impl Wire {
 
     fn poll_write_interims_of(
         &self,
-        incoming: &mut Incoming,
+        incoming: &mut ReadState,
         cx: &mut Context<'_>,
     ) -> Poll<io::Result<()>> {
         if let Some(interims) = &mut incoming.interims {
@@ -238,32 +245,41 @@ impl Wire {
     /// so the caller must poll again from time to time.
     pub fn poll_left(&self, cx: &mut Context<'_>) -> Poll<()> {
         if self.incoming.borrow().half_closed.is_none() {
-            let is_closed =
-                || half_closed::socket(&self.io.borrow()).is_some_and(Socket::is_closed_by_peer);
-            let has_ended = (self.is_body_stalled() && is_closed()) || ready!(self.poll_end(cx));
-            let incoming = &mut *self.incoming.borrow_mut();
-            if !has_ended || half_closed::socket(&self.io.borrow()).is_none() {
+            let is_closed_behind_body = self.is_body_stalled() && self.is_closed_by_peer();
+            let has_closed_cleanly = is_closed_behind_body || ready!(self.poll_end(cx));
+            let can_detect_reset = half_closed::socket(&self.io.borrow()).is_some();
+            if !has_closed_cleanly || !can_detect_reset {
                 return Poll::Ready(());
             }
-            incoming.half_closed = Some(HalfClosed::new());
-            self.watch.record_half_close();
-
-            // The client can send nothing more, so it needs no `100 Continue`.
-            incoming
-                .unsent_100
-                .take_if(|left| left.len() == CONTINUE.len());
-            if incoming.unsent_100.is_none() {
-                incoming
-                    .interims
-                    .get_or_insert_default()
-                    .extend_from_slice(STATUS_LINE_PREFIX);
-                incoming.has_begun_response = true;
-            }
+            self.probe_half_closed();
         }
-        if matches!(self.poll_write_interims(cx), Poll::Ready(Err(_))) {
+
+        if let Poll::Ready(Err(_)) = self.poll_write_interims(cx) {
             return Poll::Ready(());
         }
         self.poll_reset(cx)
+    }
+
+    /// True if the client has closed its side, even if unread data comes before the close.
+    fn is_closed_by_peer(&self) -> bool {
+        half_closed::socket(&self.io.borrow()).is_some_and(Socket::is_closed_by_peer)
+    }
+
+    /// Records that the client has closed its side, and queues the beginning of the response.
+    /// A client that has left answers these bytes with a reset.
+    fn probe_half_closed(&self) {
+        let incoming = &mut *self.incoming.borrow_mut();
+        incoming.half_closed = Some(HalfClosed::new());
+        self.watch.record_half_close();
+        if incoming.unsent_100.is_some_and(is_partly_sent) {
+            return;
+        }
+
+        // The client can send nothing more, so it needs no `100 Continue`.
+        incoming.unsent_100 = None;
+        let interims = incoming.interims.get_or_insert_default();
+        interims.extend_from_slice(STATUS_LINE_PREFIX);
+        incoming.has_begun_response = true;
     }
 
     /// Waits until the client resets the connection, if it has closed its sending side before.
@@ -313,7 +329,7 @@ impl Wire {
                 Some(Ok(frame)) => {
                     let bytes = frame.data_ref().map_or(0, Bytes::len) as u64;
                     match left.checked_sub(bytes) {
-                        Some(still) => *left = still,
+                        Some(remaining) => *left = remaining,
                         None => return Poll::Ready(false),
                     }
                 }
@@ -353,7 +369,7 @@ impl Wire {
     /// Reads available data into a buffer with room for this many bytes.
     fn poll_fill(
         &self,
-        incoming: &mut Incoming,
+        incoming: &mut ReadState,
         room: usize,
         cx: &mut Context<'_>,
     ) -> Poll<io::Result<usize>> {
@@ -371,6 +387,7 @@ impl Wire {
         if incoming.number != number {
             return Poll::Ready(Some(Err(BodyError::Short)));
         }
+
         loop {
             match incoming.decoder.decode(&mut incoming.buf) {
                 Ok(Decoded::Data(data)) => {
@@ -399,13 +416,7 @@ impl Wire {
             if incoming.is_closed {
                 return Poll::Ready(Some(Err(BodyError::Short)));
             }
-            if incoming.unsent_100.is_some() {
-                ready!(self.poll_write_interims_of(incoming, cx))?;
-                if let Some(left) = &mut incoming.unsent_100 {
-                    ready!(self.poll_write(left, cx))?;
-                }
-                incoming.unsent_100 = None;
-            }
+            ready!(self.poll_write_continue(incoming, cx))?;
 
             let room = incoming.decoder.read_room();
             let read = self.poll_fill(incoming, room, cx);
@@ -415,11 +426,28 @@ impl Wire {
                 Poll::Ready(Ok(_)) => {}
                 Poll::Ready(Err(error)) => return Poll::Ready(Some(Err(error.into()))),
                 Poll::Pending => {
-                    self.watch.wait_for_data(true, false);
+                    self.watch.wait_for_body();
                     return Poll::Pending;
                 }
             }
         }
+    }
+
+    /// Writes the `100 Continue` response, if the client waits for it, after the queued interim
+    /// responses of targets.
+    fn poll_write_continue(
+        &self,
+        incoming: &mut ReadState,
+        cx: &mut Context<'_>,
+    ) -> Poll<io::Result<()>> {
+        if incoming.unsent_100.is_some() {
+            ready!(self.poll_write_interims_of(incoming, cx))?;
+        }
+        if let Some(unsent) = &mut incoming.unsent_100 {
+            ready!(self.poll_write(unsent, cx))?;
+            incoming.unsent_100 = None;
+        }
+        Poll::Ready(Ok(()))
     }
 
     /// Writes and flushes these bytes.
@@ -436,15 +464,17 @@ impl Wire {
     }
 }
 
-impl Incoming {
+/// True if a `100 Continue` response with this unsent rest has begun, so it must be completed.
+fn is_partly_sent(unsent_100: &[u8]) -> bool {
+    unsent_100.len() < CONTINUE.len()
+}
+
+impl ReadState {
     /// Wakes this task when the request body was read.
     fn wait(&mut self, cx: &Context<'_>) {
-        if !self
-            .waiting
-            .as_ref()
-            .is_some_and(|waiting| waiting.will_wake(cx.waker()))
-        {
-            self.waiting = Some(cx.waker().clone());
+        match &mut self.waiting {
+            Some(waker) => waker.clone_from(cx.waker()),
+            None => self.waiting = Some(cx.waker().clone()),
         }
     }
 
@@ -463,7 +493,7 @@ impl Incoming {
     }
 }
 
-impl Drop for Incoming {
+impl Drop for ReadState {
     fn drop(&mut self) {
         self.release_buffer();
     }
@@ -523,12 +553,8 @@ impl Body for RequestBytes {
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.wire
-            .incoming
-            .borrow()
-            .decoder
-            .left()
-            .map_or_else(SizeHint::default, SizeHint::with_exact)
+        let remaining = self.wire.incoming.borrow().decoder.left();
+        remaining.map(SizeHint::with_exact).unwrap_or_default()
     }
 }
 

@@ -6,6 +6,10 @@ use http::{HeaderValue, Method, Version, header, request::Parts};
 
 use crate::message::{error::ErrorResponse, host};
 
+/// The maximum length of a host name (RFC 1035, section 2.3.4).
+const NAME_BYTES_MAX: usize = 255;
+const PORT_DIGITS_MAX: usize = 5;
+
 /// The host to which a request is addressed.
 pub struct RequestHost {
     /// The `Host` header as the client sent it. `None` for an HTTP/1.0 request without one.
@@ -37,10 +41,10 @@ impl LastHost {
             return Some(cached.host.clone());
         }
 
-        let text = authority
-            .to_str()
-            .ok()
-            .filter(|text| is_host(text.as_bytes()))?;
+        let text = authority.to_str().ok()?;
+        if !is_host(text.as_bytes()) {
+            return None;
+        }
         let host: Rc<str> = host::canonical(text)?.into();
         *self.0.borrow_mut() = Some(CachedHost {
             authority: authority.as_bytes().into(),
@@ -50,8 +54,12 @@ impl LastHost {
     }
 }
 
-/// Reads the host of a request (RFC 9112, section 3.2). Rejects requests that two parsers could
-/// read differently.
+/// Reads the host of a request (RFC 9112, section 3.2).
+///
+/// # Errors
+///
+/// Rejects `CONNECT`, a request target that is too long, and a host that is missing, invalid, or
+/// could be read differently by two parsers.
 pub fn read(
     head: &Parts,
     target_bytes_max: usize,
@@ -63,11 +71,11 @@ pub fn read(
         ));
     }
 
-    let target = head
+    let target_bytes = head
         .uri
         .path_and_query()
         .map_or(0, |target| target.as_str().len());
-    if target > target_bytes_max {
+    if target_bytes > target_bytes_max {
         return Err(ErrorResponse::target_too_long());
     }
 
@@ -92,17 +100,14 @@ pub fn read(
     let name = last
         .normalise(host)
         .ok_or_else(|| ErrorResponse::bad_request("The Host header is not valid"))?;
-    if let Some(named) = head.uri.authority() {
+    if let Some(authority) = head.uri.authority() {
         if !matches!(head.uri.scheme_str(), Some("http" | "https")) {
             return Err(ErrorResponse::bad_request(
                 "The scheme of the request target is not http or https",
             ));
         }
-        if !named
-            .as_str()
-            .as_bytes()
-            .eq_ignore_ascii_case(host.as_bytes())
-        {
+        let target_host = authority.as_str().as_bytes();
+        if !target_host.eq_ignore_ascii_case(host.as_bytes()) {
             return Err(ErrorResponse::bad_request(
                 "The Host header and the request target have different hosts",
             ));
@@ -118,18 +123,7 @@ pub fn read(
 /// True for a name or address with an optional port. User names, paths and anything ambiguous are
 /// invalid.
 fn is_host(host: &[u8]) -> bool {
-    let port_at = match host {
-        [b'[', ..] => host
-            .iter()
-            .position(|byte| *byte == b']')
-            .map(|end| end + 1),
-        _ => Some(
-            host.iter()
-                .position(|byte| *byte == b':')
-                .unwrap_or(host.len()),
-        ),
-    };
-    let Some((name, port)) = port_at.and_then(|at| host.split_at_checked(at)) else {
+    let Some((name, port)) = split_port(host) else {
         return false;
     };
 
@@ -143,8 +137,23 @@ fn is_host(host: &[u8]) -> bool {
     };
     let is_valid_port = match port {
         [] => true,
-        [b':', digits @ ..] => digits.len() <= 5 && digits.iter().all(u8::is_ascii_digit),
+        [b':', digits @ ..] => {
+            digits.len() <= PORT_DIGITS_MAX && digits.iter().all(u8::is_ascii_digit)
+        }
         _ => false,
     };
-    !name.is_empty() && name.len() <= 255 && is_valid_name && is_valid_port
+    (1..=NAME_BYTES_MAX).contains(&name.len()) && is_valid_name && is_valid_port
+}
+
+/// Splits a host into its name and the rest, which keeps the colon before the port. Returns `None`
+/// if the bracket of an IPv6 address is not closed.
+fn split_port(host: &[u8]) -> Option<(&[u8], &[u8])> {
+    let name_end = if host.starts_with(b"[") {
+        host.iter().position(|byte| *byte == b']')? + 1
+    } else {
+        host.iter()
+            .position(|byte| *byte == b':')
+            .unwrap_or(host.len())
+    };
+    host.split_at_checked(name_end)
 }

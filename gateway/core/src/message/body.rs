@@ -57,7 +57,7 @@ pub enum BodyError {
     Gateway(Box<ErrorResponse>),
     /// The body could not be compressed.
     #[error("can't compress the body: {0}")]
-    Encode(std::io::Error),
+    Encode(io::Error),
     /// The code that produces the body has panicked.
     #[error("the gateway has failed to produce the body")]
     Panic,
@@ -71,7 +71,8 @@ impl BodyError {
     pub fn is_cancellation(&self) -> bool {
         match self {
             Self::Http2(error) => error.reason() == Some(h2::Reason::CANCEL),
-            other => matches!(other, Self::Cancelled),
+            Self::Cancelled => true,
+            _ => false,
         }
     }
 }
@@ -99,6 +100,10 @@ pub trait BodyStream: Body<Data = Bytes, Error = BodyError> + Unpin {
     }
 
     /// Returns the complete body if it is in memory.
+    ///
+    /// # Errors
+    ///
+    /// Returns the reason why the body is not in memory.
     fn content(&self) -> Result<&Bytes, Missing> {
         Err(Missing::Larger)
     }
@@ -194,25 +199,28 @@ impl ResponseBody {
     /// Replaces a buffered body. The new body counts against the memory budget until it has been
     /// sent.
     pub fn replace(&mut self, bytes: Bytes) {
-        let mut memory = match &mut self.0 {
+        let memory = match &mut self.0 {
             Source::Full(_) => None,
             Source::Stream(body) => body.take_memory(),
         };
-        if let Some(memory) = &mut memory {
-            // If the budget can't cover a longer body, the extra bytes go uncounted.
-            let _ = memory.grow(bytes.len().saturating_sub(memory.amount()));
-        }
-        *self = match memory {
-            None => Self::full(bytes),
-            Some(memory) => Self::stream(ReplacedBody {
-                bytes: Some(bytes),
-                _memory: memory,
-            }),
+        let Some(mut memory) = memory else {
+            *self = Self::full(bytes);
+            return;
         };
+
+        // If the budget can't cover a longer body, the extra bytes go uncounted.
+        let _ = memory.grow(bytes.len().saturating_sub(memory.amount()));
+        *self = Self::stream(ReplacedBody {
+            bytes: Some(bytes),
+            _memory: memory,
+        });
     }
 
-    /// Returns the complete body if it is in memory, or the reason why [`read`](Self::read) could
-    /// not read it.
+    /// Returns the complete body if it is in memory.
+    ///
+    /// # Errors
+    ///
+    /// Returns the reason why [`read`](Self::read) could not read the body.
     pub fn content(&self) -> Result<&Bytes, Missing> {
         match &self.0 {
             Source::Full(bytes) => Ok(bytes),

@@ -30,30 +30,25 @@ impl BodyCopy {
     /// Appends as much of the next chunk as fits.
     #[cold]
     pub(crate) fn add(&self, part: &[u8]) {
-        let CopyState {
-            bytes,
-            bytes_max,
-            is_cut,
-            memory,
-        } = &mut *self.0.borrow_mut();
-        let fitting = part.len().min(*bytes_max - bytes.len());
-        let copied = if !*is_cut && memory.grow(fitting) {
-            fitting
-        } else {
-            0
-        };
-        bytes.reserve_exact(copied);
-        bytes.extend_from_slice(&part[..copied]);
-        *is_cut |= copied < part.len();
+        let state = &mut *self.0.borrow_mut();
+        if state.is_cut {
+            return;
+        }
+
+        let fitting = part.len().min(state.bytes_max - state.bytes.len());
+        let has_memory = state.memory.grow(fitting);
+        let copied = if has_memory { fitting } else { 0 };
+        state.bytes.reserve_exact(copied);
+        state.bytes.extend_from_slice(&part[..copied]);
+        state.is_cut = copied < part.len();
     }
 
     /// Returns up to `bytes_max` bytes, and whether the body is longer.
     pub(crate) fn beginning(&self, bytes_max: usize) -> (Vec<u8>, bool) {
         let CopyState { bytes, is_cut, .. } = &*self.0.borrow();
-        (
-            bytes[..bytes.len().min(bytes_max)].to_vec(),
-            *is_cut || bytes.len() > bytes_max,
-        )
+        let length = bytes.len().min(bytes_max);
+        let is_longer = *is_cut || bytes.len() > bytes_max;
+        (bytes[..length].to_vec(), is_longer)
     }
 }
 

@@ -64,7 +64,7 @@ impl RequestBody {
     pub fn own_bytes(&self) -> Option<Bytes> {
         match self {
             Self::Full(bytes) => bytes.clone(),
-            Self::Replayable(reading) => reading.own_bytes(),
+            Self::Replayable(reader) => reader.own_bytes(),
             Self::Empty | Self::Incoming(..) | Self::Changed(_) => None,
         }
     }
@@ -74,7 +74,7 @@ impl RequestBody {
         match self {
             Self::Empty | Self::Full(_) => None,
             Self::Incoming(_, progress) => Some(progress.clone()),
-            Self::Replayable(reading) => reading.progress(),
+            Self::Replayable(reader) => reader.progress(),
             Self::Changed(body) => body.source().progress(),
         }
     }
@@ -87,68 +87,10 @@ impl Body for RequestBody {
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> FramePoll {
         match self.get_mut() {
             Self::Empty => Poll::Ready(None),
-            Self::Replayable(reading) => Pin::new(reading).poll_frame(cx),
-            Self::Changed(body) => {
-                let frame = ready!(Pin::new(&mut **body).poll_frame(cx));
-                // If the source has failed, it has already marked the body as broken.
-                if let (Some(Err(error)), Some(progress)) = (&frame, body.source().progress())
-                    && !progress.is_broken()
-                {
-                    progress.reject(ErrorResponse::bad_request(format!(
-                        "The request is refused: {error}."
-                    )));
-                }
-                Poll::Ready(frame)
-            }
+            Self::Replayable(reader) => Pin::new(reader).poll_frame(cx),
+            Self::Changed(body) => poll_changed(&mut **body, cx),
             Self::Full(bytes) => Poll::Ready(bytes.take().map(|bytes| Ok(Frame::data(bytes)))),
-            Self::Incoming(_, progress) if progress.is_broken() => {
-                Poll::Ready(Some(Err(BodyError::Short)))
-            }
-            Self::Incoming(body, progress) => {
-                let Poll::Ready(mut frame) = Pin::new(&mut *body).poll_frame(cx) else {
-                    progress.unread_since.set(CoarseInstant::ZERO);
-                    progress.waited_until.set(CoarseInstant::NEVER);
-                    if let Some(stream) = progress.stream.get() {
-                        stream.wait_for_body();
-                    }
-                    return Poll::Pending;
-                };
-                progress.record_movement();
-                progress.unread_since.set(timer::now());
-                progress
-                    .waited_until
-                    .update(|until| until.min(timer::now()));
-                progress
-                    .is_broken
-                    .set(frame.as_ref().is_some_and(Result::is_err));
-                if let Some(Err(BodyError::Gateway(error))) = &frame {
-                    progress.reject(ErrorResponse::clone(error));
-                }
-                if let Some(Ok(frame)) = &mut frame {
-                    let more = frame.data_ref().map_or(0, Bytes::len);
-                    progress.bytes.set(progress.bytes.get() + more as u64);
-                    if let Some(stream) = progress.stream.get() {
-                        stream.record_received(more);
-                    }
-                    if let Some(copy) = progress.copy.get()
-                        && let Some(data) = frame.data_ref()
-                    {
-                        copy.add(data);
-                    }
-                    if progress.exceeded().is_some() {
-                        progress.is_broken.set(true);
-                        return Poll::Ready(Some(Err(BodyError::TooLarge)));
-                    }
-                    if let Some(trailers) = frame.trailers_mut() {
-                        progress.clean(trailers);
-                    }
-                }
-
-                if frame.is_none() || body.is_end_stream() {
-                    progress.end();
-                }
-                Poll::Ready(frame)
-            }
+            Self::Incoming(body, progress) => poll_incoming(body, progress, cx),
         }
     }
 
@@ -156,7 +98,7 @@ impl Body for RequestBody {
         match self {
             Self::Empty => true,
             Self::Incoming(body, progress) => !progress.is_broken() && body.is_end_stream(),
-            Self::Replayable(reading) => reading.is_end_stream(),
+            Self::Replayable(reader) => reader.is_end_stream(),
             Self::Changed(body) => body.is_end_stream(),
             Self::Full(bytes) => bytes.is_none(),
         }
@@ -166,11 +108,91 @@ impl Body for RequestBody {
         match self {
             Self::Empty => SizeHint::with_exact(0),
             Self::Incoming(body, _) => body.size_hint(),
-            Self::Replayable(reading) => reading.size_hint(),
+            Self::Replayable(reader) => reader.size_hint(),
             Self::Changed(body) => body.size_hint(),
             Self::Full(bytes) => {
                 SizeHint::with_exact(bytes.as_ref().map_or(0, |bytes| bytes.len() as u64))
             }
+        }
+    }
+}
+
+/// Polls a changed body. If a filter fails, the request is rejected with the filter's error.
+fn poll_changed(body: &mut dyn ChangedBody, cx: &mut Context<'_>) -> FramePoll {
+    let frame = ready!(Pin::new(&mut *body).poll_frame(cx));
+    // If the source has failed, it has already marked the body as broken.
+    if let Some(Err(error)) = &frame
+        && let Some(progress) = body.source().progress()
+        && !progress.is_broken()
+    {
+        let text = format!("The request is refused: {error}.");
+        progress.reject(ErrorResponse::bad_request(text));
+    }
+    Poll::Ready(frame)
+}
+
+/// Polls the client's body, records its progress, and enforces its maximum size.
+fn poll_incoming(body: &mut Incoming, progress: &Progress, cx: &mut Context<'_>) -> FramePoll {
+    if progress.is_broken() {
+        return Poll::Ready(Some(Err(BodyError::Short)));
+    }
+
+    let Poll::Ready(mut frame) = Pin::new(&mut *body).poll_frame(cx) else {
+        progress.begin_wait();
+        return Poll::Pending;
+    };
+    progress.end_wait();
+    progress.is_broken.set(matches!(frame, Some(Err(_))));
+
+    match &mut frame {
+        Some(Ok(frame)) => {
+            progress.record_frame(frame);
+            if progress.exceeded().is_some() {
+                progress.is_broken.set(true);
+                return Poll::Ready(Some(Err(BodyError::TooLarge)));
+            }
+            if let Some(trailers) = frame.trailers_mut() {
+                progress.clean(trailers);
+            }
+        }
+        Some(Err(BodyError::Gateway(error))) => progress.reject(ErrorResponse::clone(error)),
+        Some(Err(_)) | None => {}
+    }
+
+    if frame.is_none() || body.is_end_stream() {
+        progress.end();
+    }
+    Poll::Ready(frame)
+}
+
+impl Progress {
+    /// Records that the gateway waits for the client.
+    fn begin_wait(&self) {
+        self.unread_since.set(CoarseInstant::ZERO);
+        self.waited_until.set(CoarseInstant::NEVER);
+        if let Some(stream) = self.stream.get() {
+            stream.wait_for_body();
+        }
+    }
+
+    /// Records that the client has sent something, so the gateway now waits for the target.
+    fn end_wait(&self) {
+        self.record_movement();
+        self.unread_since.set(timer::now());
+        self.waited_until.update(|until| until.min(timer::now()));
+    }
+
+    /// Counts the data of a frame, and copies it for taps.
+    fn record_frame(&self, frame: &Frame<Bytes>) {
+        let length = frame.data_ref().map_or(0, Bytes::len);
+        self.bytes.update(|bytes| bytes + length as u64);
+        if let Some(stream) = self.stream.get() {
+            stream.record_received(length);
+        }
+        if let Some(copy) = self.copy.get()
+            && let Some(data) = frame.data_ref()
+        {
+            copy.add(data);
         }
     }
 }
