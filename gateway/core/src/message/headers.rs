@@ -103,15 +103,14 @@ pub fn clean_request_into(
     trust: Trust,
     removed: &mut Vec<(HeaderName, HeaderValue)>,
 ) -> HopInfo {
-    let mut hop = false;
-    let mut found = HopInfo::default();
+    let mut has_hop_by_hop = false;
+    let mut info = HopInfo::default();
     let mut has_expect = false;
     for name in headers.keys() {
         match name {
             &header::EXPECT => {
-                let known =
-                    |value: &HeaderValue| value.as_bytes().eq_ignore_ascii_case(b"100-continue");
-                found.expects_more = !headers.get_all(header::EXPECT).iter().all(known);
+                let expectations = headers.get_all(header::EXPECT);
+                info.expects_more = !expectations.iter().all(is_100_continue);
                 has_expect = true;
             }
             // Fast path for the most common headers.
@@ -126,16 +125,13 @@ pub fn clean_request_into(
             | &header::COOKIE
             | &header::REFERER
             | &header::USER_AGENT => {}
-            name if is_hop_by_hop(name) => hop = true,
+            name if is_hop_by_hop(name) => has_hop_by_hop = true,
             name if must_not_send(name.as_str(), trust) => {
-                removed.extend(
-                    headers
-                        .get_all(name)
-                        .iter()
-                        .map(|value| (name.clone(), value.clone())),
-                );
+                for value in headers.get_all(name) {
+                    removed.push((name.clone(), value.clone()));
+                }
             }
-            name => found.has_punctuation |= has_punctuation(name.as_str()),
+            name => info.has_punctuation |= has_punctuation(name.as_str()),
         }
     }
 
@@ -145,26 +141,38 @@ pub fn clean_request_into(
     for (name, _) in removed {
         headers.remove(&*name);
     }
-    if !hop {
-        return found;
+    if has_hop_by_hop {
+        let options = ConnectionOptions::from_headers(headers);
+        info.upgrade = options.has_upgrade && headers.contains_key(header::UPGRADE);
+        info.trailers = accepts_trailers(headers);
+        let is_kept = |name: &HeaderName| info.upgrade && *name == header::UPGRADE;
+        remove_hop_by_hop(headers, &options.listed, is_kept);
     }
+    info
+}
 
-    let mut has_upgrade_option = false;
-    let listed = listed_in_connection(headers, &mut has_upgrade_option);
-    let upgrade = has_upgrade_option && headers.contains_key(header::UPGRADE);
-    let trailers = headers.get_all(header::TE).iter().any(|value| {
-        value.to_str().is_ok_and(|value| {
-            value
-                .split(',')
-                .any(|token| token.trim().eq_ignore_ascii_case("trailers"))
-        })
-    });
-    remove_hop_by_hop(headers, &listed, |name| upgrade && *name == header::UPGRADE);
-    HopInfo {
-        upgrade,
-        trailers,
-        ..found
-    }
+fn is_100_continue(expectation: &HeaderValue) -> bool {
+    expectation.as_bytes().eq_ignore_ascii_case(b"100-continue")
+}
+
+/// True if `TE` contains `trailers`.
+fn accepts_trailers(headers: &HeaderMap) -> bool {
+    headers
+        .get_all(header::TE)
+        .iter()
+        .filter_map(|value| value.to_str().ok())
+        .flat_map(|value| value.split(','))
+        .any(|coding| coding.trim().eq_ignore_ascii_case("trailers"))
+}
+
+/// Returns the elements of a comma-separated list, without the white space around them. Quotes have
+/// no special meaning.
+#[inline]
+pub(crate) fn list_elements(value: &HeaderValue) -> impl Iterator<Item = &[u8]> {
+    value
+        .as_bytes()
+        .split(|byte| *byte == b',')
+        .map(<[u8]>::trim_ascii)
 }
 
 /// True for a name that can't be sent in HTTP/1.1, because it is not a token (RFC 9110, section
@@ -179,15 +187,17 @@ pub fn remove_invalid_names(headers: &mut HeaderMap) {
 }
 
 /// Headers that are not allowed in the trailers of a request (RFC 9110, section 6.5.1): they
-/// authenticate the client, or change the meaning of the request.
-const NEVER_IN_TRAILERS: [HeaderName; 14] = [
+/// authenticate the client, or change the framing, the routing or the meaning of the request.
+const NEVER_IN_TRAILERS: [HeaderName; 17] = [
     header::AUTHORIZATION,
     header::CACHE_CONTROL,
     header::CONTENT_ENCODING,
+    header::CONTENT_LENGTH,
     header::CONTENT_RANGE,
     header::CONTENT_TYPE,
     header::COOKIE,
     header::EXPECT,
+    header::HOST,
     header::IF_MATCH,
     header::IF_MODIFIED_SINCE,
     header::IF_NONE_MATCH,
@@ -195,6 +205,7 @@ const NEVER_IN_TRAILERS: [HeaderName; 14] = [
     header::IF_UNMODIFIED_SINCE,
     header::MAX_FORWARDS,
     header::RANGE,
+    header::TRAILER,
 ];
 
 /// Removes request trailers that are dangerous as headers, because some servers merge both (RFC
@@ -203,10 +214,6 @@ const NEVER_IN_TRAILERS: [HeaderName; 14] = [
 pub fn clean_trailers(trailers: &mut HeaderMap) {
     let is_removed = |name: &HeaderName| {
         is_hop_by_hop(name)
-            || matches!(
-                *name,
-                header::CONTENT_LENGTH | header::HOST | header::TRAILER
-            )
             || NEVER_IN_TRAILERS.contains(name)
             || is_method_override(name)
             || has_punctuation(name.as_str())
@@ -229,31 +236,31 @@ pub fn clean_response_trailers(trailers: &mut HeaderMap) {
 /// Removes hop-by-hop response headers, and headers that some parsers could mistake for framing
 /// headers. If `upgrade` is true, `Upgrade` stays.
 pub fn clean_response(headers: &mut HeaderMap, upgrade: bool) {
-    let mut hop = false;
-    let mut alias = false;
+    let mut has_hop_by_hop = false;
+    let mut has_framing_alias = false;
     for name in headers.keys() {
-        // Fast path for the most common headers.
-        if !matches!(
-            *name,
-            header::CONTENT_LENGTH | header::CONTENT_TYPE | header::DATE | header::SERVER
-        ) {
-            hop |= is_hop_by_hop(name);
-            alias |= is_framing_alias(name);
+        match *name {
+            // Fast path for the most common headers.
+            header::CONTENT_LENGTH | header::CONTENT_TYPE | header::DATE | header::SERVER => {}
+            _ => {
+                has_hop_by_hop |= is_hop_by_hop(name);
+                has_framing_alias |= is_framing_alias(name);
+            }
         }
     }
 
-    if alias {
+    if has_framing_alias {
         remove_where(headers, is_framing_alias);
     }
-    if !hop {
+    if !has_hop_by_hop {
         return;
     }
 
-    let listed = listed_in_connection(headers, &mut false);
+    let options = ConnectionOptions::from_headers(headers);
     let is_kept = |name: &HeaderName| {
         (upgrade && *name == header::UPGRADE) || *name == header::PROXY_AUTHENTICATE
     };
-    remove_hop_by_hop(headers, &listed, is_kept);
+    remove_hop_by_hop(headers, &options.listed, is_kept);
 }
 
 /// Removes the `listed` headers and those in [`HOP_BY_HOP`], unless they are kept.
@@ -266,40 +273,50 @@ fn remove_hop_by_hop(
         headers.remove(name);
     }
     for name in HOP_BY_HOP.iter().filter(|name| !is_kept(name)) {
+        let was_present = headers.remove(name).is_some();
         // Most messages have only `Connection`. One pass over all names is faster than the other
         // look-ups.
-        if headers.remove(name).is_some() && !headers.keys().any(is_hop_by_hop) {
+        if was_present && !headers.keys().any(is_hop_by_hop) {
             break;
         }
     }
 }
 
-/// Returns the headers that `Connection` lists for removal. Headers for framing, routing and the
-/// client's identity are never removed this way (CVE-2021-32813 and CVE-2024-45410 in Traefik).
-fn listed_in_connection(headers: &HeaderMap, upgrade: &mut bool) -> Vec<HeaderName> {
-    let mut listed = Vec::new();
-    for value in headers.get_all(header::CONNECTION) {
-        for token in value
-            .as_bytes()
-            .split(|byte| *byte == b',')
-            .map(<[u8]>::trim_ascii)
-        {
-            if token.eq_ignore_ascii_case(b"keep-alive") || token.eq_ignore_ascii_case(b"close") {
-                continue;
-            }
-            if token.eq_ignore_ascii_case(b"upgrade") {
-                *upgrade = true;
-                continue;
-            }
-            let Ok(name) = HeaderName::from_bytes(token) else {
-                continue;
-            };
-            if !is_protected(name.as_str()) && !ALIASED.contains(&name.as_str()) {
-                listed.push(name);
+/// The options in the `Connection` headers of a message.
+#[derive(Default)]
+struct ConnectionOptions {
+    /// The headers that are listed for removal. Headers for framing, routing and the client's
+    /// identity are never removed this way (CVE-2021-32813 and CVE-2024-45410 in Traefik).
+    listed: Vec<HeaderName>,
+    has_upgrade: bool,
+}
+
+impl ConnectionOptions {
+    fn from_headers(headers: &HeaderMap) -> Self {
+        let mut options = Self::default();
+        for value in headers.get_all(header::CONNECTION) {
+            for option in list_elements(value) {
+                options.add(option);
             }
         }
+        options
     }
-    listed
+
+    fn add(&mut self, option: &[u8]) {
+        if option.eq_ignore_ascii_case(b"keep-alive") || option.eq_ignore_ascii_case(b"close") {
+            return;
+        }
+        if option.eq_ignore_ascii_case(b"upgrade") {
+            self.has_upgrade = true;
+            return;
+        }
+        if let Ok(name) = HeaderName::from_bytes(option)
+            && !is_protected(name.as_str())
+            && !ALIASED.contains(&name.as_str())
+        {
+            self.listed.push(name);
+        }
+    }
 }
 
 /// Removes the headers whose names fulfil a condition.
@@ -318,7 +335,7 @@ pub fn remove_where(headers: &mut HeaderMap, is_removed: impl Fn(&HeaderName) ->
 /// `content_length`.
 fn is_framing_alias(name: &HeaderName) -> bool {
     let name = name.as_str();
-    let resembles = |want: &str| is_same_for_some(name, want) && name != want;
+    let resembles = |framing: &str| is_same_for_some(name, framing) && name != framing;
     resembles("content-length") || resembles("transfer-encoding")
 }
 
@@ -342,12 +359,8 @@ pub fn has_ambiguous_framing(headers: &HeaderMap) -> bool {
     // One pass over all headers is faster than a look-up for each name.
     for (name, value) in headers {
         if name == header::TRANSFER_ENCODING {
-            if has_encoding
-                || !value
-                    .as_bytes()
-                    .trim_ascii()
-                    .eq_ignore_ascii_case(b"chunked")
-            {
+            let coding = value.as_bytes().trim_ascii();
+            if has_encoding || !coding.eq_ignore_ascii_case(b"chunked") {
                 return true;
             }
             has_encoding = true;

@@ -1,6 +1,9 @@
 //! Normalises host names for comparisons.
 
-use std::borrow::Cow;
+use std::{borrow::Cow, net::Ipv6Addr};
+
+/// The maximum length of a DNS name in text form, without the final dot.
+const HOST_BYTES_MAX: usize = 253;
 
 /// Returns the host of an authority (`host` or `host:port`) in lower case, without port and final
 /// dot. Returns `None` if the host is invalid.
@@ -12,34 +15,40 @@ pub fn canonical(authority: &str) -> Option<Cow<'_, str>> {
     };
     let (host, port) = authority.split_at(end);
     let host = host.strip_suffix('.').unwrap_or(host);
-    let inner = host
-        .strip_prefix('[')
-        .and_then(|host| host.strip_suffix(']'));
-    let is_valid = match inner {
-        Some(inner) => inner.parse::<std::net::Ipv6Addr>().is_ok(),
-        None => {
-            // Empty labels are invalid. The router uses a leading dot internally for wildcards,
-            // such as `.example`.
-            host.bytes().all(|byte| {
-                byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.' | b'~')
-            }) && host.split('.').all(|label| !label.is_empty())
-        }
-    };
-    if host.is_empty() || host.len() > 253 || !is_valid || !is_valid_port(port) {
+    if host.len() > HOST_BYTES_MAX || !is_valid_host(host) || !is_valid_port(port) {
         return None;
     }
+
     if host.bytes().any(|byte| byte.is_ascii_uppercase()) {
         return Some(Cow::Owned(host.to_ascii_lowercase()));
     }
     Some(Cow::Borrowed(host))
 }
 
+/// True for a name, an IPv4 address, or an IPv6 address in brackets.
+fn is_valid_host(host: &str) -> bool {
+    if let Some(rest) = host.strip_prefix('[')
+        && let Some(address) = rest.strip_suffix(']')
+    {
+        return address.parse::<Ipv6Addr>().is_ok();
+    }
+
+    let is_allowed =
+        |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.' | b'~');
+    // Empty labels are invalid. The router uses a leading dot internally for wildcards, such as
+    // `.example`.
+    host.bytes().all(is_allowed) && host.split('.').all(|label| !label.is_empty())
+}
+
 /// True for an empty string, or a colon with an optional port (RFC 3986, section 3.2.3).
 fn is_valid_port(port: &str) -> bool {
-    port.strip_prefix(':').map_or(port.is_empty(), |digits| {
-        digits.is_empty()
-            || digits.bytes().all(|byte| byte.is_ascii_digit()) && digits.parse::<u16>().is_ok()
-    })
+    match port.strip_prefix(':') {
+        None => port.is_empty(),
+        Some("") => true,
+        Some(digits) => {
+            digits.bytes().all(|byte| byte.is_ascii_digit()) && digits.parse::<u16>().is_ok()
+        }
+    }
 }
 
 /// Returns a host pattern in lower case, without a final dot.

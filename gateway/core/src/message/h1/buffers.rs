@@ -40,10 +40,14 @@ pub fn make_room(buf: &mut BytesMut, bytes: usize) {
 
 /// Returns a read buffer to the pool, unless it holds data or is still shared.
 pub fn recycle_read(mut buf: BytesMut) {
-    if buf.is_empty() && buf.try_reclaim(BYTES) && buf.capacity() <= POOLED_BYTES_MAX {
-        READ.with_borrow_mut(|kept| {
-            if kept.len() < POOL_LEN_MAX {
-                kept.push(buf);
+    if !buf.is_empty() {
+        return;
+    }
+    let is_reclaimed = buf.try_reclaim(BYTES);
+    if is_reclaimed && buf.capacity() <= POOLED_BYTES_MAX {
+        READ.with_borrow_mut(|pool| {
+            if pool.len() < POOL_LEN_MAX {
+                pool.push(buf);
             }
         });
     }
@@ -60,9 +64,9 @@ pub(crate) fn take_write() -> Vec<u8> {
 pub(crate) fn recycle_write(mut out: Vec<u8>) {
     if (1..=POOLED_BYTES_MAX).contains(&out.capacity()) {
         out.clear();
-        WRITE.with_borrow_mut(|kept| {
-            if kept.len() < POOL_LEN_MAX {
-                kept.push(out);
+        WRITE.with_borrow_mut(|pool| {
+            if pool.len() < POOL_LEN_MAX {
+                pool.push(out);
             }
         });
     }
@@ -80,9 +84,9 @@ pub(crate) fn take_headers(names: usize) -> HeaderMap {
 pub fn recycle_headers(headers: &mut HeaderMap) {
     headers.clear();
     if (1..=POOLED_NAMES_MAX).contains(&headers.capacity()) {
-        HEADERS.with_borrow_mut(|kept| {
-            if kept.len() < POOL_LEN_MAX {
-                kept.push(std::mem::take(headers));
+        HEADERS.with_borrow_mut(|pool| {
+            if pool.len() < POOL_LEN_MAX {
+                pool.push(std::mem::take(headers));
             }
         });
     }

@@ -38,6 +38,16 @@ pub(crate) enum State {
     DataLf,
 }
 
+impl State {
+    /// True if the next byte counts towards [`EXTENSION_BYTES_MAX`].
+    fn is_in_extension(self) -> bool {
+        !matches!(
+            self,
+            Self::Size { .. } | Self::LineEnd | Self::DataCr | Self::DataLf
+        )
+    }
+}
+
 /// The result of parsing one byte.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Step {
@@ -77,68 +87,61 @@ impl Chunks {
     }
 
     /// Parses one byte of the framing. Returns `None` if it is invalid.
-    pub(crate) fn byte(&mut self, byte: u8) -> Option<Step> {
-        let state = self.state;
-        let byte = byte;
-        if !matches!(
-            state,
-            State::Size { .. } | State::LineEnd | State::DataCr | State::DataLf
-        ) {
+    pub(crate) fn parse_byte(&mut self, byte: u8) -> Option<Step> {
+        use State::{
+            DataCr, DataLf, Escaped, Gap, LineEnd, Name, NameGap, NameStart, Quoted, QuotedEnd,
+            Size, Token, ValueStart,
+        };
+
+        if self.state.is_in_extension() {
             self.extension_bytes += 1;
             if self.extension_bytes > EXTENSION_BYTES_MAX {
                 return None;
             }
         }
 
-        self.state = match (state, byte) {
-            (State::Gap | State::NameGap, b'\r') if self.is_lenient => State::LineEnd,
-            (State::Size { digits }, b'0'..=b'9' | b'a'..=b'f' | b'A'..=b'F')
-                if digits < SIZE_DIGITS_MAX =>
-            {
+        self.state = match (self.state, byte) {
+            (Size { digits }, _) if byte.is_ascii_hexdigit() && digits < SIZE_DIGITS_MAX => {
                 self.size = self.size << 4 | u64::from(char::from(byte).to_digit(16)?);
-                State::Size { digits: digits + 1 }
+                Size { digits: digits + 1 }
             }
-            (
-                State::Size { digits: 1.. } | State::Name | State::Token | State::QuotedEnd,
-                b'\r',
-            ) => State::LineEnd,
-            (
-                State::Size { digits: 1.. }
-                | State::Gap
-                | State::Name
-                | State::NameGap
-                | State::Token
-                | State::QuotedEnd,
-                b';',
-            ) => State::NameStart,
+
+            // Extensions: `;name`, `;name=token` or `;name="quoted"`.
+            (Size { digits: 1.. } | Gap | Name | NameGap | Token | QuotedEnd, b';') => NameStart,
+            (NameStart | Name, _) if is_token(byte) => Name,
+            (Name | NameGap, b'=') => ValueStart,
+            (ValueStart | Token, _) if is_token(byte) => Token,
+            (ValueStart, b'"') => Quoted,
+            (Quoted, b'"') => QuotedEnd,
+            (Quoted, b'\\') => Escaped,
+            (Quoted | Escaped, b'\t' | b' '..=b'~' | 0x80..) => Quoted,
+
             // Recipients must accept white space around `;` and `=` (RFC 9110, section 5.6.3).
-            (
-                State::Size { digits: 1.. } | State::Gap | State::Token | State::QuotedEnd,
-                b' ' | b'\t',
-            ) => State::Gap,
-            (State::Name | State::NameGap, b' ' | b'\t') => State::NameGap,
-            (State::NameStart | State::ValueStart, b' ' | b'\t') => state,
-            (State::Name | State::NameGap, b'=') => State::ValueStart,
-            (State::NameStart | State::Name, byte) if is_token(byte) => State::Name,
-            (State::ValueStart | State::Token, byte) if is_token(byte) => State::Token,
-            (State::ValueStart, b'"') => State::Quoted,
-            (State::Quoted, b'"') => State::QuotedEnd,
-            (State::Quoted, b'\\') => State::Escaped,
-            (State::Quoted | State::Escaped, b'\t' | b' '..=b'~' | 0x80..) => State::Quoted,
-            (State::LineEnd, b'\n') => {
-                let size = std::mem::take(&mut self.size);
-                self.state = State::Size { digits: 0 };
-                return Some(if size == 0 {
-                    Step::Last
-                } else {
-                    Step::Data(size)
-                });
-            }
-            (State::DataCr, b'\r') => State::DataLf,
-            (State::DataLf, b'\n') => State::Size { digits: 0 },
+            (Size { digits: 1.. } | Gap | Token | QuotedEnd, b' ' | b'\t') => Gap,
+            (Name | NameGap, b' ' | b'\t') => NameGap,
+            (NameStart | ValueStart, b' ' | b'\t') => self.state,
+
+            // The end of the chunk-size line.
+            (Size { digits: 1.. } | Name | Token | QuotedEnd, b'\r') => LineEnd,
+            (Gap | NameGap, b'\r') if self.is_lenient => LineEnd,
+            (LineEnd, b'\n') => return Some(self.end_line()),
+
+            // The end of the chunk data.
+            (DataCr, b'\r') => DataLf,
+            (DataLf, b'\n') => Size { digits: 0 },
+
             _ => return None,
         };
         Some(Step::Line)
+    }
+
+    /// Ends a chunk-size line, and returns the part of the body that follows.
+    fn end_line(&mut self) -> Step {
+        self.state = State::Size { digits: 0 };
+        match std::mem::take(&mut self.size) {
+            0 => Step::Last,
+            size => Step::Data(size),
+        }
     }
 }
 
@@ -156,7 +159,7 @@ mod tests {
         let mut chunks = Chunks::new(false);
         format!("5{extension}\r\n")
             .bytes()
-            .try_fold(Step::Line, |_, byte| chunks.byte(byte))
+            .try_fold(Step::Line, |_, byte| chunks.parse_byte(byte))
     }
 
     #[test]
@@ -206,7 +209,7 @@ mod tests {
         let steps = |text: &str| {
             let mut chunks = Chunks::new(true);
             text.bytes()
-                .try_fold(Step::Line, |_, byte| chunks.byte(byte))
+                .try_fold(Step::Line, |_, byte| chunks.parse_byte(byte))
         };
         for text in ["5  \r\n", "0005\t\r\n", "5;a=b \r\n"] {
             assert_eq!(steps(text), Some(Step::Data(5)), "{text:?}");
@@ -221,7 +224,7 @@ mod tests {
         let size = |text: &str| {
             let mut chunks = Chunks::new(false);
             text.bytes()
-                .try_fold(Step::Line, |_, byte| chunks.byte(byte))
+                .try_fold(Step::Line, |_, byte| chunks.parse_byte(byte))
         };
         assert_eq!(size("0\r\n"), Some(Step::Last));
         assert_eq!(size("000\r\n"), Some(Step::Last));

@@ -9,21 +9,31 @@ use crate::support::timer;
 /// How long a formatted date is cached (RFC 9110, section 6.6.1, allows an approximation).
 const CACHE_MS: u64 = 500;
 
+struct CachedDate {
+    value: HeaderValue,
+    /// The coarse time at which the date was formatted.
+    formatted_at_ms: u64,
+}
+
 thread_local! {
-    /// The date, and the coarse time at which it was formatted.
-    static DATE: RefCell<(HeaderValue, u64)> = const { RefCell::new((HeaderValue::from_static(""), 0)) };
+    static DATE: RefCell<CachedDate> = const {
+        RefCell::new(CachedDate {
+            value: HeaderValue::from_static(""),
+            formatted_at_ms: 0,
+        })
+    };
 }
 
 fn with_date<T>(read: impl FnOnce(&HeaderValue) -> T) -> T {
-    DATE.with_borrow_mut(|(date, at_ms)| {
+    DATE.with_borrow_mut(|date| {
         let now_ms = timer::now_ms();
-        if (date.is_empty() || now_ms.saturating_sub(*at_ms) > CACHE_MS)
-            && let Ok(now) = httpdate::fmt_http_date(SystemTime::now()).try_into()
-        {
-            *date = now;
-            *at_ms = now_ms;
+        let age_ms = now_ms.saturating_sub(date.formatted_at_ms);
+        let is_stale = date.value.is_empty() || age_ms > CACHE_MS;
+        if is_stale && let Ok(now) = httpdate::fmt_http_date(SystemTime::now()).try_into() {
+            date.value = now;
+            date.formatted_at_ms = now_ms;
         }
-        read(date)
+        read(&date.value)
     })
 }
 

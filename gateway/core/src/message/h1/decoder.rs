@@ -81,12 +81,10 @@ impl Decoder {
     }
 
     fn new_chunked(trailer_bytes_max: usize, is_lenient: bool) -> Self {
-        let chunks = Chunks::new(is_lenient);
-        let trailers = Lines::default();
         Self::Chunked(Box::new(Chunked {
             part: Part::Line,
-            chunks,
-            trailers,
+            chunks: Chunks::new(is_lenient),
+            trailers: Lines::default(),
             trailer_bytes_max,
         }))
     }
@@ -120,6 +118,10 @@ impl Decoder {
     }
 
     /// Removes the next part of the body from `buf`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a chunk is invalid, or if the trailers are invalid or too large.
     pub fn decode(&mut self, buf: &mut BytesMut) -> Result<Decoded, ParseError> {
         match self {
             Self::Length(0) => Ok(Decoded::End),
@@ -131,7 +133,7 @@ impl Decoder {
     }
 }
 
-/// Removes up to `left` bytes from `buf`.
+/// Removes up to `left` bytes from `buf`, and subtracts their number from `left`.
 fn take(buf: &mut BytesMut, left: &mut u64) -> Bytes {
     let taken = usize::try_from(*left).unwrap_or(usize::MAX).min(buf.len());
     *left -= taken as u64;
@@ -143,7 +145,7 @@ impl Chunked {
         loop {
             match &mut self.part {
                 Part::End => return Ok(Decoded::End),
-                Part::Trailers => return self.trailers(buf),
+                Part::Trailers => return self.decode_trailers(buf),
                 _ if buf.is_empty() => return Ok(Decoded::More),
                 Part::Data(left) => {
                     let data = take(buf, left);
@@ -154,7 +156,7 @@ impl Chunked {
                     return Ok(Decoded::Data(data));
                 }
                 Part::Line => {
-                    self.part = match self.chunks.byte(buf[0]) {
+                    self.part = match self.chunks.parse_byte(buf[0]) {
                         Some(Step::Line) => Part::Line,
                         Some(Step::Data(size)) => Part::Data(size),
                         Some(Step::Last) => Part::Trailers,
@@ -166,19 +168,21 @@ impl Chunked {
         }
     }
 
-    fn trailers(&mut self, buf: &mut BytesMut) -> Result<Decoded, ParseError> {
+    fn decode_trailers(&mut self, buf: &mut BytesMut) -> Result<Decoded, ParseError> {
         let end = self
             .trailers
             .scan(buf, self.trailer_bytes_max, TRAILERS_MAX)?;
         let Some(end) = end else {
             return Ok(Decoded::More);
         };
+
         self.part = Part::End;
         if self.trailers.count() == 0 {
             buf.advance(end);
             return Ok(Decoded::End);
         }
-        fields::read_trailers(&buf.split_to(end).freeze(), &self.trailers).map(Decoded::Trailers)
+        let trailers = buf.split_to(end).freeze();
+        fields::read_trailers(&trailers, &self.trailers).map(Decoded::Trailers)
     }
 }
 

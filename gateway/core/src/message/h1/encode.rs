@@ -31,7 +31,7 @@ pub enum Persistence {
     Close,
 }
 
-fn status_line(out: &mut Vec<u8>, status: StatusCode) {
+fn write_status_line(out: &mut Vec<u8>, status: StatusCode) {
     out.extend_from_slice(b"HTTP/1.1 ");
     out.extend_from_slice(status.as_str().as_bytes());
     out.push(b' ');
@@ -47,48 +47,45 @@ pub fn response(
     headers: &HeaderMap,
     framing: Framing,
     persistence: Persistence,
-    length: Option<u64>,
+    mut length: Option<u64>,
 ) {
     if status == StatusCode::OK {
         out.extend_from_slice(b"HTTP/1.1 200 OK\r\n");
     } else {
-        status_line(out, status);
+        write_status_line(out, status);
     }
 
+    // A response to HEAD, for example, announces the length of a body that it does not have.
+    let keeps_length =
+        framing == Framing::None && status != StatusCode::NO_CONTENT && !status.is_informational();
     let mut has_date = false;
-    let mut upgrades = false;
-    let mut length = length;
+    let mut offers_upgrade = false;
     for (name, value) in headers {
         match *name {
+            header::CONTENT_LENGTH if keeps_length => length = None,
             // The actual framing is written below.
-            header::CONTENT_LENGTH
-                if framing != Framing::None
-                    || status == StatusCode::NO_CONTENT
-                    || status.is_informational() =>
-            {
-                continue;
-            }
-            header::CONTENT_LENGTH => length = None,
-            header::TRANSFER_ENCODING => continue,
+            header::CONTENT_LENGTH | header::TRANSFER_ENCODING => continue,
             header::CONNECTION if persistence == Persistence::Close => {
-                upgrades |= value == "upgrade";
+                offers_upgrade |= value == "upgrade";
                 continue;
             }
             header::DATE => has_date = true,
             _ => {}
         }
-        field(out, name, value.as_bytes());
+        write_field(out, name, value.as_bytes());
     }
 
     if !has_date {
         date::write(out);
     }
-    body(out, length.map_or(framing, Framing::Length));
+    write_framing(out, length.map_or(framing, Framing::Length));
     match persistence {
         Persistence::Implied => {}
         Persistence::KeepAlive => out.extend_from_slice(b"connection: keep-alive\r\n"),
         // In one line, because some clients read only the first `Connection` header.
-        Persistence::Close if upgrades => out.extend_from_slice(b"connection: close, upgrade\r\n"),
+        Persistence::Close if offers_upgrade => {
+            out.extend_from_slice(b"connection: close, upgrade\r\n")
+        }
         Persistence::Close => out.extend_from_slice(b"connection: close\r\n"),
     }
     out.extend_from_slice(b"\r\n");
@@ -97,10 +94,10 @@ pub fn response(
 /// Writes the head of an interim response, which has no body (RFC 9110, section 8.6; RFC 9112,
 /// section 6.1).
 pub fn interim(out: &mut Vec<u8>, status: StatusCode, headers: &HeaderMap) {
-    status_line(out, status);
+    write_status_line(out, status);
     for (name, value) in headers {
         if !matches!(*name, header::CONTENT_LENGTH | header::TRANSFER_ENCODING) {
-            field(out, name, value.as_bytes());
+            write_field(out, name, value.as_bytes());
         }
     }
     out.extend_from_slice(b"\r\n");
@@ -116,13 +113,10 @@ pub fn request(
     authority: &str,
     framing: Framing,
 ) {
+    let target = uri.path_and_query().map_or("/", |target| target.as_str());
     out.extend_from_slice(method.as_str().as_bytes());
     out.push(b' ');
-    out.extend_from_slice(
-        uri.path_and_query()
-            .map_or("/", |target| target.as_str())
-            .as_bytes(),
-    );
+    out.extend_from_slice(target.as_bytes());
     out.extend_from_slice(b" HTTP/1.1\r\n");
 
     let mut has_host = false;
@@ -133,21 +127,32 @@ pub fn request(
             header::HOST => has_host = true,
             _ => {}
         }
-        field(out, name, value.as_bytes());
+        write_field(out, name, value.as_bytes());
     }
 
     if !has_host {
-        field(out, &header::HOST, authority.as_bytes());
+        write_field(out, &header::HOST, authority.as_bytes());
     }
-    body(out, framing);
+    write_framing(out, framing);
     out.extend_from_slice(b"\r\n");
 }
 
 /// Converts the header names of a complete head to title case (`Content-Length`), for legacy
 /// software that compares them case-sensitively. A body after the head stays unchanged.
 pub fn to_title_case(head: &mut [u8]) {
-    /// Names whose usual spelling is not plain title case.
-    const OTHERS: [&[u8]; 7] = [
+    let header_lines = head
+        .split_mut(|byte| *byte == b'\n')
+        .skip(1)
+        .take_while(|line| **line != *b"\r");
+    for line in header_lines {
+        let colon = line.iter().position(|byte| *byte == b':').unwrap_or(0);
+        name_to_title_case(&mut line[..colon]);
+    }
+}
+
+fn name_to_title_case(name: &mut [u8]) {
+    /// Names whose usual spelling is not plain title case. A final hyphen marks a prefix.
+    const IRREGULAR: [&[u8]; 7] = [
         b"ETag",
         b"TE",
         b"WWW-Authenticate",
@@ -156,34 +161,26 @@ pub fn to_title_case(head: &mut [u8]) {
         b"SOAPAction",
         b"X-XSS-Protection",
     ];
-    for line in head
-        .split_mut(|byte| *byte == b'\n')
-        .skip(1)
-        .take_while(|line| **line != *b"\r")
-    {
-        let colon = line.iter().position(|byte| *byte == b':').unwrap_or(0);
-        let name = &mut line[..colon];
-        let mut is_first = true;
-        for byte in name.iter_mut() {
-            if is_first {
-                byte.make_ascii_uppercase();
-            }
-            is_first = *byte == b'-';
-        }
 
-        let is_usual = |usual: &&&[u8]| {
-            (usual.len() == name.len() || usual.ends_with(b"-"))
-                && name
-                    .get(..usual.len())
-                    .is_some_and(|name| name.eq_ignore_ascii_case(usual))
-        };
-        if let Some(usual) = OTHERS.iter().find(is_usual) {
-            name[..usual.len()].copy_from_slice(usual);
+    for word in name.split_mut(|byte| *byte == b'-') {
+        if let Some(first) = word.first_mut() {
+            first.make_ascii_uppercase();
+        }
+    }
+
+    for spelling in IRREGULAR {
+        let can_match = spelling.len() == name.len() || spelling.ends_with(b"-");
+        if can_match
+            && let Some(start) = name.get_mut(..spelling.len())
+            && start.eq_ignore_ascii_case(spelling)
+        {
+            start.copy_from_slice(spelling);
+            return;
         }
     }
 }
 
-fn field(out: &mut Vec<u8>, name: &HeaderName, value: &[u8]) {
+fn write_field(out: &mut Vec<u8>, name: &HeaderName, value: &[u8]) {
     let name = name.as_str().as_bytes();
     out.reserve(name.len() + value.len() + 4);
     out.extend_from_slice(name);
@@ -192,7 +189,7 @@ fn field(out: &mut Vec<u8>, name: &HeaderName, value: &[u8]) {
     out.extend_from_slice(b"\r\n");
 }
 
-fn body(out: &mut Vec<u8>, framing: Framing) {
+fn write_framing(out: &mut Vec<u8>, framing: Framing) {
     match framing {
         Framing::None | Framing::Close => {}
         Framing::Length(length) => {
@@ -207,26 +204,26 @@ fn body(out: &mut Vec<u8>, framing: Framing) {
 /// Writes a chunk-size line.
 pub(crate) fn chunk(out: &mut Vec<u8>, length: usize) {
     let mut digits = [0; 16];
-    let mut at = digits.len();
+    let mut start = digits.len();
     let mut left = length;
     loop {
-        at -= 1;
-        digits[at] = b"0123456789abcdef"[left & 15];
+        start -= 1;
+        digits[start] = b"0123456789abcdef"[left & 15];
         left >>= 4;
         if left == 0 {
             break;
         }
     }
-    out.extend_from_slice(&digits[at..]);
+    out.extend_from_slice(&digits[start..]);
     out.extend_from_slice(b"\r\n");
 }
 
 /// Writes the last chunk and the trailers.
 pub(crate) fn trailers(out: &mut Vec<u8>, trailers: &HeaderMap) {
     out.extend_from_slice(b"0\r\n");
-    trailers
-        .iter()
-        .for_each(|(name, value)| field(out, name, value.as_bytes()));
+    for (name, value) in trailers {
+        write_field(out, name, value.as_bytes());
+    }
     out.extend_from_slice(b"\r\n");
 }
 

@@ -1,11 +1,16 @@
 //! Parses the header lines and trailers of a message (RFC 9112, section 5).
 
+use std::ops::Range;
+
 use bytes::Bytes;
-use http::{HeaderMap, HeaderName, HeaderValue, header};
+use http::{HeaderMap, HeaderName, HeaderValue, Version, header};
 use memchr::memchr;
 
 use super::{ParseError, buffers, lines::Lines};
-use crate::message::header_map::{self, AppendLine};
+use crate::message::{
+    header_map::{self, AppendLine},
+    headers::list_elements,
+};
 
 /// The maximum number of digits of `Content-Length`. Real lengths have far fewer, and this many
 /// can't overflow.
@@ -28,6 +33,13 @@ pub(crate) struct Framing {
     pub(crate) trailers: bool,
 }
 
+impl Framing {
+    /// True if the sender keeps the connection open after this message (RFC 9112, section 9.3).
+    pub(crate) fn allows_keep_alive(&self, version: Version) -> bool {
+        !self.close && (version == Version::HTTP_11 || self.keep_alive)
+    }
+}
+
 /// Parses the lines of `head` after the first `skip`. The map has room for `more` additional
 /// headers.
 pub(crate) fn read(
@@ -39,8 +51,8 @@ pub(crate) fn read(
     let mut headers = buffers::take_headers(lines.count().saturating_sub(skip) + more);
     let mut framing = Framing::default();
     for bounds in lines.bounds().skip(skip) {
-        let (name, value) = line(head, bounds)?;
-        apply(&name, &value, &mut framing)?;
+        let (name, value) = parse_line(head, bounds)?;
+        update_framing(&name, &value, &mut framing)?;
         headers.append_line(name, value);
     }
     if framing.chunked && framing.length.is_some() {
@@ -53,28 +65,27 @@ pub(crate) fn read(
 pub(crate) fn read_trailers(trailers: &Bytes, lines: &Lines) -> Result<HeaderMap, ParseError> {
     let mut map = header_map::with_capacity(lines.count());
     for bounds in lines.bounds() {
-        let (name, value) = line(trailers, bounds)?;
+        let (name, value) = parse_line(trailers, bounds)?;
         map.append_line(name, value);
     }
     Ok(map)
 }
 
 /// Parses the name and the value of a line.
-fn line(
-    head: &Bytes,
-    (begin, end): (usize, usize),
-) -> Result<(HeaderName, HeaderValue), ParseError> {
-    let line = &head[begin..end];
+fn parse_line(head: &Bytes, bounds: Range<usize>) -> Result<(HeaderName, HeaderValue), ParseError> {
+    let start = bounds.start;
+    let line = &head[bounds];
     let colon = memchr(b':', line).ok_or_else(|| invalid_name_error(line))?;
-    let name = header_name(&line[..colon])?;
-    let (from, to) = trimmed(line, colon + 1);
-    let value = HeaderValue::from_maybe_shared(head.slice(begin + from..begin + to))
-        .map_err(|_| ParseError::Syntax)?;
+    let name = parse_name(&line[..colon])?;
+
+    let trimmed = trim_value(line, colon + 1);
+    let bytes = head.slice(start + trimmed.start..start + trimmed.end);
+    let value = HeaderValue::from_maybe_shared(bytes).map_err(|_| ParseError::Syntax)?;
     Ok((name, value))
 }
 
 /// Parses a name. The most common names need no conversion to lower case and no validation.
-fn header_name(text: &[u8]) -> Result<HeaderName, ParseError> {
+fn parse_name(text: &[u8]) -> Result<HeaderName, ParseError> {
     Ok(match text {
         b"Accept" => header::ACCEPT,
         b"Accept-Encoding" => header::ACCEPT_ENCODING,
@@ -91,8 +102,7 @@ fn header_name(text: &[u8]) -> Result<HeaderName, ParseError> {
 
 /// Returns the error for an invalid header name.
 fn invalid_name_error(name: &[u8]) -> ParseError {
-    let space = |byte: Option<&u8>| matches!(byte, Some(b' ' | b'\t'));
-    if space(name.first()) || space(name.last()) {
+    if matches!(name, [b' ' | b'\t', ..] | [.., b' ' | b'\t']) {
         ParseError::WhiteSpace
     } else {
         ParseError::Syntax
@@ -101,25 +111,30 @@ fn invalid_name_error(name: &[u8]) -> ParseError {
 
 /// Returns the bounds of a value without the optional white space at both ends: spaces and tabs
 /// (RFC 9110, section 5.6.3).
-fn trimmed(line: &[u8], mut from: usize) -> (usize, usize) {
-    let mut to = line.len();
-    while from < to && matches!(line[from], b' ' | b'\t') {
-        from += 1;
+fn trim_value(line: &[u8], mut start: usize) -> Range<usize> {
+    let mut end = line.len();
+    while start < end && matches!(line[start], b' ' | b'\t') {
+        start += 1;
     }
-    while from < to && matches!(line[to - 1], b' ' | b'\t') {
-        to -= 1;
+    while start < end && matches!(line[end - 1], b' ' | b'\t') {
+        end -= 1;
     }
-    (from, to)
+    start..end
 }
 
 /// Evaluates a header that controls the message itself.
-fn apply(name: &HeaderName, value: &HeaderValue, framing: &mut Framing) -> Result<(), ParseError> {
+fn update_framing(
+    name: &HeaderName,
+    value: &HeaderValue,
+    framing: &mut Framing,
+) -> Result<(), ParseError> {
     match *name {
         header::CONTENT_LENGTH => {
-            let length = content_length(value.as_bytes()).ok_or(ParseError::ContentLength)?;
-            if framing.length.replace(length).is_some() {
+            let length = parse_content_length(value.as_bytes()).ok_or(ParseError::ContentLength)?;
+            if framing.length.is_some() {
                 return Err(ParseError::ContentLength);
             }
+            framing.length = Some(length);
         }
         header::TRANSFER_ENCODING => {
             if framing.chunked || !value.as_bytes().eq_ignore_ascii_case(b"chunked") {
@@ -128,20 +143,13 @@ fn apply(name: &HeaderName, value: &HeaderValue, framing: &mut Framing) -> Resul
             framing.chunked = true;
         }
         header::CONNECTION => {
-            for option in value
-                .as_bytes()
-                .split(|byte| *byte == b',')
-                .map(<[u8]>::trim_ascii)
-            {
+            for option in list_elements(value) {
                 framing.close |= option.eq_ignore_ascii_case(b"close");
                 framing.keep_alive |= option.eq_ignore_ascii_case(b"keep-alive");
             }
         }
         header::TE => {
-            let mut codings = value
-                .as_bytes()
-                .split(|byte| *byte == b',')
-                .map(<[u8]>::trim_ascii);
+            let mut codings = list_elements(value);
             framing.trailers |= codings.any(|coding| coding.eq_ignore_ascii_case(b"trailers"));
         }
         header::EXPECT => framing.expects |= value.as_bytes().eq_ignore_ascii_case(b"100-continue"),
@@ -151,18 +159,19 @@ fn apply(name: &HeaderName, value: &HeaderValue, framing: &mut Framing) -> Resul
 }
 
 /// Parses one or more digits and nothing else (RFC 9112, section 6.3).
-fn content_length(value: &[u8]) -> Option<u64> {
-    let is_valid = !value.is_empty()
-        && value.len() <= LENGTH_DIGITS_MAX
-        && value.iter().all(u8::is_ascii_digit);
-    if !is_valid {
+fn parse_content_length(value: &[u8]) -> Option<u64> {
+    if value.is_empty() || value.len() > LENGTH_DIGITS_MAX {
         return None;
     }
-    Some(
-        value
-            .iter()
-            .fold(0, |length, digit| length * 10 + u64::from(digit - b'0')),
-    )
+
+    let mut length = 0;
+    for digit in value {
+        if !digit.is_ascii_digit() {
+            return None;
+        }
+        length = length * 10 + u64::from(digit - b'0');
+    }
+    Some(length)
 }
 
 #[cfg(test)]
@@ -196,7 +205,7 @@ mod tests {
         for name in names.split(' ') {
             for text in [name.to_owned(), name.to_uppercase(), format!("{name}s")] {
                 assert_eq!(
-                    header_name(text.as_bytes()).unwrap().as_str(),
+                    parse_name(text.as_bytes()).unwrap().as_str(),
                     text.to_lowercase()
                 );
             }

@@ -172,13 +172,13 @@ impl Drop for WithFirstBytes {
 impl WithFirstBytes {
     /// Creates a stream that returns `first` before it reads from `io`.
     pub fn new(first: BytesMut, io: Io) -> Self {
-        let mut rewound = Self {
+        let mut stream = Self {
             first,
             io,
             is_shut_down: false,
         };
-        rewound.release_buffer();
-        rewound
+        stream.release_buffer();
+        stream
     }
 
     /// Returns the buffer to the pool when it is empty.

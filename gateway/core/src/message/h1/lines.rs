@@ -4,6 +4,8 @@
 //! to accept a single LF as the end of a line. This gateway rejects it, because two parsers could
 //! then see different messages (request smuggling).
 
+use std::ops::Range;
+
 use memchr::memchr2;
 use smallvec::SmallVec;
 
@@ -17,7 +19,7 @@ pub struct Lines {
     /// The beginning of the current line.
     begin: usize,
     /// The position at which the search continues.
-    at: usize,
+    cursor: usize,
 }
 
 impl Lines {
@@ -31,6 +33,7 @@ impl Lines {
         bytes_max: usize,
         lines_max: usize,
     ) -> Result<Option<usize>, ParseError> {
+        // One more byte than allowed shows that the head is too large.
         let head = &head[..head.len().min(bytes_max.saturating_add(1))];
         let end = self.find_end(head, lines_max)?;
         if end.unwrap_or(head.len()) > bytes_max {
@@ -41,35 +44,37 @@ impl Lines {
     }
 
     fn find_end(&mut self, head: &[u8], lines_max: usize) -> Result<Option<usize>, ParseError> {
-        while let Some(found) = head
-            .get(self.at..)
-            .and_then(|rest| memchr2(b'\r', b'\n', rest))
+        while let Some(rest) = head.get(self.cursor..)
+            && let Some(offset) = memchr2(b'\r', b'\n', rest)
         {
-            let cr = self.at + found;
+            let cr = self.cursor + offset;
             if head[cr] == b'\n' {
                 return Err(ParseError::LineEnd);
             }
             match head.get(cr + 1) {
                 None => {
-                    self.at = cr;
+                    // The next scan looks at this CR again, when the following byte has arrived.
+                    self.cursor = cr;
                     return Ok(None);
                 }
                 Some(b'\n') => {}
                 Some(_) => return Err(ParseError::LineEnd),
             }
 
-            self.at = cr + 2;
-            if cr == self.begin {
-                return Ok(Some(self.at));
+            self.cursor = cr + 2;
+            let is_empty_line = cr == self.begin;
+            if is_empty_line {
+                return Ok(Some(self.cursor));
             }
             if self.ends.len() >= lines_max {
                 return Err(ParseError::HeadersTooMany);
             }
-            self.ends
-                .push(u32::try_from(cr).map_err(|_| ParseError::HeadTooLarge)?);
-            self.begin = self.at;
+            let end = u32::try_from(cr).map_err(|_| ParseError::HeadTooLarge)?;
+            self.ends.push(end);
+            self.begin = self.cursor;
         }
-        self.at = head.len();
+
+        self.cursor = head.len();
         Ok(None)
     }
 
@@ -79,11 +84,11 @@ impl Lines {
     }
 
     /// Returns the bounds of each line, without CR LF.
-    pub(crate) fn bounds(&self) -> impl Iterator<Item = (usize, usize)> {
+    pub(crate) fn bounds(&self) -> impl Iterator<Item = Range<usize>> {
         let mut begin = 0;
         self.ends.iter().map(move |end| {
             let end = *end as usize;
-            let line = (begin, end);
+            let line = begin..end;
             begin = end + 2;
             line
         })
@@ -93,7 +98,7 @@ impl Lines {
     pub(crate) fn clear(&mut self) {
         self.ends.clear();
         self.begin = 0;
-        self.at = 0;
+        self.cursor = 0;
     }
 }
 
@@ -108,15 +113,7 @@ mod tests {
     fn lines(text: &[u8]) -> Result<Parsed<'_>, ParseError> {
         let mut lines = Lines::default();
         let end = lines.scan(text, 100, 10)?;
-        Ok(end.map(|end| {
-            (
-                end,
-                lines
-                    .bounds()
-                    .map(|(begin, end)| &text[begin..end])
-                    .collect(),
-            )
-        }))
+        Ok(end.map(|end| (end, lines.bounds().map(|line| &text[line]).collect())))
     }
 
     #[test]

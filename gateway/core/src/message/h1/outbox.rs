@@ -9,7 +9,7 @@ use std::{
 
 use bytes::{Buf, Bytes};
 use http::HeaderMap;
-use http_body::Body;
+use http_body::{Body, Frame};
 use tokio::io::AsyncWrite;
 
 use super::{
@@ -42,12 +42,12 @@ pub enum SendError {
 /// The socket is borrowed only during a write, because the body may read from the same socket.
 #[derive(Debug)]
 pub struct Outbox {
-    /// The data to write first, from position `at` on.
+    /// The data to write first, from `cursor` on: the head, framing, and copies of small chunks.
     out: Vec<u8>,
-    at: usize,
-    /// The data to write next.
+    cursor: usize,
+    /// The data to write next: a chunk that was not copied.
     data: Bytes,
-    /// The data to write last.
+    /// The data to write last: the framing that follows `data`.
     after: &'static [u8],
     framing: Framing,
     /// True if the body has ended.
@@ -70,7 +70,7 @@ impl Outbox {
         let is_complete = matches!(framing, Framing::None | Framing::Length(0));
         Self {
             out,
-            at: 0,
+            cursor: 0,
             data: Bytes::new(),
             after: b"",
             framing,
@@ -97,12 +97,14 @@ impl Outbox {
         self.is_waiting
     }
 
+    /// Queues a chunk of the body with its framing.
     fn push(&mut self, data: Bytes) -> Result<(), SendError> {
-        if self.at > 0 {
+        if self.cursor > 0 {
             // Removes written data. Otherwise the buffer would grow as long as new data arrives.
-            self.out.drain(..self.at);
-            self.at = 0;
+            self.out.drain(..self.cursor);
+            self.cursor = 0;
         }
+
         match &mut self.framing {
             Framing::None => return Ok(()),
             Framing::Length(left) => {
@@ -131,22 +133,36 @@ impl Outbox {
         Ok(())
     }
 
+    /// Queues the end of the body.
     fn end(&mut self, trailers: Option<&HeaderMap>) -> Result<(), SendError> {
-        match (self.framing, trailers) {
-            (Framing::Length(1..), _) => return Err(SendError::Length),
-            (Framing::Chunked, Some(trailers)) if self.data.is_empty() => {
-                encode::trailers(&mut self.out, trailers);
-            }
-            (Framing::Chunked, _) if self.data.is_empty() => self.out.extend_from_slice(LAST_CHUNK),
-            (Framing::Chunked, _) => self.after = b"\r\n0\r\n\r\n",
-            _ => {}
+        match self.framing {
+            Framing::Length(1..) => return Err(SendError::Length),
+            // The end of the queued chunk, followed by the last chunk.
+            Framing::Chunked if !self.data.is_empty() => self.after = b"\r\n0\r\n\r\n",
+            Framing::Chunked => match trailers {
+                Some(trailers) => encode::trailers(&mut self.out, trailers),
+                None => self.out.extend_from_slice(LAST_CHUNK),
+            },
+            Framing::None | Framing::Length(0) | Framing::Close => {}
         }
         self.is_complete = true;
         Ok(())
     }
 
     fn is_empty(&self) -> bool {
-        self.at == self.out.len() && self.data.is_empty() && self.after.is_empty()
+        self.cursor == self.out.len() && !self.has_uncopied_chunk()
+    }
+
+    fn has_uncopied_chunk(&self) -> bool {
+        !self.data.is_empty() || !self.after.is_empty()
+    }
+
+    /// True if the queued data must be written before the body is polled again.
+    fn must_write(&self) -> bool {
+        let has_ended = self.is_complete || self.error.is_some();
+        let is_full = self.out.len() - self.cursor > COPIED_BYTES_MAX;
+        // New data would go to `out`, and so overtake an uncopied chunk.
+        has_ended || is_full || self.has_uncopied_chunk()
     }
 
     /// Writes all available data.
@@ -157,22 +173,7 @@ impl Outbox {
     ) -> Poll<Result<(), SendError>> {
         let io = &mut *io.borrow_mut();
         while !self.is_empty() {
-            let first = &self.out[self.at..];
-            let written = if self.data.is_empty() && self.after.is_empty() {
-                if self.closes_connection && self.is_complete {
-                    io.poll_write_last(cx, first)
-                } else {
-                    Pin::new(&mut *io).poll_write(cx, first)
-                }
-            } else {
-                let slices = [
-                    IoSlice::new(first),
-                    IoSlice::new(&self.data),
-                    IoSlice::new(self.after),
-                ];
-                let begin = slices.iter().take_while(|slice| slice.is_empty()).count();
-                Pin::new(&mut *io).poll_write_vectored(cx, &slices[begin..])
-            };
+            let written = self.poll_write_once(io, cx);
             self.is_waiting = written.is_pending();
 
             let count = ready!(written).map_err(SendError::Io)?;
@@ -183,20 +184,41 @@ impl Outbox {
         }
 
         self.out.clear();
-        self.at = 0;
+        self.cursor = 0;
         let flushed = Pin::new(io).poll_flush(cx);
         self.is_waiting = flushed.is_pending();
         flushed.map_err(SendError::Io)
     }
 
+    /// Writes as much of the queued data as the socket takes in one call.
+    fn poll_write_once(&self, io: &mut Io, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
+        let buffered = &self.out[self.cursor..];
+        if self.has_uncopied_chunk() {
+            let slices = [
+                IoSlice::new(buffered),
+                IoSlice::new(&self.data),
+                IoSlice::new(self.after),
+            ];
+            let begin = slices.iter().take_while(|slice| slice.is_empty()).count();
+            Pin::new(io).poll_write_vectored(cx, &slices[begin..])
+        } else if self.closes_connection && self.is_complete {
+            io.poll_write_last(cx, buffered)
+        } else {
+            Pin::new(io).poll_write(cx, buffered)
+        }
+    }
+
+    /// Removes `count` written bytes from the queue.
     fn advance(&mut self, mut count: usize) {
         self.written_bytes += count as u64;
-        let first = count.min(self.out.len() - self.at);
-        self.at += first;
-        count -= first;
-        let second = count.min(self.data.len());
-        self.data.advance(second);
-        self.after = &self.after[count - second..];
+
+        let from_out = count.min(self.out.len() - self.cursor);
+        self.cursor += from_out;
+        count -= from_out;
+
+        let from_data = count.min(self.data.len());
+        self.data.advance(from_data);
+        self.after = &self.after[count - from_data..];
     }
 
     /// Sends the message to its end. When the body has no more data for the moment, the available
@@ -212,13 +234,7 @@ impl Outbox {
         B: Body<Data = Bytes, Error = BodyError>,
     {
         loop {
-            if self.is_complete
-                || self.error.is_some()
-                || !self.data.is_empty()
-                // New data would go to `out`, which is written before `after`.
-                || !self.after.is_empty()
-                || self.out.len() - self.at > COPIED_BYTES_MAX
-            {
+            if self.must_write() {
                 ready!(self.poll_write(io, cx))?;
                 if let Some(error) = self.error.take() {
                     return Poll::Ready(Err(error));
@@ -227,26 +243,31 @@ impl Outbox {
                     return Poll::Ready(Ok(()));
                 }
             }
-            match body.as_mut().poll_frame(cx) {
-                Poll::Pending => {
-                    ready!(self.poll_write(io, cx))?;
-                    return Poll::Pending;
+
+            let Poll::Ready(frame) = body.as_mut().poll_frame(cx) else {
+                ready!(self.poll_write(io, cx))?;
+                return Poll::Pending;
+            };
+            match frame {
+                None => self.end(None)?,
+                Some(Err(error)) => self.error = Some(SendError::Body(error)),
+                Some(Ok(frame)) => {
+                    self.push_frame(frame, takes_trailers)?;
+                    if !self.is_complete && body.is_end_stream() {
+                        self.end(None)?;
+                    }
                 }
-                Poll::Ready(None) => self.end(None)?,
-                Poll::Ready(Some(Err(error))) => self.error = Some(SendError::Body(error)),
-                Poll::Ready(Some(Ok(frame))) => match frame.into_data() {
-                    Ok(data) => {
-                        self.push(data)?;
-                        if !self.is_complete && body.is_end_stream() {
-                            self.end(None)?;
-                        }
-                    }
-                    Err(frame) => {
-                        let trailers = frame.into_trailers().ok().filter(|_| takes_trailers);
-                        self.end(trailers.as_ref())?;
-                    }
-                },
             }
+        }
+    }
+
+    /// Queues a chunk, or ends the body with its trailers.
+    #[inline]
+    fn push_frame(&mut self, frame: Frame<Bytes>, takes_trailers: bool) -> Result<(), SendError> {
+        match frame.into_data() {
+            Ok(data) => self.push(data),
+            Err(frame) if takes_trailers => self.end(frame.trailers_ref()),
+            Err(_) => self.end(None),
         }
     }
 }

@@ -15,9 +15,11 @@ use super::ParseError;
 /// output of a script. Any other mixture of line ends is refused, because an attacker may have
 /// added lines to a header value.
 pub(super) fn end(head: &[u8]) -> Result<Option<usize>, ParseError> {
-    let status_end = memchr2(b'\r', b'\n', head).filter(|at| head[*at..].starts_with(b"\r\n"));
-    let begin = status_end.map_or(0, |at| at + 1);
-    let end = memmem::find(&head[begin..], b"\n\n").map(|at| begin + at + 2);
+    let begin = match memchr2(b'\r', b'\n', head) {
+        Some(status_end) if head[status_end..].starts_with(b"\r\n") => status_end + 1,
+        _ => 0,
+    };
+    let end = memmem::find(&head[begin..], b"\n\n").map(|offset| begin + offset + 2);
     let is_mixed = memchr(b'\r', &head[begin..end.unwrap_or(head.len())]).is_some();
     if is_mixed {
         Err(ParseError::LineEnd)
@@ -31,22 +33,27 @@ pub(super) fn end(head: &[u8]) -> Result<Option<usize>, ParseError> {
 /// duplicates of `Content-Length` (RFC 9110, section 8.6).
 pub(super) fn repair(head: &[u8]) -> Vec<u8> {
     let mut repaired: Vec<u8> = Vec::with_capacity(head.len() + 32);
-    let mut length: Option<&[u8]> = None;
-    for (at, line) in head.split(|byte| *byte == b'\n').enumerate() {
+    let mut last_length: Option<&[u8]> = None;
+    for (index, line) in head.split(|byte| *byte == b'\n').enumerate() {
         let line = line.strip_suffix(b"\r").unwrap_or(line);
         if line.is_empty() {
             break;
         }
-        if at > 0 && matches!(line[0], b' ' | b'\t') {
+
+        let is_header = index > 0;
+        if is_header && matches!(line[0], b' ' | b'\t') {
+            // A space replaces the CR LF of the previous line.
             repaired.truncate(repaired.len().saturating_sub(2));
             repaired.push(b' ');
             repaired.extend_from_slice(line.trim_ascii());
-        } else if let Some(colon) = memchr(b':', line).filter(|_| at > 0) {
+        } else if is_header && let Some(colon) = memchr(b':', line) {
             let name = line[..colon].trim_ascii_end();
             let value = &line[colon..];
-            if name.eq_ignore_ascii_case(b"content-length") && length.replace(value) == Some(value)
-            {
-                continue;
+            if name.eq_ignore_ascii_case(b"content-length") {
+                if last_length == Some(value) {
+                    continue;
+                }
+                last_length = Some(value);
             }
             repaired.extend_from_slice(name);
             repaired.extend_from_slice(value);

@@ -40,11 +40,39 @@ pub struct Reader {
 
 impl Reader {
     /// Removes a head from `buf`, or returns `None` if it is incomplete.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the head is invalid or ambiguous, or exceeds a limit. The connection can't carry
+    /// another request then.
     pub fn read(
         &mut self,
         buf: &mut BytesMut,
         limits: &Limits,
     ) -> Result<Option<Head>, ParseError> {
+        self.skip_empty_lines(buf)?;
+        if buf.is_empty() {
+            return Ok(None);
+        }
+
+        // The request line counts too.
+        let lines_max = limits.headers_max + 1;
+        let end = match self.lines.scan(buf, limits.head_bytes_max, lines_max) {
+            Ok(Some(end)) => end,
+            Ok(None) => return Ok(None),
+            Err(ParseError::HeadTooLarge) => return Err(self.size_limit_error(buf, limits)),
+            Err(error) => return Err(error),
+        };
+
+        let bytes = buf.split_to(end).freeze();
+        let head = parse(&bytes, &self.lines, limits);
+        self.lines.clear();
+        self.empty_lines = 0;
+        head.map(Some)
+    }
+
+    /// Removes the empty lines before a request line.
+    fn skip_empty_lines(&mut self, buf: &mut BytesMut) -> Result<(), ParseError> {
         while self.lines.count() == 0 && buf.starts_with(b"\r\n") {
             self.empty_lines += 1;
             if self.empty_lines > EMPTY_LINES_MAX {
@@ -53,35 +81,19 @@ impl Reader {
             buf.advance(2);
             self.lines.clear();
         }
-
-        if buf.is_empty() {
-            return Ok(None);
-        }
-        let end = match self
-            .lines
-            .scan(buf, limits.head_bytes_max, limits.headers_max + 1)
-        {
-            Err(ParseError::HeadTooLarge) => return Err(self.size_limit_error(buf, limits)),
-            end => end?,
-        };
-        let Some(end) = end else { return Ok(None) };
-
-        let head = parse(&buf.split_to(end).freeze(), &self.lines, limits);
-        self.lines.clear();
-        self.empty_lines = 0;
-        head.map(Some)
+        Ok(())
     }
 
     /// Returns the error for a head that exceeds the size limit.
     fn size_limit_error(&self, head: &[u8], limits: &Limits) -> ParseError {
-        let first = self
-            .lines
-            .bounds()
-            .next()
-            .map_or(limits.head_bytes_max + 1, |(_, end)| end);
-        if first > METHOD_BYTES_MAX && memchr(b' ', &head[..=METHOD_BYTES_MAX]).is_none() {
+        let line_bytes = match self.lines.bounds().next() {
+            Some(request_line) => request_line.end,
+            // The request line alone exceeds the limit.
+            None => limits.head_bytes_max + 1,
+        };
+        if line_bytes > METHOD_BYTES_MAX && memchr(b' ', &head[..=METHOD_BYTES_MAX]).is_none() {
             ParseError::MethodTooLong
-        } else if first > limits.head_bytes_max {
+        } else if line_bytes > limits.head_bytes_max {
             ParseError::TargetTooLong
         } else {
             ParseError::HeadTooLarge
@@ -89,18 +101,63 @@ impl Reader {
     }
 }
 
+/// Parses a complete head.
 fn parse(head: &Bytes, lines: &Lines, limits: &Limits) -> Result<Head, ParseError> {
-    let (_, end) = lines.bounds().next().ok_or(ParseError::Syntax)?;
-    let line = &head[..end];
+    let RequestLine {
+        method,
+        uri,
+        version,
+    } = parse_request_line(head, lines, limits)?;
+    let (headers, framing) = fields::read(head, lines, 1, ADDED_LINES)?;
+    if framing.chunked && version == Version::HTTP_10 {
+        return Err(ParseError::TransferEncoding);
+    }
+
+    let decoder = if framing.chunked {
+        Decoder::chunked(limits.head_bytes_max)
+    } else {
+        Decoder::Length(framing.length.unwrap_or(0))
+    };
+    let keep_alive = framing.allows_keep_alive(version);
+    let expects = framing.expects && version == Version::HTTP_11 && !decoder.is_done();
+
+    let (mut parts, ()) = Request::new(()).into_parts();
+    parts.method = method;
+    parts.uri = uri;
+    parts.version = version;
+    parts.headers = headers;
+    Ok(Head {
+        parts: Box::new(parts),
+        decoder,
+        keep_alive,
+        expects,
+        trailers: framing.trailers,
+    })
+}
+
+struct RequestLine {
+    method: Method,
+    uri: Uri,
+    version: Version,
+}
+
+/// Parses the first line of a head. The URI shares the memory of `head`.
+#[inline]
+fn parse_request_line(
+    head: &Bytes,
+    lines: &Lines,
+    limits: &Limits,
+) -> Result<RequestLine, ParseError> {
+    let bounds = lines.bounds().next().ok_or(ParseError::Syntax)?;
+    let line = &head[bounds];
     if !line.is_ascii() {
         return Err(ParseError::NotAscii);
     }
 
     // There is exactly one space before and after the target. The URI parser rejects spaces in the
     // target.
-    let (method_end, target_end) = memchr(b' ', line)
-        .zip(memrchr(b' ', line))
-        .ok_or(ParseError::Syntax)?;
+    let method_end = memchr(b' ', line).ok_or(ParseError::Syntax)?;
+    let target_end = memrchr(b' ', line).ok_or(ParseError::Syntax)?;
     if target_end <= method_end + 1 {
         return Err(ParseError::Syntax);
     }
@@ -116,31 +173,16 @@ fn parse(head: &Bytes, lines: &Lines, limits: &Limits) -> Result<Head, ParseErro
         return Err(ParseError::Fragment);
     }
 
-    let version = version(&line[target_end + 1..])?;
+    let version = parse_version(&line[target_end + 1..])?;
     let method = Method::from_bytes(&line[..method_end]).map_err(|_| ParseError::Syntax)?;
     let uri = match Uri::from_maybe_shared(head.slice(target.clone())) {
         Ok(uri) => uri,
         Err(_) => encode_target(&line[target])?,
     };
-    let (headers, framing) = fields::read(head, lines, 1, ADDED_LINES)?;
-    let decoder = match (framing.chunked, framing.length) {
-        (true, _) if version == Version::HTTP_10 => return Err(ParseError::TransferEncoding),
-        (true, _) => Decoder::chunked(limits.head_bytes_max),
-        (false, length) => Decoder::Length(length.unwrap_or(0)),
-    };
-    let keep_alive = !framing.close && (version == Version::HTTP_11 || framing.keep_alive);
-    let expects = framing.expects && version == Version::HTTP_11 && !decoder.is_done();
-    let (mut parts, ()) = Request::new(()).into_parts();
-    parts.method = method;
-    parts.uri = uri;
-    parts.version = version;
-    parts.headers = headers;
-    Ok(Head {
-        parts: Box::new(parts),
-        decoder,
-        keep_alive,
-        expects,
-        trailers: framing.trailers,
+    Ok(RequestLine {
+        method,
+        uri,
+        version,
     })
 }
 
@@ -163,7 +205,7 @@ fn encode_target(target: &[u8]) -> Result<Uri, ParseError> {
     Uri::from_maybe_shared(Bytes::from(encoded)).map_err(|_| ParseError::Syntax)
 }
 
-fn version(text: &[u8]) -> Result<Version, ParseError> {
+fn parse_version(text: &[u8]) -> Result<Version, ParseError> {
     match text {
         b"HTTP/1.1" => Ok(Version::HTTP_11),
         b"HTTP/1.0" => Ok(Version::HTTP_10),

@@ -7,6 +7,8 @@ use super::{ParseError, decoder::Decoder, fields, lines::Lines, repair};
 
 /// The maximum number of header lines of a response.
 pub const HEADERS_MAX: usize = 200;
+/// The maximum number of lines of a head, including the status line.
+const LINES_MAX: usize = HEADERS_MAX + 1;
 /// The number of header lines that the gateway may add before it forwards a response.
 const ADDED_LINES: usize = 4;
 
@@ -31,6 +33,10 @@ impl Head {
 
 /// Removes a head from `buf`, or returns `None` if it is incomplete. `method` is the method of the
 /// request.
+///
+/// # Errors
+///
+/// Fails if the head is too large, or is invalid and can't be repaired.
 pub fn read(
     lines: &mut Lines,
     buf: &mut BytesMut,
@@ -40,20 +46,22 @@ pub fn read(
     if buf.first().is_some_and(|first| *first != b'H') {
         reject_other_protocols(buf)?;
     }
-    let (end, is_valid) = match lines.scan(buf, bytes_max, HEADERS_MAX + 1) {
-        Err(ParseError::LineEnd) => (
-            repair::end(&buf[..buf.len().min(bytes_max.saturating_add(1))])?,
-            false,
-        ),
-        end => (end?, true),
+
+    let scanned = lines.scan(buf, bytes_max, LINES_MAX);
+    let has_valid_line_ends = scanned != Err(ParseError::LineEnd);
+    let end = if has_valid_line_ends {
+        scanned?
+    } else {
+        let searched = buf.len().min(bytes_max.saturating_add(1));
+        repair::end(&buf[..searched])?
     };
     if end.unwrap_or(buf.len()) > bytes_max {
         return Err(ParseError::HeadTooLarge);
     }
-
     let Some(end) = end else { return Ok(None) };
+
     let head = buf.split_to(end).freeze();
-    let parsed = if is_valid {
+    let parsed = if has_valid_line_ends {
         parse(&head, lines, method, bytes_max)
     } else {
         Err(ParseError::LineEnd)
@@ -61,17 +69,22 @@ pub fn read(
     lines.clear();
     match parsed {
         Err(ParseError::LineEnd | ParseError::WhiteSpace | ParseError::ContentLength) => {
-            let head = Bytes::from(repair::repair(&head));
-            let mut lines = Lines::default();
-            // The repair may have added a CR to each line.
-            lines.scan(&head, usize::MAX, HEADERS_MAX + 1)?;
-            let mut head = parse(&head, &lines, method, bytes_max)?;
-            // Don't reuse the connection: the target's framing may be wrong too.
-            head.keep_alive = false;
-            Ok(Some(head))
+            repair_and_parse(&head, method, bytes_max).map(Some)
         }
         parsed => parsed.map(Some),
     }
+}
+
+fn repair_and_parse(head: &[u8], method: &Method, bytes_max: usize) -> Result<Head, ParseError> {
+    let repaired = Bytes::from(repair::repair(head));
+    let mut lines = Lines::default();
+    // No size limit applies, because the repair may have added a CR to each line.
+    lines.scan(&repaired, usize::MAX, LINES_MAX)?;
+
+    let mut parsed = parse(&repaired, &lines, method, bytes_max)?;
+    // Don't reuse the connection: the target's framing may be wrong too.
+    parsed.keep_alive = false;
+    Ok(parsed)
 }
 
 /// Recognises targets that speak another protocol than HTTP/1: an HTTP/2 server begins with a
@@ -94,31 +107,35 @@ fn parse(
     method: &Method,
     bytes_max: usize,
 ) -> Result<Head, ParseError> {
-    let (_, end) = lines.bounds().next().ok_or(ParseError::Syntax)?;
-    let (version, status) = status_line(&head[..end])?;
+    let status_line = lines.bounds().next().ok_or(ParseError::Syntax)?;
+    let (version, status) = parse_status_line(&head[status_line])?;
     let (headers, framing) = fields::read(head, lines, 1, ADDED_LINES)?;
+    if framing.chunked && version == Version::HTTP_10 {
+        return Err(ParseError::TransferEncoding);
+    }
+
     // These responses have no body (RFC 9112, section 6.3).
     let has_no_body = *method == Method::HEAD
         || status.is_informational()
         || matches!(status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED);
-    let decoder = match (framing.chunked, framing.length) {
-        (true, _) if version == Version::HTTP_10 => return Err(ParseError::TransferEncoding),
+    let decoder = if status == StatusCode::SWITCHING_PROTOCOLS {
         // The upgraded protocol follows.
-        _ if status == StatusCode::SWITCHING_PROTOCOLS => Decoder::Close,
-        _ if has_no_body => Decoder::Length(0),
-        (true, _) => Decoder::lenient_chunked(bytes_max),
-        (false, Some(length)) => Decoder::Length(length),
-        (false, None) => Decoder::Close,
+        Decoder::Close
+    } else if has_no_body {
+        Decoder::Length(0)
+    } else if framing.chunked {
+        Decoder::lenient_chunked(bytes_max)
+    } else {
+        framing.length.map_or(Decoder::Close, Decoder::Length)
     };
 
     // If the target does send a body, it must not be taken for the next response (RFC 9110, section
     // 8.6; RFC 9112, section 6.1).
     let announces_body =
         status == StatusCode::NO_CONTENT && (framing.chunked || framing.length.unwrap_or(0) > 0);
-    let keep_alive = !framing.close
-        && !announces_body
-        && !matches!(decoder, Decoder::Close)
-        && (version == Version::HTTP_11 || framing.keep_alive);
+    let keep_alive =
+        framing.allows_keep_alive(version) && !announces_body && !matches!(decoder, Decoder::Close);
+
     let (mut parts, ()) = Response::new(()).into_parts();
     parts.status = status;
     parts.headers = headers;
@@ -131,14 +148,22 @@ fn parse(
 
 /// Parses version and status. The reason phrase is ignored (RFC 9112, section 4). It may be
 /// missing, together with the space before it.
-fn status_line(line: &[u8]) -> Result<(Version, StatusCode), ParseError> {
-    let (version, rest) = line.split_at_checked(9).ok_or(ParseError::Syntax)?;
+fn parse_status_line(line: &[u8]) -> Result<(Version, StatusCode), ParseError> {
+    const VERSION_BYTES: usize = "HTTP/1.1 ".len();
+    const STATUS_DIGITS: usize = 3;
+
+    let (version, rest) = line
+        .split_at_checked(VERSION_BYTES)
+        .ok_or(ParseError::Syntax)?;
     let version = match version {
         b"HTTP/1.1 " => Version::HTTP_11,
         b"HTTP/1.0 " => Version::HTTP_10,
         _ => return Err(ParseError::Version),
     };
-    let (status, reason) = rest.split_at_checked(3).ok_or(ParseError::Syntax)?;
+
+    let (status, reason) = rest
+        .split_at_checked(STATUS_DIGITS)
+        .ok_or(ParseError::Syntax)?;
     let is_valid = |byte: &u8| matches!(byte, b'\t' | b' '..=b'~' | 0x80..);
     if !matches!(reason.first(), None | Some(b' ')) || !reason.iter().all(is_valid) {
         return Err(ParseError::Syntax);

@@ -91,6 +91,7 @@ const MANAGED: [&str; 8] = [
     "if-range",
     "if-unmodified-since",
 ];
+/// A longer name can only be protected by its prefix.
 const NAME_BYTES_MAX: usize = 64;
 
 /// Which protected headers of a peer are forwarded.
@@ -114,13 +115,17 @@ pub(super) fn is_protected(name: &str) -> bool {
 /// True for a header in which the gateway itself describes the client to targets, in any spelling.
 /// The identity headers of other proxies, such as `Remote-User`, are no such headers.
 pub fn is_reserved(name: &str) -> bool {
-    ["forwarded", "via", "x-real-ip", "x-request-id"]
-        .iter()
-        .any(|own| is_same_for_some(name, own))
+    const OWN_HEADERS: [&str; 4] = ["forwarded", "via", "x-real-ip", "x-request-id"];
+    OWN_HEADERS.iter().any(|own| is_same_for_some(name, own))
         || has_prefix_in_any_spelling(name, "client-cert")
-        || PROTECTED_PREFIXES[..OWN_PREFIXES]
-            .iter()
-            .any(|prefix| has_prefix_in_any_spelling(name, prefix))
+        || has_any_prefix(name, &PROTECTED_PREFIXES[..OWN_PREFIXES])
+}
+
+/// True if the name begins with any of these prefixes, in any spelling.
+fn has_any_prefix(name: &str, prefixes: &[&str]) -> bool {
+    prefixes
+        .iter()
+        .any(|prefix| has_prefix_in_any_spelling(name, prefix))
 }
 
 /// True for a protected header that states the client's identity.
@@ -130,27 +135,35 @@ pub(super) fn is_identity_header(name: &str) -> bool {
 
 /// True if the peer must not send this header. Names are in lower case, as `http` keeps them.
 pub(super) fn must_not_send(name: &str, trust: Trust) -> bool {
-    if !has_punctuation(name) {
-        // All protected names begin with a letter from this list. Most headers need no further
-        // check.
-        return matches!(
-            name.as_bytes().first(),
-            Some(b'x' | b'f' | b't' | b'c' | b'r' | b's')
-        ) && is_protected(name)
-            && !if OF_CLIENT_CONNECTION.contains(&name) {
-                trust.addresses
-            } else {
-                trust.identity
-            };
+    if has_punctuation(name) {
+        return is_dangerous_spelling(name);
     }
 
-    // Many servers treat `_` and `.` like `-`, and some treat every character that is not a letter
-    // or digit like `-` (RFC 3875, section 4.1.18).
-    let mut normalised = [0; NAME_BYTES_MAX];
-    let Some(normalised) = normalised.get_mut(..name.len()) else {
-        return PROTECTED_PREFIXES
-            .iter()
-            .any(|prefix| has_prefix_in_any_spelling(name, prefix));
+    // All protected names begin with a letter from this list. Most headers need no further check.
+    let may_be_protected = matches!(
+        name.as_bytes().first(),
+        Some(b'x' | b'f' | b't' | b'c' | b'r' | b's')
+    );
+    if !may_be_protected || !is_protected(name) {
+        return false;
+    }
+
+    if OF_CLIENT_CONNECTION.contains(&name) {
+        !trust.addresses
+    } else {
+        !trust.identity
+    }
+}
+
+/// True if a target could read this name with punctuation as a protected, aliased or managed
+/// header.
+///
+/// Many servers treat `_` and `.` like `-`, and some treat every character that is not a letter or
+/// digit like `-` (RFC 3875, section 4.1.18).
+fn is_dangerous_spelling(name: &str) -> bool {
+    let mut buffer = [0; NAME_BYTES_MAX];
+    let Some(normalised) = buffer.get_mut(..name.len()) else {
+        return has_any_prefix(name, &PROTECTED_PREFIXES);
     };
     for (to, from) in normalised.iter_mut().zip(name.bytes()) {
         *to = if resembles_hyphen(from) { b'-' } else { from };
