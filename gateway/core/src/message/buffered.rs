@@ -2,8 +2,9 @@
 //! content.
 
 use std::{
+    future::poll_fn,
     pin::Pin,
-    task::{Context, Poll, ready},
+    task::{Context, Poll},
 };
 
 use base::budget::Permit;
@@ -46,19 +47,18 @@ pub enum Missing {
 pub(crate) async fn read<B>(
     mut body: B,
     bytes_max: usize,
-    mut reserved: Permit,
+    mut memory: Permit,
 ) -> (Buffered<B>, Result<Bytes, Missing>)
 where
     B: Body<Data = Bytes, Error = BodyError> + Unpin,
 {
-    // Most bodies arrive in one chunk, which needs no copy.
-    let mut first = Bytes::new();
-    let mut joined = Vec::new();
+    let mut chunks = Chunks::default();
     let mut trailers = None;
     let mut error = None;
     let mut missing = None;
     while missing.is_none() {
-        let frame = match std::future::poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {
+        let next = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await;
+        let frame = match next {
             Some(Ok(frame)) => frame,
             None => break,
             Some(Err(broken)) => {
@@ -69,44 +69,65 @@ where
         };
         match frame.into_data() {
             Ok(data) => {
-                if !reserved.grow(data.len()) {
+                let has_memory = memory.grow(data.len());
+                chunks.push(data, &body, bytes_max);
+                if !has_memory {
                     missing = Some(Missing::NoMemory);
-                }
-                if first.is_empty() && joined.is_empty() {
-                    first = data;
-                } else {
-                    let announced = body.size_hint().exact();
-                    append(
-                        &mut joined,
-                        [std::mem::take(&mut first), data],
-                        announced,
-                        bytes_max,
-                    );
-                }
-                if first.len() + joined.len() > bytes_max {
-                    missing = missing.or(Some(Missing::Larger));
+                } else if chunks.len() > bytes_max {
+                    missing = Some(Missing::Larger);
                 }
             }
             Err(frame) => trailers = frame.into_trailers().ok(),
         }
     }
 
-    let bytes = if joined.is_empty() {
-        first
-    } else {
-        joined.into()
+    let bytes = chunks.into_bytes();
+    let content = match missing {
+        None => Ok(bytes.clone()),
+        Some(missing) => Err(missing),
     };
-    let content = missing.map_or_else(|| Ok(bytes.clone()), Err);
-    (
-        Buffered {
-            bytes,
-            trailers,
-            rest: body,
-            error,
-            memory: Some(reserved),
-        },
-        content,
-    )
+    let buffered = Buffered {
+        bytes,
+        trailers,
+        rest: body,
+        error,
+        memory: Some(memory),
+    };
+    (buffered, content)
+}
+
+/// The chunks of a body that were read. Most bodies arrive in one chunk, which needs no copy.
+#[derive(Default)]
+struct Chunks {
+    /// The first chunk, until a second chunk arrives.
+    first: Bytes,
+    /// All chunks, if there are several.
+    joined: Vec<u8>,
+}
+
+impl Chunks {
+    /// Adds a chunk. `rest` is the part of the body that follows.
+    fn push(&mut self, data: Bytes, rest: &impl Body, bytes_max: usize) {
+        if self.first.is_empty() && self.joined.is_empty() {
+            self.first = data;
+            return;
+        }
+        let announced = rest.size_hint().exact();
+        let first = std::mem::take(&mut self.first);
+        append(&mut self.joined, [first, data], announced, bytes_max);
+    }
+
+    fn len(&self) -> usize {
+        self.first.len() + self.joined.len()
+    }
+
+    fn into_bytes(self) -> Bytes {
+        if self.joined.is_empty() {
+            self.first
+        } else {
+            self.joined.into()
+        }
+    }
 }
 
 /// Appends chunks to `buffer`; `announced` more bytes are expected. Preallocating for them avoids
@@ -163,18 +184,22 @@ where
 
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> FramePoll {
         let this = self.get_mut();
-        Poll::Ready(if !this.bytes.is_empty() {
-            Some(Ok(Frame::data(std::mem::take(&mut this.bytes))))
-        } else if let Some(trailers) = this.trailers.take() {
-            Some(Ok(Frame::trailers(trailers)))
-        } else if let Some(error) = this.error.take() {
-            Some(Err(error))
-        } else if this.rest.is_end_stream() {
-            None
-        } else {
-            this.memory = None;
-            ready!(Pin::new(&mut this.rest).poll_frame(cx))
-        })
+        if !this.bytes.is_empty() {
+            let bytes = std::mem::take(&mut this.bytes);
+            return Poll::Ready(Some(Ok(Frame::data(bytes))));
+        }
+        if let Some(trailers) = this.trailers.take() {
+            return Poll::Ready(Some(Ok(Frame::trailers(trailers))));
+        }
+        if let Some(error) = this.error.take() {
+            return Poll::Ready(Some(Err(error)));
+        }
+        if this.rest.is_end_stream() {
+            return Poll::Ready(None);
+        }
+
+        this.memory = None;
+        Pin::new(&mut this.rest).poll_frame(cx)
     }
 
     fn is_end_stream(&self) -> bool {
@@ -193,7 +218,9 @@ where
         let mut hint = SizeHint::new();
         hint.set_lower(self.bytes.len() as u64 + rest.lower());
         // Report no length for an aborted body, so that the receiver can't mistake it for complete.
-        if let Some(upper) = rest.upper().filter(|_| self.error.is_none()) {
+        if self.error.is_none()
+            && let Some(upper) = rest.upper()
+        {
             hint.set_upper(self.bytes.len() as u64 + upper);
         }
         hint

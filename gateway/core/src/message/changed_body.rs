@@ -60,15 +60,9 @@ impl ContentKind {
         let ends_with = |end: &[u8]| {
             kind.len() > end.len() && kind[kind.len() - end.len()..].eq_ignore_ascii_case(end)
         };
-        if kind.eq_ignore_ascii_case(b"application/json")
-            || ends_with(b"+json")
-            || ends_with(b"/json")
-        {
+        if ends_with(b"/json") || ends_with(b"+json") {
             Self::Json
-        } else if kind
-            .get(..5)
-            .is_some_and(|start| start.eq_ignore_ascii_case(b"text/"))
-        {
+        } else if starts_with_ignore_case(kind, b"text/") {
             Self::Text
         } else {
             Self::Other
@@ -79,10 +73,12 @@ impl ContentKind {
 /// True if a value of `Range` or `Content-Range` counts bytes. APIs page lists with other units, or
 /// with none. Each page is a whole document.
 pub fn counts_bytes(range: &HeaderValue) -> bool {
-    range
-        .as_bytes()
-        .get(..5)
-        .is_some_and(|unit| unit.eq_ignore_ascii_case(b"bytes"))
+    starts_with_ignore_case(range.as_bytes(), b"bytes")
+}
+
+fn starts_with_ignore_case(text: &[u8], prefix: &[u8]) -> bool {
+    text.get(..prefix.len())
+        .is_some_and(|start| start.eq_ignore_ascii_case(prefix))
 }
 
 /// True if a request asks for a range of bytes.
@@ -92,16 +88,17 @@ pub fn has_byte_range(request: &HeaderMap) -> bool {
 
 /// True if a response has ranges of bytes in place of a whole body (RFC 9110, section 15.3.7).
 pub fn is_byte_range(status: StatusCode, headers: &HeaderMap) -> bool {
-    let is_multipart = |kind: &HeaderValue| {
-        media_type::essence(kind.as_bytes()).eq_ignore_ascii_case(b"multipart/byteranges")
-    };
     // With another status, `Content-Range` says nothing about the body. Upload APIs echo it.
-    status == StatusCode::PARTIAL_CONTENT
-        && (headers
-            .get_all(header::CONTENT_RANGE)
-            .iter()
-            .any(counts_bytes)
-            || headers.get(header::CONTENT_TYPE).is_some_and(is_multipart))
+    if status != StatusCode::PARTIAL_CONTENT {
+        return false;
+    }
+    let ranges = headers.get_all(header::CONTENT_RANGE);
+    if ranges.iter().any(counts_bytes) {
+        return true;
+    }
+    headers.get(header::CONTENT_TYPE).is_some_and(|kind| {
+        media_type::essence(kind.as_bytes()).eq_ignore_ascii_case(b"multipart/byteranges")
+    })
 }
 
 /// True if the response has a complete body that may be changed. False for HEAD, ranges of bytes,
@@ -133,53 +130,49 @@ pub struct AddedPrivate;
 /// 5.2.2.7).
 pub fn make_private<B>(response: &mut Response<B>) {
     let headers = response.headers_mut();
-    CDN_DIRECTIVES
-        .iter()
-        .for_each(|name| drop(headers.remove(name)));
+    for name in &CDN_DIRECTIVES {
+        headers.remove(name);
+    }
 
-    let lines = headers
+    let mut directives: Vec<&str> = headers
         .get_all(header::CACHE_CONTROL)
         .iter()
-        .filter_map(|line| line.to_str().ok());
-    let directives: Vec<&str> = lines
+        .filter_map(|line| line.to_str().ok())
         .flat_map(|line| line.split(','))
         .map(str::trim)
         .collect();
-    let has = |name: &str| {
-        directives
-            .iter()
-            .any(|directive| directive.eq_ignore_ascii_case(name))
-    };
-    if has("no-store") || has("private") {
+    if directives.iter().copied().any(forbids_sharing) {
         return;
     }
 
-    let is_kept = |directive: &&&str| {
-        let name = directive.split('=').next().unwrap_or_default().trim_end();
-        !name.eq_ignore_ascii_case("public")
-            && !name.eq_ignore_ascii_case("s-maxage")
-            && !name.is_empty()
-    };
-    let kept: Vec<&str> = directives
-        .iter()
-        .filter(is_kept)
-        .copied()
-        .chain(["private"])
-        .collect();
+    directives.retain(|directive| applies_to_private(directive));
+    directives.push("private");
     let value =
-        HeaderValue::try_from(kept.join(", ")).unwrap_or(HeaderValue::from_static("private"));
+        HeaderValue::try_from(directives.join(", ")).unwrap_or(HeaderValue::from_static("private"));
     headers.insert(header::CACHE_CONTROL, value);
     response.extensions_mut().insert(AddedPrivate);
+}
+
+fn forbids_sharing(directive: &str) -> bool {
+    directive.eq_ignore_ascii_case("no-store") || directive.eq_ignore_ascii_case("private")
+}
+
+/// False for a `Cache-Control` directive that is empty, or that is meant for shared caches.
+fn applies_to_private(directive: &str) -> bool {
+    let name = directive.split('=').next().unwrap_or_default().trim_end();
+    !name.is_empty()
+        && !name.eq_ignore_ascii_case("public")
+        && !name.eq_ignore_ascii_case("s-maxage")
 }
 
 /// Removes the charset from `Content-Type`. A changed body is JSON in UTF-8, which needs none (RFC
 /// 8259, section 11).
 pub fn remove_charset(headers: &mut HeaderMap) {
-    let value = headers
-        .get(header::CONTENT_TYPE)
-        .and_then(|value| value.to_str().ok());
-    let without = value.and_then(decoding::without_charset);
-    if let Some(value) = without.and_then(|value| HeaderValue::try_from(value).ok()) {
+    if let Some(content_type) = headers.get(header::CONTENT_TYPE)
+        && let Ok(content_type) = content_type.to_str()
+        && let Some(stripped) = decoding::without_charset(content_type)
+        && let Ok(value) = HeaderValue::try_from(stripped)
+    {
         headers.insert(header::CONTENT_TYPE, value);
     }
 }
@@ -188,7 +181,7 @@ pub fn remove_charset(headers: &mut HeaderMap) {
 /// hexadecimal digits, so that ETags can contain them.
 pub fn version(description: &[u8]) -> u64 {
     let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, description);
-    let digit = |at: usize| b"0123456789abcdef"[usize::from(digest.as_ref()[at] & 15)];
+    let digit = |index: usize| b"0123456789abcdef"[usize::from(digest.as_ref()[index] & 15)];
     u64::from_le_bytes(std::array::from_fn(digit))
 }
 
@@ -222,11 +215,9 @@ pub fn map_tags(
 /// policies have changed the body.
 #[inline]
 pub fn restore_if_match(request: &mut HeaderMap) {
-    if request
-        .get_all(header::IF_MATCH)
-        .iter()
-        .any(|line| line.as_bytes().contains(&b';'))
-    {
+    let lines = request.get_all(header::IF_MATCH);
+    let may_have_marks = lines.iter().any(|line| line.as_bytes().contains(&b';'));
+    if may_have_marks {
         map_tags(request, &header::IF_MATCH, |tag| {
             original_tag(tag).or_else(|| Some(tag.to_owned()))
         });

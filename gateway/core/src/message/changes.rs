@@ -32,6 +32,13 @@ struct HeaderLists {
     is_personal: bool,
 }
 
+impl HeaderLists {
+    /// Returns the headers in `set` and `add`, in this order.
+    fn written(&self) -> impl Iterator<Item = &(HeaderName, HeaderText)> {
+        self.set.iter().chain(&self.add)
+    }
+}
+
 /// The value of a header.
 #[derive(Debug)]
 pub enum HeaderText {
@@ -76,49 +83,25 @@ impl CompiledHeaders {
             );
         }
 
-        let mut remove = Vec::with_capacity(spec.remove.len());
+        let mut removed = Vec::with_capacity(spec.remove.len());
         for (index, name) in spec.remove.iter().enumerate() {
-            remove.extend(header_name(
-                name,
-                format!("{path}.remove[{index}]"),
-                violations,
-            ));
-        }
-
-        let mut pairs = |field: &str, from: &BTreeMap<String, TextOrSecret>| {
-            let mut to = Vec::with_capacity(from.len());
-            for (name, value) in from {
-                let path = format!("{path}.{field}.{name}");
-                let text = match (value, stored) {
-                    (TextOrSecret::Text(text), _) => {
-                        HeaderText::compile(text, scope, &path, violations)
-                    }
-                    (TextOrSecret::Secret(secret), Some(stored)) => {
-                        secrets::header_value(secret, stored, &path, violations)
-                            .map(HeaderText::Fixed)
-                    }
-                    (TextOrSecret::Secret(_), None) => {
-                        let message =
-                            "can't be a secret, because clients would get it: write a text";
-                        violations.add(path.clone(), message.to_owned());
-                        None
-                    }
-                };
-                to.extend(header_name(name, path, violations).zip(text));
+            let path = format!("{path}.remove[{index}]");
+            if let Some(name) = header_name(name, path, violations) {
+                removed.push(name);
             }
-            to.into_boxed_slice()
-        };
-        let set = pairs("set", &spec.set);
-        let add = pairs("add", &spec.add);
+        }
+        let set = compile_list(&spec.set, scope, stored, &format!("{path}.set"), violations);
+        let add = compile_list(&spec.add, scope, stored, &format!("{path}.add"), violations);
+        removed.extend(set.iter().map(|(name, _)| name.clone()));
+
         let has_expressions = set
             .iter()
             .chain(&add)
             .any(|(_, text)| text.fixed().is_none());
         let is_personal =
             Dependence::from_names(names(&set).chain(names(&add))) != Dependence::None;
-        remove.extend(set.iter().map(|(name, _)| name.clone()));
         Self(Some(Box::new(HeaderLists {
-            removed: remove.into(),
+            removed: removed.into(),
             set,
             add,
             has_expressions,
@@ -143,11 +126,9 @@ impl CompiledHeaders {
 
     /// Returns the names of the headers whose values are secrets.
     pub(super) fn secret_names(&self) -> impl Iterator<Item = &HeaderName> {
-        let texts = self
-            .0
+        self.0
             .iter()
-            .flat_map(|lists| lists.set.iter().chain(&lists.add));
-        texts
+            .flat_map(|lists| lists.written())
             .filter(|(_, text)| text.fixed().is_some_and(HeaderValue::is_sensitive))
             .map(|(name, _)| name)
     }
@@ -163,7 +144,7 @@ impl CompiledHeaders {
     pub fn written(&self) -> impl Iterator<Item = &HeaderName> {
         self.0
             .iter()
-            .flat_map(|lists| lists.set.iter().chain(&lists.add))
+            .flat_map(|lists| lists.written())
             .map(|(name, _)| name)
     }
 
@@ -184,12 +165,14 @@ impl CompiledHeaders {
         if lists.has_expressions {
             return render(self, headers).apply(headers);
         }
+
         for name in &lists.removed {
             headers.remove(name);
         }
-        for (name, text) in lists.set.iter().chain(&lists.add) {
-            text.fixed()
-                .map(|value| headers.append_line(name, value.clone()));
+        for (name, text) in lists.written() {
+            if let Some(value) = text.fixed() {
+                headers.append_line(name, value.clone());
+            }
         }
     }
 
@@ -206,13 +189,13 @@ impl CompiledHeaders {
         let Some(lists) = &self.0 else {
             return RenderedHeaders::default();
         };
-        let texts = lists.set.iter().chain(&lists.add);
-        let mut added = Vec::with_capacity(lists.set.len() + lists.add.len());
+        let count = lists.set.len() + lists.add.len();
+        let mut added = Vec::with_capacity(count);
         let mut failures = Vec::new();
 
         // The expressions share the cost limit equally.
-        let cost_max = cost_max / u64::try_from(added.capacity().max(1)).unwrap_or(u64::MAX);
-        for (name, text) in texts {
+        let cost_max = cost_max / u64::try_from(count.max(1)).unwrap_or(u64::MAX);
+        for (name, text) in lists.written() {
             match text.values(name, facts, cost_max) {
                 Ok(values) => added.extend(values.into_iter().map(|value| (name.clone(), value))),
                 Err(failure) => {
@@ -235,6 +218,39 @@ impl CompiledHeaders {
     }
 }
 
+/// Compiles the headers of `set` or `add`. Invalid headers are reported, and left out.
+fn compile_list(
+    spec: &BTreeMap<String, TextOrSecret>,
+    scope: &Scope,
+    stored: Option<&Secrets>,
+    path: &str,
+    violations: &mut Violations,
+) -> Box<[(HeaderName, HeaderText)]> {
+    let mut headers = Vec::with_capacity(spec.len());
+    for (name, value) in spec {
+        let path = format!("{path}.{name}");
+        let text = match (value, stored) {
+            (TextOrSecret::Text(text), _) => HeaderText::compile(text, scope, &path, violations),
+            (TextOrSecret::Secret(secret), Some(stored)) => {
+                secrets::header_value(secret, stored, &path, violations).map(HeaderText::Fixed)
+            }
+            (TextOrSecret::Secret(_), None) => {
+                let message = "can't be a secret, because clients would get it: write a text";
+                violations.add(path.clone(), message.to_owned());
+                None
+            }
+        };
+        let name = header_name(name, path, violations);
+        if let Some(name) = name
+            && let Some(text) = text
+        {
+            headers.push((name, text));
+        }
+    }
+    headers.into_boxed_slice()
+}
+
+/// Returns the variables that the expressions of these headers read.
 fn names(texts: &[(HeaderName, HeaderText)]) -> impl Iterator<Item = &Name> {
     texts.iter().flat_map(|(_, text)| match text {
         HeaderText::Fixed(_) => &[][..],
@@ -258,8 +274,8 @@ pub fn render_limited(
     cost_max: u64,
 ) -> Result<Vec<String>, Failure> {
     let values = template.render_all(facts, cost_max)?;
-    if values.len() > VALUES_MAX || values.iter().map(String::len).sum::<usize>() > VALUE_BYTES_MAX
-    {
+    let bytes: usize = values.iter().map(String::len).sum();
+    if values.len() > VALUES_MAX || bytes > VALUE_BYTES_MAX {
         let failure = Failure::invalid("the value has more than 100 elements or 8 KiB");
         return Err(failure.with_names(template.names()));
     }
@@ -281,14 +297,21 @@ pub enum Dependence {
 impl Dependence {
     /// Returns the dependence of expressions that read these variables.
     pub fn from_names<'n>(names: impl IntoIterator<Item = &'n Name>) -> Self {
-        let of_name = |name: &Name| match name.as_str() {
+        names
+            .into_iter()
+            .map(Self::from_name)
+            .max()
+            .unwrap_or_default()
+    }
+
+    fn from_name(name: &Name) -> Self {
+        match name.as_str() {
             "request.headers" | "request.cookies" | "request.address" | "request.id" => {
                 Self::Request
             }
             _ if name.root() == "caller" => Self::Caller,
             _ => Self::None,
-        };
-        names.into_iter().map(of_name).max().unwrap_or_default()
+        }
     }
 }
 
@@ -334,34 +357,33 @@ impl HeaderText {
     }
 
     fn fixed(&self) -> Option<&HeaderValue> {
-        if let Self::Fixed(value) = self {
-            Some(value)
-        } else {
-            None
+        match self {
+            Self::Fixed(value) => Some(value),
+            Self::Expressions(_) => None,
         }
     }
 
     /// Returns the header's values for one message. A list repeats the header, and `null` omits it.
+    ///
+    /// # Errors
+    ///
+    /// Fails if an expression fails, or if the values are invalid, too many or too long.
     pub fn values(
         &self,
         name: &HeaderName,
         facts: &dyn Facts,
         cost_max: u64,
     ) -> Result<Vec<HeaderValue>, Failure> {
-        match self {
-            Self::Fixed(value) => Ok(vec![value.clone()]),
-            Self::Expressions(template) => {
-                let wrong =
-                    |_| Failure::invalid(format!("the value of the header {name} is not valid"));
-                let texts = render_limited(template, facts, cost_max)?;
-                let values = texts
-                    .into_iter()
-                    .map(|text| HeaderValue::try_from(text).map_err(wrong));
-                values
-                    .collect::<Result<_, _>>()
-                    .map_err(|failure: Failure| failure.with_names(template.names()))
-            }
-        }
+        let template = match self {
+            Self::Fixed(value) => return Ok(vec![value.clone()]),
+            Self::Expressions(template) => template,
+        };
+        let texts = render_limited(template, facts, cost_max)?;
+        let values: Result<Vec<_>, _> = texts.into_iter().map(HeaderValue::try_from).collect();
+        values.map_err(|_| {
+            Failure::invalid(format!("the value of the header {name} is not valid"))
+                .with_names(template.names())
+        })
     }
 }
 
@@ -399,14 +421,14 @@ pub(super) fn header_value(
     path: &str,
     violations: &mut Violations,
 ) -> Option<HeaderValue> {
-    let read = HeaderValue::from_str(value).ok();
-    if read.is_none() {
+    let parsed = HeaderValue::from_str(value).ok();
+    if parsed.is_none() {
         violations.add(
             path.to_owned(),
             format!("{value:?} is not a valid header value"),
         );
     }
-    read
+    parsed
 }
 
 #[cfg(test)]

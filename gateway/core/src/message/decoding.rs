@@ -26,9 +26,25 @@ enum Charset {
     Unknown,
 }
 
+impl Charset {
+    fn from_label(label: &str) -> Self {
+        encoding_rs::Encoding::for_label(label.as_bytes()).map_or(Self::Unknown, Self::Known)
+    }
+
+    /// Returns the charset in the declaration of an XML document.
+    fn from_xml(xml: &[u8]) -> Self {
+        match formats::declared_encoding(xml) {
+            Ok(Some(encoding)) => Self::Known(encoding),
+            Ok(None) => Self::Unnamed,
+            Err(_) => Self::Unknown,
+        }
+    }
+}
+
 /// A character encoding: UTF-32, or any that `encoding_rs` supports.
 #[derive(Debug, Clone, Copy)]
 enum TextEncoding {
+    /// The function reads a code point in the byte order of the text.
     Utf32(fn([u8; 4]) -> u32),
     Other(&'static encoding_rs::Encoding),
 }
@@ -45,15 +61,13 @@ pub enum DecodeError {
 impl BodyEncoding {
     /// Returns the encoding of the body of a message with these headers.
     pub fn from_headers(headers: &HeaderMap) -> Self {
-        let types = headers
+        let charset = headers
             .get_all(header::CONTENT_TYPE)
             .iter()
-            .filter_map(|value| value.to_str().ok());
-        let name = types.flat_map(|value| value.split(';')).find_map(charset);
-        let charset = name.map_or(Charset::Unnamed, |name| {
-            encoding_rs::Encoding::for_label(name.as_bytes())
-                .map_or(Charset::Unknown, Charset::Known)
-        });
+            .filter_map(|value| value.to_str().ok())
+            .flat_map(|value| value.split(';'))
+            .find_map(charset)
+            .map_or(Charset::Unnamed, Charset::from_label);
         Self {
             compression: headers.get(header::CONTENT_ENCODING).cloned(),
             charset,
@@ -62,12 +76,11 @@ impl BodyEncoding {
 
     /// True if a worker thread would need too long to decode and read a body of this size.
     pub fn is_long(&self, bytes: usize) -> bool {
-        let is_identity = |value: &HeaderValue| value.as_bytes().eq_ignore_ascii_case(b"identity");
-        bytes > helper::DOCUMENT_BYTES_MAX
-            || self
-                .compression
-                .as_ref()
-                .is_some_and(|value| !is_identity(value))
+        let is_compressed = self
+            .compression
+            .as_ref()
+            .is_some_and(|value| !value.as_bytes().eq_ignore_ascii_case(b"identity"));
+        is_compressed || bytes > helper::DOCUMENT_BYTES_MAX
     }
 
     /// Starts decompressing a body incrementally.
@@ -77,17 +90,22 @@ impl BodyEncoding {
 
     /// Decodes a body to uncompressed UTF-8 without a byte order mark. Some servers begin JSON with
     /// one, which RFC 8259, section 8.1, lets readers ignore.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the encoding is unknown or wrong, or if decoding exceeds `bytes_max`.
     pub fn decode(&self, body: Bytes, bytes_max: usize) -> Result<Bytes, DecodeError> {
-        self.decode_with(body, bytes_max, |_| None)
+        self.decode_with(body, bytes_max, |_| Charset::Unnamed)
     }
 
     /// Like [`decode`](Self::decode), for an XML document, which can declare its own charset (RFC
     /// 7303, section 3).
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`decode`](Self::decode).
     pub fn decode_xml(&self, body: Bytes, bytes_max: usize) -> Result<Bytes, DecodeError> {
-        self.decode_with(body, bytes_max, |xml| {
-            formats::declared_encoding(xml)
-                .map_or(Some(Charset::Unknown), |found| found.map(Charset::Known))
-        })
+        self.decode_with(body, bytes_max, Charset::from_xml)
     }
 
     /// Decodes a body. `declared` returns the charset that the body itself declares.
@@ -95,39 +113,28 @@ impl BodyEncoding {
         &self,
         body: Bytes,
         bytes_max: usize,
-        declared: impl FnOnce(&[u8]) -> Option<Charset>,
+        declared: impl FnOnce(&[u8]) -> Charset,
     ) -> Result<Bytes, DecodeError> {
         let bytes = decompress(self.compression.as_ref(), body, bytes_max)?;
         let charset = match self.charset {
-            Charset::Unnamed => declared(&bytes).unwrap_or_default(),
+            Charset::Unnamed => declared(&bytes),
             named => named,
         };
-        let (encoding, mark) = match (detect(&bytes), charset) {
-            (Some(found), _) => found,
+        let (encoding, bom_bytes) = match (detect(&bytes), charset) {
+            (Some(detected), _) => detected,
             (None, Charset::Unnamed) => return Ok(bytes),
             (None, Charset::Known(encoding)) => (TextEncoding::Other(encoding), 0),
             (None, Charset::Unknown) => return Err(DecodeError::Invalid),
         };
+
         match encoding {
-            TextEncoding::Other(encoding) if encoding == UTF_8 => Ok(bytes.slice(mark..)),
+            TextEncoding::Other(encoding) if encoding == UTF_8 => Ok(bytes.slice(bom_bytes..)),
             TextEncoding::Other(encoding) if encoding.is_ascii_compatible() && bytes.is_ascii() => {
                 Ok(bytes)
             }
-            TextEncoding::Other(encoding) => convert(encoding, &bytes[mark..], bytes_max),
-            TextEncoding::Utf32(number) => {
-                let (characters, rest) = bytes[mark..].as_chunks::<4>();
-                let mut text = String::with_capacity(characters.len().min(bytes_max));
-                for character in characters {
-                    text.push(char::from_u32(number(*character)).ok_or(DecodeError::Invalid)?);
-                    if text.len() > bytes_max {
-                        return Err(DecodeError::Larger);
-                    }
-                }
-                if rest.is_empty() {
-                    Ok(text.into())
-                } else {
-                    Err(DecodeError::Invalid)
-                }
+            TextEncoding::Other(encoding) => convert(encoding, &bytes[bom_bytes..], bytes_max),
+            TextEncoding::Utf32(read_code_point) => {
+                convert_utf32(read_code_point, &bytes[bom_bytes..], bytes_max)
             }
         }
     }
@@ -171,6 +178,29 @@ fn detect(bytes: &[u8]) -> Option<(TextEncoding, usize)> {
     })
 }
 
+/// Converts UTF-32, which `encoding_rs` does not support, to UTF-8.
+fn convert_utf32(
+    read_code_point: fn([u8; 4]) -> u32,
+    bytes: &[u8],
+    bytes_max: usize,
+) -> Result<Bytes, DecodeError> {
+    let (units, rest) = bytes.as_chunks::<4>();
+    let mut text = String::with_capacity(units.len().min(bytes_max));
+    for unit in units {
+        let character = char::from_u32(read_code_point(*unit)).ok_or(DecodeError::Invalid)?;
+        text.push(character);
+        if text.len() > bytes_max {
+            return Err(DecodeError::Larger);
+        }
+    }
+
+    if !rest.is_empty() {
+        return Err(DecodeError::Invalid);
+    }
+    Ok(text.into())
+}
+
+/// Converts text to UTF-8.
 fn convert(
     from: &'static encoding_rs::Encoding,
     bytes: &[u8],
@@ -182,10 +212,9 @@ fn convert(
         .unwrap_or(usize::MAX);
     // The decoder stops unless there is room for the longest character.
     let mut text = String::with_capacity(longest.min(bytes_max.saturating_add(8)));
-    match decoder
-        .decode_to_string_without_replacement(bytes, &mut text, true)
-        .0
-    {
+
+    let (result, _read) = decoder.decode_to_string_without_replacement(bytes, &mut text, true);
+    match result {
         DecoderResult::InputEmpty if text.len() <= bytes_max => Ok(text.into()),
         DecoderResult::InputEmpty | DecoderResult::OutputFull => Err(DecodeError::Larger),
         DecoderResult::Malformed(..) => Err(DecodeError::Invalid),

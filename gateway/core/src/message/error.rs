@@ -66,6 +66,7 @@ pub struct ErrorResponse {
     pub reason: Reason,
     title: &'static str,
     detail: Cow<'static, str>,
+    /// True if the connection is closed after the response.
     close: bool,
     form: Option<Box<Form>>,
 }
@@ -191,7 +192,7 @@ impl ErrorResponse {
         Reason::RedirectLoop,
         "The redirect for this URL leads back to the same URL",
     );
-    /// The host needs a different client certificate than the one of this connection (RFC 9110,
+    /// The host needs a different client certificate than this connection has (RFC 9110,
     /// section 15.5.20).
     pub const MISDIRECTED: Self = Self::new(
         StatusCode::MISDIRECTED_REQUEST,
@@ -258,14 +259,8 @@ impl ErrorResponse {
 
     /// The request body is too large.
     pub fn body_too_large(bytes_max: u64) -> Self {
-        let Refusal {
-            code,
-            reason,
-            detail,
-            form,
-            ..
-        } = Refusal::body_too_large(bytes_max);
-        Self::refusal(code, reason, detail, form)
+        let refusal = Refusal::body_too_large(bytes_max);
+        Self::refusal(refusal.code, refusal.reason, refusal.detail, refusal.form)
     }
 
     /// A policy rejected the request.
@@ -275,7 +270,7 @@ impl ErrorResponse {
         detail: impl Into<Cow<'static, str>>,
         form: Option<Box<Form>>,
     ) -> Self {
-        let title = match code {
+        let mut title = match code {
             Code::Ok | Code::Invalid => "The request is not valid",
             Code::Unauthenticated => "The request's credentials are missing or not valid",
             Code::Denied => "The request is not allowed",
@@ -286,12 +281,13 @@ impl ErrorResponse {
             Code::Timeout => "The request took too long",
             Code::Internal => "The gateway has failed to handle the request",
         };
-        let unusual = form.as_ref().and_then(|form| form.status);
-        let usual = || {
-            StatusCode::from_u16(code.http_status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR)
-        };
-        let status = unusual.unwrap_or_else(usual);
-        let title = form.as_ref().and_then(|form| form.title).unwrap_or(title);
+        let mut status =
+            StatusCode::from_u16(code.http_status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+        if let Some(form) = &form {
+            status = form.status.unwrap_or(status);
+            title = form.title.unwrap_or(title);
+        }
+
         Self {
             detail: detail.into(),
             form,
@@ -356,16 +352,18 @@ impl ErrorResponse {
 
     /// Returns the response to the client.
     pub fn response(&self, request_id: &HeaderValue) -> Response<ResponseBody> {
-        let body = self.form.as_ref().and_then(|form| form.body.clone());
-        let (kind, body) =
-            body.unwrap_or_else(|| (PROBLEM_JSON, Bytes::from(self.document(request_id))));
+        let custom_body = self.form.as_ref().and_then(|form| form.body.clone());
+        let (content_type, body) =
+            custom_body.unwrap_or_else(|| (PROBLEM_JSON, Bytes::from(self.document(request_id))));
         let mut response = Response::new(ResponseBody::full(body));
         *response.status_mut() = self.status;
-        response.headers_mut().insert(header::CONTENT_TYPE, kind);
+
+        let headers = response.headers_mut();
+        headers.insert(header::CONTENT_TYPE, content_type);
         if *self == Self::NO_TRACE {
-            response.headers_mut().insert(header::ALLOW, WITHOUT_TRACE);
+            headers.insert(header::ALLOW, WITHOUT_TRACE);
         }
-        self.mark(response.headers_mut(), request_id);
+        self.mark(headers, request_id);
         response
     }
 

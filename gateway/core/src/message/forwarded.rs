@@ -1,6 +1,9 @@
 //! Headers that inform a target about the client: `X-Forwarded-*`, `Via` and `X-Request-Id`.
 
-use std::cell::{Cell, RefCell};
+use std::{
+    cell::{Cell, RefCell},
+    hash::{BuildHasher, Hasher, RandomState},
+};
 
 use bytes::BytesMut;
 use http::{
@@ -31,6 +34,12 @@ const PSEUDONYM: &str = "phalanx";
 /// The maximum number of Phalanx gateways in `Via`. More indicate a loop.
 const HOPS_MAX: usize = 8;
 const REQUEST_ID_BYTES_MAX: usize = 128;
+
+// A request id of the gateway has the form `prefix-number`, in hexadecimal digits.
+const ID_PREFIX_DIGITS: usize = 16;
+const ID_NUMBER_DIGITS: usize = 10;
+const ID_BYTES: usize = ID_PREFIX_DIGITS + 1 + ID_NUMBER_DIGITS;
+const IDS_PER_ALLOCATION: usize = 32;
 
 /// The forwarding headers that are lists, or that keep the value of a trusted proxy.
 const EXTENDED: [&str; 4] = [
@@ -66,12 +75,13 @@ impl Overrides {
         self.0 != 0 && self.0 & Self::bit(name) != 0
     }
 
+    /// Returns the bit of a forwarding header, or 0 for any other header.
     fn bit(name: &HeaderName) -> u8 {
         EXTENDED
             .iter()
             .chain(&REPLACED)
-            .position(|known| *known == name.as_str())
-            .map_or(0, |at| 1 << at)
+            .position(|forwarding| *forwarding == name.as_str())
+            .map_or(0, |index| 1 << index)
     }
 }
 
@@ -91,9 +101,8 @@ pub fn add(
         add_peer(headers, peer);
     }
     if !overrides.contains(&X_FORWARDED_PROTO) {
-        headers
-            .entry(X_FORWARDED_PROTO)
-            .or_insert(if secure { HTTPS } else { HTTP });
+        let scheme = if secure { HTTPS } else { HTTP };
+        headers.entry(X_FORWARDED_PROTO).or_insert(scheme);
     }
     if let Some(host) = host
         && !overrides.contains(&X_FORWARDED_HOST)
@@ -102,7 +111,10 @@ pub fn add(
             .entry(X_FORWARDED_HOST)
             .or_insert_with(|| host.clone());
     }
-    overrides.contains(&header::VIA) || add_via(headers, version)
+    if overrides.contains(&header::VIA) {
+        return true;
+    }
+    add_via(headers, version)
 }
 
 /// Appends the peer to `X-Forwarded-For`, and joins all lines of this header.
@@ -133,16 +145,15 @@ pub fn add_via(headers: &mut HeaderMap, version: http::Version) -> bool {
         http::Version::HTTP_10 => VIA_10,
         _ => VIA_11,
     };
-    let others = headers.append_line(header::VIA, via);
-    !others || hops(headers) <= HOPS_MAX
+    let has_earlier_hops = headers.append_line(header::VIA, via);
+    !has_earlier_hops || hops(headers) <= HOPS_MAX
 }
 
 /// True if the gateway adds a per-client or per-request value to this header just before it
 /// forwards a request.
 pub fn is_added(name: &HeaderName) -> bool {
-    ["x-forwarded-for", "via", "x-request-id", "forwarded"]
-        .iter()
-        .any(|added| is_same_for_some(name, added))
+    const ADDED: [&str; 4] = ["x-forwarded-for", "via", "x-request-id", "forwarded"];
+    ADDED.iter().any(|added| is_same_for_some(name, added))
         || has_prefix_in_any_spelling(name.as_str(), "x-client-cert")
 }
 
@@ -152,14 +163,9 @@ pub fn is_added(name: &HeaderName) -> bool {
 pub(crate) fn scheme(headers: &HeaderMap) -> Option<Scheme> {
     let reported = headers.get(X_FORWARDED_PROTO)?.as_bytes();
     let first = reported.split(|byte| *byte == b',').next()?.trim_ascii();
-    let is = |names: [&str; 2]| {
-        names
-            .iter()
-            .any(|name| first.eq_ignore_ascii_case(name.as_bytes()))
-    };
-    if is(["https", "wss"]) {
+    if first.eq_ignore_ascii_case(b"https") || first.eq_ignore_ascii_case(b"wss") {
         Some(Scheme::Https)
-    } else if is(["http", "ws"]) {
+    } else if first.eq_ignore_ascii_case(b"http") || first.eq_ignore_ascii_case(b"ws") {
         Some(Scheme::Http)
     } else {
         None
@@ -168,14 +174,12 @@ pub(crate) fn scheme(headers: &HeaderMap) -> Option<Scheme> {
 
 /// Counts the Phalanx gateways in `Via`.
 fn hops(headers: &HeaderMap) -> usize {
-    let entries = headers
+    headers
         .get_all(header::VIA)
         .iter()
-        .filter_map(|value| value.to_str().ok());
-    let is_phalanx = |entry: &&str| entry.split_whitespace().nth(1) == Some(PSEUDONYM);
-    entries
+        .filter_map(|value| value.to_str().ok())
         .flat_map(|value| value.split(','))
-        .filter(is_phalanx)
+        .filter(|entry| entry.split_whitespace().nth(1) == Some(PSEUDONYM))
         .count()
 }
 
@@ -188,7 +192,7 @@ pub fn is_id(id: &HeaderValue) -> bool {
 #[derive(Debug)]
 pub struct RequestIds {
     /// Hexadecimal digits.
-    prefix: [u8; 16],
+    prefix: [u8; ID_PREFIX_DIGITS],
     next: Cell<u64>,
     /// The memory for the next ids. Many ids share one allocation.
     texts: RefCell<BytesMut>,
@@ -196,13 +200,10 @@ pub struct RequestIds {
 
 impl Default for RequestIds {
     fn default() -> Self {
-        use std::hash::{BuildHasher, Hasher};
         // The random keys of the standard library make prefixes unique. They need not be secret.
-        let random = std::collections::hash_map::RandomState::new()
-            .build_hasher()
-            .finish();
-        let mut prefix = [0; 16];
-        hex(&mut prefix, random);
+        let random = RandomState::new().build_hasher().finish();
+        let mut prefix = [0; ID_PREFIX_DIGITS];
+        write_hex(&mut prefix, random);
         Self {
             prefix,
             next: Cell::new(0),
@@ -227,12 +228,14 @@ impl RequestIds {
     pub fn create(&self) -> HeaderValue {
         let number = self.next.get();
         self.next.set(number.wrapping_add(1));
-        let mut text = [b'-'; 27];
-        text[..16].copy_from_slice(&self.prefix);
-        hex(&mut text[17..], number);
+
+        let mut text = [b'-'; ID_BYTES];
+        text[..ID_PREFIX_DIGITS].copy_from_slice(&self.prefix);
+        write_hex(&mut text[ID_PREFIX_DIGITS + 1..], number);
+
         let texts = &mut *self.texts.borrow_mut();
-        if texts.capacity() < text.len() {
-            *texts = BytesMut::with_capacity(32 * text.len());
+        if texts.capacity() < ID_BYTES {
+            *texts = BytesMut::with_capacity(IDS_PER_ALLOCATION * ID_BYTES);
         }
         texts.extend_from_slice(&text);
         HeaderValue::from_maybe_shared(texts.split().freeze())
@@ -240,8 +243,9 @@ impl RequestIds {
     }
 }
 
-fn hex(to: &mut [u8], mut number: u64) {
-    for digit in to.iter_mut().rev() {
+/// Fills `digits` with the lowest hexadecimal digits of `number`.
+fn write_hex(digits: &mut [u8], mut number: u64) {
+    for digit in digits.iter_mut().rev() {
         *digit = b"0123456789abcdef"[(number & 15) as usize];
         number >>= 4;
     }
@@ -252,7 +256,8 @@ fn hex(to: &mut [u8], mut number: u64) {
 pub fn requested_authority(headers: &HeaderMap) -> Option<String> {
     [X_FORWARDED_HOST, header::HOST].iter().find_map(|name| {
         let first = headers.get(name)?.to_str().ok()?.split(',').next()?.trim();
-        super::host::canonical(first).map(|_| first.to_ascii_lowercase())
+        let is_valid = super::host::canonical(first).is_some();
+        is_valid.then(|| first.to_ascii_lowercase())
     })
 }
 

@@ -38,8 +38,7 @@ const CANCELLED: u8 = 1;
 /// A gRPC or gRPC-Web request. Its errors are sent as gRPC statuses.
 #[derive(Debug, Clone)]
 pub struct Call {
-    /// The content type.
-    kind: HeaderValue,
+    content_type: HeaderValue,
     /// The client's timeout, from the arrival of the request.
     pub timeout: Option<Duration>,
     /// True if the client has sent a timeout. A target may accept an invalid timeout.
@@ -52,11 +51,12 @@ impl Call {
         if *method != Method::POST {
             return None;
         }
-        let kind = headers
-            .get(header::CONTENT_TYPE)
-            .filter(|kind| is_grpc(kind))?;
+        let content_type = headers.get(header::CONTENT_TYPE)?;
+        if !is_grpc(content_type) {
+            return None;
+        }
         Some(Self {
-            kind: kind.clone(),
+            content_type: content_type.clone(),
             timeout: timeout(headers),
             has_deadline: headers.contains_key(GRPC_TIMEOUT),
         })
@@ -85,7 +85,7 @@ impl Call {
     }
 
     /// True if a call of this duration has reached the client's deadline. The target's timer may be
-    /// a bit early.
+    /// a bit early, so 90% of the timeout is enough.
     pub fn is_past_deadline(&self, duration: Duration) -> bool {
         self.has_deadline && duration >= self.timeout.unwrap_or_default() / 10 * 9
     }
@@ -93,7 +93,8 @@ impl Call {
     /// True if a target may have ended its response with this error because of the client's
     /// deadline.
     pub fn may_have_expired(&self, error: &BodyError) -> bool {
-        self.has_deadline && status_for_error(error).0 == CANCELLED
+        let (status, _text) = status_for_error(error);
+        self.has_deadline && status == CANCELLED
     }
 
     /// Converts an HTTP redirect or error to a gRPC status, and keeps its other headers. A redirect
@@ -114,7 +115,7 @@ impl Call {
         let headers = response.headers_mut();
         headers.remove(header::CONTENT_LENGTH);
         headers.remove(header::CONTENT_ENCODING);
-        headers.insert(header::CONTENT_TYPE, self.kind.clone());
+        headers.insert(header::CONTENT_TYPE, self.content_type.clone());
         headers
             .entry(GRPC_STATUS)
             .or_insert(HeaderValue::from(u16::from(code.grpc_status())));
@@ -129,11 +130,8 @@ impl Call {
         error: &ErrorResponse,
         request_id: &HeaderValue,
     ) -> Response<ResponseBody> {
-        let mut response = self.status_response(
-            HeaderMap::new(),
-            status_for_refusal(error).into(),
-            error.text(),
-        );
+        let status = status_for_refusal(error).into();
+        let mut response = self.status_response(HeaderMap::new(), status, error.text());
         error.mark(response.headers_mut(), request_id);
         response
     }
@@ -146,13 +144,14 @@ impl Call {
         status: u32,
         text: &str,
     ) -> Response<ResponseBody> {
-        headers.insert(header::CONTENT_TYPE, self.kind.clone());
+        headers.insert(header::CONTENT_TYPE, self.content_type.clone());
         headers
             .entry(GRPC_STATUS)
             .or_insert(HeaderValue::from(status));
         if !text.is_empty() {
             headers.insert(GRPC_MESSAGE, message(text));
         }
+
         let mut response = Response::new(ResponseBody::empty());
         *response.headers_mut() = headers;
         response
@@ -169,14 +168,12 @@ fn status_for_refusal(error: &ErrorResponse) -> u8 {
 }
 
 /// True for `application/grpc`, with or without a message format, and for gRPC-Web.
-fn is_grpc(kind: &HeaderValue) -> bool {
-    let kind = kind.as_bytes();
-    kind.get(..CONTENT_TYPE.len())
-        .is_some_and(|beginning| beginning.eq_ignore_ascii_case(CONTENT_TYPE))
-        && matches!(
-            kind.get(CONTENT_TYPE.len()),
-            None | Some(b'+' | b';' | b' ' | b'-')
-        )
+fn is_grpc(content_type: &HeaderValue) -> bool {
+    let Some((prefix, rest)) = content_type.as_bytes().split_at_checked(CONTENT_TYPE.len()) else {
+        return false;
+    };
+    prefix.eq_ignore_ascii_case(CONTENT_TYPE)
+        && matches!(rest.first(), None | Some(b'+' | b';' | b' ' | b'-'))
 }
 
 /// Reads the client's timeout: at most eight digits, and a unit.
@@ -227,6 +224,7 @@ where
         let Some(Err(error)) = frame else {
             return Poll::Ready(frame);
         };
+
         // This also ends the stream to the target.
         self.0 = None;
         let (status, text) = status_for_error(&error);
@@ -241,9 +239,10 @@ where
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.0
-            .as_ref()
-            .map_or_else(|| SizeHint::with_exact(0), Body::size_hint)
+        match &self.0 {
+            Some(body) => body.size_hint(),
+            None => SizeHint::with_exact(0),
+        }
     }
 }
 
@@ -398,7 +397,7 @@ mod tests {
             ),
         ] {
             let call = Call {
-                kind: HeaderValue::from_static("application/grpc+proto"),
+                content_type: HeaderValue::from_static("application/grpc+proto"),
                 timeout: None,
                 has_deadline: false,
             };

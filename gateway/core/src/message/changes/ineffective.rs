@@ -9,21 +9,28 @@ use crate::{message::forwarded, support::violations::Violations};
 pub(super) fn check(spec: &HeaderChanges, scope: &Scope, path: &str, violations: &mut Violations) {
     let is_response = scope.names().iter().any(|name| name.root() == "response");
     if is_response {
-        let is_date = |name: &String| name.eq_ignore_ascii_case("date");
-        if let Some(at) = spec.remove.iter().position(is_date)
-            && !spec.set.keys().chain(spec.add.keys()).any(is_date)
-        {
-            let message =
-                "has no effect, because the gateway adds Date to every response: delete it";
-            violations.add(format!("{path}.remove[{at}]"), message.to_owned());
-        }
-        return;
+        check_response(spec, path, violations);
+    } else {
+        check_request(spec, path, violations);
     }
+}
+
+fn check_response(spec: &HeaderChanges, path: &str, violations: &mut Violations) {
+    let is_date = |name: &String| name.eq_ignore_ascii_case("date");
+    if let Some(index) = spec.remove.iter().position(is_date)
+        && !spec.set.keys().chain(spec.add.keys()).any(is_date)
+    {
+        let message = "has no effect, because the gateway adds Date to every response: delete it";
+        violations.add(format!("{path}.remove[{index}]"), message.to_owned());
+    }
+}
+
+fn check_request(spec: &HeaderChanges, path: &str, violations: &mut Violations) {
     for name in spec.add.keys() {
-        if forwarded::REPLACED
+        let is_replaced = forwarded::REPLACED
             .iter()
-            .any(|replaced| name.eq_ignore_ascii_case(replaced))
-        {
+            .any(|replaced| name.eq_ignore_ascii_case(replaced));
+        if is_replaced {
             let message =
                 "has no effect, because the gateway replaces this header: write it in `set`";
             violations.add(format!("{path}.add.{name}"), message.to_owned());

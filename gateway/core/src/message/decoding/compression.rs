@@ -18,6 +18,7 @@ use crate::support::timer::cpu_time;
 const SINGLE_PASS_BYTES_MAX: usize = 128 << 10;
 /// The maximum window size of zstd, as a power of two (RFC 9659).
 const ZSTD_WINDOW_BITS: u32 = 23;
+const BROTLI_BUFFER_BYTES: usize = 4096;
 /// The maximum number of bytes that [`Decompression::step`] reads. A few bytes can make a decoder
 /// build large tables.
 const STEP_INPUT_BYTES: usize = 256;
@@ -70,8 +71,12 @@ struct Input {
     left: usize,
 }
 
-/// Returns the body without compression. `encoding` is the value of `Content-Encoding`. A body that
-/// takes too long counts as too large.
+/// Returns the body without compression. `encoding` is the value of `Content-Encoding`.
+///
+/// # Errors
+///
+/// Fails if the compression is unknown or invalid, or if the result exceeds `bytes_max`. A body
+/// that takes too long counts as too large.
 pub fn decompress(
     encoding: Option<&HeaderValue>,
     body: Bytes,
@@ -133,6 +138,10 @@ impl Decompression {
     }
 
     /// Decompresses a few more bytes. Returns the whole result after the last step.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the compression is unknown or invalid, or if the result is too large.
     pub fn step(&mut self) -> Result<Option<Bytes>, DecodeError> {
         let Some(format) = self.format? else {
             return Ok(Some(take(&mut self.body)));
@@ -141,47 +150,75 @@ impl Decompression {
             Some(decoder) => decoder,
             None => self.decoder.insert(self.open(format)?),
         };
+
         let mut buffer = [0; STEP_OUTPUT_BYTES];
         match decoder.read(&mut buffer) {
-            Ok(0) if self.is_strict && !decoder.has_read_all() => return Err(DecodeError::Invalid),
-            Ok(0) if self.len == self.kept.len() => return Ok(Some(take(&mut self.kept).into())),
-            Ok(0) => {
-                (self.kept, self.kept_max) = (Vec::with_capacity(self.len), self.len);
-                self.begin_again(format);
-            }
-            Ok(len) => {
-                self.len += len;
-                if self.len <= self.kept_max {
-                    self.kept.extend(&buffer[..len]);
-                }
-                if self.len > self.bytes_max {
-                    let beginning = self.is_partial.then(|| Bytes::from(take(&mut self.kept)));
-                    return beginning.map(Some).ok_or(DecodeError::Larger);
-                }
-            }
-            Err(error) if error.kind() == ErrorKind::WouldBlock => {}
-            Err(error)
-                if self.is_truncated
-                    && (self.len > 0 || error.kind() == ErrorKind::UnexpectedEof) =>
-            {
-                return Ok(Some(take(&mut self.kept).into()));
-            }
-            // Many servers leave out the zlib header, which RFC 9110, section 8.4.1.2, demands.
-            Err(_) if format == Format::Zlib => self.begin_again(Format::Deflate),
-            Err(_) => return Err(DecodeError::Invalid),
+            Ok(0) if self.is_strict && !decoder.has_read_all() => Err(DecodeError::Invalid),
+            Ok(0) => Ok(self.end_pass(format)),
+            Ok(len) => self.add_output(&buffer[..len]),
+            Err(error) => self.recover(error.kind(), format),
         }
-        Ok(None)
+    }
+
+    /// Returns the result if this pass has kept all of it. Otherwise starts the second pass, now
+    /// that the size is known.
+    fn end_pass(&mut self, format: Format) -> Option<Bytes> {
+        if self.len == self.kept.len() {
+            return Some(self.take_output());
+        }
+        self.kept = Vec::with_capacity(self.len);
+        self.kept_max = self.len;
+        self.begin_again(format);
+        None
+    }
+
+    /// Counts the output of a step, and keeps it if it fits.
+    fn add_output(&mut self, output: &[u8]) -> Result<Option<Bytes>, DecodeError> {
+        self.len += output.len();
+        if self.len <= self.kept_max {
+            self.kept.extend_from_slice(output);
+        }
+
+        if self.len <= self.bytes_max {
+            Ok(None)
+        } else if self.is_partial {
+            Ok(Some(self.take_output()))
+        } else {
+            Err(DecodeError::Larger)
+        }
+    }
+
+    /// Handles an error of the decoder, which does not always mean that the body is invalid.
+    fn recover(&mut self, error: ErrorKind, format: Format) -> Result<Option<Bytes>, DecodeError> {
+        if error == ErrorKind::WouldBlock {
+            return Ok(None);
+        }
+        if self.is_truncated && (self.len > 0 || error == ErrorKind::UnexpectedEof) {
+            return Ok(Some(self.take_output()));
+        }
+        // Many servers leave out the zlib header, which RFC 9110, section 8.4.1.2, demands.
+        if format == Format::Zlib {
+            self.begin_again(Format::Deflate);
+            return Ok(None);
+        }
+        Err(DecodeError::Invalid)
+    }
+
+    fn take_output(&mut self) -> Bytes {
+        take(&mut self.kept).into()
     }
 
     /// Runs to completion, within a CPU time limit.
     fn finish(mut self, time_max: Duration) -> Result<Bytes, DecodeError> {
+        // The clock starts after the first step, so an uncompressed body never reads it.
         let mut began = None;
         loop {
             if let Some(body) = self.step()? {
                 return Ok(body);
             }
             let now = cpu_time();
-            if now.saturating_sub(*began.get_or_insert(now)) >= time_max {
+            let start = *began.get_or_insert(now);
+            if now.saturating_sub(start) >= time_max {
                 return Err(DecodeError::Larger);
             }
         }
@@ -206,7 +243,8 @@ impl Decompression {
             Format::Brotli => {
                 let first = input.rest.try_get_u8().map_err(|_| DecodeError::Invalid)?;
                 let first = Cursor::new([shrink_brotli_window(first, self.bytes_max)?]);
-                Box::new(brotli::Decompressor::new(Read::chain(first, input), 4096))
+                let input = Read::chain(first, input);
+                Box::new(brotli::Decompressor::new(input, BROTLI_BUFFER_BYTES))
             }
             Format::Zstd => {
                 let mut decoder =
@@ -246,8 +284,9 @@ impl Decoder for zstd::Decoder<'static, Input> {
 
 impl Decoder for brotli::Decompressor<Chain<Cursor<[u8; 1]>, Input>> {
     fn has_read_all(&mut self) -> bool {
+        let (_first_byte, input) = self.get_ref().get_ref();
         // This decoder has a buffer of its own. Another read fails unless that buffer is empty.
-        self.get_ref().get_ref().1.rest.is_empty() && self.read(&mut [0]).is_ok()
+        input.rest.is_empty() && self.read(&mut [0]).is_ok()
     }
 }
 

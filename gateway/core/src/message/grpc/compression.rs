@@ -34,6 +34,7 @@ pub const GRPC_ACCEPT_ENCODING: HeaderName = HeaderName::from_static("grpc-accep
 const PREFIX_BYTES: usize = 5;
 /// The flag of a compressed message.
 const COMPRESSED: u8 = 1;
+const UNCOMPRESSED: u8 = 0;
 /// The maximum size of a compressed message that a worker thread tries to decompress itself.
 const WORKER_BYTES_MAX: usize = 8 << 10;
 
@@ -81,13 +82,20 @@ struct Decompressed {
     memory: Arc<Memory>,
 }
 
-/// Reads the prefix of a message. Returns whether the message is compressed, and its length.
-fn read_prefix(bytes: &[u8]) -> Option<(bool, usize)> {
+/// The prefix of a message.
+struct Prefix {
+    is_compressed: bool,
+    /// The length of the message, without the prefix.
+    length: usize,
+}
+
+/// Reads the prefix of a message, or returns `None` if it is incomplete.
+fn read_prefix(bytes: &[u8]) -> Option<Prefix> {
     let [flag, length @ ..] = *bytes.first_chunk::<PREFIX_BYTES>()?;
-    Some((
-        flag == COMPRESSED,
-        usize::try_from(u32::from_be_bytes(length)).unwrap_or(usize::MAX),
-    ))
+    Some(Prefix {
+        is_compressed: flag == COMPRESSED,
+        length: usize::try_from(u32::from_be_bytes(length)).unwrap_or(usize::MAX),
+    })
 }
 
 fn error(code: Code, reason: Reason, text: String) -> BodyError {
@@ -102,11 +110,12 @@ impl Decompressed {
 
     /// Reads some of the input. Returns the next part of the output, if there is one.
     fn advance(&mut self) -> Result<Option<Bytes>, BodyError> {
-        if self.passing == 0
-            && self.partial.is_empty()
-            && let Some((false, length)) = read_prefix(&self.input)
+        let is_between_messages = self.passing == 0 && self.partial.is_empty();
+        if is_between_messages
+            && let Some(prefix) = read_prefix(&self.input)
+            && !prefix.is_compressed
         {
-            self.passing = length.saturating_add(PREFIX_BYTES);
+            self.passing = prefix.length.saturating_add(PREFIX_BYTES);
         }
         if self.passing > 0 {
             let part = self.take_input(self.passing);
@@ -114,30 +123,33 @@ impl Decompressed {
             return Ok(Some(part));
         }
 
-        let wanted = PREFIX_BYTES + read_prefix(&self.partial).map_or(0, |(_, length)| length);
+        let wanted = PREFIX_BYTES + read_prefix(&self.partial).map_or(0, |prefix| prefix.length);
         let part = self.take_input(wanted - self.partial.len());
         self.reserve(part.len())?;
         self.partial.extend_from_slice(&part);
-        match read_prefix(&self.partial) {
-            Some((false, length)) => {
-                self.passing = length;
-                Ok(Some(take(&mut self.partial).into()))
-            }
-            Some((true, length)) if length > self.bytes_max => {
-                Err(self.undecodable(DecodeError::Larger))
-            }
-            Some((true, length)) if self.partial.len() == PREFIX_BYTES + length => self.start(),
-            _ => Ok(None),
+
+        let Some(prefix) = read_prefix(&self.partial) else {
+            return Ok(None);
+        };
+        if !prefix.is_compressed {
+            self.passing = prefix.length;
+            return Ok(Some(take(&mut self.partial).into()));
         }
+        if prefix.length > self.bytes_max {
+            return Err(self.undecodable(DecodeError::Larger));
+        }
+        if self.partial.len() == PREFIX_BYTES + prefix.length {
+            return self.start();
+        }
+        Ok(None)
     }
 
     /// Decompresses the complete message in `partial`, or passes it to a helper thread.
     fn start(&mut self) -> Result<Option<Bytes>, BodyError> {
         let message = Bytes::from(take(&mut self.partial)).slice(PREFIX_BYTES..);
         // In other formats, a few bytes can cause much work.
-        if message.len() <= WORKER_BYTES_MAX
-            && (self.encoding == "gzip" || self.encoding == "deflate")
-        {
+        let is_cheap_format = self.encoding == "gzip" || self.encoding == "deflate";
+        if is_cheap_format && message.len() <= WORKER_BYTES_MAX {
             let bytes_max = self.bytes_max.min(helper::DOCUMENT_BYTES_MAX);
             let decoded = decoding::decompress(Some(&self.encoding), message.clone(), bytes_max);
             if decoded != Err(DecodeError::Larger) {
@@ -155,39 +167,52 @@ impl Decompressed {
 
     /// Returns a decompressed message with its prefix.
     fn finish(&mut self, decoded: Result<Bytes, DecodeError>) -> Result<Bytes, BodyError> {
-        let message = decoded.map_err(|why| self.undecodable(why))?;
+        let message = decoded.map_err(|cause| self.undecodable(cause))?;
         let length =
             u32::try_from(message.len()).map_err(|_| self.undecodable(DecodeError::Larger))?;
         self.reserve(message.len())?;
-        let parts: [&[u8]; 3] = [&[0], &length.to_be_bytes(), &message];
+        let parts: [&[u8]; 3] = [&[UNCOMPRESSED], &length.to_be_bytes(), &message];
         Ok(parts.concat().into())
     }
 
     fn reserve(&mut self, bytes: usize) -> Result<(), BodyError> {
-        let text = "The gateway has no memory left to decompress the response. Try again later.";
-        let no_memory = || error(Code::Unavailable, Reason::Overloaded, text.to_owned());
         if self.reserved.grow(bytes) {
-            Ok(())
-        } else {
-            Err(no_memory())
+            return Ok(());
+        }
+        let text = "The gateway has no memory left to decompress the response. Try again later.";
+        Err(error(
+            Code::Unavailable,
+            Reason::Overloaded,
+            text.to_owned(),
+        ))
+    }
+
+    fn undecodable(&self, cause: DecodeError) -> BodyError {
+        match cause {
+            DecodeError::Larger => {
+                let size = model::size::format(self.bytes_max as u64);
+                let text = format!("A compressed message of the response may have at most {size}.");
+                error(Code::Exhausted, Reason::InvalidResponse, text)
+            }
+            DecodeError::Invalid => {
+                let text = "A message of the response can't be decompressed.";
+                error(Code::Internal, Reason::InvalidResponse, text.to_owned())
+            }
         }
     }
 
-    fn undecodable(&self, why: DecodeError) -> BodyError {
-        let (code, text) = match why {
-            DecodeError::Larger => {
-                let size = model::size::format(self.bytes_max as u64);
-                (
-                    Code::Exhausted,
-                    format!("A compressed message of the response may have at most {size}."),
-                )
-            }
-            DecodeError::Invalid => (
-                Code::Internal,
-                "A message of the response can't be decompressed.".to_owned(),
-            ),
-        };
-        error(code, Reason::InvalidResponse, text)
+    /// Ends the body with these trailers. A call that has lost a message must not look successful,
+    /// so it ends with an error instead.
+    fn end(&mut self, trailers: Option<Frame<Bytes>>) -> Option<Result<Frame<Bytes>, BodyError>> {
+        let lost = take(&mut self.partial);
+        let status = trailers
+            .as_ref()
+            .and_then(|frame| frame.trailers_ref()?.get(GRPC_STATUS));
+        let looks_successful = status.is_none_or(|status| status == "0");
+        if looks_successful && !lost.is_empty() {
+            return Some(Err(BodyError::Short));
+        }
+        trailers.map(Ok)
     }
 }
 
@@ -205,9 +230,7 @@ impl Body for Decompressed {
             if let Some(running) = &mut this.running {
                 let decoded = ready!(running.as_mut().poll(cx));
                 this.running = None;
-                let message = decoded
-                    .ok_or(BodyError::Short)
-                    .and_then(|decoded| this.finish(decoded));
+                let message = this.finish(decoded.ok_or(BodyError::Short)?);
                 return Poll::Ready(Some(message.map(Frame::data)));
             }
 
@@ -218,24 +241,12 @@ impl Body for Decompressed {
                 continue;
             }
 
-            let last = match ready!(Pin::new(&mut this.inner).poll_frame(cx)) {
-                Some(Ok(frame)) if frame.is_data() => {
-                    this.input = frame.into_data().unwrap_or_default();
-                    continue;
+            match ready!(Pin::new(&mut this.inner).poll_frame(cx)).transpose()? {
+                Some(frame) if frame.is_data() => {
+                    this.input = frame.into_data().unwrap_or_default()
                 }
-                Some(Err(broken)) => return Poll::Ready(Some(Err(broken))),
-                Some(Ok(trailers)) => Some(trailers),
-                None => None,
-            };
-            let status = last
-                .as_ref()
-                .and_then(|last| last.trailers_ref()?.get(GRPC_STATUS));
-
-            // A call that has lost a message must not look successful.
-            if !take(&mut this.partial).is_empty() && status.is_none_or(|status| status == "0") {
-                return Poll::Ready(Some(Err(BodyError::Short)));
+                trailers => return Poll::Ready(this.end(trailers)),
             }
-            return Poll::Ready(last.map(Ok));
         }
     }
 
