@@ -6,6 +6,7 @@ use std::{fmt, ops::Bound, sync::Arc};
 
 use imbl::OrdMap;
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 
 pub(crate) use self::alias::Aliases;
 pub use crate::entry::StoredObject;
@@ -23,7 +24,7 @@ use crate::{
 /// An object whose document this version cannot parse. The document is kept unchanged.
 #[derive(Debug, Clone, PartialEq)]
 pub struct UnreadableObject {
-    /// The object as it was stored.
+    /// The stored form of the object.
     pub stored: StoredObject,
     /// The parser error.
     pub error: String,
@@ -158,11 +159,8 @@ macro_rules! with_objects {
 impl Config {
     /// Returns the stored form of an object.
     pub fn get(&self, kind: Kind, name: &Name) -> Option<StoredObject> {
-        let readable = with_objects!([&self], kind, map => map.get(name).map(|entry| StoredObject {
-            created: entry.created,
-            changed: entry.changed,
-            doc: entry.doc.clone(),
-        }), keys => self.keys.get(name.as_str()).map(StoredKey::object));
+        let readable = with_objects!([&self], kind, map => map.get(name).map(Entry::object),
+            keys => self.keys.get(name.as_str()).map(StoredKey::object));
         readable.or_else(|| Some(self.unreadable.get(&(kind, name.clone()))?.stored.clone()))
     }
 
@@ -170,9 +168,9 @@ impl Config {
     /// configuration from disk or a snapshot.
     pub fn insert(&mut self, kind: Kind, name: Name, stored: StoredObject) {
         self.remove(kind, &name);
-        let unreadable = with_objects!([&mut self], kind, map => insert(map, kind, &name, &stored),
+        let inserted = with_objects!([&mut self], kind, map => insert(map, kind, &name, &stored),
             keys => self.insert_key(&name, &stored));
-        match unreadable {
+        match inserted {
             Ok(()) => self.change_indexes(kind, &name, Claims::insert, Aliases::insert),
             Err(error) => {
                 self.unreadable
@@ -184,9 +182,9 @@ impl Config {
     /// Removes an object. Returns true if it existed.
     pub fn remove(&mut self, kind: Kind, name: &Name) -> bool {
         self.change_indexes(kind, name, Claims::remove, Aliases::remove);
-        let readable = with_objects!([&mut self], kind, map => map.remove(name).is_some(),
+        let is_removed = with_objects!([&mut self], kind, map => map.remove(name).is_some(),
             keys => self.keys.remove(name.as_str()));
-        readable || self.unreadable.remove(&(kind, name.clone())).is_some()
+        is_removed || self.unreadable.remove(&(kind, name.clone())).is_some()
     }
 
     fn insert_key(&mut self, name: &Name, stored: &StoredObject) -> Result<(), String> {
@@ -229,7 +227,7 @@ impl Config {
         }
     }
 
-    /// Returns this configuration with those parts of a newer one that can revoke access: API keys,
+    /// Returns this configuration with the parts of `newer` that can revoke access: API keys,
     /// consumers, revocations, and the keys for tokens and sessions. The drains, the leases and the
     /// progress of canaries are also the newer ones.
     #[must_use]
@@ -254,9 +252,16 @@ impl Config {
     /// As an exception, `model` reads the fields of a policy type here. The admin API and the
     /// overrides of groups both need the unit, and have only the config.
     pub fn counts_tokens(&self, policy: &str) -> bool {
-        let field = |name: &str| self.policies.get(policy)?.spec.body.get(name);
-        let limit = field("limit").filter(|limit| limit.is_object());
-        let limit = limit.or_else(|| field("limits")?.as_object()?.values().next());
+        let Some(entry) = self.policies.get(policy) else {
+            return false;
+        };
+
+        let body = &entry.spec.body;
+        let limit = match (body.get("limit"), body.get("limits")) {
+            (Some(limit), _) if limit.is_object() => Some(limit),
+            (_, Some(Value::Object(limits))) => limits.values().next(),
+            _ => None,
+        };
         limit.is_some_and(|limit| !limit["tokens"].is_null())
     }
 
@@ -300,6 +305,7 @@ impl Config {
     }
 }
 
+/// Parses a stored object, and adds it to the map. Fails with the parser's message.
 fn insert<T: DeserializeOwned + Send + Sync + 'static>(
     map: &mut Objects<T>,
     kind: Kind,
@@ -311,19 +317,13 @@ fn insert<T: DeserializeOwned + Send + Sync + 'static>(
     let spec: T = serde_json::from_slice(&stored.doc).or_else(|error| {
         removed::parse_without(kind, &stored.doc).ok_or_else(|| error.to_string())
     })?;
-    let StoredObject {
-        created,
-        changed,
-        doc,
-    } = stored.clone();
-    map.insert(
-        name.clone(),
-        Entry {
-            created,
-            changed,
-            doc,
-            spec: Arc::new(spec),
-        },
-    );
+
+    let entry = Entry {
+        created: stored.created,
+        changed: stored.changed,
+        doc: stored.doc.clone(),
+        spec: Arc::new(spec),
+    };
+    map.insert(name.clone(), entry);
     Ok(())
 }

@@ -79,9 +79,11 @@ impl KubernetesOrigin {
     /// True if the route is attached to the most specific of the listeners for this host (Gateway
     /// API, "listener isolation"). `host` is in lower case, and has no port.
     pub fn is_attached(&self, listener: Listener, host: &str) -> bool {
-        let listeners = self.listeners.iter().filter(|one| one.listener == listener);
-        let owner = listeners
-            .filter_map(|one| Some((one.specificity(host)?, one.attached)))
+        let owner = self
+            .listeners
+            .iter()
+            .filter(|candidate| candidate.listener == listener)
+            .filter_map(|candidate| Some((candidate.specificity(host)?, candidate.attached)))
             .max();
         owner.is_some_and(|(_, is_attached)| is_attached)
     }

@@ -42,19 +42,23 @@ const CREDENTIAL_WORDS: [&str; 10] = [
 /// Returns true if a header, cookie or query parameter with this name usually contains a
 /// credential.
 pub fn is_credential(name: &str) -> bool {
-    let bytes = name.as_bytes();
-    let has_part = |part: &str| {
-        bytes
-            .windows(part.len())
-            .any(|at| at.eq_ignore_ascii_case(part.as_bytes()))
-    };
+    let has_substring = CREDENTIAL_SUBSTRINGS
+        .iter()
+        .any(|substring| contains_ignoring_case(name, substring));
     let mut words = name.split(|char: char| !char.is_ascii_alphanumeric());
-    CREDENTIAL_SUBSTRINGS.into_iter().any(has_part)
-        || words.any(|word| {
-            CREDENTIAL_WORDS
-                .into_iter()
-                .any(|known| known.eq_ignore_ascii_case(word))
-        })
+    has_substring || words.any(is_credential_word)
+}
+
+fn contains_ignoring_case(text: &str, part: &str) -> bool {
+    text.as_bytes()
+        .windows(part.len())
+        .any(|window| window.eq_ignore_ascii_case(part.as_bytes()))
+}
+
+fn is_credential_word(word: &str) -> bool {
+    CREDENTIAL_WORDS
+        .iter()
+        .any(|listed| listed.eq_ignore_ascii_case(word))
 }
 
 /// Replaces all texts in an object that can be credentials by [`HIDDEN`], as a whole or in parts.
@@ -70,6 +74,7 @@ pub fn hide(kind: Kind, spec: &mut Value, config: &Config, catalog: &dyn PolicyC
     } else {
         schema::for_kind(kind)
     };
+
     let object = schema.root(spec);
     for (name, value) in spec.as_object_mut().into_iter().flatten() {
         match (kind, name.as_str()) {
@@ -91,15 +96,14 @@ pub fn hide(kind: Kind, spec: &mut Value, config: &Config, catalog: &dyn PolicyC
 fn redact(field: &FieldSchema<'_>, value: &mut Value) {
     match value {
         Value::Object(fields) => {
-            fields
-                .iter_mut()
-                .for_each(|(name, value)| redact(&field.member(name, value), value));
+            for (name, value) in fields {
+                redact(&field.member(name, value), value);
+            }
         }
         Value::Array(items) => {
-            items
-                .iter_mut()
-                .enumerate()
-                .for_each(|(index, item)| redact(&field.item(index, item), item));
+            for (index, item) in items.iter_mut().enumerate() {
+                redact(&field.item(index, item), item);
+            }
         }
         Value::String(text) if !text.is_empty() => {
             *text = match field.text_kind() {
@@ -128,12 +132,11 @@ pub(crate) fn has_evident_credential(value: &Value, shown: &Value, is_named: boo
         Value::Array(items) => items
             .iter()
             .enumerate()
-            .any(|(at, item)| has_evident_credential(item, &shown[at], is_named)),
+            .any(|(index, item)| has_evident_credential(item, &shown[index], is_named)),
         Value::String(text) if value != shown => {
-            is_named
-                || is_credential(text)
-                || text.contains("://")
-                || text.to_ascii_lowercase().starts_with("basic ")
+            let is_url = text.contains("://");
+            let is_basic_auth = text.to_ascii_lowercase().starts_with("basic ");
+            is_named || is_credential(text) || is_url || is_basic_auth
         }
         _ => false,
     }
@@ -147,12 +150,11 @@ pub(crate) fn hidden(path: &str, spec: &Value) -> Vec<Violation> {
             .iter()
             .flat_map(|(name, value)| hidden(&format!("{path}.{name}"), value))
             .collect(),
-        Value::Array(items) => {
-            let items = items.iter().enumerate();
-            items
-                .flat_map(|(index, value)| hidden(&format!("{path}[{index}]"), value))
-                .collect()
-        }
+        Value::Array(items) => items
+            .iter()
+            .enumerate()
+            .flat_map(|(index, value)| hidden(&format!("{path}[{index}]"), value))
+            .collect(),
         Value::String(text) if text.contains(HIDDEN) => {
             let message = format!(
                 "`{HIDDEN}` is a placeholder. Write the credential, or export again as operator."

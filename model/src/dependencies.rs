@@ -9,6 +9,7 @@ use crate::{Config, Kind, Name, PolicyCatalog, check};
 pub struct Dependencies<'c> {
     config: &'c Config,
     catalog: &'c dyn PolicyCatalog,
+    /// A cache of the direct references of each object.
     references: BTreeMap<(Kind, Name), Vec<(Kind, Name)>>,
 }
 
@@ -41,24 +42,21 @@ impl<'c> Dependencies<'c> {
         // A consumer acts through its groups, and a group through the policies that it overrides.
         for acting in [Kind::Consumer, Kind::Group] {
             for (_, name) in changed.clone().iter().filter(|(kind, _)| *kind == acting) {
-                changed.extend(
-                    configs
-                        .iter()
-                        .flat_map(|one| check::references_of(one, acting, name, catalog)),
-                );
+                for config in configs {
+                    changed.extend(check::references_of(config, acting, name, catalog));
+                }
             }
         }
 
         let mut affected = BTreeSet::new();
         for config in configs {
             let mut dependencies = Dependencies::new(config, catalog);
-            let is_affected = |name: &Name| {
-                dependencies
-                    .used_by(kind, name)
-                    .iter()
-                    .any(|object| changed.contains(object))
-            };
-            affected.extend(config.names(kind).into_iter().filter(is_affected));
+            for name in config.names(kind) {
+                let used = dependencies.used_by(kind, &name);
+                if used.iter().any(|object| changed.contains(object)) {
+                    affected.insert(name);
+                }
+            }
         }
         affected
     }
@@ -67,34 +65,33 @@ impl<'c> Dependencies<'c> {
     pub fn used_by(&mut self, kind: Kind, name: &Name) -> Vec<(Kind, Name)> {
         let config = self.config;
         let catalog = self.catalog;
-        let mut open = check::references_of(config, kind, name, catalog);
-        if let Some(route) = config.routes.get(name).filter(|_| kind == Kind::Route) {
+        let mut pending = check::references_of(config, kind, name, catalog);
+        if kind == Kind::Route
+            && let Some(route) = config.routes.get(name)
+        {
             let is_called =
                 |upstream: &Name| route.spec.calls().any(|(_, called)| called == upstream);
-            open.retain(|(kind, name)| *kind != Kind::Upstream || is_called(name));
-            let requirements = config.policies_of(&route.spec).requirements;
-            open.extend(
-                requirements
-                    .iter()
-                    .map(|one| (Kind::Requirement, one.name.clone())),
-            );
+            pending.retain(|(kind, name)| *kind != Kind::Upstream || is_called(name));
+            for requirement in &config.policies_of(&route.spec).requirements {
+                pending.push((Kind::Requirement, requirement.name.clone()));
+            }
         }
 
-        let mut found = BTreeSet::from([(kind, name.clone())]);
-        while let Some((kind, name)) = open.pop() {
+        let mut used = BTreeSet::from([(kind, name.clone())]);
+        while let Some((kind, name)) = pending.pop() {
             // Other kinds lead away from the route: a group references each policy that it
             // overrides.
             let is_followed = matches!(kind, Kind::Requirement | Kind::Policy | Kind::Upstream);
-            if found.insert((kind, name.clone())) && is_followed {
-                let read = || check::references_of(config, kind, &name, catalog);
-                open.extend_from_slice(
-                    self.references
-                        .entry((kind, name.clone()))
-                        .or_insert_with(read),
-                );
+            let is_new = used.insert((kind, name.clone()));
+            if is_new && is_followed {
+                let references = self
+                    .references
+                    .entry((kind, name.clone()))
+                    .or_insert_with(|| check::references_of(config, kind, &name, catalog));
+                pending.extend_from_slice(references);
             }
         }
-        found.into_iter().collect()
+        used.into_iter().collect()
     }
 }
 

@@ -63,15 +63,19 @@ pub struct InvalidObject {
     pub rest: Arc<[u8]>,
 }
 
-/// Validates the fields and types of an object strictly, and returns its canonical JSON. Otherwise
-/// returns all errors, with paths that begin with `path`, and the valid parts of the object.
+/// Validates the fields and types of an object strictly, and returns its canonical JSON.
+///
+/// # Errors
+/// Returns all errors, with paths that begin with `path`, and the valid parts of the object.
 pub fn read_object(kind: Kind, path: &str, value: &Value) -> Result<Arc<[u8]>, InvalidObject> {
     // The size limit bounds the cost of later checks, so an oversized object is not passed on.
     // Revocation lists have their own limit.
-    let lists = value["client"]
-        .get("crl")
-        .filter(|lists| kind == Kind::Certificate && lists.is_string());
-    let bytes_max = kind.bytes_max() + lists.map_or(0, |lists| canonical(lists).len());
+    let mut bytes_max = kind.bytes_max();
+    let lists = &value["client"]["crl"];
+    if kind == Kind::Certificate && lists.is_string() {
+        bytes_max += canonical(lists).len();
+    }
+
     let doc = canonical(value);
     if doc.len() > bytes_max {
         let message = format!("has {} bytes, but may have at most {bytes_max}", doc.len());
@@ -92,9 +96,10 @@ pub fn read_object(kind: Kind, path: &str, value: &Value) -> Result<Arc<[u8]>, I
     let mut violations: Vec<_> = removed::find(kind, value)
         .map(|feature| feature.violation(path))
         .collect();
-    if let Err((mut others, rest)) = read {
-        others.retain(|other| violations.iter().all(|removed| removed.path != other.path));
-        violations.append(&mut others);
+    if let Err((mut errors, rest)) = read {
+        // The message about a removed feature is more helpful than the parser's message.
+        errors.retain(|error| violations.iter().all(|removed| removed.path != error.path));
+        violations.append(&mut errors);
         return Err(InvalidObject {
             violations,
             rest: canonical(&rest),
@@ -150,8 +155,22 @@ fn names_for_documents(config: &Config, kind: Kind) -> impl Iterator<Item = Name
         .filter(|name| !name.belongs_to_controller())
 }
 
+/// Returns the error for a top-level field that documents can't have.
+fn unexpected_field_message(field: &str) -> String {
+    if let Some((_, command)) = COMMANDS.iter().find(|(plural, _)| *plural == field) {
+        return format!("{field} are not part of a document: write them with {command}");
+    }
+
+    let mut fields = vec!["version"];
+    fields.extend(DOCUMENT_KINDS.map(Kind::plural));
+    unknown_field(field, &fields)
+}
+
 impl Document {
-    /// Parses a YAML or JSON document strictly, and returns all errors.
+    /// Parses a YAML or JSON document strictly.
+    ///
+    /// # Errors
+    /// Returns all errors in the document.
     pub fn read(text: &str) -> Result<Self, Vec<Violation>> {
         let (document, violations) = Self::read_leniently(text);
         if violations.is_empty() {
@@ -172,6 +191,7 @@ impl Document {
             }
             Err(error) => return (Self::default(), vec![error]),
         };
+
         let mut violations = Vec::new();
         let mut document = Self::default();
         match top.get("version") {
@@ -196,20 +216,7 @@ impl Document {
                     violations.push(violation(field, "must be a map from names to objects"))
                 }
                 (None, _) if field == "version" => {}
-                (None, _)
-                    if let Some((_, command)) =
-                        COMMANDS.iter().find(|(plural, _)| plural == field) =>
-                {
-                    let message =
-                        format!("{field} are not part of a document: write them with {command}");
-                    violations.push(violation(field, message));
-                }
-                (None, _) => {
-                    let known: Vec<_> = std::iter::once("version")
-                        .chain(DOCUMENT_KINDS.iter().map(|kind| kind.plural()))
-                        .collect();
-                    violations.push(violation(field, reader::unknown_field(field, &known)));
-                }
+                (None, _) => violations.push(violation(field, unexpected_field_message(field))),
             }
         }
 
@@ -237,10 +244,14 @@ impl Document {
             // `acme:` without a value is an object with default values.
             let empty = Value::Object(Map::new());
             let value = if value.is_null() { &empty } else { value };
-            let doc = read_object(kind, &path, value).unwrap_or_else(|rejected| {
-                violations.extend(rejected.violations);
-                rejected.rest
-            });
+            let doc = match read_object(kind, &path, value) {
+                Ok(doc) => doc,
+                Err(invalid) => {
+                    violations.extend(invalid.violations);
+                    invalid.rest
+                }
+            };
+
             match Name::new(name) {
                 Ok(name) => {
                     self.objects.insert((kind, name), doc);
@@ -256,11 +267,14 @@ impl Document {
     pub fn export(config: &Config) -> Value {
         let mut top = Map::from_iter([("version".to_owned(), Value::from(DOCUMENT_VERSION))]);
         for kind in DOCUMENT_KINDS {
-            let objects = names_for_documents(config, kind).filter_map(|name| {
-                let stored = config.get(kind, &name)?;
-                Some((name.to_string(), serde_json::from_slice(&stored.doc).ok()?))
-            });
-            let objects: Map<String, Value> = objects.collect();
+            let mut objects = Map::new();
+            for name in names_for_documents(config, kind) {
+                if let Some(stored) = config.get(kind, &name)
+                    && let Ok(object) = serde_json::from_slice(&stored.doc)
+                {
+                    objects.insert(name.to_string(), object);
+                }
+            }
             if !objects.is_empty() {
                 top.insert(kind.plural().to_owned(), Value::Object(objects));
             }
@@ -270,14 +284,12 @@ impl Document {
 
     /// Returns the change that makes `config` match this document. With `prune`, objects that are
     /// not in the document are deleted, but only of the kinds that documents can have, and never
-    /// those of controllers.
+    /// the objects of controllers.
     pub fn change(&self, config: &Config, prune: bool) -> Change {
         let mut ops = Vec::new();
         for ((kind, name), doc) in &self.objects {
-            if config
-                .get(*kind, name)
-                .is_none_or(|stored| stored.doc != *doc)
-            {
+            let stored = config.get(*kind, name);
+            if stored.is_none_or(|stored| stored.doc != *doc) {
                 ops.push(Op::Put {
                     kind: *kind,
                     name: name.clone(),
@@ -286,12 +298,15 @@ impl Document {
             }
         }
 
-        // Delete objects before the objects that they refer to.
-        for kind in DOCUMENT_KINDS.into_iter().rev().filter(|_| prune) {
-            let gone = names_for_documents(config, kind)
-                .filter(|name| !self.objects.contains_key(&(kind, name.clone())));
-            ops.extend(gone.map(|name| Op::Delete { kind, name }));
+        if prune {
+            // Delete objects before the objects that they refer to.
+            for kind in DOCUMENT_KINDS.into_iter().rev() {
+                let obsolete = names_for_documents(config, kind)
+                    .filter(|name| !self.objects.contains_key(&(kind, name.clone())));
+                ops.extend(obsolete.map(|name| Op::Delete { kind, name }));
+            }
         }
+
         Change {
             base: config.revision,
             ops,

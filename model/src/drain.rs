@@ -37,9 +37,9 @@ impl Drains {
 
     /// Returns the upstream and the address of each drain.
     pub fn iter(&self) -> impl Iterator<Item = (&Name, &String)> {
-        self.0
-            .iter()
-            .flat_map(|(upstream, addresses)| addresses.iter().map(move |one| (upstream, one)))
+        self.0.iter().flat_map(|(upstream, addresses)| {
+            addresses.iter().map(move |address| (upstream, address))
+        })
     }
 
     /// Begins a drain.
@@ -66,10 +66,10 @@ pub fn canonical_address(target: &str) -> String {
     let last = target
         .rsplit_once('/')
         .map_or(target, |(_, address)| address);
-    last.parse::<SocketAddr>().map_or_else(
-        |_| target.to_ascii_lowercase(),
-        |address| address.to_string(),
-    )
+    match last.parse::<SocketAddr>() {
+        Ok(address) => address.to_string(),
+        Err(_) => target.to_ascii_lowercase(),
+    }
 }
 
 #[cfg(test)]

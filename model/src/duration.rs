@@ -45,15 +45,16 @@ pub fn parse(text: &str) -> Result<Duration, ParseDurationError> {
     let mut shorter_units = UNITS.iter();
     let mut ms = 0u64;
     loop {
-        let (number, after) = rest.split_at(rest.bytes().take_while(u8::is_ascii_digit).count());
-        let (unit, after) =
-            after.split_at(after.bytes().take_while(u8::is_ascii_lowercase).count());
+        let (number, after_number) = split_while(rest, u8::is_ascii_digit);
+        let (unit, after_unit) = split_while(after_number, u8::is_ascii_lowercase);
         let number: u64 = number.parse().map_err(|_| malformed())?;
+        // The search consumes the longer units, so they can't follow.
         let (_, unit_ms) = shorter_units
             .find(|(name, _)| *name == unit)
             .ok_or_else(malformed)?;
         ms = ms.saturating_add(number.saturating_mul(*unit_ms));
-        rest = after;
+
+        rest = after_unit;
         if rest.is_empty() {
             break;
         }
@@ -66,13 +67,18 @@ pub fn parse(text: &str) -> Result<Duration, ParseDurationError> {
     Ok(duration)
 }
 
+/// Splits a text after the leading ASCII bytes that `matches` accepts.
+fn split_while(text: &str, matches: fn(&u8) -> bool) -> (&str, &str) {
+    text.split_at(text.bytes().take_while(matches).count())
+}
+
 /// Formats a duration in the longest unit that needs no fraction. Fractions of a millisecond are
 /// dropped.
 pub fn format(duration: Duration) -> String {
-    let ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
+    let ms = base::clock::millis(duration);
     let (unit, unit_ms) = UNITS
         .iter()
-        .find(|(_, unit_ms)| ms >= *unit_ms && ms % unit_ms == 0)
+        .find(|(_, unit_ms)| ms >= *unit_ms && ms.is_multiple_of(*unit_ms))
         .unwrap_or(&("ms", 1));
     format!("{}{unit}", ms / unit_ms)
 }
@@ -83,11 +89,17 @@ pub struct Text;
 
 impl Text {
     /// Writes a duration as [`format()`] does.
+    ///
+    /// # Errors
+    /// The error of the serializer.
     pub fn serialize<S: Serializer>(duration: &Duration, to: S) -> Result<S::Ok, S::Error> {
         to.serialize_str(&format(*duration))
     }
 
     /// Reads a duration as [`parse`] does.
+    ///
+    /// # Errors
+    /// Fails if the value is not a valid duration.
     pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, D::Error> {
         struct Visitor;
 
@@ -108,7 +120,10 @@ impl Text {
 }
 
 inline_schema!(Text, "Duration", {
-    "type": "string", "pattern": format!("^{PATTERN}$"), "examples": ["250ms", "5m"], "x-text": "plain",
+    "type": "string",
+    "pattern": format!("^{PATTERN}$"),
+    "examples": ["250ms", "5m"],
+    "x-text": "plain",
 });
 
 /// A duration that may be missing, for `#[serde(default, with = "model::duration::OptionalText")]`.
@@ -117,6 +132,9 @@ pub struct OptionalText;
 
 impl OptionalText {
     /// Writes the duration, if there is one.
+    ///
+    /// # Errors
+    /// The error of the serializer.
     pub fn serialize<S: Serializer>(duration: &Option<Duration>, to: S) -> Result<S::Ok, S::Error> {
         match duration {
             Some(duration) => Text::serialize(duration, to),
@@ -125,13 +143,19 @@ impl OptionalText {
     }
 
     /// Deserializes a duration as `Some`.
+    ///
+    /// # Errors
+    /// Fails if the value is not a valid duration.
     pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Duration>, D::Error> {
         Text::deserialize(from).map(Some)
     }
 }
 
 inline_schema!(OptionalText, "Duration", {
-    "type": "string", "pattern": format!("^{PATTERN}$"), "examples": ["250ms", "5m"], "x-text": "plain",
+    "type": "string",
+    "pattern": format!("^{PATTERN}$"),
+    "examples": ["250ms", "5m"],
+    "x-text": "plain",
 });
 
 #[cfg(test)]

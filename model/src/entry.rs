@@ -18,15 +18,25 @@ pub struct Entry<T> {
     pub spec: Arc<T>,
 }
 
+impl<T> Entry<T> {
+    /// Returns the stored form of the object.
+    pub(crate) fn object(&self) -> StoredObject {
+        StoredObject {
+            created: self.created,
+            changed: self.changed,
+            doc: self.doc.clone(),
+        }
+    }
+}
+
 // The document is left out because it may contain secrets.
 impl<T: fmt::Debug> fmt::Debug for Entry<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut entry = f.debug_struct("Entry");
-        entry
+        f.debug_struct("Entry")
             .field("created", &self.created)
             .field("changed", &self.changed)
-            .field("spec", &self.spec);
-        entry.finish_non_exhaustive()
+            .field("spec", &self.spec)
+            .finish_non_exhaustive()
     }
 }
 
@@ -60,8 +70,7 @@ pub struct StoredObject {
 
 impl fmt::Debug for StoredObject {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut stored = f.debug_struct("StoredObject");
-        stored
+        f.debug_struct("StoredObject")
             .field("created", &self.created)
             .field("changed", &self.changed)
             .finish_non_exhaustive()

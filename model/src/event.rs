@@ -1,5 +1,7 @@
 //! Actions of admins, for the history of the config and the audit log.
 
+use std::fmt::Display;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -9,6 +11,7 @@ use crate::{
     controller::AUTHOR_PREFIX,
     orders::OrderChange,
     rollout::GuardReport,
+    usage::{self, QuotaUsage},
 };
 
 /// The maximum length of a message about a change, in bytes.
@@ -101,9 +104,10 @@ impl Action {
     /// Returns the registry whose controller is the `author` of this action. A request to the admin
     /// API has a role, so it never counts as a controller's, whatever the label of its token is.
     pub fn controller<'a>(&self, author: &'a str) -> Option<&'a str> {
-        author
-            .strip_prefix(AUTHOR_PREFIX)
-            .filter(|_| self.role.is_none())
+        if self.role.is_some() {
+            return None;
+        }
+        author.strip_prefix(AUTHOR_PREFIX)
     }
 }
 
@@ -120,94 +124,83 @@ pub struct Subject {
 }
 
 impl Subject {
-    /// Returns the name of an object of the config.
-    pub fn object(kind: Kind, name: &Name) -> Self {
+    fn new(kind: &str, name: impl ToString) -> Self {
         Self {
-            kind: kind.singular().to_owned(),
+            kind: kind.to_owned(),
             name: name.to_string(),
             verb: None,
         }
+    }
+
+    /// Returns the name of an object of the config.
+    pub fn object(kind: Kind, name: &Name) -> Self {
+        Self::new(kind.singular(), name)
+    }
+
+    /// Names an admin token. The id is needed because several tokens can have the same label.
+    fn admin_token(id: &str, label: &str) -> Self {
+        Self::new("admin_token", format!("{id} ({label})"))
+    }
+
+    /// Names a key of a quota or rate limit.
+    fn usage_key(used: &QuotaUsage) -> Self {
+        let kind = if used.is_quota() {
+            "quota"
+        } else {
+            "rate_limit"
+        };
+        // Viewers read the audit log, and must not see addresses or values of headers.
+        let key = match usage::consumer_in(&used.by) {
+            Some(consumer) => format!("consumer {consumer}"),
+            None => format!("{:016x}", used.key),
+        };
+        Self::new(kind, format!("{} ({key})", used.policy))
+    }
+
+    /// Names these targets, and then their upstream.
+    fn targets(upstream: &Name, addresses: &[impl Display]) -> Vec<Self> {
+        addresses
+            .iter()
+            .map(|address| Self::new("target", address))
+            .chain([Self::object(Kind::Upstream, upstream)])
+            .collect()
     }
 }
 
 impl ClusterChange {
     /// Returns the names of the objects that this change concerns, for the audit log.
     pub fn subjects(&self) -> Vec<Subject> {
-        let one = |kind: &str, name: String| {
-            vec![Subject {
-                kind: kind.to_owned(),
-                name,
-                verb: None,
-            }]
-        };
         match self {
             Self::Form { node_id, .. }
             | Self::Update { node_id, .. }
             | Self::Remove { node_id }
-            | Self::Evict { node_id } => one("node", node_id.to_string()),
-            Self::Admit { node, .. } => one("node", node.name.clone()),
+            | Self::Evict { node_id } => vec![Subject::new("node", node_id)],
+            Self::Admit { node, .. } => vec![Subject::new("node", &node.name)],
             Self::PutJoinToken { id, .. } | Self::DeleteJoinToken { id } => {
-                one("join_token", id.clone())
+                vec![Subject::new("join_token", id)]
             }
-            // Several tokens can have the same label.
-            Self::PutAdminToken { id, token } => {
-                one("admin_token", format!("{id} ({})", token.label))
-            }
-            Self::LogIn { id, login } => {
-                one("admin_token", format!("{id} ({})", login.token.label))
-            }
-            Self::DeleteAdminToken { id } => one("admin_token", id.clone()),
+            Self::PutAdminToken { id, token } => vec![Subject::admin_token(id, &token.label)],
+            Self::LogIn { id, login } => vec![Subject::admin_token(id, &login.token.label)],
+            Self::DeleteAdminToken { id } => vec![Subject::new("admin_token", id)],
             Self::Order {
                 change: OrderChange::Request { name, .. },
             } => {
                 vec![Subject::object(Kind::Certificate, name)]
             }
-            Self::Drain { upstream, address } | Self::Undrain { upstream, address } => [
-                one("target", address.clone()),
-                vec![Subject::object(Kind::Upstream, upstream)],
-            ]
-            .concat(),
+            Self::Drain { upstream, address } | Self::Undrain { upstream, address } => {
+                Subject::targets(upstream, &[address])
+            }
             Self::Register {
                 upstream, address, ..
             }
-            | Self::Deregister { upstream, address } => [
-                one("target", address.to_string()),
-                vec![Subject::object(Kind::Upstream, upstream)],
-            ]
-            .concat(),
+            | Self::Deregister { upstream, address } => Subject::targets(upstream, &[address]),
             Self::ExpireLeases {
                 upstream,
                 addresses,
                 ..
-            } => {
-                let targets = addresses
-                    .iter()
-                    .flat_map(|address| one("target", address.to_string()));
-                targets
-                    .chain([Subject::object(Kind::Upstream, upstream)])
-                    .collect()
-            }
+            } => Subject::targets(upstream, addresses),
             Self::SetCanary { route, .. } => vec![Subject::object(Kind::Route, route)],
-            Self::ResetUsage { keys } => {
-                let subjects = keys.iter().map(|used| {
-                    let kind = if used.is_quota() {
-                        "quota"
-                    } else {
-                        "rate_limit"
-                    };
-                    // Viewers read the audit log, and must not see addresses or values of headers.
-                    let by = match crate::usage::consumer_in(&used.by) {
-                        Some(consumer) => format!("consumer {consumer}"),
-                        None => format!("{:016x}", used.key),
-                    };
-                    Subject {
-                        kind: kind.to_owned(),
-                        name: format!("{} ({by})", used.policy),
-                        verb: None,
-                    }
-                });
-                subjects.collect()
-            }
+            Self::ResetUsage { keys } => keys.iter().map(Subject::usage_key).collect(),
             Self::Release { .. }
             | Self::DeleteUsage { .. }
             | Self::Order { .. }

@@ -26,13 +26,12 @@ pub(crate) fn secrets_in_text(field: &str, text: &str) -> Vec<Reference> {
 /// don't matter, because the compiler does not know them.
 pub fn secret_references(schema: &ObjectSchema, object: &Value) -> Vec<Reference> {
     let mut references = Vec::new();
-    schema
-        .root(object)
-        .walk(&mut String::new(), object, &mut |path, _, value| {
-            if let Value::String(text) = value {
-                references.extend(secrets_in_text(path, text));
-            }
-        });
+    let root = schema.root(object);
+    root.walk(&mut String::new(), object, &mut |path, _, value| {
+        if let Value::String(text) = value {
+            references.extend(secrets_in_text(path, text));
+        }
+    });
     references
 }
 

@@ -21,15 +21,15 @@ const SIMULATED_VERSION: &str = "99.0.0";
 /// Returns the highest level that this process supports, which is [`FEATURE_LEVEL`]. In tests of
 /// upgrades, a debug build simulates another release with `PHALANX_FEATURE_LEVEL`.
 pub fn supported_level() -> u32 {
-    static LEVEL: LazyLock<u32> = LazyLock::new(|| {
-        let simulated = std::env::var("PHALANX_FEATURE_LEVEL")
-            .ok()
-            .filter(|_| cfg!(debug_assertions));
-        simulated
-            .and_then(|level| level.parse().ok())
-            .unwrap_or(FEATURE_LEVEL)
-    });
+    static LEVEL: LazyLock<u32> = LazyLock::new(|| simulated_level().unwrap_or(FEATURE_LEVEL));
     *LEVEL
+}
+
+fn simulated_level() -> Option<u32> {
+    if !cfg!(debug_assertions) {
+        return None;
+    }
+    std::env::var("PHALANX_FEATURE_LEVEL").ok()?.parse().ok()
 }
 
 /// The level that a build must support to read a log entry, or the state of a cluster.

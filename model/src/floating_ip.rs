@@ -20,14 +20,18 @@ pub struct FloatingIp {
 
 fn read_ip<'de, D: Deserializer<'de>>(from: D) -> Result<IpAddr, D::Error> {
     let text = String::deserialize(from)?;
-    text.parse().map_err(
-        |_| match text.split_once('/').map(|(ip, _)| ip.parse::<IpAddr>()) {
-            Some(Ok(ip)) => D::Error::custom(format!(
-                "must be one address, without a prefix length: write {ip}"
-            )),
-            _ => D::Error::custom("must be an IP address, such as 192.0.2.100 or 2001:db8::100"),
-        },
-    )
+    if let Ok(ip) = text.parse() {
+        return Ok(ip);
+    }
+
+    if let Some((address, _prefix_length)) = text.split_once('/')
+        && let Ok(ip) = address.parse::<IpAddr>()
+    {
+        let message = format!("must be one address, without a prefix length: write {ip}");
+        return Err(D::Error::custom(message));
+    }
+    let message = "must be an IP address, such as 192.0.2.100 or 2001:db8::100";
+    Err(D::Error::custom(message))
 }
 
 #[cfg(test)]

@@ -10,6 +10,8 @@ use crate::inline_schema::inline_schema;
 /// The maximum length of a [`Name`] in bytes, the same as for a DNS name (RFC 1035, section
 /// 2.3.4).
 pub const NAME_BYTES_MAX: usize = 253;
+/// The maximum number of characters of an invalid name that an error quotes.
+const QUOTED_CHARS_MAX: usize = 80;
 
 /// The id of a node: the index of the log entry that admitted the node. So an id is never reused.
 #[derive(
@@ -83,22 +85,15 @@ pub struct Name(Arc<str>);
 pub struct InvalidName(pub String);
 
 impl Name {
-    /// Creates a name, or returns an error if `text` is not valid.
+    /// Creates a name.
+    ///
+    /// # Errors
+    /// Fails if `text` is empty or too long, or has a character that is not allowed.
     pub fn new(text: &str) -> Result<Self, InvalidName> {
-        let edge =
-            |byte: Option<&u8>| byte.is_some_and(|b| b.is_ascii_lowercase() || b.is_ascii_digit());
-        let inner =
-            |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || matches!(b, b'-' | b'_' | b'.');
-        let bytes = text.as_bytes();
-        let good = bytes.len() <= NAME_BYTES_MAX
-            && edge(bytes.first())
-            && edge(bytes.last())
-            && bytes.iter().all(|&b| inner(b));
-        if good {
-            Ok(Self(text.into()))
-        } else {
-            Err(InvalidName(text.chars().take(80).collect()))
+        if !is_valid_name(text.as_bytes()) {
+            return Err(InvalidName(text.chars().take(QUOTED_CHARS_MAX).collect()));
         }
+        Ok(Self(text.into()))
     }
 
     /// Returns a name that is not greater than any other name.
@@ -110,6 +105,13 @@ impl Name {
     pub fn as_str(&self) -> &str {
         &self.0
     }
+}
+
+fn is_valid_name(bytes: &[u8]) -> bool {
+    let is_allowed = |byte: &u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_' | b'.');
+    let has_valid_ends = bytes.first().is_some_and(u8::is_ascii_alphanumeric)
+        && bytes.last().is_some_and(u8::is_ascii_alphanumeric);
+    bytes.len() <= NAME_BYTES_MAX && has_valid_ends && bytes.iter().all(is_allowed)
 }
 
 impl std::borrow::Borrow<str> for Name {

@@ -49,24 +49,27 @@ const CHECK_DIGITS: usize = 6;
 /// The base62 alphabet.
 const BASE62: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
 
+/// Random bytes from this multiple of 62 on are skipped, so that all digits are equally likely.
+const UNBIASED_END: u8 = 4 * 62;
+
 /// The number of random bytes for [`generate`]. With 64 bytes, fewer than 30 are usable only once
 /// in 10^16 attempts.
 pub const RANDOM_BYTES: usize = 64;
 
 /// Creates a credential from `random`, which must come from a cryptographic random number
 /// generator. Returns `None` if too few of the bytes are usable; then call it again with new bytes.
-/// Bytes from 248 on are skipped, so that all digits are equally likely.
 pub fn generate(random: &[u8]) -> Option<String> {
     let mut credential = String::with_capacity(PREFIX.len() + RANDOM_DIGITS + CHECK_DIGITS);
     credential.push_str(PREFIX);
     let digits = random
         .iter()
-        .filter(|byte| **byte < 248)
+        .filter(|byte| **byte < UNBIASED_END)
         .map(|byte| BASE62[usize::from(byte % 62)]);
     credential.extend(digits.take(RANDOM_DIGITS).map(char::from));
     if credential.len() < PREFIX.len() + RANDOM_DIGITS {
         return None;
     }
+
     let check = checksum(credential.as_bytes());
     credential.extend(check.map(char::from));
     Some(credential)
@@ -78,8 +81,10 @@ pub fn is_well_formed(credential: &str) -> bool {
     let Some((body, check)) = credential.split_at_checked(PREFIX.len() + RANDOM_DIGITS) else {
         return false;
     };
-    body.strip_prefix(PREFIX)
-        .is_some_and(|digits| digits.bytes().all(|byte| byte.is_ascii_alphanumeric()))
+    let Some(digits) = body.strip_prefix(PREFIX) else {
+        return false;
+    };
+    digits.bytes().all(|byte| byte.is_ascii_alphanumeric())
         && check.as_bytes() == checksum(body.as_bytes())
 }
 

@@ -62,8 +62,9 @@ pub enum KubeconfigError {
 /// Returns the first problem.
 pub fn check(text: &str) -> Result<(), KubeconfigError> {
     // The parser's message can quote the text.
-    let config = document::parse(text).ok().filter(Value::is_object);
-    let config = config.ok_or(KubeconfigError::Malformed)?;
+    let Ok(config @ Value::Object(_)) = document::parse(text) else {
+        return Err(KubeconfigError::Malformed);
+    };
     for (field, reason) in REFUSED_FIELDS {
         if has_field(&config["clusters"], field) || has_field(&config["users"], field) {
             return Err(KubeconfigError::RefusedField { field, reason });
@@ -72,10 +73,8 @@ pub fn check(text: &str) -> Result<(), KubeconfigError> {
 
     let context =
         find(&config, "context", &config["current-context"]).ok_or(KubeconfigError::NoContext)?;
-    let server = find(&config, "cluster", &context["cluster"])
-        .and_then(|cluster| cluster["server"].as_str());
-    let server = server.and_then(|server| server.parse::<http::Uri>().ok());
-    if !server.is_some_and(|server| matches!(server.scheme_str(), Some("http" | "https"))) {
+    let server = server_url(&config, context).ok_or(KubeconfigError::NoServer)?;
+    if !matches!(server.scheme_str(), Some("http" | "https")) {
         return Err(KubeconfigError::NoServer);
     }
 
@@ -86,6 +85,12 @@ pub fn check(text: &str) -> Result<(), KubeconfigError> {
         return Err(KubeconfigError::NoUser);
     }
     Ok(())
+}
+
+/// Returns the URL of a context's cluster.
+fn server_url(config: &Value, context: &Value) -> Option<http::Uri> {
+    let cluster = find(config, "cluster", &context["cluster"])?;
+    cluster["server"].as_str()?.parse().ok()
 }
 
 /// True if the field has a value at any depth, so that a YAML merge key can't hide it.

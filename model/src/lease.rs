@@ -82,45 +82,46 @@ impl Leases {
         ttl: Duration,
     ) -> Result<(), &'static str> {
         if self.find(upstream, address).is_none() {
-            if self
-                .get(upstream)
-                .is_some_and(|leases| leases.len() >= PER_UPSTREAM_MAX)
-            {
-                return Err(
-                    "the upstream already has 1,000 registered targets: deregister some first",
-                );
-            }
-            if self.0.values().map(|leases| leases.len()).sum::<usize>() >= LEASES_MAX {
-                return Err(
-                    "the cluster already has 10,000 registered targets: deregister some first",
-                );
-            }
+            self.check_room(upstream)?;
         }
-        self.insert(
-            upstream.clone(),
-            address,
-            Lease {
-                ttl,
-                is_held: false,
-            },
-        );
+
+        let lease = Lease {
+            ttl,
+            is_held: false,
+        };
+        self.insert(upstream.clone(), address, lease);
         Ok(())
     }
 
-    /// Holds or ends those of these leases that exist.
+    /// Fails with the reason if one more lease of this upstream would exceed a limit.
+    fn check_room(&self, upstream: &Name) -> Result<(), &'static str> {
+        let in_upstream = self.get(upstream).map_or(0, |leases| leases.len());
+        if in_upstream >= PER_UPSTREAM_MAX {
+            return Err("the upstream already has 1,000 registered targets: deregister some first");
+        }
+
+        let in_cluster: usize = self.0.values().map(|leases| leases.len()).sum();
+        if in_cluster >= LEASES_MAX {
+            return Err("the cluster already has 10,000 registered targets: deregister some first");
+        }
+        Ok(())
+    }
+
+    /// Holds or ends these leases. Addresses without a lease are ignored.
     pub(crate) fn expire(&mut self, upstream: &Name, addresses: &[SocketAddr], is_held: bool) {
         for &address in addresses {
-            match self.find(upstream, address).filter(|_| is_held) {
-                Some(lease) => self.insert(upstream.clone(), address, Lease { is_held, ..lease }),
-                None => self.remove(upstream, address),
+            if is_held && let Some(lease) = self.find(upstream, address) {
+                self.insert(upstream.clone(), address, Lease { is_held, ..lease });
+            } else {
+                self.remove(upstream, address);
             }
         }
     }
 
     /// Begins or replaces a lease.
     pub fn insert(&mut self, upstream: Name, address: SocketAddr, lease: Lease) {
-        Arc::make_mut(Arc::make_mut(&mut self.0).entry(upstream).or_default())
-            .insert(address, lease);
+        let leases = Arc::make_mut(&mut self.0).entry(upstream).or_default();
+        Arc::make_mut(leases).insert(address, lease);
     }
 
     /// Ends a lease, if it exists.

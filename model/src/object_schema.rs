@@ -65,17 +65,17 @@ impl ObjectSchema {
     /// `path` is the path of the object. Wrong types and unknown fields are left to the parser.
     pub fn check(&self, path: &str, object: &Value) -> Vec<Violation> {
         let mut violations = Vec::new();
-        self.root(object)
-            .walk(&mut path.to_owned(), object, &mut |path, field, value| {
-                let message = field
-                    .parts
-                    .iter()
-                    .find_map(|part| limits::check(part, value));
-                violations.extend(message.map(|message| Violation {
+        let root = self.root(object);
+        root.walk(&mut path.to_owned(), object, &mut |path, field, value| {
+            let mut parts = field.parts.iter();
+            if let Some(message) = parts.find_map(|part| limits::check(part, value)) {
+                violations.push(Violation {
                     path: path.to_owned(),
                     message,
-                }));
-            });
+                });
+            }
+        });
+
         violations.sort();
         violations
     }

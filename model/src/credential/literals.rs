@@ -31,41 +31,57 @@ fn pattern(text: &str) -> Regex {
 /// Hides the strings, long numbers and comments in an expression. The names of members stay, as in
 /// `request.headers['x-team']` and `{'id': 7}`. The expression may be incomplete.
 pub fn hide_in_expression(text: &str) -> String {
-    let found: Vec<_> = TOKEN.find_iter(text).collect();
-    let tokens: Vec<&str> = found.iter().map(|token| token.as_str()).collect();
+    let matches: Vec<_> = TOKEN.find_iter(text).collect();
+    let tokens: Vec<&str> = matches.iter().map(|token| token.as_str()).collect();
     // The keys of a lookup table can be credentials.
     let has_table = tokens
         .windows(2)
         .any(|pair| matches!(pair, ["}", "[" | "." | ")"] | ["in", "{"]));
+
     let mut shown = String::new();
     let mut end = 0;
-    for (at, token) in found.iter().enumerate() {
-        let is_member = match (&tokens[..at], tokens.get(at + 1)) {
-            ([.., "{" | ","], Some(&":")) => !has_table,
-            ([.., before, "["] | [.., before, "[", "?"], Some(&"]")) => {
-                *before != "in"
-                    && before.ends_with(|last: char| last.is_ascii_alphanumeric() || last == ']')
-            }
-            _ => false,
-        };
+    for (index, token) in matches.iter().enumerate() {
         shown.push_str(&text[end..token.start()]);
         end = token.end();
-        match token.as_str() {
-            comment if comment.starts_with("//") => shown.extend(["// ", HIDDEN]),
-            string
-                if string.contains(['\'', '"'])
-                    && !is_member
-                    && !matches!(string, "''" | "\"\"") =>
-            {
-                shown.extend(["'", HIDDEN, "'"]);
-            }
-            number if number.len() > NUMBER_CHARS_MAX && number.as_bytes()[0].is_ascii_digit() => {
-                shown.push_str(HIDDEN);
-            }
-            other => shown.push_str(other),
+
+        let token = token.as_str();
+        let is_name = is_subscript(&tokens, index) || (!has_table && is_map_key(&tokens, index));
+        if token.starts_with("//") {
+            shown.extend(["// ", HIDDEN]);
+        } else if is_nonempty_string(token) && !is_name {
+            shown.extend(["'", HIDDEN, "'"]);
+        } else if is_long_number(token) {
+            shown.push_str(HIDDEN);
+        } else {
+            shown.push_str(token);
         }
     }
     shown + &text[end..]
+}
+
+/// True if the token at `index` is a key in a map literal, as in `{'id': 7}`.
+fn is_map_key(tokens: &[&str], index: usize) -> bool {
+    matches!(tokens.split_at(index), ([.., "{" | ","], [_, ":", ..]))
+}
+
+/// True if the token at `index` selects a member, as in `headers['x-team']`. A list with one item
+/// has the same brackets, but follows an operator.
+fn is_subscript(tokens: &[&str], index: usize) -> bool {
+    match tokens.split_at(index) {
+        ([.., before, "["] | [.., before, "[", "?"], [_, "]", ..]) => {
+            *before != "in"
+                && before.ends_with(|last: char| last.is_ascii_alphanumeric() || last == ']')
+        }
+        _ => false,
+    }
+}
+
+fn is_nonempty_string(token: &str) -> bool {
+    token.contains(['\'', '"']) && !matches!(token, "''" | "\"\"")
+}
+
+fn is_long_number(token: &str) -> bool {
+    token.len() > NUMBER_CHARS_MAX && token.starts_with(|first: char| first.is_ascii_digit())
 }
 
 /// Hides the text around the expressions of a template, and the literals in them.
@@ -76,24 +92,31 @@ pub fn hide_in_template(text: &str) -> String {
 /// Hides a path's query values, the literals in its expressions, and long words with digits, which
 /// are often webhook tokens.
 pub fn hide_in_path(text: &str) -> String {
-    let hide_values = |query: &str| {
-        let pairs = query.split('&').map(|pair| match pair.split_once('=') {
-            Some((name, "")) => format!("{}=", hide_token_like_words(name)),
-            Some((name, _)) => format!("{}={HIDDEN}", hide_token_like_words(name)),
-            None if pair.is_empty() => String::new(),
-            None => HIDDEN.to_owned(),
-        });
-        pairs.collect::<Vec<_>>().join("&")
-    };
     let mut is_in_query = false;
-    map_template(text, |part| match part.split_once('?') {
-        _ if is_in_query => hide_values(part),
-        Some((path, query)) => {
-            is_in_query = true;
-            format!("{}?{}", hide_token_like_words(path), hide_values(query))
+    map_template(text, |part| {
+        if is_in_query {
+            return hide_query_values(part);
         }
-        None => hide_token_like_words(part),
+        let Some((path, query)) = part.split_once('?') else {
+            return hide_token_like_words(part);
+        };
+        is_in_query = true;
+        format!(
+            "{}?{}",
+            hide_token_like_words(path),
+            hide_query_values(query)
+        )
     })
+}
+
+fn hide_query_values(query: &str) -> String {
+    let pairs = query.split('&').map(|pair| match pair.split_once('=') {
+        Some((name, "")) => format!("{}=", hide_token_like_words(name)),
+        Some((name, _)) => format!("{}={HIDDEN}", hide_token_like_words(name)),
+        None if pair.is_empty() => String::new(),
+        None => HIDDEN.to_owned(),
+    });
+    pairs.collect::<Vec<_>>().join("&")
 }
 
 /// Hides the user, the password and the query of each URL in a string.
@@ -117,9 +140,12 @@ pub(super) fn hide_in_request_url(url: &str) -> String {
 
 /// Hides long words with digits.
 fn hide_token_like_words(text: &str) -> String {
-    let hide = |word: &Captures<'_>| match word[0].contains(|char: char| char.is_ascii_digit()) {
-        true => HIDDEN.to_owned(),
-        false => word[0].to_owned(),
+    let hide = |word: &Captures<'_>| {
+        if word[0].contains(|char: char| char.is_ascii_digit()) {
+            HIDDEN.to_owned()
+        } else {
+            word[0].to_owned()
+        }
     };
     LONG_WORD.replace_all(text, hide).into_owned()
 }
@@ -128,32 +154,47 @@ fn hide_token_like_words(text: &str) -> String {
 /// expressions.
 fn map_template(text: &str, mut replace: impl FnMut(&str) -> String) -> String {
     let mut shown = String::new();
-    let mut start = 0;
-    let mut at = 0;
-    while let Some(brace) = text[at..].find('{').map(|found| at + found) {
+    let mut literal_start = 0;
+    let mut position = 0;
+    while let Some(offset) = text[position..].find('{') {
+        let brace = position + offset;
         if text[brace..].starts_with("{{") {
-            at = brace + 2;
+            position = brace + 2;
             continue;
         }
+        let Some(length) = expression_length(&text[brace..]) else {
+            break;
+        };
 
-        let mut open = 0_usize;
-        let closing = TOKEN.find_iter(&text[brace..]).find(|token| {
-            open = open + usize::from(token.as_str() == "{") - usize::from(token.as_str() == "}");
-            open == 0
-        });
-        let Some(closing) = closing else { break };
-        if start < brace {
-            shown.push_str(&replace(&text[start..brace]));
+        if literal_start < brace {
+            shown.push_str(&replace(&text[literal_start..brace]));
         }
-        at = brace + closing.end();
-        start = at;
-        shown.extend(["{", &hide_in_expression(&text[brace + 1..at - 1]), "}"]);
+        position = brace + length;
+        literal_start = position;
+        let expression = &text[brace + 1..position - 1];
+        shown.extend(["{", &hide_in_expression(expression), "}"]);
     }
 
-    if start < text.len() {
-        shown.push_str(&replace(&text[start..]));
+    if literal_start < text.len() {
+        shown.push_str(&replace(&text[literal_start..]));
     }
     shown
+}
+
+/// Returns the length up to and including the brace that closes the `{` at the start of `text`.
+fn expression_length(text: &str) -> Option<usize> {
+    let mut depth = 0_usize;
+    for token in TOKEN.find_iter(text) {
+        match token.as_str() {
+            "{" => depth += 1,
+            "}" => depth -= 1,
+            _ => {}
+        }
+        if depth == 0 {
+            return Some(token.end());
+        }
+    }
+    None
 }
 
 #[cfg(test)]

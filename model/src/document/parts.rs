@@ -20,34 +20,34 @@ pub fn read_parts<A: DeserializeOwned, B: DeserializeOwned>(
     object: &Map<String, Value>,
     left_out: &[&str],
 ) -> Result<(A, B), Vec<Violation>> {
-    let first = fields::<A>().to_vec();
-    let mut second = fields::<B>().to_vec();
-    second.retain(|field| !left_out.contains(field));
-    let mut of_first = Map::new();
-    let mut of_second = Map::new();
+    let first_fields = fields::<A>().to_vec();
+    let mut second_fields = fields::<B>().to_vec();
+    second_fields.retain(|field| !left_out.contains(field));
+
+    let mut first_part = Map::new();
+    let mut second_part = Map::new();
     let mut violations = Vec::new();
     for (name, value) in object {
-        if first.contains(&name.as_str()) {
-            of_first.insert(name.clone(), value.clone());
-        } else if second.contains(&name.as_str()) {
-            of_second.insert(name.clone(), value.clone());
+        if first_fields.contains(&name.as_str()) {
+            first_part.insert(name.clone(), value.clone());
+        } else if second_fields.contains(&name.as_str()) {
+            second_part.insert(name.clone(), value.clone());
         } else {
-            let known = [&first[..], &second].concat();
+            let all_fields = [&first_fields[..], &second_fields].concat();
             violations.push(violation(
                 format!("{path}.{name}"),
-                unknown_field(name, &known),
+                unknown_field(name, &all_fields),
             ));
         }
     }
 
-    let read = (
-        read_as::<A>(path, &of_first.into()),
-        read_as::<B>(path, &of_second.into()),
-    );
-    match read {
+    let first = read_as::<A>(path, &first_part.into());
+    let second = read_as::<B>(path, &second_part.into());
+    match (first, second) {
         (Ok(first), Ok(second)) if violations.is_empty() => Ok((first, second)),
         (first, second) => {
-            violations.extend(first.err().into_iter().chain(second.err()).flatten());
+            violations.extend(first.err().unwrap_or_default());
+            violations.extend(second.err().unwrap_or_default());
             Err(violations)
         }
     }

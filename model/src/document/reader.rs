@@ -24,7 +24,10 @@ use crate::Violation;
 /// The maximum number of errors that are reported for an object.
 const ERRORS_MAX: usize = 32;
 
-/// Deserializes `value`. `path` is its path in the document. Unknown fields are errors.
+/// Deserializes `value`. `path` is its path in the document.
+///
+/// # Errors
+/// Returns all errors in the value, including unknown fields.
 pub fn read_as<T: DeserializeOwned>(path: &str, value: &Value) -> Result<T, Vec<Violation>> {
     read::<T>(path, value).map_err(|(violations, _)| violations)
 }
@@ -34,44 +37,28 @@ pub(super) fn read<T: DeserializeOwned>(
     path: &str,
     value: &Value,
 ) -> Result<T, (Vec<Violation>, Value)> {
-    let state = ReadState {
-        path,
-        skipped: RefCell::default(),
-        violations: RefCell::default(),
-    };
+    let state = ReadState::new(path);
     for _ in 0..ERRORS_MAX {
-        match T::deserialize(Reader {
-            value,
-            location: &Location::Top,
-            fields: &[],
-            state: &state,
-        }) {
+        match T::deserialize(state.reader(value, &Location::Top)) {
             Ok(read) if state.violations.borrow().is_empty() => return Ok(read),
             Ok(_) => break,
             Err(error) => {
-                if !state.skip(error, value) {
+                let can_retry = state.skip(error, value);
+                if !can_retry {
                     break;
                 }
             }
         }
     }
+
     let rest = state.without_skipped(value).unwrap_or_default();
     Err((state.violations.into_inner(), rest))
 }
 
-/// Returns the names of a struct's fields, which it tells when it refuses an empty value.
+/// Returns the names of a struct's fields. The error for an empty value contains them.
 pub(super) fn fields<T: DeserializeOwned>() -> &'static [&'static str] {
-    let state = ReadState {
-        path: "",
-        skipped: RefCell::default(),
-        violations: RefCell::default(),
-    };
-    let reader = Reader {
-        value: &Value::Null,
-        location: &Location::Top,
-        fields: &[],
-        state: &state,
-    };
+    let state = ReadState::new("");
+    let reader = state.reader(&Value::Null, &Location::Top);
     T::deserialize(reader)
         .err()
         .map(|error| error.fields)
@@ -88,6 +75,24 @@ struct ReadState<'v> {
 }
 
 impl<'v> ReadState<'v> {
+    fn new(path: &'v str) -> Self {
+        Self {
+            path,
+            skipped: RefCell::default(),
+            violations: RefCell::default(),
+        }
+    }
+
+    /// Returns the deserializer for a value that is not a field of a struct.
+    fn reader<'r>(&'r self, value: &'v Value, location: &'r Location<'r>) -> Reader<'v, 'r> {
+        Reader {
+            value,
+            location,
+            fields: &[],
+            state: self,
+        }
+    }
+
     fn is_skipped(&self, value: &Value) -> bool {
         self.skipped
             .borrow()
@@ -110,12 +115,10 @@ impl<'v> ReadState<'v> {
             return None;
         }
         Some(match value {
-            Value::Array(items) => Value::Array(
-                items
-                    .iter()
-                    .map(|item| self.without_skipped(item))
-                    .collect::<Option<_>>()?,
-            ),
+            Value::Array(items) => {
+                let items = items.iter().map(|item| self.without_skipped(item));
+                Value::Array(items.collect::<Option<_>>()?)
+            }
             Value::Object(map) => {
                 let fields = map
                     .iter()
@@ -129,16 +132,17 @@ impl<'v> ReadState<'v> {
     /// Records the error and skips the invalid value from now on. Returns `false` if nothing is
     /// left.
     fn skip(&self, error: ReadError<'v>, top: &'v Value) -> bool {
-        let (path, wrong) = error
+        let (path, invalid) = error
             .location
             .unwrap_or_else(|| (self.path.to_owned(), top));
         // A required field may only be missing because it was skipped before.
-        let left_out = error.missing.and_then(|field| wrong.get(field));
+        let left_out = error.missing.and_then(|field| invalid.get(field));
         if !left_out.is_some_and(|field| self.is_skipped(field)) {
             self.add(path, error.message);
         }
-        self.skipped.borrow_mut().push(wrong);
-        !std::ptr::eq(wrong, top)
+
+        self.skipped.borrow_mut().push(invalid);
+        !std::ptr::eq(invalid, top)
     }
 }
 
@@ -271,14 +275,13 @@ impl<'v> Deserializer<'v> for Reader<'v, '_> {
                     whole: self,
                 })
             }
-            Value::Object(map) if map.len() == 1 => {
-                let (word, content) = map
-                    .iter()
-                    .next()
-                    .map_or(("", None), |(word, value)| (word, Some(value)));
+            Value::Object(map)
+                if map.len() == 1
+                    && let Some((word, content)) = map.iter().next() =>
+            {
                 visitor.visit_enum(Variant {
                     word,
-                    content,
+                    content: Some(content),
                     whole: self,
                 })
             }
@@ -320,8 +323,8 @@ impl<'v> Deserializer<'v> for Reader<'v, '_> {
 
     forward_to_deserialize_any! {
         <W: Visitor<'v>>
-        bool i8 i16 i32 i64 i128 u8 u16 u32 u64 u128 f32 f64 char str string bytes byte_buf unit unit_struct
-        seq tuple tuple_struct map identifier
+        bool i8 i16 i32 i64 i128 u8 u16 u32 u64 u128 f32 f64 char str string bytes byte_buf unit
+        unit_struct seq tuple tuple_struct map identifier
     }
 }
 
@@ -338,28 +341,20 @@ impl<'v> SeqAccess<'v> for Items<'v, '_> {
         &mut self,
         seed: T,
     ) -> Result<Option<T::Value>, ReadError<'v>> {
-        let Reader {
-            location, state, ..
-        } = self.whole;
+        let state = self.whole.state;
         let Some((index, value)) = self.rest.find(|(_, value)| !state.is_skipped(value)) else {
             return Ok(None);
         };
 
-        let location = Location::Item(location, index);
-        Reader {
-            value,
-            location: &location,
-            fields: &[],
-            state,
-        }
-        .read(seed)
-        .map(Some)
+        let location = Location::Item(self.whole.location, index);
+        state.reader(value, &location).read(seed).map(Some)
     }
 }
 
 /// The fields of a map.
 struct Entries<'v, 'r> {
     rest: serde_json::map::Iter<'v>,
+    /// The field whose name was read, and whose value is read next.
     next: Option<(&'v str, &'v Value)>,
     whole: Reader<'v, 'r>,
     fields: &'static [&'static str],
@@ -372,16 +367,14 @@ impl<'v> MapAccess<'v> for Entries<'v, '_> {
         &mut self,
         seed: K,
     ) -> Result<Option<K::Value>, ReadError<'v>> {
-        let Reader {
-            location, state, ..
-        } = self.whole;
+        let state = self.whole.state;
         let Some((name, value)) = self.rest.find(|(_, value)| !state.is_skipped(value)) else {
             return Ok(None);
         };
         self.next = Some((name, value));
 
         // An error in a key is reported for the field, and the field is skipped.
-        let location = Location::Field(location, name);
+        let location = Location::Field(self.whole.location, name);
         let field = Reader {
             value,
             location: &location,
@@ -399,18 +392,15 @@ impl<'v> MapAccess<'v> for Entries<'v, '_> {
         &mut self,
         seed: T,
     ) -> Result<T::Value, ReadError<'v>> {
-        let Reader {
-            location, state, ..
-        } = self.whole;
         let (name, value) = self.next.take().unwrap_or(("", &Value::Null));
-        let location = Location::Field(location, name);
-        Reader {
+        let location = Location::Field(self.whole.location, name);
+        let field = Reader {
             value,
             location: &location,
             fields: self.fields,
-            state,
-        }
-        .read(seed)
+            state: self.whole.state,
+        };
+        field.read(seed)
     }
 }
 
@@ -435,20 +425,11 @@ impl<'v> EnumAccess<'v> for Variant<'v, '_> {
 
 impl<'v> Variant<'v, '_> {
     fn read_content<T: DeserializeSeed<'v>>(self, seed: T) -> Result<T::Value, ReadError<'v>> {
-        let Reader {
-            location, state, ..
-        } = self.whole;
-        let value = self
-            .content
-            .ok_or_else(|| ReadError::missing_content(self.word))?;
-        let location = Location::Field(location, self.word);
-        Reader {
-            value,
-            location: &location,
-            fields: &[],
-            state,
-        }
-        .read(seed)
+        let Some(value) = self.content else {
+            return Err(ReadError::missing_content(self.word));
+        };
+        let location = Location::Field(self.whole.location, self.word);
+        self.whole.state.reader(value, &location).read(seed)
     }
 }
 

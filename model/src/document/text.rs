@@ -13,75 +13,108 @@ use crate::Violation;
 const TOO_MANY_VALUES: &str =
     "the document has too many values: split it, and apply the parts without --prune";
 const TOO_MANY_ALIASES: &str = "the aliases make this document far larger than its text";
+/// Aliases may expand a document to this multiple of its text, plus [`SIZE_ALLOWANCE`].
+const EXPANSION_MAX: usize = 4;
+const SIZE_ALLOWANCE: usize = 64 << 10;
 
-/// Parses YAML or JSON. Duplicate keys and empty documents are errors.
+/// The remaining budget of one attempt to parse a document.
+struct Budget {
+    /// Each value costs 1, and so does each byte of a string.
+    size: Cell<usize>,
+    values: Cell<usize>,
+}
+
+impl Budget {
+    /// Pays for one value. `length` is the length of a string, or else 0.
+    fn charge(&self, length: usize) -> Result<(), BudgetExceeded> {
+        let size = self.size.get().checked_sub(length + 1);
+        self.size.set(size.ok_or(BudgetExceeded(TOO_MANY_ALIASES))?);
+
+        let values = self.values.get().checked_sub(1);
+        self.values
+            .set(values.ok_or(BudgetExceeded(TOO_MANY_VALUES))?);
+        Ok(())
+    }
+}
+
+/// Parses YAML or JSON.
+///
+/// # Errors
+/// Fails if the document is invalid, empty or too large, or has duplicate keys.
 pub fn parse(text: &str) -> Result<Value, Violation> {
-    let bad = |message: String| violation("", message);
     if text.len() > DOCUMENT_BYTES_MAX {
-        return Err(bad(format!(
+        let message = format!(
             "the document has {} bytes, but may have at most {DOCUMENT_BYTES_MAX}",
             text.len()
-        )));
+        );
+        return Err(violation("", message));
     }
 
     // Some editors on Windows add a byte order mark.
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-    // What is left. Each value costs 1 of the size, and so does each byte of a string.
-    let size = Cell::new(0_usize);
-    let values = Cell::new(0_usize);
-    let charge = |length: usize, _: bool| -> Result<(), BudgetExceeded> {
-        let size_left = size.get().checked_sub(length + 1);
-        size.set(size_left.ok_or(BudgetExceeded(TOO_MANY_ALIASES))?);
-        let values_left = values.get().checked_sub(1);
-        values.set(values_left.ok_or(BudgetExceeded(TOO_MANY_VALUES))?);
-        Ok(())
-    };
-    let strict = || {
-        size.set(4 * text.len() + (64 << 10));
-        values.set(VALUES_MAX);
-        ValueBuilder {
-            charge: &charge,
-            allows_duplicates: false,
-            allows_any_number: false,
-        }
-    };
 
     // Programs mostly write JSON. The JSON parser is several times faster than the YAML parser.
-    let json_error = match text.trim_start().starts_with(['{', '[']) {
-        false => None,
-        true => {
-            let mut json = serde_json::Deserializer::from_str(text);
-            let read = strict()
-                .deserialize(&mut json)
-                .and_then(|value| json.end().map(|()| value));
-            match read {
-                Ok(value) => return Ok(value),
-                // The text is valid JSON, but has a duplicate key or too many values.
-                Err(error) if error.is_data() => return Err(bad(error.to_string())),
-                Err(error) => Some(error),
-            }
+    let mut json_error = None;
+    if text.trim_start().starts_with(['{', '[']) {
+        match parse_json(text) {
+            Ok(value) => return Ok(value),
+            // The text is valid JSON, but has a duplicate key or too many values.
+            Err(error) if error.is_data() => return Err(violation("", error.to_string())),
+            Err(error) => json_error = Some(error),
         }
+    }
+
+    let message = match parse_yaml(text) {
+        Ok(Value::Null) => "the document is empty".to_owned(),
+        Ok(value) => return Ok(value),
+        Err(yaml_error) => match json_error {
+            Some(error) if begins_like_json(text) => {
+                format!("the document is not valid JSON: {error}")
+            }
+            _ => describe_yaml_error(&yaml_error),
+        },
     };
-    match (yaml::from_str_seed(text, strict()), json_error) {
-        (Ok(Value::Null), _) => Err(bad("the document is empty".to_owned())),
-        (Ok(value), _) => Ok(value),
-        // The text begins like JSON, with a quoted key. So report the error of the JSON parser.
-        (Err(_), Some(error))
-            if text
-                .trim_start()
-                .trim_start_matches('{')
-                .trim_start()
-                .starts_with('"') =>
-        {
-            Err(bad(format!("the document is not valid JSON: {error}")))
+    Err(violation("", message))
+}
+
+fn parse_json(text: &str) -> serde_json::Result<Value> {
+    let mut json = serde_json::Deserializer::from_str(text);
+    let value = with_strict_builder(text, |builder| builder.deserialize(&mut json))?;
+    json.end()?;
+    Ok(value)
+}
+
+fn parse_yaml(text: &str) -> Result<Value, yaml::Error> {
+    with_strict_builder(text, |builder| yaml::from_str_seed(text, builder))
+}
+
+/// Calls `build` with a builder that has the whole budget for `text`.
+fn with_strict_builder<T>(text: &str, build: impl FnOnce(ValueBuilder<'_>) -> T) -> T {
+    let budget = Budget {
+        size: Cell::new(EXPANSION_MAX * text.len() + SIZE_ALLOWANCE),
+        values: Cell::new(VALUES_MAX),
+    };
+    let charge = |length: usize, _is_first_key: bool| budget.charge(length);
+    build(ValueBuilder {
+        charge: &charge,
+        allows_duplicates: false,
+        allows_any_number: false,
+    })
+}
+
+/// True if the first key is quoted, so that the author probably meant to write JSON.
+fn begins_like_json(text: &str) -> bool {
+    let after_brace = text.trim_start().trim_start_matches('{');
+    after_brace.trim_start().starts_with('"')
+}
+
+fn describe_yaml_error(error: &yaml::Error) -> String {
+    match error.kind() {
+        ErrorKind::SeveralDocuments => {
+            "there are several YAML documents (after `---`): write them as one".to_owned()
         }
-        (Err(error), _) => Err(bad(match error.kind() {
-            ErrorKind::SeveralDocuments => {
-                "there are several YAML documents (after `---`): write them as one".to_owned()
-            }
-            ErrorKind::TooManyValues => TOO_MANY_VALUES.to_owned(),
-            ErrorKind::Other => format!("the document is not valid YAML: {error}"),
-        })),
+        ErrorKind::TooManyValues => TOO_MANY_VALUES.to_owned(),
+        ErrorKind::Other => format!("the document is not valid YAML: {error}"),
     }
 }
 

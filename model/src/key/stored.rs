@@ -72,13 +72,13 @@ impl StoredKey {
                 .expires_at_s
                 .and_then(|at_s| NonZeroU32::new(seconds(at_s).max(1))),
             hint: key.hint.as_bytes().try_into().unwrap_or_default(),
-            extra: (!key.label.is_empty()).then(|| {
-                Box::new(Extra {
-                    label: key.label,
-                    document: None,
-                })
-            }),
+            extra: None,
         };
+
+        if !key.label.is_empty() {
+            compact.extra.get_or_insert_default().label = key.label;
+        }
+
         if compact.document() != stored.doc {
             compact.extra.get_or_insert_default().document = Some(stored.doc.clone());
         }
@@ -132,6 +132,7 @@ impl StoredKey {
         if let Some(document) = self.extra.as_ref().and_then(|extra| extra.document.clone()) {
             return document;
         }
+
         let document = Document {
             consumer: &self.consumer,
             digest: self.digest,
@@ -150,11 +151,11 @@ impl StoredKey {
 // The digest is left out because it is a secret.
 impl fmt::Debug for StoredKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut key = f.debug_struct("StoredKey");
-        key.field("name", &self.name)
+        f.debug_struct("StoredKey")
+            .field("name", &self.name)
             .field("consumer", &self.consumer)
-            .field("changed", &self.changed);
-        key.finish_non_exhaustive()
+            .field("changed", &self.changed)
+            .finish_non_exhaustive()
     }
 }
 

@@ -6,22 +6,38 @@ use crate::{duration, size};
 
 /// Returns the error if the value is outside the limits of this schema. Subschemas don't count.
 pub(super) fn check(schema: &Value, value: &Value) -> Option<String> {
-    let (count, min, max, unit) = match value {
-        _ if schema
-            .get("x-minimum")
-            .or(schema.get("x-maximum"))
-            .is_some() =>
-        {
-            return check_range(value, &schema["x-minimum"], &schema["x-maximum"]);
-        }
-        Value::Number(_) => return check_range(value, &schema["minimum"], &schema["maximum"]),
-        Value::String(text) => (text.chars().count(), "minLength", "maxLength", "characters"),
-        Value::Array(items) => (items.len(), "minItems", "maxItems", "items"),
-        Value::Object(entries) => (entries.len(), "minProperties", "maxProperties", "items"),
-        Value::Null | Value::Bool(_) => return None,
-    };
+    if schema.get("x-minimum").is_some() || schema.get("x-maximum").is_some() {
+        return check_range(value, &schema["x-minimum"], &schema["x-maximum"]);
+    }
+
+    match value {
+        Value::Number(_) => check_range(value, &schema["minimum"], &schema["maximum"]),
+        Value::String(text) => check_length(
+            text.chars().count(),
+            "characters",
+            &schema["minLength"],
+            &schema["maxLength"],
+        ),
+        Value::Array(items) => check_length(
+            items.len(),
+            "items",
+            &schema["minItems"],
+            &schema["maxItems"],
+        ),
+        Value::Object(entries) => check_length(
+            entries.len(),
+            "items",
+            &schema["minProperties"],
+            &schema["maxProperties"],
+        ),
+        Value::Null | Value::Bool(_) => None,
+    }
+}
+
+/// Returns the error if `count` is out of bounds. A missing bound is `null`.
+fn check_length(count: usize, unit: &str, min: &Value, max: &Value) -> Option<String> {
     let count = count as u64;
-    match (schema[min].as_u64(), schema[max].as_u64()) {
+    match (min.as_u64(), max.as_u64()) {
         (Some(1), _) if count == 0 => Some("must not be empty".to_owned()),
         (Some(min), _) if count < min => {
             Some(format!("has {count} {unit}, but needs at least {min}"))
@@ -33,16 +49,16 @@ pub(super) fn check(schema: &Value, value: &Value) -> Option<String> {
     }
 }
 
-/// A missing bound is `null`.
+/// Returns the error if `value` is out of bounds. A missing bound is `null`.
 fn check_range(value: &Value, min: &Value, max: &Value) -> Option<String> {
-    let given = amount(value)?;
-    if amount(min).is_none_or(|min| given >= min) && amount(max).is_none_or(|max| given <= max) {
+    let actual = amount(value)?;
+    if amount(min).is_none_or(|min| actual >= min) && amount(max).is_none_or(|max| actual <= max) {
         return None;
     }
-    let text = |bound: &Value| {
-        bound
-            .as_str()
-            .map_or_else(|| bound.to_string(), str::to_owned)
+
+    let text = |bound: &Value| match bound {
+        Value::String(text) => text.clone(),
+        number => number.to_string(),
     };
     Some(match (min, max) {
         (Value::Null, max) => format!("must be at most {}", text(max)),
@@ -56,10 +72,10 @@ fn amount(value: &Value) -> Option<f64> {
     let Value::String(text) = value else {
         return value.as_f64();
     };
-    let milliseconds = duration::parse(text).map(|duration| duration.as_millis() as f64);
-    milliseconds
-        .or_else(|_| size::parse(text).map(|bytes| bytes as f64))
-        .ok()
+    if let Ok(duration) = duration::parse(text) {
+        return Some(duration.as_millis() as f64);
+    }
+    size::parse(text).ok().map(|bytes| bytes as f64)
 }
 
 #[cfg(test)]

@@ -40,10 +40,11 @@ impl ReadError<'_> {
         expected: &dyn Expected,
         fields: &'static [&'static str],
     ) -> Self {
-        let known = || format!("a map with the fields {}", list(fields));
+        let expected =
+            describe(expected).unwrap_or_else(|| format!("a map with the fields {}", list(fields)));
         Self {
             fields,
-            ..Self::new(type_error(found, &describe(expected).unwrap_or_else(known)))
+            ..Self::new(type_error(found, &expected))
         }
     }
 
@@ -58,8 +59,8 @@ impl ReadError<'_> {
         expected: &dyn Expected,
         words: &[&str],
     ) -> Self {
-        let known = || format!("one of {}", list(words));
-        Self::new(type_error(found, &describe(expected).unwrap_or_else(known)))
+        let expected = describe(expected).unwrap_or_else(|| format!("one of {}", list(words)));
+        Self::new(type_error(found, &expected))
     }
 
     /// The variant needs content, but has none.
@@ -117,13 +118,10 @@ impl de::Error for ReadError<'_> {
 /// Returns the message for a word that is not in `known`.
 pub fn unknown_word(word: &str, known: &[&str]) -> String {
     let word = shorten(word, QUOTED_MAX);
-    let as_part = || {
-        known
-            .iter()
-            .copied()
-            .find(|known| format!("-{word}-").contains(&format!("-{known}-")))
-    };
-    match most_similar(&word, known.iter().copied()).or_else(as_part) {
+    let is_part_of_word = |part: &&str| format!("-{word}-").contains(&format!("-{part}-"));
+    let suggestion = most_similar(&word, known.iter().copied())
+        .or_else(|| known.iter().copied().find(is_part_of_word));
+    match suggestion {
         Some(similar) => format!("{word:?} is not known: did you mean {similar}?"),
         None => format!("{word:?} is not known: write one of {}", list(known)),
     }
@@ -168,21 +166,23 @@ fn describe(expected: &dyn Expected) -> Option<String> {
         "i8" | "i16" | "i32" | "i64" | "i128" | "isize" => "an integer",
         "f32" | "f64" => "a number",
         "unit" | "option" => "empty",
-        text if ["struct ", "enum ", "tuple ", "unit "]
-            .iter()
-            .any(|kind| text.starts_with(kind)) =>
-        {
-            return None;
-        }
+        text if is_rust_type(text) => return None,
         text => text,
     };
     Some(words.to_owned())
 }
 
+fn is_rust_type(description: &str) -> bool {
+    ["struct ", "enum ", "tuple ", "unit "]
+        .iter()
+        .any(|kind| description.starts_with(kind))
+}
+
+/// Joins words as `a, b and c`.
 fn list(words: &[&str]) -> String {
     match words {
         [] => "none".to_owned(),
-        [one] => (*one).to_owned(),
+        [only] => (*only).to_owned(),
         [first @ .., last] => format!("{} and {last}", first.join(", ")),
     }
 }
