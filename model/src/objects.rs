@@ -139,9 +139,10 @@ impl<T: 'static> Objects<T> {
     pub fn diff<'a>(&'a self, newer: &'a Self) -> impl Iterator<Item = Diff<'a, T>> {
         self.map.diff(&newer.map).map(|item| match item {
             DiffItem::Add(name, entry) => Diff::Put(name, None, downcast(entry)),
-            DiffItem::Update { old, new } => {
-                Diff::Put(new.0, Some(downcast(old.1)), downcast(new.1))
-            }
+            DiffItem::Update {
+                old: (_, old),
+                new: (name, new),
+            } => Diff::Put(name, Some(downcast(old)), downcast(new)),
             DiffItem::Remove(name, entry) => Diff::Removed(name, downcast(entry)),
         })
     }

@@ -11,6 +11,8 @@ use crate::Name;
 /// The longest wait that an authority can ask for. The rate limits of Let's Encrypt
 /// count a week.
 pub const WAIT_MAX: Duration = Duration::from_hours(7 * 24);
+/// How far a wait may exceed [`WAIT_MAX`] before it counts as the result of a wrong clock.
+const CLOCK_TOLERANCE: Duration = Duration::from_hours(24);
 
 /// The unfinished orders of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -91,13 +93,11 @@ impl Orders {
                 let old = self.pending.get(name);
                 let is_requested =
                     old.is_some_and(|old| old.is_requested && old.leaf == order.leaf);
-                self.pending.insert(
-                    name.clone(),
-                    Order {
-                        is_requested,
-                        ..order.clone()
-                    },
-                );
+                let order = Order {
+                    is_requested,
+                    ..order.clone()
+                };
+                self.pending.insert(name.clone(), order);
             }
             OrderChange::Delete { name, order } => {
                 if self.pending.get(name) == Some(order) {
@@ -124,7 +124,7 @@ impl Orders {
 /// A wait that ends much too late was recorded under a wrong clock, and must not stop renewals.
 fn time_left(until_s: u64, now: Timestamp) -> Duration {
     let left = Duration::from_secs(until_s.saturating_sub(now.as_secs()));
-    if left > WAIT_MAX + Duration::from_hours(24) {
+    if left > WAIT_MAX + CLOCK_TOLERANCE {
         Duration::ZERO
     } else {
         left

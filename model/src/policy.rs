@@ -35,6 +35,7 @@ impl Policy {
                 value => value == text,
             }
         }
+
         self.body
             .iter()
             .find(|(_, value)| contains(value, text))
@@ -106,7 +107,7 @@ impl Reference {
         names
             .into_iter()
             .enumerate()
-            .map(|(at, name)| Self::new(format!("{field}[{at}]"), kind, name))
+            .map(|(index, name)| Self::new(format!("{field}[{index}]"), kind, name))
             .collect()
     }
 }
@@ -139,12 +140,9 @@ impl PolicyCatalog for TestCatalog {
         let list: Vec<Name> = list.into_iter().flatten().map(name).collect();
         let mut references = Reference::list("policies", Kind::Policy, &list);
         for (field, kind) in [("upstream", Kind::Upstream), ("secret", Kind::Secret)] {
-            references.extend(
-                policy
-                    .body
-                    .get(field)
-                    .map(|value| Reference::new(field, kind, &name(value))),
-            );
+            if let Some(value) = policy.body.get(field) {
+                references.push(Reference::new(field, kind, &name(value)));
+            }
         }
         (policy.kind != "unknown").then_some(references)
     }

@@ -47,6 +47,7 @@ impl Purges {
         for purge in purges {
             self.insert(self.newest + 1, *purge);
         }
+
         let oldest = (self.newest + 1).saturating_sub(PURGES_MAX);
         let dropped: Vec<u64> = self
             .kept
@@ -56,6 +57,7 @@ impl Purges {
         for number in &dropped {
             self.kept.remove(number);
         }
+
         PurgeNumbers {
             added: first..=self.newest,
             dropped,

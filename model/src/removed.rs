@@ -16,7 +16,7 @@ pub(crate) struct Feature {
     field: &'static [&'static str],
     /// True if this value of the field is a use of the feature.
     is_used: fn(&Value) -> bool,
-    /// The error message: what was removed, and what to do.
+    /// The error message, which names the feature and the remedy.
     message: &'static str,
     /// How a stored object with the feature affects clients, or `None` if it does not.
     effect: Option<&'static str>,
@@ -100,9 +100,13 @@ pub struct RemovedUse {
 pub fn find_stored(kind: Kind, name: &Name, doc: &[u8]) -> Option<RemovedUse> {
     // Most documents lack the names of the fields, and need not be parsed.
     let text = std::str::from_utf8(doc).ok()?;
-    FEATURES.iter().find(|feature| {
+    let may_use_feature = FEATURES.iter().any(|feature| {
         feature.kind == kind && feature.field.iter().all(|name| text.contains(name))
-    })?;
+    });
+    if !may_use_feature {
+        return None;
+    }
+
     let object: Value = serde_json::from_str(text).ok()?;
     let (feature, effect) =
         find(kind, &object).find_map(|feature| Some((feature, feature.effect?)))?;
@@ -116,10 +120,8 @@ pub fn find_stored(kind: Kind, name: &Name, doc: &[u8]) -> Option<RemovedUse> {
 /// `hedge`. Returns `None` if there is no such field, or if the rest can't be parsed.
 pub(crate) fn parse_without<T: DeserializeOwned>(kind: Kind, doc: &[u8]) -> Option<T> {
     let mut object: Value = serde_json::from_slice(doc).ok()?;
-    let field = *find(kind, &object)
-        .find(|feature| feature.effect.is_some())?
-        .field
-        .first()?;
+    let feature = find(kind, &object).find(|feature| feature.effect.is_some())?;
+    let field = *feature.field.first()?;
     object.as_object_mut()?.remove(field);
     serde_json::from_value(object).ok()
 }

@@ -26,15 +26,17 @@ pub struct Requirement {
     /// The requests that need the policies, as `HOST`, `HOST/PREFIX`, or `/PREFIX` for all hosts:
     /// `*.corp.example`, `api.example/admin`, `/admin`. The default is all requests.
     #[serde(default, rename = "for", skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = SHARES_MAX), inner(pattern(pattern::SHARE)), extend("x-text" = "plain"))]
+    #[schemars(length(max = SHARES_MAX), inner(pattern(pattern::SHARE)))]
+    #[schemars(extend("x-text" = "plain"))]
     pub shares: Vec<String>,
     /// The requests that are exempt, as `HOST`, `HOST/PREFIX` or `/PREFIX`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = SHARES_MAX), inner(pattern(pattern::SHARE)), extend("x-text" = "plain"))]
+    #[schemars(length(max = SHARES_MAX), inner(pattern(pattern::SHARE)))]
+    #[schemars(extend("x-text" = "plain"))]
     pub except: Vec<String>,
 }
 
-/// For how many of some requests a requirement holds.
+/// How much of a set of requests a requirement applies to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Coverage {
     None,
@@ -67,14 +69,14 @@ impl Requirement {
 
     /// Describes each share that has no effect, which is often a typing error.
     pub fn unused_shares(&self, routes: &Objects<Route>) -> Vec<String> {
-        let mut found = Vec::new();
+        let mut warnings = Vec::new();
         for text in &self.shares {
             let share = Share::parse(text);
             let mut regions = routes
                 .values()
                 .flat_map(|route| Region::of_route(&route.spec));
             if !regions.any(|region| share.overlaps(region)) {
-                found.push(format!(
+                warnings.push(format!(
                     "{text} in `for` matches no route yet: check its spelling"
                 ));
             }
@@ -83,12 +85,12 @@ impl Requirement {
         for text in &self.except {
             let region = Share::parse(text).region();
             if !self.for_shares().any(|share| share.overlaps(region)) {
-                found.push(format!(
+                warnings.push(format!(
                     "{text} in `except` lies outside `for`, so it exempts nothing"
                 ));
             }
         }
-        found
+        warnings
     }
 
     /// True if `except` contains the whole of this share.
@@ -106,11 +108,13 @@ impl Requirement {
 
     /// True if both requirements may hold for a request whose path has only one reading.
     fn overlaps(&self, other: &Self) -> bool {
-        let reaches = |one: &Self, other: &Self| {
-            one.for_shares()
-                .any(|share| other.coverage(share.region()) != Coverage::None)
-        };
-        reaches(self, other) && reaches(other, self)
+        self.reaches(other) && other.reaches(self)
+    }
+
+    /// True if `other` may hold for a request in this requirement's `for`.
+    fn reaches(&self, other: &Self) -> bool {
+        self.for_shares()
+            .any(|share| other.coverage(share.region()) != Coverage::None)
     }
 
     fn route_coverage(&self, route: &Route) -> Coverage {
@@ -125,9 +129,10 @@ impl Requirement {
 
     fn coverage(&self, region: Region<'_>) -> Coverage {
         if self.exempts(region) || !self.for_shares().any(|share| share.overlaps(region)) {
-            Coverage::None
-        } else if self.includes(region) && !self.except_shares().any(|share| share.overlaps(region))
-        {
+            return Coverage::None;
+        }
+
+        if self.includes(region) && !self.except_shares().any(|share| share.overlaps(region)) {
             Coverage::All
         } else {
             Coverage::Part
@@ -176,18 +181,21 @@ pub struct RouteRequirement<'c> {
 impl<'c> RoutePolicies<'c> {
     /// Finds the requirements that concern a route.
     pub fn new(route: &'c Route, requirements: &'c Objects<Requirement>) -> Self {
-        let requirements = requirements.iter().filter_map(|(name, entry)| {
+        let mut relevant = Vec::new();
+        for (name, entry) in requirements {
             let coverage = entry.spec.route_coverage(route);
-            let is_partial = coverage == Coverage::Part;
-            (coverage != Coverage::None).then_some(RouteRequirement {
-                name,
-                spec: &entry.spec,
-                is_partial,
-            })
-        });
+            if coverage != Coverage::None {
+                relevant.push(RouteRequirement {
+                    name,
+                    spec: &entry.spec,
+                    is_partial: coverage == Coverage::Part,
+                });
+            }
+        }
+
         Self {
             own: &route.policies,
-            requirements: requirements.collect(),
+            requirements: relevant,
         }
     }
 
@@ -213,17 +221,22 @@ impl<'c> RoutePolicies<'c> {
 
     /// True if the policy runs for every request of the route.
     pub fn always_runs(&self, policy: &Name) -> bool {
-        self.own.contains(policy) || self.required_by(policy).any(|one| !one.is_partial)
+        self.own.contains(policy)
+            || self
+                .required_by(policy)
+                .any(|requirement| !requirement.is_partial)
     }
 
     /// True if two of these policies may run for the same request. False if they come from
     /// requirements for different hosts or paths.
-    pub fn can_meet(&self, one: &Name, other: &Name) -> bool {
-        self.always_runs(one)
-            || self.always_runs(other)
-            || self
-                .required_by(one)
-                .any(|a| self.required_by(other).any(|b| a.spec.overlaps(b.spec)))
+    pub fn can_meet(&self, first: &Name, second: &Name) -> bool {
+        if self.always_runs(first) || self.always_runs(second) {
+            return true;
+        }
+        self.required_by(first).any(|left| {
+            self.required_by(second)
+                .any(|right| left.spec.overlaps(right.spec))
+        })
     }
 
     /// Formats a policy for messages about the route, such as `shield (required by baseline)`.
@@ -238,7 +251,7 @@ impl<'c> RoutePolicies<'c> {
         self.requirements
             .iter()
             .copied()
-            .filter(move |one| one.spec.policies.contains(policy))
+            .filter(move |requirement| requirement.spec.policies.contains(policy))
     }
 }
 

@@ -11,6 +11,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Name, redacted::Secret};
 
+const DAY_S: u64 = 86_400;
+/// How long a retired key outlasts its last token or session, in seconds.
+const RETENTION_MARGIN_S: u64 = 3_600;
+/// The longest lifetime of a token that the cluster issues.
+pub const TOKEN_LIFETIME_MAX: Duration = Duration::from_secs(DAY_S);
+/// The maximum idle timeout of a login session.
+pub const SESSION_IDLE_MAX: Duration = Duration::from_secs(30 * DAY_S);
+
 /// A key that the cluster has created for a policy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RotatingKey {
@@ -66,14 +74,8 @@ impl KeyAlgorithm {
     /// expired.
     pub(crate) fn retention_s(self) -> u64 {
         match self {
-            Self::ES256 | Self::RS256 => TOKEN_LIFETIME_MAX.as_secs() + 3_600,
-            Self::Session => SESSION_IDLE_MAX.as_secs() + 3_600,
+            Self::ES256 | Self::RS256 => TOKEN_LIFETIME_MAX.as_secs() + RETENTION_MARGIN_S,
+            Self::Session => SESSION_IDLE_MAX.as_secs() + RETENTION_MARGIN_S,
         }
     }
 }
-
-const DAY_S: u64 = 86_400;
-/// The longest lifetime of a token that the cluster issues.
-pub const TOKEN_LIFETIME_MAX: Duration = Duration::from_secs(DAY_S);
-/// The maximum idle timeout of a login session.
-pub const SESSION_IDLE_MAX: Duration = Duration::from_secs(30 * DAY_S);

@@ -1,10 +1,10 @@
-//! Decides when the cluster creates and deletes [`RotatingKey`]s.
+//! Decides when the cluster creates and deletes [`RotatingKey`](crate::RotatingKey)s.
 
 use std::collections::BTreeMap;
 
 use base::clock::Timestamp;
 
-use crate::{Config, Kind, Name, PolicyCatalog, RotatingKey, rotating_key::KeyAlgorithm};
+use crate::{Config, Kind, Name, PolicyCatalog, rotating_key::KeyAlgorithm};
 
 /// A key that must be created.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,85 +26,114 @@ pub struct Due {
     pub delete: Vec<Name>,
 }
 
+/// The metadata of a stored key.
+struct ExistingKey<'c> {
+    id: &'c Name,
+    algorithm: KeyAlgorithm,
+    used_from_s: u64,
+}
+
 /// Returns the key changes that are due at `now`.
 pub fn due(config: &Config, now: Timestamp, catalog: &dyn PolicyCatalog) -> Due {
-    let now_s = now.as_secs();
-    let mut due = Due::default();
-    let mut by_policy: BTreeMap<&Name, Vec<(&Name, &RotatingKey)>> = BTreeMap::new();
-    for (name, entry) in &config.rotating_keys {
-        by_policy
-            .entry(&entry.spec.policy)
-            .or_default()
-            .push((name, &entry.spec));
+    let mut by_policy: BTreeMap<&Name, Vec<ExistingKey<'_>>> = BTreeMap::new();
+    for (id, entry) in &config.rotating_keys {
+        let key = ExistingKey {
+            id,
+            algorithm: entry.spec.algorithm,
+            used_from_s: entry.spec.used_from_s,
+        };
+        by_policy.entry(&entry.spec.policy).or_default().push(key);
     }
+
+    let mut due = Due::default();
     for (name, entry) in &config.policies {
         let Some(declared) = catalog.credentials(name, &entry.spec) else {
             // Keep the keys of an unknown policy: other nodes may understand it.
             by_policy.remove(name);
             continue;
         };
-        let Some(algorithm) = declared.rotating_keys else {
-            continue;
-        };
+        if let Some(algorithm) = declared.rotating_keys {
+            let keys = by_policy.remove(name).unwrap_or_default();
+            due.add_policy(name, algorithm, keys, now.as_secs());
+        }
+    }
 
-        let mut keys = by_policy.remove(name).unwrap_or_default();
-        keys.sort_by_key(|(_, key)| key.used_from_s);
+    // No policy needs the remaining keys.
+    for key in by_policy.into_values().flatten() {
+        due.delete.push(key.id.clone());
+    }
+    due
+}
+
+impl Due {
+    /// Adds the changes for the keys of one policy.
+    fn add_policy(
+        &mut self,
+        policy: &Name,
+        algorithm: KeyAlgorithm,
+        mut keys: Vec<ExistingKey<'_>>,
+        now_s: u64,
+    ) {
+        keys.sort_by_key(|key| key.used_from_s);
+
         // Keys for another algorithm predate a policy change. They can go if they never became
         // active.
-        let is_unused = |key: &RotatingKey| key.algorithm != algorithm && key.used_from_s > now_s;
-        due.delete.extend(
-            keys.extract_if(.., |(_, key)| is_unused(key))
-                .map(|(id, _)| id.clone()),
-        );
+        let unused = keys.extract_if(.., |key| {
+            key.algorithm != algorithm && key.used_from_s > now_s
+        });
+        self.delete.extend(unused.map(|key| key.id.clone()));
 
-        let is_usable = |key: &RotatingKey| key.algorithm == algorithm && key.used_from_s <= now_s;
-        match keys.iter().rfind(|(_, key)| key.algorithm == algorithm) {
-            _ if !keys.iter().any(|(_, key)| is_usable(key)) => {
-                due.create.push(NewKey {
-                    policy: name.clone(),
-                    algorithm,
-                    used_from: Timestamp::from_secs(now_s),
-                });
-            }
-            None => {}
-            Some((_, newest)) => {
-                let next_s = newest.used_from_s.saturating_add(algorithm.period_s());
-                if next_s.saturating_sub(algorithm.notice().as_secs()) <= now_s {
-                    due.create.push(NewKey {
-                        policy: name.clone(),
-                        algorithm,
-                        used_from: Timestamp::from_secs(
-                            next_s.max(now_s + algorithm.notice().as_secs()),
-                        ),
-                    });
-                }
-            }
+        if let Some(used_from) = next_activation(&keys, algorithm, now_s) {
+            self.create.push(NewKey {
+                policy: policy.clone(),
+                algorithm,
+                used_from,
+            });
         }
 
         // A key is active until its successor becomes active.
-        let expired = keys.windows(2).filter(|pair| {
-            pair[1]
-                .1
-                .used_from_s
-                .saturating_add(algorithm.retention_s())
-                <= now_s
-        });
-        due.delete.extend(expired.map(|pair| pair[0].0.clone()));
+        for (key, successor) in keys.iter().zip(keys.iter().skip(1)) {
+            let retired_at_s = successor.used_from_s;
+            if retired_at_s.saturating_add(algorithm.retention_s()) <= now_s {
+                self.delete.push(key.id.clone());
+            }
+        }
+    }
+}
+
+/// Returns when a new key becomes active, or `None` if it is too early to create one. `keys` is
+/// sorted by activation.
+fn next_activation(
+    keys: &[ExistingKey<'_>],
+    algorithm: KeyAlgorithm,
+    now_s: u64,
+) -> Option<Timestamp> {
+    let has_active_key = keys
+        .iter()
+        .any(|key| key.algorithm == algorithm && key.used_from_s <= now_s);
+    if !has_active_key {
+        return Some(Timestamp::from_secs(now_s));
     }
 
-    due.delete
-        .extend(by_policy.into_values().flatten().map(|(id, _)| id.clone()));
-    due
+    let newest = keys.iter().rfind(|key| key.algorithm == algorithm)?;
+    let rotate_at_s = newest.used_from_s.saturating_add(algorithm.period_s());
+    let notice_s = algorithm.notice().as_secs();
+    if now_s < rotate_at_s.saturating_sub(notice_s) {
+        return None;
+    }
+    // Even an overdue key is published before it becomes active.
+    Some(Timestamp::from_secs(rotate_at_s.max(now_s + notice_s)))
 }
 
 /// Ends all login sessions by deleting their encryption keys. The leader creates new keys.
 pub fn end_sessions(config: &mut Config) {
-    let keys = config.rotating_keys.iter();
-    let of_sessions = keys.filter(|(_, key)| key.spec.algorithm == KeyAlgorithm::Session);
-    for name in of_sessions
+    let session_keys: Vec<Name> = config
+        .rotating_keys
+        .iter()
+        .filter(|(_, key)| key.spec.algorithm == KeyAlgorithm::Session)
         .map(|(name, _)| name.clone())
-        .collect::<Vec<_>>()
-    {
+        .collect();
+    for name in session_keys {
         config.remove(Kind::RotatingKey, &name);
     }
 }

@@ -32,7 +32,9 @@ pub use regex_prefix::{class_contains, regex_prefix};
 
 pub(crate) const HOSTS_MAX: usize = 64;
 pub(crate) const MATCHES_MAX: usize = 64;
+/// The maximum number of methods, of headers and of query parameters in a match.
 const PREDICATES_MAX: usize = 16;
+const LABELS_MAX: usize = 16;
 pub(crate) const REDIRECT_STATUSES: [u16; 5] = [301, 302, 303, 307, 308];
 /// Less than half of the maximum object size, so that the body still fits when it is escaped.
 const BODY_BYTES_MAX: usize = 24 << 10;
@@ -53,7 +55,10 @@ const BODY_BYTES_MAX: usize = 24 << 10;
 /// 8. the age of the route (the oldest is used), then its name
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[schemars(extend("anyOf" = [
-    {"required": ["upstream"]}, {"required": ["upstreams"]}, {"required": ["redirect"]}, {"required": ["respond"]},
+    {"required": ["upstream"]},
+    {"required": ["upstreams"]},
+    {"required": ["redirect"]},
+    {"required": ["respond"]},
     {"required": ["compose"]},
 ]))]
 pub struct Route {
@@ -150,11 +155,11 @@ pub type Labels = BTreeMap<Name, Box<str>>;
 
 /// Adds the limits and the mark of [`Labels`] to their schema.
 pub(crate) fn declare_labels(schema: &mut Schema) {
-    schema.insert("maxProperties".to_owned(), 16.into());
-    let patterns = schema
-        .get_mut("patternProperties")
-        .and_then(Value::as_object_mut);
-    for (_, value) in patterns.into_iter().flatten() {
+    schema.insert("maxProperties".to_owned(), LABELS_MAX.into());
+    let Some(Value::Object(patterns)) = schema.get_mut("patternProperties") else {
+        return;
+    };
+    for value in patterns.values_mut() {
         *value = json!({"type": "string", "minLength": 1, "maxLength": 253, "x-text": "plain"});
     }
 }
@@ -207,7 +212,8 @@ pub struct Match {
     pub port: Option<u16>,
     /// The methods, of which the request must have one. By default, all.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = PREDICATES_MAX), inner(pattern(pattern::METHOD)), extend("x-text" = "plain"))]
+    #[schemars(length(max = PREDICATES_MAX), inner(pattern(pattern::METHOD)))]
+    #[schemars(extend("x-text" = "plain"))]
     pub methods: Vec<String>,
     /// Headers by name (in any case), with a condition for their value: `exact`, `regex` for the
     /// whole value, or `present`. For example, `{x-plan: {exact: gold}}`.
@@ -383,10 +389,8 @@ impl Route {
     /// Returns the upstreams to which the route forwards requests, including its canary.
     pub fn forwards_to(&self) -> impl Iterator<Item = &Name> {
         let canary = self.canary.iter().map(|canary| &canary.upstream);
-        self.upstream
-            .iter()
-            .chain(canary)
-            .chain(self.upstreams.iter().flat_map(|one| &one.upstream))
+        let splits = self.upstreams.iter().flat_map(|split| &split.upstream);
+        self.upstream.iter().chain(canary).chain(splits)
     }
 
     /// Returns the route's upstreams, each with the name of the composition step that uses it, or
@@ -401,44 +405,36 @@ impl Route {
     /// Like [`calls`](Self::calls), but with mutable upstream names.
     pub fn calls_mut(&mut self) -> impl Iterator<Item = (&str, &mut Name)> {
         let canary = self.canary.iter_mut().map(|canary| &mut canary.upstream);
-        let upstreams = self
-            .upstream
+        let splits = self
+            .upstreams
             .iter_mut()
-            .chain(canary)
-            .chain(self.upstreams.iter_mut().flat_map(|one| &mut one.upstream));
+            .flat_map(|split| &mut split.upstream);
+        let upstreams = self.upstream.iter_mut().chain(canary).chain(splits);
+
         let steps = self
             .compose
             .iter_mut()
-            .flat_map(|compose| &mut compose.steps);
-        let steps = steps.map(|(name, step)| (name.as_str(), &mut step.upstream));
+            .flat_map(|compose| &mut compose.steps)
+            .map(|(name, step)| (name.as_str(), &mut step.upstream));
         upstreams.map(|upstream| ("", upstream)).chain(steps)
     }
 
     /// Returns the references to the secrets that the route adds to requests.
     pub fn secret_references(&self) -> Vec<Reference> {
         let mut references = self.request.references("request");
-        for (at, split) in self.upstreams.iter().enumerate() {
-            references.extend(
-                split
-                    .request
-                    .references(&format!("upstreams[{at}].request")),
-            );
+        for (index, split) in self.upstreams.iter().enumerate() {
+            let path = format!("upstreams[{index}].request");
+            references.extend(split.request.references(&path));
         }
-        for (at, mirror) in self.mirror.iter().enumerate() {
-            references.extend(
-                mirror
-                    .request
-                    .headers
-                    .references(&format!("mirror[{at}].request.headers")),
-            );
+        for (index, mirror) in self.mirror.iter().enumerate() {
+            let path = format!("mirror[{index}].request.headers");
+            references.extend(mirror.request.headers.references(&path));
         }
 
         for (name, step) in self.compose.iter().flat_map(|compose| &compose.steps) {
             for (field, values) in [("headers", &step.headers), ("query", &step.query)] {
-                references.extend(text_or_secret::references(
-                    &format!("compose.steps.{name}.{field}"),
-                    values,
-                ));
+                let path = format!("compose.steps.{name}.{field}");
+                references.extend(text_or_secret::references(&path, values));
             }
         }
         references

@@ -82,9 +82,8 @@ pub(crate) fn for_kind(kind: Kind) -> &'static ObjectSchema {
 }
 
 fn generator(definitions_path: &'static str) -> SchemaGenerator {
-    let settings = SchemaSettings::draft2020_12()
-        .with(|settings| settings.definitions_path = definitions_path.into());
-    settings
+    SchemaSettings::draft2020_12()
+        .with(|settings| settings.definitions_path = definitions_path.into())
         .with_transform(RecursiveTransform(tidy::tidy as fn(&mut Schema)))
         .into_generator()
 }
@@ -96,9 +95,9 @@ pub(crate) fn request_generator() -> SchemaGenerator {
 
 /// Returns a generator for the bodies of responses in an OpenAPI document.
 pub(crate) fn response_generator() -> SchemaGenerator {
-    let settings = SchemaSettings::draft2020_12().for_serialize();
-    let settings = settings.with(|settings| settings.definitions_path = COMPONENTS.into());
-    settings
+    SchemaSettings::draft2020_12()
+        .for_serialize()
+        .with(|settings| settings.definitions_path = COMPONENTS.into())
         .with_transform(RecursiveTransform(tidy::tidy_response as fn(&mut Schema)))
         .into_generator()
 }
@@ -157,10 +156,8 @@ fn document_schema(generator: &mut SchemaGenerator, policies: &[PolicyType]) -> 
         });
 
         // The key of a new kind is as new as its objects.
-        if let Some(level) = generator
-            .definitions()
-            .get(component(kind))
-            .and_then(|own| own.get(marks::MARK))
+        if let Some(definition) = generator.definitions().get(component(kind))
+            && let Some(level) = definition.get(marks::MARK)
         {
             schema[marks::MARK] = level.clone();
         }
@@ -199,13 +196,9 @@ fn policy(generator: &mut SchemaGenerator, policies: &[PolicyType]) -> Schema {
     let mut descriptions = Vec::new();
     let mut types = Vec::new();
     let mut snippets = Vec::new();
-    for PolicyType {
-        name,
-        example,
-        schema,
-    } in policies
-    {
-        let mut schema = schema(generator);
+    for policy_type in policies {
+        let name = policy_type.name;
+        let mut schema = (policy_type.schema)(generator);
         let description = schema.get("description").cloned().unwrap_or_default();
         let fields = schema
             .ensure_object()
@@ -219,10 +212,10 @@ fn policy(generator: &mut SchemaGenerator, policies: &[PolicyType]) -> Schema {
             "then": reference,
         }));
 
-        let mut body: Map<String, Value> = yaml::from_str(example).unwrap_or_default();
+        let mut body: Map<String, Value> = yaml::from_str(policy_type.example).unwrap_or_default();
         body.insert("type".to_owned(), json!(name));
         snippets.push(json!({"label": name, "description": description, "body": body}));
-        names.push(*name);
+        names.push(name);
         descriptions.push(description);
     }
 

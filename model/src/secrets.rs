@@ -75,113 +75,132 @@ pub fn list(
         default_guard: _,
         canaries: _,
     } = cluster;
-    let mut list = Vec::new();
-    let mut add = |kind: &str, names: &mut dyn Iterator<Item = String>| {
+
+    let mut inventory = Inventory {
+        names_max,
+        list: Vec::new(),
+    };
+    inventory.add_unnamed("CA key", founding.iter().count());
+    inventory.add_unnamed(
+        "pepper of API keys",
+        founding.iter().count() + old_peppers.len(),
+    );
+    inventory.add_unnamed("gossip keys", gossip_keys.len());
+    inventory.add_unnamed(
+        "secret of TLS session tickets",
+        ticket_secret.iter().count(),
+    );
+
+    inventory.add_config(config, catalog);
+
+    let admin_tokens = cluster
+        .all_admin_tokens()
+        .map(|(id, token)| format!("{id} {}", token.label));
+    inventory.add(ADMIN_TOKENS, admin_tokens);
+    inventory.add("join tokens, as digests", join_tokens.keys());
+    inventory.list
+}
+
+/// Collects the kinds of secrets that a cluster has.
+struct Inventory {
+    /// The maximum number of names for each kind.
+    names_max: usize,
+    list: Vec<StoredSecrets>,
+}
+
+impl Inventory {
+    fn add_unnamed(&mut self, kind: &str, count: usize) {
+        self.push(kind, count, Vec::new());
+    }
+
+    fn add(&mut self, kind: &str, mut names: impl Iterator<Item = impl fmt::Display>) {
         // Names may come from a manipulated backup and are printed on a terminal.
-        let first = names
-            .take(names_max)
-            .map(|name| name.escape_default().to_string());
-        let first: Vec<String> = first.collect();
+        let first: Vec<String> = names
+            .by_ref()
+            .take(self.names_max)
+            .map(|name| name.to_string().escape_default().to_string())
+            .collect();
         let count = first.len() + names.count();
+        self.push(kind, count, first);
+    }
+
+    fn push(&mut self, kind: &str, count: usize, names: Vec<String>) {
         if count > 0 {
-            list.push(StoredSecrets {
+            self.list.push(StoredSecrets {
                 kind: kind.to_owned(),
                 count,
-                names: first,
+                names,
             });
-        }
-    };
-    let objects = |kind| {
-        let unreadable = config.unreadable.keys().filter(move |(of, _)| *of == kind);
-        let names = config
-            .names_after(kind, "")
-            .chain(unreadable.map(|(_, name)| name.clone()));
-        names.map(|name| name.to_string())
-    };
-    let mut with_credentials = Vec::new();
-    for kind in Kind::ALL {
-        match kind {
-            Kind::Key => add("API keys, as digests", &mut objects(kind)),
-            Kind::Certificate => {
-                add(CERTIFICATES, &mut objects(kind));
-                let ordered = config
-                    .certificates
-                    .iter()
-                    .filter(|(_, entry)| entry.spec.acme_account.is_some());
-                add(
-                    ACME_ACCOUNTS,
-                    &mut ordered.map(|(name, _)| name.to_string()),
-                );
-            }
-            Kind::Secret => add(SECRETS, &mut objects(kind)),
-            Kind::RotatingKey => add(
-                "keys of token issuers and logins",
-                &mut config
-                    .rotating_keys
-                    .values()
-                    .map(|key| key.spec.policy.to_string()),
-            ),
-            Kind::Upstream
-            | Kind::Policy
-            | Kind::Group
-            | Kind::Consumer
-            | Kind::Route
-            | Kind::TcpRoute
-            | Kind::Sink
-            | Kind::Registry => {
-                let names = config
-                    .names_after(kind, "")
-                    .filter(|name| has_credential(config, catalog, kind, name));
-                with_credentials.extend(names.map(|name| format!("{kind} {name}")));
-            }
-            // There is no wildcard, so that the compiler reminds us to consider a new kind.
-            Kind::Revocation
-            | Kind::Schema
-            | Kind::RuleSet
-            | Kind::Requirement
-            | Kind::FloatingIp
-            | Kind::Sso => {}
         }
     }
 
-    add(CREDENTIALS, &mut with_credentials.into_iter());
-    add(
-        ADMIN_TOKENS,
-        &mut cluster
-            .all_admin_tokens()
-            .map(|(id, token)| format!("{id} {}", token.label)),
-    );
-    add("join tokens, as digests", &mut join_tokens.keys().cloned());
+    fn add_config(&mut self, config: &Config, catalog: &dyn PolicyCatalog) {
+        let mut with_credentials = Vec::new();
+        for kind in Kind::ALL {
+            match kind {
+                Kind::Key => self.add("API keys, as digests", all_names(config, kind)),
+                Kind::Certificate => {
+                    self.add(CERTIFICATES, all_names(config, kind));
+                    let with_account = config
+                        .certificates
+                        .iter()
+                        .filter(|(_, entry)| entry.spec.acme_account.is_some());
+                    self.add(ACME_ACCOUNTS, with_account.map(|(name, _)| name));
+                }
+                Kind::Secret => self.add(SECRETS, all_names(config, kind)),
+                Kind::RotatingKey => {
+                    let policies = config.rotating_keys.values().map(|key| &key.spec.policy);
+                    self.add("keys of token issuers and logins", policies);
+                }
+                Kind::Upstream
+                | Kind::Policy
+                | Kind::Group
+                | Kind::Consumer
+                | Kind::Route
+                | Kind::TcpRoute
+                | Kind::Sink
+                | Kind::Registry => {
+                    let names = config
+                        .names_after(kind, "")
+                        .filter(|name| has_credential(config, catalog, kind, name));
+                    with_credentials.extend(names.map(|name| format!("{kind} {name}")));
+                }
+                // There is no wildcard, so that the compiler reminds us to consider a new kind.
+                Kind::Revocation
+                | Kind::Schema
+                | Kind::RuleSet
+                | Kind::Requirement
+                | Kind::FloatingIp
+                | Kind::Sso => {}
+            }
+        }
 
-    let formed = usize::from(founding.is_some());
-    let unnamed = [
-        ("CA key", formed),
-        ("pepper of API keys", formed + old_peppers.len()),
-        ("gossip keys", gossip_keys.len()),
-        (
-            "secret of TLS session tickets",
-            usize::from(ticket_secret.is_some()),
-        ),
-    ];
-    let unnamed = unnamed.into_iter().filter(|(_, count)| *count > 0);
-    let unnamed = unnamed.map(|(kind, count)| StoredSecrets {
-        kind: kind.into(),
-        count,
-        names: Vec::new(),
-    });
-    unnamed.chain(list).collect()
+        self.add(CREDENTIALS, with_credentials.iter());
+    }
+}
+
+/// Returns the names of all objects of a kind, including unreadable objects.
+fn all_names(config: &Config, kind: Kind) -> impl Iterator<Item = Name> {
+    let unreadable = config
+        .unreadable
+        .keys()
+        .filter(move |(object_kind, _)| *object_kind == kind)
+        .map(|(_, name)| name.clone());
+    config.names_after(kind, "").chain(unreadable)
 }
 
 /// True if this object has a value whose name or format indicates a credential.
 fn has_credential(config: &Config, catalog: &dyn PolicyCatalog, kind: Kind, name: &Name) -> bool {
-    let spec = config
-        .get(kind, name)
-        .and_then(|stored| serde_json::from_slice::<Value>(&stored.doc).ok());
-    spec.is_some_and(|spec| {
-        let mut shown = spec.clone();
-        credential::hide(kind, &mut shown, config, catalog);
-        credential::has_evident_credential(&spec, &shown, false)
-    })
+    let Some(stored) = config.get(kind, name) else {
+        return false;
+    };
+    let Ok(spec) = serde_json::from_slice::<Value>(&stored.doc) else {
+        return false;
+    };
+
+    let mut shown = spec.clone();
+    credential::hide(kind, &mut shown, config, catalog);
+    credential::has_evident_credential(&spec, &shown, false)
 }
 
 /// Like [`list`], but only returns secrets that the cluster cannot replace automatically.
@@ -193,7 +212,7 @@ pub fn list_manual(
 ) -> Vec<StoredSecrets> {
     let mut list = list(config, cluster, catalog, names_max);
     list.retain(|secrets| {
-        [CERTIFICATES, SECRETS, CREDENTIALS, ADMIN_TOKENS].contains(&&secrets.kind[..])
+        [CERTIFICATES, SECRETS, CREDENTIALS, ADMIN_TOKENS].contains(&secrets.kind.as_str())
     });
     list
 }

@@ -35,7 +35,10 @@ macro_rules! declare_settings {
     (
         $(#[$attribute:meta])*
         $visibility:vis struct $name:ident {
-            $($(#[doc = $doc:literal])* $field_visibility:vis $field:ident: $type:ty = $source:expr,)*
+            $(
+                $(#[doc = $doc:literal])*
+                $field_visibility:vis $field:ident: $type:ty = $source:expr,
+            )*
         }
         $(check = $check:expr;)?
     ) => {
@@ -48,7 +51,11 @@ macro_rules! declare_settings {
         impl $crate::settings::Group for $name {
             fn read(reader: &mut $crate::settings::Reader) -> Self {
                 let group = Self {
-                    $($field: reader.field::<$type>(stringify!($field), concat!($($doc),*), $source),)*
+                    $($field: reader.field::<$type>(
+                        stringify!($field),
+                        concat!($($doc),*),
+                        $source,
+                    ),)*
                 };
                 $($check(&group, reader);)?
                 group
@@ -186,12 +193,12 @@ pub fn setting<T: 'static>(heading: Heading, parser: Parser<T>, default: &'stati
     let value = parser
         .parse(default)
         .expect("the default of a setting is valid");
-    values(heading, parser, Some(default), false).map(|mut given| given.pop().unwrap_or(value))
+    values(heading, parser, Some(default), false).map(|mut parsed| parsed.pop().unwrap_or(value))
 }
 
 /// A setting that is `None` by default.
 pub fn optional<T: 'static>(heading: Heading, parser: Parser<T>) -> Field<Option<T>> {
-    values(heading, parser, None, false).map(|mut given| given.pop())
+    values(heading, parser, None, false).map(|mut parsed| parsed.pop())
 }
 
 /// A setting with several values, and none by default.
@@ -217,9 +224,9 @@ fn values<T: 'static>(
     is_list: bool,
 ) -> Field<Vec<T>> {
     Field::new(move |reader, name, doc| {
-        let help = match default.filter(|_| !doc.contains("[default:")) {
-            Some(default) => format!("{doc} [default: {default}]"),
-            None => doc.to_owned(),
+        let help = match default {
+            Some(default) if !doc.contains("[default:") => format!("{doc} [default: {default}]"),
+            _ => doc.to_owned(),
         };
         reader.declarations.push(Declaration {
             name,
@@ -230,13 +237,14 @@ fn values<T: 'static>(
         });
 
         let texts = reader.input.get(name).cloned().unwrap_or_default();
-        let parse = |text: &String| {
-            parser
-                .parse(text)
-                .map_err(|reason| reader.reject(name, reason))
-                .ok()
-        };
-        texts.iter().filter_map(parse).collect()
+        let mut parsed = Vec::new();
+        for text in &texts {
+            match parser.parse(text) {
+                Ok(value) => parsed.push(value),
+                Err(reason) => reader.reject(name, reason),
+            }
+        }
+        parsed
     })
 }
 

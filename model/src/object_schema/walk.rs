@@ -25,8 +25,7 @@ pub(crate) enum TextKind {
     Credential,
 }
 
-/// The parts of a schema that apply to one value: those of its field, of its type, and of its
-/// variant.
+/// The parts of a schema that apply to one value: the schemas of its field, type and variant.
 pub(crate) struct FieldSchema<'s> {
     definitions: &'s Map<String, Value>,
     pub(crate) parts: Vec<&'s Value>,
@@ -37,27 +36,20 @@ pub(crate) struct FieldSchema<'s> {
 impl<'s> FieldSchema<'s> {
     /// Returns the schema of a value whose type has this name in `definitions`.
     pub(crate) fn new(definitions: &'s Map<String, Value>, name: &str, value: &Value) -> Self {
-        Self {
+        let empty = Self {
             definitions,
             parts: Vec::new(),
             text_mark: None,
-        }
-        .narrow(definitions.get(name), value)
+        };
+        empty.narrow(definitions.get(name), value)
     }
 
     /// Returns the schema of a field of a struct, or of an entry of a map.
     pub(crate) fn member(&self, name: &str, value: &Value) -> Self {
-        let schemas = self.parts.iter().filter_map(|&part| {
-            let by_pattern = || {
-                entries(&part["patternProperties"])
-                    .next()
-                    .map(|(_, schema)| schema)
-            };
-            part["properties"]
-                .get(name)
-                .or_else(by_pattern)
-                .or_else(|| part.get("additionalProperties"))
-        });
+        let schemas = self
+            .parts
+            .iter()
+            .filter_map(|&part| member_schema(part, name));
         self.narrow(schemas, value)
     }
 
@@ -72,13 +64,14 @@ impl<'s> FieldSchema<'s> {
 
     /// Returns the kind of the value, if it is a text. The words of an enum are plain.
     pub(crate) fn text_kind(&self) -> TextKind {
-        if self
+        let is_enum = self
             .parts
             .iter()
-            .any(|part| part.get("enum").or(part.get("const")).is_some())
-        {
+            .any(|part| part.get("enum").is_some() || part.get("const").is_some());
+        if is_enum {
             return TextKind::Plain;
         }
+
         self.text_mark
             .and_then(|mark| TextKind::deserialize(mark).ok())
             .unwrap_or(TextKind::Credential)
@@ -93,9 +86,13 @@ impl<'s> FieldSchema<'s> {
         visit: &mut dyn FnMut(&str, &Self, &Value),
     ) {
         visit(path, self, value);
+
         let length = path.len();
         for (name, field) in entries(value) {
-            path.extend([if length == 0 { "" } else { "." }, name.as_str()]);
+            if !path.is_empty() {
+                path.push('.');
+            }
+            path.push_str(name);
             self.member(name, field).walk(path, field, visit);
             path.truncate(length);
         }
@@ -107,6 +104,7 @@ impl<'s> FieldSchema<'s> {
         }
     }
 
+    /// Returns the schema of a nested value, from the `schemas` that this schema declares for it.
     fn narrow(&self, schemas: impl IntoIterator<Item = &'s Value>, value: &Value) -> Self {
         let mut narrowed = Self {
             parts: Vec::new(),
@@ -121,8 +119,9 @@ impl<'s> FieldSchema<'s> {
             .parts
             .iter()
             .any(|part| part.get("properties").is_some());
-        let own = narrowed.parts.iter().find_map(|&part| part.get("x-text"));
-        narrowed.text_mark = own.or(self.text_mark.filter(|_| !is_struct));
+        let inherited_mark = if is_struct { None } else { self.text_mark };
+        let own_mark = narrowed.parts.iter().find_map(|&part| part.get("x-text"));
+        narrowed.text_mark = own_mark.or(inherited_mark);
         narrowed
     }
 
@@ -134,17 +133,21 @@ impl<'s> FieldSchema<'s> {
         }
         self.parts.push(schema);
 
+        if let Some(target) = target(self.definitions, schema) {
+            self.add(target, value);
+        }
         let variant = variants(schema).find(|variant| self.fits(variant, value));
-        let then = schema
-            .get("then")
-            .filter(|_| self.fits(&schema["if"], value));
-        let parts = target(self.definitions, schema)
-            .into_iter()
-            .chain(variant)
-            .chain(then);
-        parts
-            .chain(items(&schema["allOf"]))
-            .for_each(|part| self.add(part, value));
+        if let Some(variant) = variant {
+            self.add(variant, value);
+        }
+        if let Some(then) = schema.get("then")
+            && self.fits(&schema["if"], value)
+        {
+            self.add(then, value);
+        }
+        for part in items(&schema["allOf"]) {
+            self.add(part, value);
+        }
     }
 
     /// True if the value has the type, the constants and the required fields that identify a
@@ -153,24 +156,40 @@ impl<'s> FieldSchema<'s> {
         if schema.get("$ref").is_some() {
             return target(self.definitions, schema).is_some_and(|target| self.fits(target, value));
         }
-        has_type(schema, value)
-            && is_listed(schema, value)
-            && items(&schema["required"])
-                .filter_map(Value::as_str)
-                .all(|name| value.get(name).is_some())
-            && entries(&schema["properties"]).all(|(name, declared)| {
-                declared
-                    .get("const")
-                    .is_none_or(|only| *only == value[name])
-            })
-            && (variants(schema).next().is_none()
-                || variants(schema).any(|one| self.fits(one, value)))
+        if !has_type(schema, value) || !is_listed(schema, value) || !has_fields(schema, value) {
+            return false;
+        }
+
+        let has_variants = variants(schema).next().is_some();
+        !has_variants || variants(schema).any(|variant| self.fits(variant, value))
     }
+}
+
+/// Returns the schema that the schema of an object declares for its member `name`.
+fn member_schema<'s>(object: &'s Value, name: &str) -> Option<&'s Value> {
+    if let Some(schema) = object["properties"].get(name) {
+        return Some(schema);
+    }
+    if let Some((_pattern, schema)) = entries(&object["patternProperties"]).next() {
+        return Some(schema);
+    }
+    object.get("additionalProperties")
+}
+
+/// True if the value has all required fields, and the right value in each constant field.
+fn has_fields(schema: &Value, value: &Value) -> bool {
+    let mut required = items(&schema["required"]).filter_map(Value::as_str);
+    if required.any(|name| value.get(name).is_none()) {
+        return false;
+    }
+    entries(&schema["properties"])
+        .all(|(name, field)| field.get("const").is_none_or(|only| *only == value[name]))
 }
 
 /// Returns the schema that `$ref` points to.
 pub(crate) fn target<'s>(definitions: &'s Map<String, Value>, schema: &Value) -> Option<&'s Value> {
-    definitions.get(schema["$ref"].as_str()?.rsplit_once('/')?.1)
+    let (_, name) = schema["$ref"].as_str()?.rsplit_once('/')?;
+    definitions.get(name)
 }
 
 fn variants(schema: &Value) -> impl Iterator<Item = &Value> {
@@ -199,10 +218,12 @@ fn is_listed(schema: &Value, value: &Value) -> bool {
             .is_none_or(|values| values.contains(value))
 }
 
+/// Returns the items of a list. Other values have none.
 pub(crate) fn items(value: &Value) -> impl Iterator<Item = &Value> {
     value.as_array().into_iter().flatten()
 }
 
+/// Returns the entries of a map. Other values have none.
 pub(crate) fn entries(value: &Value) -> impl Iterator<Item = (&String, &Value)> {
     value.as_object().into_iter().flatten()
 }

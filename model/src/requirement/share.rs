@@ -61,9 +61,13 @@ impl<'t> Share<'t> {
 
     /// True if some request of the region may fit the share.
     pub(super) fn overlaps(self, region: Region<'_>) -> bool {
-        (contains_host(self.host, region.host) || contains_host(region.host, self.host))
-            && (has_prefix(region.start, self.prefix, Case::Ignored)
-                || (!region.is_exact && has_prefix(self.prefix, region.start, Case::Ignored)))
+        let hosts_overlap =
+            contains_host(self.host, region.host) || contains_host(region.host, self.host);
+        if !hosts_overlap {
+            return false;
+        }
+        has_prefix(region.start, self.prefix, Case::Ignored)
+            || (!region.is_exact && has_prefix(self.prefix, region.start, Case::Ignored))
     }
 }
 
@@ -80,19 +84,17 @@ impl<'t> Region<'t> {
     /// Returns a region with all paths of a pattern. Its fixed start ends before the first segment
     /// that has a wildcard or several readings.
     pub(super) fn from_pattern(host: &'t str, pattern: &'t str, is_exact: bool) -> Self {
-        let unfixed = pattern
-            .find(['{', '*', '%', ';'])
-            .into_iter()
-            .chain(pattern.find("//"))
-            .min();
-        match unfixed {
+        let special_character = pattern.find(['{', '*', '%', ';']);
+        let empty_segment = pattern.find("//");
+        let fixed_end = special_character.into_iter().chain(empty_segment).min();
+        match fixed_end {
             None => Self {
                 host,
                 start: pattern.strip_suffix('/').unwrap_or(pattern),
                 is_exact,
             },
-            Some(at) => {
-                let start = pattern[..at]
+            Some(end) => {
+                let start = pattern[..end]
                     .rsplit_once('/')
                     .map_or("", |(start, _)| start);
                 Self {
@@ -106,19 +108,18 @@ impl<'t> Region<'t> {
 
     /// Returns a region for each host and match of a route.
     pub(super) fn of_route(route: &'t Route) -> impl Iterator<Item = Self> {
-        let hosts = route
-            .hosts
-            .iter()
-            .map(String::as_str)
-            .chain(route.hosts.is_empty().then_some(""));
+        let any_host = route.hosts.is_empty().then_some("");
+        let hosts = route.hosts.iter().map(String::as_str).chain(any_host);
         hosts.flat_map(move |host| {
-            route.matches_or_any().map(move |one| match &one.path {
-                Some(PathMatch::Exact(path) | PathMatch::Template(path)) => {
-                    Self::from_pattern(host, path, true)
-                }
-                Some(PathMatch::Prefix(path)) => Self::from_pattern(host, path, false),
-                Some(PathMatch::Regex(_)) | None => Self::from_pattern(host, "", false),
-            })
+            route
+                .matches_or_any()
+                .map(move |matching| match &matching.path {
+                    Some(PathMatch::Exact(path) | PathMatch::Template(path)) => {
+                        Self::from_pattern(host, path, true)
+                    }
+                    Some(PathMatch::Prefix(path)) => Self::from_pattern(host, path, false),
+                    Some(PathMatch::Regex(_)) | None => Self::from_pattern(host, "", false),
+                })
         })
     }
 }

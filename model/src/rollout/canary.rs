@@ -41,14 +41,13 @@ pub struct CanaryProgress {
 impl CanaryProgress {
     /// Returns the progress of a canary at its first step.
     pub fn start(spec: &Canary) -> Self {
-        let none = ResponseCounts::default();
         Self {
             spec: spec.clone(),
             version: 0,
             step: 0,
             failure: None,
-            stable: none,
-            canary: none,
+            stable: ResponseCounts::default(),
+            canary: ResponseCounts::default(),
         }
     }
 
@@ -106,17 +105,18 @@ impl Canaries {
 
     /// Returns the progress that still counts for these routes, or `None` if all of it does.
     pub fn without_outdated(&self, routes: &Objects<Route>) -> Option<Self> {
-        let counts = |(route, stored): &(&Name, &CanaryProgress)| {
+        let is_current = |route: &Name, stored: &CanaryProgress| {
             routes
-                .get(*route)
-                .and_then(|route| route.spec.canary.as_deref())
-                == Some(&stored.spec)
+                .get(route)
+                .is_some_and(|entry| entry.spec.canary.as_deref() == Some(&stored.spec))
         };
-        let kept = self
-            .iter()
-            .filter(counts)
-            .map(|(route, stored)| (route.clone(), stored.clone()));
-        (!self.iter().all(|one| counts(&one))).then(|| Self(Arc::new(kept.collect())))
+        if self.iter().all(|(route, stored)| is_current(route, stored)) {
+            return None;
+        }
+
+        let mut current = BTreeMap::clone(&self.0);
+        current.retain(|route, stored| is_current(route, stored));
+        Some(Self(Arc::new(current)))
     }
 }
 

@@ -56,7 +56,8 @@ impl RequestChanges {
             return Vec::new();
         }
         let headers = self.headers.references(&format!("{field}.headers"));
-        [headers, self.query.references(&format!("{field}.query"))].concat()
+        let query = self.query.references(&format!("{field}.query"));
+        [headers, query].concat()
     }
 }
 

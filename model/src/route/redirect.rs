@@ -44,16 +44,27 @@ impl Redirect {
 
     /// True if the redirect leaves the path unchanged for every request that this match takes.
     fn keeps_path(&self, matching: &Match) -> bool {
-        let trimmed = |path: &str| path.trim_end_matches('/').to_owned();
         match (&self.path, &matching.path) {
             (None, _) => true,
             (Some(PathRewrite::Full(to)), Some(PathMatch::Exact(path))) => path == to,
             (Some(PathRewrite::Prefix(to)), Some(PathMatch::Prefix(path))) => {
-                trimmed(path) == trimmed(to)
+                path.trim_end_matches('/') == to.trim_end_matches('/')
             }
-            (Some(PathRewrite::Prefix(to)), None) => trimmed(to).is_empty(),
+            (Some(PathRewrite::Prefix(to)), None) => to.trim_end_matches('/').is_empty(),
             (Some(_), _) => false,
         }
+    }
+
+    /// True if a client may follow the redirect with a method that this match takes again.
+    fn keeps_method(&self, matching: &Match) -> bool {
+        let methods = &matching.methods;
+        if methods.is_empty() {
+            return true;
+        }
+        methods
+            .iter()
+            .map(|method| Self::next_method(self.status, method))
+            .any(|next| methods.iter().any(|method| method == next))
     }
 
     /// The method with which a client follows the redirect (Fetch standard, section 4.4,
@@ -74,16 +85,17 @@ impl Route {
     /// A route that only redirects to another scheme excludes requests that already have that
     /// scheme, because it would redirect them in a loop.
     pub fn scheme(&self, matching: &Match) -> Option<Scheme> {
-        let redirected = || {
-            let redirect = self.redirect.as_ref()?;
-            let from = if redirect.scheme? == Scheme::Https {
-                Scheme::Http
-            } else {
-                Scheme::Https
-            };
-            (redirect.keeps_host(&self.hosts) && redirect.keeps_path(matching)).then_some(from)
+        if matching.scheme.is_some() {
+            return matching.scheme;
+        }
+
+        let redirect = self.redirect.as_ref()?;
+        let opposite = match redirect.scheme? {
+            Scheme::Https => Scheme::Http,
+            Scheme::Http => Scheme::Https,
         };
-        matching.scheme.or_else(redirected)
+        let only_changes_scheme = redirect.keeps_host(&self.hosts) && redirect.keeps_path(matching);
+        only_changes_scheme.then_some(opposite)
     }
 
     /// True if this match always causes a redirect loop: the route redirects to the requested URL.
@@ -91,18 +103,12 @@ impl Route {
         let Some(redirect) = &self.redirect else {
             return false;
         };
+
         let keeps_scheme = redirect
             .scheme
             .is_none_or(|to| self.scheme(matching) == Some(to));
-        let methods = &matching.methods;
-        let returns = |method: &String| {
-            let next = Redirect::next_method(redirect.status, method);
-            methods.iter().any(|method| method == next)
-        };
-        keeps_scheme
-            && redirect.port.is_none()
-            && redirect.keeps_host(&self.hosts)
-            && redirect.keeps_path(matching)
-            && (methods.is_empty() || methods.iter().any(returns))
+        let keeps_origin =
+            keeps_scheme && redirect.port.is_none() && redirect.keeps_host(&self.hosts);
+        keeps_origin && redirect.keeps_path(matching) && redirect.keeps_method(matching)
     }
 }

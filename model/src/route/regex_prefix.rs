@@ -27,7 +27,15 @@ fn append_beginning(expression: &Hir, prefix: &mut String) -> bool {
             character.is_some()
         }
         HirKind::Capture(capture) => append_beginning(&capture.sub, prefix),
-        HirKind::Concat(parts) => parts.iter().all(|part| append_beginning(part, prefix)),
+        HirKind::Concat(parts) => {
+            for part in parts {
+                let is_literal = append_beginning(part, prefix);
+                if !is_literal {
+                    return false;
+                }
+            }
+            true
+        }
         HirKind::Repetition(repetition) => {
             if repetition.min > 0 {
                 append_beginning(&repetition.sub, prefix);
@@ -40,7 +48,7 @@ fn append_beginning(expression: &Hir, prefix: &mut String) -> bool {
                 append_beginning(choice, &mut beginning);
                 beginning
             });
-            prefix.extend(beginnings.reduce(|one, other| common_prefix(&one, &other)));
+            prefix.extend(beginnings.reduce(|left, right| common_prefix(&left, &right)));
             false
         }
     }
@@ -48,8 +56,9 @@ fn append_beginning(expression: &Hir, prefix: &mut String) -> bool {
 
 /// Returns `a` for a class such as `[Aa]`. Paths have only ASCII characters, so others don't count.
 fn only_character(class: &Class) -> Option<char> {
-    let members = (0..=127).filter(|byte| class_contains(class, *byte));
-    let mut members = members.map(|byte| char::from(byte).to_ascii_lowercase());
+    let mut members = (0..=127)
+        .filter(|byte| class_contains(class, *byte))
+        .map(|byte| char::from(byte).to_ascii_lowercase());
     let first = members.next()?;
     members.all(|other| other == first).then_some(first)
 }
@@ -70,9 +79,9 @@ pub fn class_contains(class: &Class, byte: u8) -> bool {
     }
 }
 
-fn common_prefix(one: &str, other: &str) -> String {
-    one.chars()
-        .zip(other.chars())
+fn common_prefix(left: &str, right: &str) -> String {
+    left.chars()
+        .zip(right.chars())
         .take_while(|(a, b)| a == b)
         .map(|(a, _)| a)
         .collect()

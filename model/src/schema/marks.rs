@@ -32,14 +32,20 @@ impl Marks {
             all: rest.clone(),
             marked: Map::new(),
         };
-        while let Some(name) = rest
-            .iter()
-            .find(|(_, schema)| marks.leads_to_mark(schema))
-            .map(|(name, _)| name.clone())
-        {
-            marks.marked.extend(rest.remove_entry(&name));
+        // Each marked schema can mark further schemas that refer to it.
+        while let Some(name) = marks.find_marked(&rest) {
+            let entry = rest.remove_entry(&name);
+            marks.marked.extend(entry);
         }
         marks
+    }
+
+    /// Returns the name of the first schema that leads to a mark.
+    fn find_marked(&self, schemas: &Map<String, Value>) -> Option<String> {
+        schemas
+            .iter()
+            .find(|(_, schema)| self.leads_to_mark(schema))
+            .map(|(name, _)| name.clone())
     }
 
     /// Returns the level that a build needs for these operations. Only documents of kinds with
@@ -62,18 +68,14 @@ impl Marks {
         }
         // The checks of the change refuse a document that is not JSON.
         let value: Value = serde_json::from_slice(doc).ok()?;
-        let mut level = None;
-        FieldSchema::new(&self.all, component(kind), &value).walk(
-            &mut String::new(),
-            &value,
-            &mut |_, field, _| {
-                level = field
-                    .parts
-                    .iter()
-                    .map(|part| mark(part))
-                    .fold(level, Option::max);
-            },
-        );
+
+        let mut level: Option<u64> = None;
+        let root = FieldSchema::new(&self.all, component(kind), &value);
+        root.walk(&mut String::new(), &value, &mut |_, field, _| {
+            for part in &field.parts {
+                level = level.max(mark(part));
+            }
+        });
         level
     }
 

@@ -16,19 +16,17 @@ pub(super) fn tidy(schema: &mut Schema) {
     shorten(fields);
 
     // Editors know only the standard keywords. These apply to a size that is written as a number.
-    for (own, standard) in [("x-minimum", "minimum"), ("x-maximum", "maximum")] {
-        if let Some(Ok(bytes)) = fields
-            .get(own)
-            .and_then(Value::as_str)
-            .map(crate::size::parse)
+    for (extension, standard) in [("x-minimum", "minimum"), ("x-maximum", "maximum")] {
+        if let Some(Value::String(text)) = fields.get(extension)
+            && let Ok(bytes) = crate::size::parse(text)
         {
             fields.insert(standard.to_owned(), bytes.into());
         }
     }
 
     // The types accept unknown fields for forward compatibility, but documents must not have any.
-    if fields.get("type").is_some_and(|kind| kind == "object") && fields.contains_key("properties")
-    {
+    let is_object = fields.get("type").is_some_and(|kind| kind == "object");
+    if is_object && fields.contains_key("properties") {
         fields.entry("additionalProperties").or_insert(false.into());
     }
 }
@@ -39,24 +37,22 @@ pub(super) fn tidy_response(schema: &mut Schema) {
     let Some(fields) = schema.as_object_mut() else {
         return;
     };
+
     let required = fields
         .get("required")
         .and_then(Value::as_array)
         .cloned()
         .unwrap_or_default();
-    for (name, field) in fields
-        .get_mut("properties")
-        .and_then(Value::as_object_mut)
-        .into_iter()
-        .flatten()
-    {
-        if let Some(field) = field
-            .as_object_mut()
-            .filter(|_| !required.contains(&json!(name)))
-        {
-            remove_null(field);
+    if let Some(Value::Object(properties)) = fields.get_mut("properties") {
+        for (name, property) in properties {
+            if let Value::Object(property) = property
+                && !required.contains(&json!(name))
+            {
+                remove_null(property);
+            }
         }
     }
+
     shorten(fields);
 }
 
@@ -67,11 +63,9 @@ fn shorten(fields: &mut Fields) {
     }
     // Formats such as `uint32` are not part of JSON Schema.
     fields.remove("format");
+
     // Editors insert the default on autocompletion, and a whole object of defaults would be noise.
-    if fields
-        .get("default")
-        .is_some_and(|value| value.is_null() || value.is_object())
-    {
+    if let Some(Value::Null | Value::Object(_)) = fields.get("default") {
         fields.remove("default");
     }
 }
@@ -81,13 +75,14 @@ fn remove_null(fields: &mut Fields) {
     for list in ["type", "enum"] {
         if let Some(Value::Array(items)) = fields.get_mut(list) {
             items.retain(|item| !item.is_null() && item != "null");
-            if let [item] = &items[..]
-                && list == "type"
-            {
-                fields["type"] = item.clone();
-            }
         }
     }
+    if let Some(Value::Array(types)) = fields.get("type")
+        && let [only] = &types[..]
+    {
+        fields["type"] = only.clone();
+    }
+
     if let Some(Value::Array(items)) = fields.get_mut("anyOf") {
         items.retain(|item| *item != json!({"type": "null"}));
         if let [Value::Object(only)] = &mut items[..] {
@@ -106,6 +101,22 @@ fn merge_variants(fields: &mut Fields) {
     let Some(Value::Array(variants)) = fields.get("oneOf") else {
         return;
     };
+
+    let Some(mut forms) = merged_forms(variants) else {
+        return;
+    };
+
+    fields.remove("oneOf");
+    if let [Value::Object(only)] = &mut forms[..] {
+        fields.append(only);
+    } else {
+        fields.insert("anyOf".to_owned(), forms.into());
+    }
+}
+
+/// Returns the alternatives that replace these variants, or `None` if a variant has an unknown
+/// form.
+fn merged_forms(variants: &[Value]) -> Option<Vec<Value>> {
     let mut words = Vec::new();
     let mut descriptions = Vec::new();
     let mut contents = Fields::new();
@@ -132,7 +143,7 @@ fn merge_variants(fields: &mut Fields) {
             }
             contents.insert(name.clone(), content);
         } else {
-            return;
+            return None;
         }
     }
 
@@ -151,24 +162,17 @@ fn merge_variants(fields: &mut Fields) {
             "maxProperties": 1,
         }));
     }
-
-    fields.remove("oneOf");
-    match &mut forms[..] {
-        [Value::Object(only)] => fields.append(only),
-        _ => {
-            fields.insert("anyOf".to_owned(), forms.into());
-        }
-    }
+    Some(forms)
 }
 
 /// Joins the lines of each paragraph of a doc comment. Items of lists keep their lines.
 fn unwrap_paragraphs(text: &str) -> String {
     let mut unwrapped = String::with_capacity(text.len());
     for line in text.lines() {
-        let is_item = line.starts_with("- ")
-            || line
-                .split_once(". ")
-                .is_some_and(|(number, _)| number.parse::<u32>().is_ok());
+        let is_numbered = line
+            .split_once(". ")
+            .is_some_and(|(number, _)| number.parse::<u32>().is_ok());
+        let is_item = line.starts_with("- ") || is_numbered;
         if line.is_empty() || is_item || unwrapped.ends_with('\n') {
             unwrapped.push('\n');
         } else if !unwrapped.is_empty() {

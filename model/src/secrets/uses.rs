@@ -25,8 +25,9 @@ impl fmt::Display for SecretUse {
         if !self.secrets.is_empty() {
             write!(f, " uses {}", self.secrets.join(" and "))?;
         }
-        for (at, address) in self.addresses.iter().enumerate() {
-            write!(f, "{}{address}", if at == 0 { " at " } else { ", " })?;
+        for (index, address) in self.addresses.iter().enumerate() {
+            let separator = if index == 0 { " at " } else { ", " };
+            write!(f, "{separator}{address}")?;
         }
         Ok(())
     }
@@ -41,6 +42,38 @@ pub fn uses(
     change: &Change,
     catalog: &dyn PolicyCatalog,
 ) -> Vec<SecretUse> {
+    let policies_with_keys: BTreeSet<&Name> = after
+        .rotating_keys
+        .values()
+        .map(|key| &key.spec.policy)
+        .collect();
+
+    let mut uses = Vec::new();
+    for (kind, name) in affected_objects(before, after, change, catalog) {
+        let mut secrets = referenced_secrets(after, kind, &name, catalog);
+        if kind == Kind::Policy && policies_with_keys.contains(&name) {
+            secrets.push("its own keys".to_owned());
+        }
+        let addresses = object_addresses(after, kind, &name);
+        if !secrets.is_empty() || !addresses.is_empty() {
+            uses.push(SecretUse {
+                object: format!("{kind} {name}"),
+                secrets,
+                addresses,
+            });
+        }
+    }
+
+    uses.sort_by_key(|secret_use| secret_use.secrets.is_empty());
+    uses
+}
+
+fn affected_objects(
+    before: &Config,
+    after: &Config,
+    change: &Change,
+    catalog: &dyn PolicyCatalog,
+) -> BTreeSet<(Kind, Name)> {
     let mut changed: BTreeSet<(Kind, Name)> = change
         .ops
         .iter()
@@ -48,16 +81,16 @@ pub fn uses(
         .collect();
 
     // Consumers and groups decide who gets a signed token, and with which scopes.
-    if changed
+    let changes_callers = changed
         .iter()
-        .any(|(kind, _)| matches!(kind, Kind::Consumer | Kind::Group))
-    {
-        let issuers = after.policies.iter().filter(|(name, entry)| {
-            catalog
-                .credentials(name, &entry.spec)
-                .is_some_and(|declared| declared.issues_tokens)
-        });
-        changed.extend(issuers.map(|(name, _)| (Kind::Policy, name.clone())));
+        .any(|(kind, _)| matches!(kind, Kind::Consumer | Kind::Group));
+    if changes_callers {
+        for (name, entry) in &after.policies {
+            let credentials = catalog.credentials(name, &entry.spec);
+            if credentials.is_some_and(|declared| declared.issues_tokens) {
+                changed.insert((Kind::Policy, name.clone()));
+            }
+        }
     }
 
     let mut affected = changed.clone();
@@ -67,52 +100,46 @@ pub fn uses(
     }
 
     let mut dependencies = Dependencies::new(after, catalog);
-    let objects: BTreeSet<(Kind, Name)> = affected
+    affected
         .iter()
         .flat_map(|(kind, name)| dependencies.used_by(*kind, name))
-        .collect();
-    let with_keys: BTreeSet<&Name> = after
-        .rotating_keys
-        .values()
-        .map(|key| &key.spec.policy)
-        .collect();
-    let mut uses = Vec::new();
-    for (kind, name) in objects {
-        let mut references = check::references_of(after, kind, &name, catalog);
-        references.retain(|(kind, _)| matches!(kind, Kind::Secret | Kind::Certificate));
-        let mut secrets: Vec<String> = BTreeSet::from_iter(&references)
-            .iter()
-            .map(|(kind, name)| format!("{kind} {name}"))
-            .collect();
-        let mut addresses = BTreeSet::new();
-        if kind == Kind::Policy && with_keys.contains(&name) {
-            secrets.push("its own keys".to_owned());
-        }
-        if let (Kind::Policy | Kind::Upstream | Kind::Registry, Some(stored)) =
-            (kind, after.get(kind, &name))
-        {
-            let spec: Value = serde_json::from_slice(&stored.doc).unwrap_or_default();
-            add_addresses("", &spec, &mut addresses);
-        }
-        if !secrets.is_empty() || !addresses.is_empty() {
-            uses.push(SecretUse {
-                object: format!("{kind} {name}"),
-                secrets,
-                addresses,
-            });
-        }
+        .collect()
+}
+
+/// Describes each secret and certificate that an object references, once.
+fn referenced_secrets(
+    config: &Config,
+    kind: Kind,
+    name: &Name,
+    catalog: &dyn PolicyCatalog,
+) -> Vec<String> {
+    let references = BTreeSet::from_iter(check::references_of(config, kind, name, catalog));
+    references
+        .iter()
+        .filter(|(kind, _)| matches!(kind, Kind::Secret | Kind::Certificate))
+        .map(|(kind, name)| format!("{kind} {name}"))
+        .collect()
+}
+
+/// Returns the addresses to which an object sends requests.
+fn object_addresses(config: &Config, kind: Kind, name: &Name) -> BTreeSet<String> {
+    let mut addresses = BTreeSet::new();
+    if matches!(kind, Kind::Policy | Kind::Upstream | Kind::Registry)
+        && let Some(stored) = config.get(kind, name)
+    {
+        let spec: Value = serde_json::from_slice(&stored.doc).unwrap_or_default();
+        add_addresses("", &spec, &mut addresses);
     }
-    uses.sort_by_key(|one| one.secrets.is_empty());
-    uses
+    addresses
 }
 
 /// Adds the addresses in the value of a field.
 fn add_addresses(field: &str, value: &Value, addresses: &mut BTreeSet<String>) {
     match (field, value) {
         (_, Value::Object(fields)) => {
-            fields
-                .iter()
-                .for_each(|(field, value)| add_addresses(field, value, addresses));
+            for (field, value) in fields {
+                add_addresses(field, value, addresses);
+            }
         }
         ("targets", Value::Array(targets)) => {
             let targets = targets

@@ -71,21 +71,19 @@ pub fn path(value_name: &'static str) -> Parser<PathBuf> {
     })
 }
 
-/// One of these words, each with its value.
+/// A word from this list, which has the value for each word.
 pub fn one_of<T: Clone + 'static>(
     value_name: &'static str,
     words: &'static [(&str, T)],
 ) -> Parser<T> {
     Parser::new(value_name, move |text| {
-        words
-            .iter()
-            .find(|(word, _)| *word == text)
-            .map(|(_, value)| value.clone())
-            .ok_or_else(|| {
-                let mut words: Vec<&str> = words.iter().map(|(word, _)| *word).collect();
-                let last = words.pop().unwrap_or_default();
-                format!("{text:?} must be {} or {last}", words.join(", "))
-            })
+        if let Some((_, value)) = words.iter().find(|(word, _)| *word == text) {
+            return Ok(value.clone());
+        }
+
+        let mut words: Vec<&str> = words.iter().map(|(word, _)| *word).collect();
+        let last = words.pop().unwrap_or_default();
+        Err(format!("{text:?} must be {} or {last}", words.join(", ")))
     })
 }
 
@@ -98,13 +96,15 @@ pub fn switch() -> Parser<bool> {
 pub fn number_in<T: FromStr + PartialOrd + Display + 'static>(
     range: RangeInclusive<T>,
 ) -> Parser<T> {
-    from_str("N", "an integer").and_then(move |number: T| match range.contains(&number) {
-        true => Ok(number),
-        false => Err(format!(
+    from_str("N", "an integer").and_then(move |number: T| {
+        if range.contains(&number) {
+            return Ok(number);
+        }
+        Err(format!(
             "{number} is not {} to {}",
             range.start(),
             range.end()
-        )),
+        ))
     })
 }
 
@@ -116,13 +116,15 @@ pub fn size<T: TryFrom<u64> + 'static>() -> Parser<T> {
 /// A size in this range of bytes.
 pub fn size_in<T: TryFrom<u64> + 'static>(range: RangeInclusive<u64>) -> Parser<T> {
     Parser::new("SIZE", size::parse).and_then(move |bytes| {
-        T::try_from(bytes)
-            .ok()
-            .filter(|_| range.contains(&bytes))
-            .ok_or_else(|| {
-                let [given, min, max] = [bytes, *range.start(), *range.end()].map(size::format);
-                format!("{given} is not {min} to {max}")
-            })
+        if range.contains(&bytes)
+            && let Ok(size) = T::try_from(bytes)
+        {
+            return Ok(size);
+        }
+
+        let min = size::format(*range.start());
+        let max = size::format(*range.end());
+        Err(format!("{} is not {min} to {max}", size::format(bytes)))
     })
 }
 
