@@ -36,12 +36,14 @@ pub fn parse(text: &str) -> Result<u64, ParseSizeError> {
     let (number, unit) = text.split_at(digits);
     let malformed = || ParseSizeError::Malformed(text.to_owned());
     let number: u64 = number.parse().map_err(|_| malformed())?;
+
     let unit = if unit.is_empty() { "B" } else { unit };
-    let (_, bytes) = UNITS
+    let (_, unit_bytes) = UNITS
         .iter()
         .find(|(name, _)| *name == unit)
         .ok_or_else(malformed)?;
-    let bytes = number.saturating_mul(*bytes);
+
+    let bytes = number.saturating_mul(*unit_bytes);
     if bytes > MAX {
         Err(ParseSizeError::TooLarge)
     } else {
@@ -62,11 +64,17 @@ pub struct Text;
 
 impl Text {
     /// Writes a number of bytes as [`format()`] does.
+    ///
+    /// # Errors
+    /// The error of the serializer.
     pub fn serialize<S: Serializer>(bytes: &u64, to: S) -> Result<S::Ok, S::Error> {
         to.serialize_str(&format(*bytes))
     }
 
     /// Deserializes a plain number, or a string as [`parse`] does.
+    ///
+    /// # Errors
+    /// Fails if the value is not a valid size.
     pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
         parse(&read_scalar(from)?).map_err(de::Error::custom)
     }

@@ -19,18 +19,13 @@ pub enum StatusPattern {
 impl StatusPattern {
     /// Parses a status from 200 to 599, or a class from `2xx` to `5xx`.
     pub fn parse(text: &str) -> Option<Self> {
-        match text.strip_suffix("xx") {
-            Some(digit) => digit
-                .parse()
-                .ok()
-                .filter(|digit| (2..=5).contains(digit))
-                .map(Self::Class),
-            None => text
-                .parse()
-                .ok()
-                .filter(|status| (200..=599).contains(status))
-                .map(Self::Exact),
+        if let Some(class) = text.strip_suffix("xx") {
+            let digit: u16 = class.parse().ok()?;
+            return (2..=5).contains(&digit).then_some(Self::Class(digit));
         }
+
+        let status: u16 = text.parse().ok()?;
+        (200..=599).contains(&status).then_some(Self::Exact(status))
     }
 
     /// Returns the statuses that match.

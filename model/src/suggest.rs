@@ -6,53 +6,65 @@ use crate::{Config, Kind, Name};
 const NAMES_MAX: usize = 10_000;
 /// The maximum length of a typo in bytes. It limits the cost of the comparison.
 const WORD_BYTES_MAX: usize = 80;
+/// Words with a common prefix of this many characters may differ more in the rest.
+const LONG_PREFIX_CHARS: usize = 4;
 
 /// Returns the known word that is most similar to a misspelled word.
 pub fn most_similar<'k>(word: &str, known: impl IntoIterator<Item = &'k str>) -> Option<&'k str> {
     if word.is_empty() || word.len() > WORD_BYTES_MAX {
         return None;
     }
-    let normalize = |text: &str| text.to_lowercase().replace('-', "_");
+
     let word = normalize(word);
-    let close = known.into_iter().filter_map(|known| {
-        let other = normalize(known);
-        let common = word
-            .chars()
-            .zip(other.chars())
-            .take_while(|(a, b)| a == b)
-            .count();
-        let most = if common >= 4 {
-            other.len() / 2
-        } else {
-            (word.chars().count() / 3).clamp(1, 3)
-        };
-        let distance = strsim::osa_distance(&word, &other);
-        (distance <= most).then_some((distance, known))
+    let similar = known.into_iter().filter_map(|candidate| {
+        let distance = typo_distance(&word, &normalize(candidate))?;
+        Some((distance, candidate))
     });
-    close.min().map(|(_, known)| known)
+    similar.min().map(|(_, candidate)| candidate)
 }
 
-/// Returns the error message for an unknown name, with the most similar known name. `what` is the
-/// kind of the name, such as `route`.
+fn normalize(word: &str) -> String {
+    word.to_lowercase().replace('-', "_")
+}
+
+/// Returns the edit distance, or `None` if the words differ too much for a typo.
+fn typo_distance(word: &str, candidate: &str) -> Option<usize> {
+    let common_prefix = word
+        .chars()
+        .zip(candidate.chars())
+        .take_while(|(a, b)| a == b)
+        .count();
+    let distance_max = if common_prefix >= LONG_PREFIX_CHARS {
+        candidate.len() / 2
+    } else {
+        (word.chars().count() / 3).clamp(1, 3)
+    };
+
+    let distance = strsim::osa_distance(word, candidate);
+    (distance <= distance_max).then_some(distance)
+}
+
+/// Returns the error message for an unknown name, with the most similar known name. `kind` is a
+/// noun such as `route`.
 pub fn unknown_name<'k>(
-    what: &str,
+    kind: &str,
     name: &str,
     known: impl IntoIterator<Item = &'k str>,
 ) -> String {
     match most_similar(name, known) {
-        Some(similar) => format!("there is no {what} {name}: did you mean {similar}?"),
-        None => format!("there is no {what} {name}"),
+        Some(similar) => format!("there is no {kind} {name}: did you mean {similar}?"),
+        None => format!("there is no {kind} {name}"),
     }
 }
 
 /// Returns the error message for an object that `config` does not have, with the most similar name.
 pub fn unknown_object(config: &Config, kind: Kind, name: &Name) -> String {
     // Among very many names, only those with the same beginning are compared.
-    let start = name
-        .as_str()
-        .get(..2)
-        .filter(|_| config.count(kind) > NAMES_MAX)
-        .unwrap_or_default();
+    let start = if config.count(kind) > NAMES_MAX {
+        name.as_str().get(..2).unwrap_or_default()
+    } else {
+        ""
+    };
     let known: Vec<Name> = config.names_after(kind, start).take(NAMES_MAX).collect();
     unknown_name(
         &kind.to_string(),

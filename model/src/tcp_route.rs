@@ -72,8 +72,8 @@ impl Default for TcpRoute {
 impl TcpRoute {
     /// Returns the names of the route's listeners.
     pub fn listener_names(&self) -> impl Iterator<Item = &str> {
-        let usual = self.listeners.is_empty().then_some(PROXY_TLS);
-        self.listeners.iter().map(Name::as_str).chain(usual)
+        let default = self.listeners.is_empty().then_some(PROXY_TLS);
+        self.listeners.iter().map(Name::as_str).chain(default)
     }
 
     /// Returns the hosts of the route, or `*` if it takes any host.
@@ -84,10 +84,10 @@ impl TcpRoute {
 
     /// Returns the upstreams of the route with their weights.
     pub fn weighted_upstreams(&self) -> impl Iterator<Item = (&Name, u16)> {
-        let several = self
+        let splits = self
             .upstreams
             .iter()
             .map(|weighted| (&weighted.upstream, weighted.weight));
-        self.upstream.iter().map(|name| (name, 1)).chain(several)
+        self.upstream.iter().map(|name| (name, 1)).chain(splits)
     }
 }

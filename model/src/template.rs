@@ -67,72 +67,68 @@ pub fn parse(template: &str) -> Result<Vec<Segment<'_>>, ParseTemplateError> {
     let segments_text = template
         .strip_prefix('/')
         .ok_or_else(|| ParseTemplateError::NoLeadingSlash(template.to_owned()))?;
+
     let mut segments: Vec<Segment<'_>> = Vec::new();
     for text in segments_text.split('/') {
         let segment = segment(text);
-        let (Segment::Variable(name) | Segment::Rest(name)) = segment else {
-            if text.contains(['{', '}']) {
+        match segment {
+            Segment::Literal(_) if text.contains(['{', '}']) => {
                 return Err(ParseTemplateError::PartialSegment(text.to_owned()));
             }
-            segments.push(segment);
-            continue;
-        };
-        if name.is_empty()
-            || !name
-                .bytes()
-                .all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
-        {
-            return Err(ParseTemplateError::InvalidName(text.to_owned()));
-        }
-
-        let is_same =
-            |other: &Segment<'_>| matches!(other, Segment::Variable(other) if *other == name);
-        if segments.iter().any(is_same) {
-            return Err(ParseTemplateError::DuplicateVariable(text.to_owned()));
+            Segment::Literal(_) => {}
+            Segment::Variable(name) | Segment::Rest(name) => {
+                if !is_variable_name(name) {
+                    return Err(ParseTemplateError::InvalidName(text.to_owned()));
+                }
+                if segments.contains(&Segment::Variable(name)) {
+                    return Err(ParseTemplateError::DuplicateVariable(text.to_owned()));
+                }
+            }
         }
         segments.push(segment);
     }
 
-    let before_last = segments.split_last().map_or(&[][..], |(_, before)| before);
-    match before_last.iter().find_map(|segment| {
-        if let Segment::Rest(name) = segment {
-            Some(name)
-        } else {
-            None
+    for pair in segments.windows(2) {
+        if let [Segment::Rest(name), _next] = pair {
+            return Err(ParseTemplateError::RestNotLast(name.to_string()));
         }
-    }) {
-        Some(name) => Err(ParseTemplateError::RestNotLast(name.to_string())),
-        None => Ok(segments),
     }
+    Ok(segments)
+}
+
+fn is_variable_name(name: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
+    !name.is_empty() && name.bytes().all(is_allowed)
 }
 
 /// Returns the variables of a valid template.
 pub fn variables(template: &str) -> impl Iterator<Item = Variable<'_>> {
     let segments = template.split('/').skip(1).enumerate();
-    segments.filter_map(|(at, text)| match segment(text) {
+    segments.filter_map(|(index, text)| match segment(text) {
         Segment::Literal(_) => None,
         Segment::Variable(name) => Some(Variable {
             name,
-            segment: at,
+            segment: index,
             is_rest: false,
         }),
         Segment::Rest(name) => Some(Variable {
             name,
-            segment: at,
+            segment: index,
             is_rest: true,
         }),
     })
 }
 
 fn segment(text: &str) -> Segment<'_> {
-    match text
+    let inside_braces = text
         .strip_prefix('{')
-        .and_then(|text| text.strip_suffix('}'))
-    {
-        None => Segment::Literal(text),
-        Some(name) => name
-            .strip_suffix("...")
-            .map_or(Segment::Variable(name), Segment::Rest),
+        .and_then(|text| text.strip_suffix('}'));
+    let Some(variable) = inside_braces else {
+        return Segment::Literal(text);
+    };
+    match variable.strip_suffix("...") {
+        Some(name) => Segment::Rest(name),
+        None => Segment::Variable(variable),
     }
 }
 
@@ -150,8 +146,8 @@ pub fn escape(text: &str) -> String {
 /// Returns the text with an `x` in place of each expression.
 pub fn without_expressions(text: &str) -> String {
     let mut literal = String::with_capacity(text.len());
-    for (_, char, level) in brace_depths(text) {
-        match (char, level) {
+    for NestedChar { char, depth, .. } in brace_depths(text) {
+        match (char, depth) {
             ('{', 1) => literal.push('x'),
             (char, 0) if char != '}' => literal.push(char),
             _ => {}
@@ -171,6 +167,10 @@ pub fn seems_to_have_expression(text: &str) -> bool {
 
 /// Returns the expression in braces that equals a variable of nginx, whose name has no `$`.
 pub fn from_nginx_variable(variable: &str) -> Option<String> {
+    if let Some(parameter) = variable.strip_prefix("arg_") {
+        return Some(format!("{{request.query['{parameter}']}}"));
+    }
+
     let expression = match variable {
         "host" => "request.host",
         "http_host" => "request.authority",
@@ -190,15 +190,8 @@ pub fn from_nginx_variable(variable: &str) -> Option<String> {
         "uri" | "document_uri" => "request.path",
         "remote_user" => "caller.consumer",
         _ => {
-            let header = variable
-                .strip_prefix("http_")
-                .map(|name| format!("{{request.headers['{}']}}", name.replace('_', "-")));
-            return header.or_else(|| {
-                Some(format!(
-                    "{{request.query['{}']}}",
-                    variable.strip_prefix("arg_")?
-                ))
-            });
+            let header = variable.strip_prefix("http_")?.replace('_', "-");
+            return Some(format!("{{request.headers['{header}']}}"));
         }
     };
     Some(format!("{{{expression}}}"))
@@ -215,10 +208,10 @@ pub struct PathAndQuery<'t> {
 
 /// Splits a template at the first `?` outside an expression.
 pub fn split_query(text: &str) -> PathAndQuery<'_> {
-    match brace_depths(text).find(|(_, char, level)| (*char, *level) == ('?', 0)) {
-        Some((at, ..)) => PathAndQuery {
-            path: &text[..at],
-            query: Some(&text[at + 1..]),
+    match brace_depths(text).find(|nested| nested.char == '?' && nested.depth == 0) {
+        Some(NestedChar { offset, .. }) => PathAndQuery {
+            path: &text[..offset],
+            query: Some(&text[offset + 1..]),
         },
         None => PathAndQuery {
             path: text,
@@ -227,20 +220,33 @@ pub fn split_query(text: &str) -> PathAndQuery<'_> {
     }
 }
 
+/// A character of a template.
+struct NestedChar {
+    char: char,
+    /// The position in bytes.
+    offset: usize,
+    /// The number of open braces after this character.
+    depth: usize,
+}
+
 /// Yields each character with its offset and brace depth. Skips string literals in expressions.
-fn brace_depths(text: &str) -> impl Iterator<Item = (usize, char, usize)> {
-    let mut level = 0_usize;
+fn brace_depths(text: &str) -> impl Iterator<Item = NestedChar> {
+    let mut depth = 0_usize;
     let mut quote = None;
-    text.char_indices().filter_map(move |(at, char)| {
+    text.char_indices().filter_map(move |(offset, char)| {
         match char {
             _ if quote == Some(char) => quote = None,
             _ if quote.is_some() => return None,
-            '\'' | '"' if level > 0 => quote = Some(char),
-            '{' => level += 1,
-            '}' => level = level.saturating_sub(1),
+            '\'' | '"' if depth > 0 => quote = Some(char),
+            '{' => depth += 1,
+            '}' => depth = depth.saturating_sub(1),
             _ => {}
         }
-        Some((at, char, level))
+        Some(NestedChar {
+            char,
+            offset,
+            depth,
+        })
     })
 }
 

@@ -43,17 +43,19 @@ impl TextOrSecret {
 
 /// Returns the references to the secrets among `values`. `field` is the path of the map.
 pub(crate) fn references(field: &str, values: &BTreeMap<String, TextOrSecret>) -> Vec<Reference> {
-    let references = |(name, value): (&String, &TextOrSecret)| match value {
-        TextOrSecret::Text(text) => secrets_in_text(&format!("{field}.{name}"), text),
-        TextOrSecret::Secret(text) => {
-            vec![Reference::new(
-                format!("{field}.{name}.secret"),
-                Kind::Secret,
-                &text.secret,
-            )]
+    let mut references = Vec::new();
+    for (name, value) in values {
+        match value {
+            TextOrSecret::Text(text) => {
+                references.extend(secrets_in_text(&format!("{field}.{name}"), text));
+            }
+            TextOrSecret::Secret(text) => {
+                let path = format!("{field}.{name}.secret");
+                references.push(Reference::new(path, Kind::Secret, &text.secret));
+            }
         }
-    };
-    values.iter().flat_map(references).collect()
+    }
+    references
 }
 
 impl<'de> Deserialize<'de> for TextOrSecret {
@@ -66,11 +68,9 @@ impl<'de> Deserialize<'de> for TextOrSecret {
             return text.map(Self::Text).map_err(de::Error::custom);
         }
 
-        let mut names = value
-            .as_object()
-            .into_iter()
-            .flat_map(|fields| fields.keys());
-        if let Some(name) = names.find(|name| !FIELDS.contains(&name.as_str())) {
+        if let Value::Object(fields) = &value
+            && let Some(name) = fields.keys().find(|name| !FIELDS.contains(&name.as_str()))
+        {
             return Err(de::Error::unknown_field(name, FIELDS));
         }
         if value.get("secret").is_none() {

@@ -15,6 +15,9 @@ pub struct Texts;
 
 impl Texts {
     /// Serializes all values as strings.
+    ///
+    /// # Errors
+    /// The error of the serializer.
     pub fn serialize<S: Serializer>(
         texts: &BTreeMap<String, String>,
         to: S,
@@ -23,6 +26,9 @@ impl Texts {
     }
 
     /// Deserializes strings, integers and booleans.
+    ///
+    /// # Errors
+    /// Fails unless the value is a map with only such values.
     pub fn deserialize<'de, D: Deserializer<'de>>(
         from: D,
     ) -> Result<BTreeMap<String, String>, D::Error> {
@@ -47,19 +53,19 @@ impl<'de> Deserialize<'de> for Text {
 /// Converts a string, an integer or a boolean. `expected` describes what a map or a fraction should
 /// be replaced with.
 pub(crate) fn to_text(value: Value, expected: &str) -> Result<String, String> {
-    Err(match value {
-        Value::String(text) => return Ok(text),
-        Value::Array(_) => {
+    match value {
+        Value::String(text) => Ok(text),
+        Value::Array(_) => Err(
             "is a list: for several values, write an expression in quotes, as \"{['a', 'b']}\""
-                .to_owned()
-        }
+                .to_owned(),
+        ),
         Value::Null => {
-            "is empty: write \"\" for an empty text, or leave out the whole line".to_owned()
+            Err("is empty: write \"\" for an empty text, or leave out the whole line".to_owned())
         }
         // YAML reads an expression without quotes as a map.
-        value if value.is_object() || value.is_f64() => format!("must be {expected}"),
-        value => return Ok(value.to_string()),
-    })
+        value if value.is_object() || value.is_f64() => Err(format!("must be {expected}")),
+        value => Ok(value.to_string()),
+    }
 }
 
 /// Deserializes a value that can be written as a string or a number. Other values become their

@@ -39,16 +39,13 @@ impl Condition {
     }
 
     fn parse(text: &str) -> Option<Self> {
-        let word = Self::WORDS
-            .iter()
-            .find(|(word, _)| *word == text)
-            .map(|(_, condition)| *condition);
-        let is_error = |pattern: &StatusPattern| *pattern.statuses().start() >= 400;
-        word.or_else(|| {
-            StatusPattern::parse(text)
-                .filter(is_error)
-                .map(Self::Status)
-        })
+        if let Some((_, condition)) = Self::WORDS.iter().find(|(word, _)| *word == text) {
+            return Some(*condition);
+        }
+
+        let pattern = StatusPattern::parse(text)?;
+        let is_error = *pattern.statuses().start() >= 400;
+        is_error.then_some(Self::Status(pattern))
     }
 }
 
@@ -57,10 +54,10 @@ impl fmt::Display for Condition {
         if let Self::Status(status) = self {
             return status.fmt(f);
         }
-        Self::WORDS
-            .iter()
-            .find(|(_, known)| known == self)
-            .map_or(Ok(()), |(word, _)| f.write_str(word))
+        match Self::WORDS.iter().find(|(_, condition)| condition == self) {
+            Some((word, _)) => f.write_str(word),
+            None => Ok(()),
+        }
     }
 }
 

@@ -96,11 +96,10 @@ impl Target {
 
     /// True if a host with this address may register itself.
     pub fn admits(&self, address: IpAddr) -> bool {
-        let mut networks = self
-            .registered
+        self.registered
             .iter()
-            .filter_map(|network| network.parse::<Cidr>().ok());
-        networks.any(|network| network.contains(address))
+            .filter_map(|network| network.parse::<Cidr>().ok())
+            .any(|network| network.contains(address))
     }
 
     /// Returns `hold`, or its default.

@@ -22,7 +22,8 @@ pub struct Timeout {
         with = "crate::duration::OptionalText",
         skip_serializing_if = "Option::is_none"
     )]
-    #[schemars(extend("x-minimum" = "1ms", "x-maximum" = "1h", "default" = format(Timeout::RESPONSE)))]
+    #[schemars(extend("x-minimum" = "1ms", "x-maximum" = "1h"))]
+    #[schemars(extend("default" = format(Timeout::RESPONSE)))]
     pub response: Option<Duration>,
     /// For one attempt, from its start to the response header. Then a retry follows if `retry.on`
     /// contains `timeout`, or the client gets status 504. 0s means no limit. The default is `0s`.
