@@ -163,11 +163,11 @@ impl FromIterator<Verb> for Counts {
     fn from_iter<T: IntoIterator<Item = Verb>>(verbs: T) -> Self {
         let mut counts = Self::default();
         for verb in verbs {
-            *match verb {
-                Verb::Create => &mut counts.create,
-                Verb::Update => &mut counts.update,
-                Verb::Delete => &mut counts.delete,
-            } += 1;
+            match verb {
+                Verb::Create => counts.create += 1,
+                Verb::Update => counts.update += 1,
+                Verb::Delete => counts.delete += 1,
+            }
         }
         counts
     }

@@ -16,9 +16,11 @@ crate::operations! {
     /// Show the cluster as this node sees it.
     GetCluster: GET "/v1/cluster", Viewer => 200 ClusterStatus, works_when_removed = true;
     /// Form a new cluster with this node.
-    InitCluster: POST "/v1/cluster/init", Admin, InitRequest => 201 NewCluster, is_socket_only = true;
+    InitCluster: POST "/v1/cluster/init", Admin, InitRequest => 201 NewCluster,
+        is_socket_only = true;
     /// Make this node a member of a cluster.
-    JoinCluster: POST "/v1/cluster/join", Admin, JoinRequest => 201 JoinResult, is_socket_only = true;
+    JoinCluster: POST "/v1/cluster/join", Admin, JoinRequest => 201 JoinResult,
+        is_socket_only = true;
     /// Remove this node from its cluster.
     LeaveCluster: POST "/v1/cluster/leave", Admin => 204, common = CLUSTER_WRITE;
     /// Remove a member permanently.
@@ -41,7 +43,8 @@ crate::operations! {
         /// Back up the state of this node, which works without a quorum but may lack recent
         /// changes.
         pub stale: Option<bool>,
-    }: GET "/v1/cluster/backup", Admin => 200, media_type = "application/octet-stream", common = &["timeout"];
+    }: GET "/v1/cluster/backup", Admin => 200,
+        media_type = "application/octet-stream", common = &["timeout"];
     /// Get the certificate of the cluster's CA.
     GetCa: GET "/v1/cluster/ca", Viewer => 200 CaCertificate;
     /// Rotate the secrets that the cluster has created.

@@ -32,7 +32,9 @@ pub struct SinkTestResult {
 macro_rules! problems {
     ($($problem:ident $description:literal;)*) => {
         /// The kinds of problems that a node looks for.
-        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+        #[derive(
+            Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+        )]
         pub enum ProblemKind {
             $(#[doc = $description] $problem,)*
             /// A kind that only a newer node knows. The texts of the problem describe it.
@@ -63,20 +65,25 @@ problems! {
     ConfigStuck "A node does not use the newest config, or a stored object would now be refused.";
     FileBroken "The last save of the files of `gwnode serve` has errors.";
     FloatingIpDown "No node can hold a floating IP, or another machine answers for it.";
-    FloatingIpAtRisk "Only one node can hold a floating IP, or a node can't because it misses targets.";
-    NameUnresolved "The DNS name or the port name of a target is unknown, or the name server fails.";
+    FloatingIpAtRisk "Only one node can hold a floating IP, or a node can't because it misses \
+                      targets.";
+    NameUnresolved "The DNS name or the port name of a target is unknown, or the name server \
+                    fails.";
     TargetsOut "Targets of an upstream are ejected or unhealthy, or their requests fail.";
     TargetsHeld "An upstream keeps targets that have all vanished at once from their source.";
     ProviderDown "An identity provider can't be reached, or refuses the gateway.";
-    RegistryDown "A registry can't be reached, hangs, refuses the node, or sends unreadable answers.";
+    RegistryDown "A registry can't be reached, hangs, refuses the node, or sends unreadable \
+                  answers.";
     ErrorsUp "Errors, 4xx, redirects or slow responses have replaced the successful responses of \
               routes.";
     LimitRefuses "A limit refuses most requests of a route, or most new connections of a node.";
-    RouteBypassed "A regular expression takes requests from a protected route, and lacks its protection.";
+    RouteBypassed "A regular expression takes requests from a protected route, and lacks its \
+                   protection.";
     CanaryFailed "The canary of a route was worse than its upstream, or was aborted.";
     CanaryWaits "A step of a canary has lasted three times as long as planned.";
     LimitsCutOff "The rate limits of another node do not arrive.";
-    LimitKeysFull "Rate limits or quotas are counted less exactly, because the table of keys is full.";
+    LimitKeysFull "Rate limits or quotas are counted less exactly, because the table of keys \
+                   is full.";
     SinkBehind "A sink does not take its data, or not fast enough.";
     CertificateEnds "A certificate expires soon, has expired or is refused by clients, or a host \
                      has lost it.";

@@ -47,7 +47,8 @@ crate::operations! {
     GetChange {
         /// The revision that the change has made.
         pub revision: Revision,
-    }: GET "/v1/history/{revision}", Viewer => 200 ChangeReport, common = &["consistency", "timeout", "wait"];
+    }: GET "/v1/history/{revision}", Viewer => 200 ChangeReport,
+        common = &["consistency", "timeout", "wait"];
 
     /// List the objects that differ between two revisions.
     GetDiff {
@@ -64,7 +65,8 @@ crate::operations! {
     Rollback: POST "/v1/rollback", Operator, UndoRequest => 200 WriteResult,
         common = CONFIG_WRITE, takes_if_match = true;
     /// Keep a change that would otherwise be reverted.
-    ConfirmChange: POST "/v1/confirm", Operator, ConfirmRequest => 200 Confirmed, common = CLUSTER_WRITE;
+    ConfirmChange: POST "/v1/confirm", Operator, ConfirmRequest => 200 Confirmed,
+        common = CLUSTER_WRITE;
 
     /// List the actions of admins, the newest first.
     ListAuditEvents {

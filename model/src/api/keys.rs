@@ -20,11 +20,13 @@ crate::operations! {
         common = CONFIG_WRITE, creates_secret = true;
 
     /// Revoke tokens that were issued until now.
-    RevokeTokens: POST "/v1/revocations", Operator, RevocationRequest => 201 Created, common = CONFIG_WRITE;
+    RevokeTokens: POST "/v1/revocations", Operator, RevocationRequest => 201 Created,
+        common = CONFIG_WRITE;
 
     /// Rotate the signing key of a token issuer.
     RotateIssuer {
         /// The name of the policy that issues the tokens.
         pub name: Name,
-    }: POST "/v1/issuers/{name}/rotate", Admin, RotateIssuerRequest => 200 WriteResult, common = CONFIG_WRITE;
+    }: POST "/v1/issuers/{name}/rotate", Admin, RotateIssuerRequest => 200 WriteResult,
+        common = CONFIG_WRITE;
 }

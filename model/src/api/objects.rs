@@ -54,7 +54,8 @@ crate::operations! {
         /// The name of the object.
         pub name: Name,
     }: PUT "/v1/{kind}/{name}", Operator, ObjectSpec => 200 WriteResult,
-        common = CONFIG_WRITE, takes_if_match = true, has_document = true, body_bytes_max = FILES_BYTES_MAX;
+        common = CONFIG_WRITE, takes_if_match = true, has_document = true,
+        body_bytes_max = FILES_BYTES_MAX;
 
     /// Delete an object. Deleting a key revokes it.
     DeleteObject {
@@ -66,7 +67,8 @@ crate::operations! {
         pub with_keys: Option<bool>,
         /// Only check the deletion and return its changes, without applying them.
         pub dry_run: Option<bool>,
-    }: DELETE "/v1/{kind}/{name}", Operator => 200 WriteResult, common = CONFIG_WRITE, takes_if_match = true;
+    }: DELETE "/v1/{kind}/{name}", Operator => 200 WriteResult,
+        common = CONFIG_WRITE, takes_if_match = true;
 
     /// Store a description of an API, or replace it.
     PutSchema {
@@ -75,18 +77,21 @@ crate::operations! {
         /// Leave out the operations that are not supported, and list them in `warnings`.
         pub skip_unsupported: Option<bool>,
     }: PUT "/v1/schemas/{name}", Operator, FilesRequest => 200 WriteResult,
-        common = CONFIG_WRITE, takes_if_match = true, has_document = true, body_bytes_max = FILES_BYTES_MAX;
+        common = CONFIG_WRITE, takes_if_match = true, has_document = true,
+        body_bytes_max = FILES_BYTES_MAX;
 
     /// Store rules of the firewall, or replace them.
     PutRuleSet {
         /// The name of the rule set.
         pub name: Name,
     }: PUT "/v1/rule_sets/{name}", Operator, FilesRequest => 200 WriteResult,
-        common = CONFIG_WRITE, takes_if_match = true, has_document = true, body_bytes_max = FILES_BYTES_MAX;
+        common = CONFIG_WRITE, takes_if_match = true, has_document = true,
+        body_bytes_max = FILES_BYTES_MAX;
 
     /// Apply a document, as a whole or not at all.
     Apply: POST "/v1/apply", Operator, ApplyRequest => 200 WriteResult,
-        common = CONFIG_WRITE, takes_if_match = true, has_document = true, body_bytes_max = DOCUMENT_BYTES_MAX;
+        common = CONFIG_WRITE, takes_if_match = true, has_document = true,
+        body_bytes_max = DOCUMENT_BYTES_MAX;
 
     /// Export the whole config as a document, without keys and certificates.
     ExportConfig {
@@ -94,7 +99,8 @@ crate::operations! {
         pub revision: Option<Revision>,
         /// The format of the response. The default is `json`.
         pub format: Option<ExportFormat>,
-    }: GET "/v1/config", Viewer => 200 Value, common = CONFIG_READ, other_media_type = Some("application/yaml");
+    }: GET "/v1/config", Viewer => 200 Value,
+        common = CONFIG_READ, other_media_type = Some("application/yaml");
 }
 
 impl ListObjects {

@@ -19,13 +19,12 @@ pub fn openapi<'a>(
         bodies: schema::request_generator(),
         responses: schema::response_generator(),
     };
+
     let mut paths = json!({});
     for operation in operations {
         let declaration = &operation.declaration;
         for kind in kinds(declaration) {
-            let path = declaration
-                .path
-                .replace("{kind}", kind.map_or("", Kind::plural));
+            let path = path_for(declaration, kind);
             let method = declaration.method.as_str().to_lowercase();
             let mut described = schemas.describe(operation, kind);
             described["operationId"] = operation_id(&method, &path).into();
@@ -69,6 +68,13 @@ fn kinds(declaration: &Declaration) -> Vec<Option<Kind>> {
     Kind::ALL.into_iter().filter(is_allowed).map(Some).collect()
 }
 
+/// Returns the path of an operation for one kind of objects.
+fn path_for(declaration: &Declaration, kind: Option<Kind>) -> String {
+    declaration
+        .path
+        .replace("{kind}", kind.map_or("", Kind::plural))
+}
+
 /// Collects the schemas that operations refer to.
 struct Schemas {
     bodies: SchemaGenerator,
@@ -87,10 +93,8 @@ impl Schemas {
             "responses": self.describe_responses(operation),
             "security": if declaration.role.is_some() { json!([{"token": []}]) } else { json!([]) },
         });
-        let path = declaration
-            .path
-            .replace("{kind}", kind.map_or("", Kind::plural));
-        if let Some(role) = declaration.role_at(&path) {
+
+        if let Some(role) = declaration.role_at(&path_for(declaration, kind)) {
             described["x-phalanx-role"] = json!(role);
         }
         if declaration.is_socket_only {
@@ -116,6 +120,7 @@ impl Schemas {
             },
         });
         let mut responses = json!({"4XX": problem, "5XX": problem});
+
         let mut schema = (operation.response)(&mut self.responses).to_value();
         if schema["type"] == "null" {
             schema = json!({"type": "string", "format": "binary"});
@@ -144,6 +149,7 @@ impl Schemas {
 }
 
 fn describe_parameters(declaration: &Declaration, schema: &Value) -> Vec<Value> {
+    let required = schema["required"].as_array();
     let mut parameters = Vec::new();
     for (name, property) in schema["properties"].as_object().unwrap_or(&Map::new()) {
         let is_in_path = declaration.is_in_path(name);
@@ -154,7 +160,7 @@ fn describe_parameters(declaration: &Declaration, schema: &Value) -> Vec<Value> 
             "name": name,
             "in": if is_in_path { "path" } else { "query" },
             "description": property["description"],
-            "required": schema["required"].as_array().is_some_and(|required| required.contains(&json!(name))),
+            "required": required.is_some_and(|names| names.contains(&json!(name))),
             "schema": property,
         }));
     }
@@ -181,12 +187,13 @@ fn describe_parameters(declaration: &Declaration, schema: &Value) -> Vec<Value> 
 }
 
 fn operation_id(method: &str, path: &str) -> String {
-    let words = path
+    let mut words: Vec<&str> = path
         .split(['/', '{', '}', '.'])
-        .filter(|word| !word.is_empty() && *word != "v1");
-    // `/console` and `/console/` are two operations.
-    let words: Vec<&str> = words
-        .chain(path.ends_with('/').then_some("index"))
+        .filter(|word| !word.is_empty() && *word != "v1")
         .collect();
+    // `/console` and `/console/` are two operations.
+    if path.ends_with('/') {
+        words.push("index");
+    }
     format!("{method}_{}", words.join("_"))
 }

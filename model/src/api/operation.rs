@@ -12,6 +12,8 @@ use crate::{Kind, Violation, cluster::Role, document};
 
 /// The usual maximum size of the body of a `POST` or `PUT`, in bytes.
 const BODY_BYTES_MAX: usize = 1 << 20;
+/// The maximum size of the body for other methods, in bytes.
+const SMALL_BODY_BYTES_MAX: usize = 4 << 10;
 
 /// An operation of the admin API. The fields of the type are its parameters: path parameters if the
 /// path names them, and query parameters otherwise. Declare it with [`crate::operations`].
@@ -46,7 +48,8 @@ macro_rules! operations {
     (@first $first:ty $(, $other:ty)?) => { $first };
     ($(
         $(#[$attribute:meta])*
-        $name:ident $({ $($parameters:tt)* })?: $method:ident $path:literal, $access:ident $(, $body:ty)?
+        $name:ident $({ $($parameters:tt)* })?:
+            $method:ident $path:literal, $access:ident $(, $body:ty)?
             => $($status:literal)|+ $($response:ty)? $(, $field:ident = $value:expr)*;
     )*) => {$(
         #[derive(Debug, Clone, ::serde::Serialize, ::serde::Deserialize, ::schemars::JsonSchema)]
@@ -58,7 +61,8 @@ macro_rules! operations {
             type Response = $crate::operations!(@first $($response,)? ());
 
             fn declaration() -> $crate::api::Declaration {
-                let (method, access) = (::http::Method::$method, $crate::api::Access::$access);
+                let method = ::http::Method::$method;
+                let access = $crate::api::Access::$access;
                 $crate::api::Declaration {
                     $($field: $value,)*
                     ..$crate::api::Declaration::new(method, $path, access, &[$($status),+])
@@ -146,7 +150,7 @@ impl Declaration {
             body_bytes_max: if matches!(method, Method::POST | Method::PUT) {
                 BODY_BYTES_MAX
             } else {
-                4 << 10
+                SMALL_BODY_BYTES_MAX
             },
             has_document: false,
             takes_if_match: false,

@@ -8,7 +8,14 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Map, Value, json};
 
 use super::{Declaration, GuardChoice, Operation, Signature, operation::join};
-use crate::{Kind, NodeId, Violation, cluster::Role, document, duration::OptionalText, schema};
+use crate::{
+    Kind, NodeId, Violation,
+    cluster::Role,
+    document,
+    duration::OptionalText,
+    object_schema::walk::{entries, items},
+    schema,
+};
 
 /// The common parameters of an operation that reads the config.
 pub const CONFIG_READ: &[&str] = &["consistency", "timeout"];
@@ -85,12 +92,14 @@ impl FromStr for WaitFor {
     type Err = ParseWaitForError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        match (text, text.parse()) {
-            ("none", _) => Ok(Self::Nobody),
-            ("quorum", _) => Ok(Self::Quorum),
-            ("all", _) => Ok(Self::All),
-            (_, Ok(id)) => Ok(Self::Node(NodeId(id))),
-            _ => Err(ParseWaitForError),
+        match text {
+            "none" => Ok(Self::Nobody),
+            "quorum" => Ok(Self::Quorum),
+            "all" => Ok(Self::All),
+            _ => {
+                let id = text.parse().map_err(|_| ParseWaitForError)?;
+                Ok(Self::Node(NodeId(id)))
+            }
         }
     }
 }
@@ -117,6 +126,7 @@ impl From<WaitFor> for String {
 /// The names and decoded values of the path parameters.
 pub type PathValues = Vec<(&'static str, String)>;
 
+/// Returns the name in a segment such as `{id}`.
 fn placeholder(segment: &str) -> Option<&str> {
     segment.strip_prefix('{')?.strip_suffix('}')
 }
@@ -136,10 +146,8 @@ impl Declaration {
                     values.push((name, kind.singular().to_owned()));
                 }
                 Some(name) if !segment.is_empty() => {
-                    values.push((
-                        name,
-                        percent_decode_str(segment).decode_utf8_lossy().into_owned(),
-                    ));
+                    let value = percent_decode_str(segment).decode_utf8_lossy();
+                    values.push((name, value.into_owned()));
                 }
                 _ if segment == pattern => {}
                 _ => return None,
@@ -241,57 +249,48 @@ impl Signature {
         let mut common = Map::new();
         let mut own = Map::new();
         for (name, text) in path {
-            own.insert(
-                name.to_owned(),
-                to_json(name, &text, &schema["properties"][name])?,
-            );
+            let value = to_json(name, &text, &schema["properties"][name])?;
+            own.insert(name.to_owned(), value);
         }
+
         for (name, text) in form_urlencoded::parse(query.as_bytes()) {
-            let known = schema["properties"]
-                .get(&*name)
-                .filter(|_| !self.declaration.is_in_path(&name));
-            let value = to_json(
-                &name,
-                &text,
-                known.ok_or_else(|| self.describe_unknown(&name, &schema))?,
-            )?;
+            let property = match schema["properties"].get(&*name) {
+                Some(property) if !self.declaration.is_in_path(&name) => property,
+                _ => return Err(self.describe_unknown(&name, &schema)),
+            };
+            let value = to_json(&name, &text, property)?;
+
             let values = if self.declaration.common.contains(&&*name) {
                 &mut common
             } else {
                 &mut own
             };
-            if values.insert(name.to_string(), value).is_some() {
+            let previous = values.insert(name.to_string(), value);
+            if previous.is_some() {
                 return Err(ParameterError::Repeated(name.to_string()));
             }
         }
 
-        let mut required = schema["required"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .filter_map(Value::as_str);
-        match required.find(|name| !own.contains_key(*name)) {
-            Some(name) => Err(ParameterError::Missing(name.to_owned())),
-            None => Ok((read_parameters(&common.into())?, own.into())),
+        let mut required = items(&schema["required"]).filter_map(Value::as_str);
+        if let Some(name) = required.find(|name| !own.contains_key(*name)) {
+            return Err(ParameterError::Missing(name.to_owned()));
         }
+        Ok((read_parameters(&common.into())?, own.into()))
     }
 
     fn describe_unknown(&self, name: &str, schema: &Value) -> ParameterError {
         if schema::inline(self.body)["properties"].get(name).is_some() {
             return ParameterError::BelongsInBody(name.to_owned());
         }
-        let names = schema["properties"]
-            .as_object()
-            .into_iter()
-            .flat_map(Map::keys)
-            .map(String::as_str);
-        let known: Vec<&str> = names
+
+        let query_names: Vec<&str> = entries(&schema["properties"])
+            .map(|(name, _)| name.as_str())
             .filter(|name| !self.declaration.is_in_path(name))
             .collect();
-        match known.is_empty() {
-            true => ParameterError::UnexpectedQuery,
-            false => ParameterError::Unknown(document::unknown_word(name, &known)),
+        if query_names.is_empty() {
+            return ParameterError::UnexpectedQuery;
         }
+        ParameterError::Unknown(document::unknown_word(name, &query_names))
     }
 }
 
@@ -313,18 +312,15 @@ fn to_json(name: &str, text: &str, schema: &Value) -> Result<Value, ParameterErr
         Some("integer") => {
             let min = schema["minimum"].as_u64().unwrap_or(0);
             let max = schema["maximum"].as_u64();
-            let number = text
-                .parse()
-                .ok()
-                .filter(|number| (min..=max.unwrap_or(u64::MAX)).contains(number));
-
-            number
-                .map(Value::from)
-                .ok_or_else(|| ParameterError::NotInRange {
+            let range = min..=max.unwrap_or(u64::MAX);
+            match text.parse::<u64>() {
+                Ok(number) if range.contains(&number) => Ok(number.into()),
+                _ => Err(ParameterError::NotInRange {
                     name: name.to_owned(),
                     min,
                     max,
-                })
+                }),
+            }
         }
         _ => Ok(text.into()),
     }
@@ -347,9 +343,10 @@ fn write_target(declaration: &Declaration, parameters: [Value; 2]) -> String {
             Value::String(text) => base::percent::encode_component(text).to_string(),
             other => other.to_string(),
         };
-        match declaration.is_in_path(name) {
-            true => path = path.replace(&format!("{{{name}}}"), &text),
-            false => query.push(format!("{name}={text}")),
+        if declaration.is_in_path(name) {
+            path = path.replace(&format!("{{{name}}}"), &text);
+        } else {
+            query.push(format!("{name}={text}"));
         }
     }
 

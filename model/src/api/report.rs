@@ -91,14 +91,17 @@ pub struct KeySelection {
 impl KeySelection {
     /// True if the key with this policy and description is selected.
     pub fn matches(&self, policy: &str, by: &str) -> bool {
-        self.policy
-            .as_ref()
-            .is_none_or(|wanted| wanted.as_str() == policy)
-            && self
-                .consumer
-                .as_ref()
-                .is_none_or(|wanted| crate::usage::consumer_in(by) == Some(wanted.as_str()))
-            && self.by.as_ref().is_none_or(|wanted| wanted == by)
+        if let Some(wanted) = &self.policy
+            && wanted.as_str() != policy
+        {
+            return false;
+        }
+        if let Some(wanted) = &self.consumer
+            && crate::usage::consumer_in(by) != Some(wanted.as_str())
+        {
+            return false;
+        }
+        self.by.as_ref().is_none_or(|wanted| wanted == by)
     }
 }
 

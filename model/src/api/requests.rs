@@ -37,9 +37,14 @@ crate::operations! {
 }
 
 impl ListFailedRequests {
+    const LIMIT_DEFAULT: usize = 50;
+    const LIMIT_MAX: usize = 1_000;
+
     /// Returns the maximum number of requests in the response.
     pub fn items_max(&self) -> usize {
-        self.limit.unwrap_or(50).min(1_000)
+        self.limit
+            .unwrap_or(Self::LIMIT_DEFAULT)
+            .min(Self::LIMIT_MAX)
     }
 }
 

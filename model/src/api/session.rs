@@ -33,7 +33,8 @@ crate::operations! {
         pub folder: String,
         /// The name of the file.
         pub file: String,
-    }: GET "/console/{version}/{folder}/{file}", Public => 200 String, media_type = "text/javascript";
+    }: GET "/console/{version}/{folder}/{file}", Public => 200 String,
+        media_type = "text/javascript";
 }
 
 /// A request header that lowers the role of the caller to `viewer`, if it has this value.

@@ -21,13 +21,15 @@ crate::operations! {
     DrainTarget {
         /// The name of the upstream.
         pub name: Name,
-    }: POST "/v1/upstreams/{name}/drain", Operator, DrainRequest => 204, common = &["timeout", "message"];
+    }: POST "/v1/upstreams/{name}/drain", Operator, DrainRequest => 204,
+        common = &["timeout", "message"];
 
     /// Send requests to a drained target again.
     UndrainTarget {
         /// The name of the upstream.
         pub name: Name,
-    }: POST "/v1/upstreams/{name}/undrain", Operator, DrainRequest => 200 UndrainResult, common = &["timeout", "message"];
+    }: POST "/v1/upstreams/{name}/undrain", Operator, DrainRequest => 200 UndrainResult,
+        common = &["timeout", "message"];
 }
 
 /// The target whose drain begins or ends.

@@ -10,7 +10,8 @@ use crate::Name;
 
 crate::operations! {
     /// Show how a route handles a request and its response.
-    TryRequest: POST "/v1/try", Operator, TrialRequest => 200 Trial, common = CONFIG_READ, has_document = true;
+    TryRequest: POST "/v1/try", Operator, TrialRequest => 200 Trial,
+        common = CONFIG_READ, has_document = true;
 }
 
 /// A request for a trial. The node runs all of its checks and changes on it, but counts nothing.
