@@ -10,7 +10,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use base::clock::Timestamp;
-use imbl::OrdMap;
+use imbl::{OrdMap, ordmap::DiffItem};
 use serde::{Deserialize, Serialize};
 
 use crate::NodeId;
@@ -27,6 +27,8 @@ const PERIOD_UNIT_S: u64 = 3_600;
 pub const PROCESSES_MAX: usize = 4;
 /// The maximum length of each string field in a key's usage, in bytes.
 pub const TEXT_BYTES_MAX: usize = 512;
+/// The start time that stands for the total of a node's older processes.
+const OLD_TOTAL_AT_MS: u64 = 0;
 
 /// A process of a node, identified by its start time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -133,6 +135,7 @@ impl QuotaUsage {
         if report.resets < self.resets {
             return false;
         }
+
         let before = self.clone();
         if report.resets > self.resets {
             self.counts.clear();
@@ -143,10 +146,10 @@ impl QuotaUsage {
             counts,
             ..report.clone()
         };
-        for (start, count) in &report.counts {
-            if !self.is_in_old_total(*start) {
-                let known = self.counts.entry(*start).or_default();
-                *known = (*known).max(*count);
+        for (process, count) in &report.counts {
+            if !self.is_in_old_total(*process) {
+                let merged = self.counts.entry(*process).or_default();
+                *merged = (*merged).max(*count);
             }
         }
         self.merge_old_processes();
@@ -154,41 +157,51 @@ impl QuotaUsage {
     }
 
     /// Returns true if the count of this process is already part of the total of older processes.
-    pub fn is_in_old_total(&self, start: NodeProcess) -> bool {
-        let of_node = NodeProcess { at_ms: 0, ..start }..=NodeProcess {
-            at_ms: u64::MAX,
-            ..start
+    pub fn is_in_old_total(&self, process: NodeProcess) -> bool {
+        let old_total = NodeProcess {
+            at_ms: OLD_TOTAL_AT_MS,
+            ..process
         };
-        let mut known = self
-            .counts
-            .range(of_node)
-            .map(|(start, _)| start.at_ms)
-            .peekable();
-        let has_old_total = known.next_if_eq(&0).is_some();
-        has_old_total && start.at_ms != 0 && known.next().is_some_and(|oldest| start.at_ms < oldest)
+        if process == old_total || !self.counts.contains_key(&old_total) {
+            return false;
+        }
+
+        let oldest = self.processes_of(process.node).next();
+        oldest.is_some_and(|oldest| process.at_ms < oldest.at_ms)
     }
 
+    /// Returns the processes of a node that have their own count, the oldest first.
+    fn processes_of(&self, node: NodeId) -> impl Iterator<Item = NodeProcess> {
+        let first = NodeProcess {
+            node,
+            at_ms: OLD_TOTAL_AT_MS + 1,
+        };
+        let last = NodeProcess {
+            node,
+            at_ms: u64::MAX,
+        };
+        self.counts.range(first..=last).map(|(process, _)| *process)
+    }
+
+    /// Returns the oldest process of a node that has more than [`PROCESSES_MAX`] counts.
+    fn excess_process(&self, node: NodeId) -> Option<NodeProcess> {
+        if self.processes_of(node).count() <= PROCESSES_MAX {
+            return None;
+        }
+        self.processes_of(node).next()
+    }
+
+    /// Moves the counts of excess processes into the total of their node's older processes.
     fn merge_old_processes(&mut self) {
-        let nodes: Vec<NodeId> = self.counts.keys().map(|start| start.node).collect();
+        let nodes: Vec<NodeId> = self.counts.keys().map(|process| process.node).collect();
         for node in nodes {
-            let of_node = NodeProcess { node, at_ms: 1 }..=NodeProcess {
+            let old_total = NodeProcess {
                 node,
-                at_ms: u64::MAX,
+                at_ms: OLD_TOTAL_AT_MS,
             };
-            while self.counts.range(of_node.clone()).count() > PROCESSES_MAX {
-                let Some((start, count)) = self
-                    .counts
-                    .range(of_node.clone())
-                    .next()
-                    .map(|(at, count)| (*at, *count))
-                else {
-                    break;
-                };
-                self.counts.remove(&start);
-                let sum = self
-                    .counts
-                    .entry(NodeProcess { node, at_ms: 0 })
-                    .or_default();
+            while let Some(oldest) = self.excess_process(node) {
+                let count = self.counts.remove(&oldest).unwrap_or_default();
+                let sum = self.counts.entry(old_total).or_default();
                 sum.used = sum.used.saturating_add(count.used);
             }
         }
@@ -202,38 +215,41 @@ pub struct Usage {
 }
 
 impl Usage {
-    /// Applies a report, and returns the keys whose usage was changed.
-    pub fn apply(&mut self, report: &[QuotaUsage]) -> Vec<u64> {
+    /// Applies reports, and returns the keys whose usage was changed.
+    pub fn apply(&mut self, reports: &[QuotaUsage]) -> Vec<u64> {
         let mut changed = Vec::new();
-        for report in report {
-            let text = [&report.policy, &report.limit_name, &report.by];
-            if text.iter().any(|text| text.len() > TEXT_BYTES_MAX) {
+        for report in reports {
+            let texts = [&report.policy, &report.limit_name, &report.by];
+            if texts.iter().any(|text| text.len() > TEXT_BYTES_MAX) {
                 continue;
             }
 
-            let known = self
-                .by_key
-                .get(&report.key)
-                .map(|used| QuotaUsage::clone(used));
-            let mut used = match known {
-                Some(used) => used,
-                None if self.is_full()
-                    && (report.resets == 0 || self.by_key.len() >= 2 * KEYS_MAX) =>
-                {
-                    continue;
-                }
+            let mut used = match self.by_key.get(&report.key) {
+                Some(used) => QuotaUsage::clone(used),
+                None if !self.has_room_for(report) => continue,
                 None => QuotaUsage {
                     counts: BTreeMap::new(),
                     resets: 0,
                     ..report.clone()
                 },
             };
-            if used.merge(report) {
+            let has_changed = used.merge(report);
+            if has_changed {
                 self.insert(used);
                 changed.push(report.key);
             }
         }
         changed
+    }
+
+    /// True if the key of this report may be added. Resets have a reserve of their own.
+    fn has_room_for(&self, report: &QuotaUsage) -> bool {
+        let keys_max = if report.resets == 0 {
+            KEYS_MAX
+        } else {
+            2 * KEYS_MAX
+        };
+        self.by_key.len() < keys_max
     }
 
     /// Returns true if the maximum number of keys is reached.
@@ -268,10 +284,9 @@ impl Usage {
 
     /// Returns the keys whose usage differs, in time proportional to their number.
     pub fn changed_since(&self, before: &Self) -> Vec<u64> {
-        use imbl::ordmap::DiffItem;
         let differing = before.by_key.diff(&self.by_key).map(|item| match item {
             DiffItem::Add(key, _) | DiffItem::Remove(key, _) => *key,
-            DiffItem::Update { new, .. } => *new.0,
+            DiffItem::Update { new: (key, _), .. } => *key,
         });
         differing.collect()
     }
