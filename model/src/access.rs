@@ -205,9 +205,11 @@ mod tests {
     }
 
     fn schema_with_deny_list(field: &str) -> ObjectSchema {
-        ObjectSchema::new(
-            |_| json_schema!({"properties": {field: {"x-access": "deny"}, "allow": {"x-access": "allow"}}}),
-        )
+        ObjectSchema::new(|_| {
+            json_schema!({
+                "properties": {field: {"x-access": "deny"}, "allow": {"x-access": "allow"}},
+            })
+        })
     }
 
     fn put(kind: Kind, name: &str, doc: &str) -> Op {

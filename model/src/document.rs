@@ -449,7 +449,9 @@ keys: {}
     proptest! {
         /// Stored documents are compared as bytes, so parsing must not change the text of a number.
         #[test]
-        fn the_canonical_form_of_a_number_is_stable(number in "-?[1-9][0-9]{0,30}(\\.[0-9]{1,30})?(e-?[0-9]{1,2})?") {
+        fn the_canonical_form_of_a_number_is_stable(
+            number in "-?[1-9][0-9]{0,30}(\\.[0-9]{1,30})?(e-?[0-9]{1,2})?",
+        ) {
             let read = |text: &[u8]| canonical(&serde_json::from_slice(text).unwrap());
             let once = read(number.as_bytes());
             prop_assert_eq!(read(&once), once);

@@ -222,9 +222,9 @@ mod tests {
     #[test]
     fn a_diff_has_the_added_changed_and_removed_objects_only() {
         let mut old = Objects::default();
-        ["changed", "removed", "rewritten", "same"]
-            .iter()
-            .for_each(|name| put(&mut old, name, 1));
+        for name in ["changed", "removed", "rewritten", "same"] {
+            put(&mut old, name, 1);
+        }
         let mut new = old.clone();
         put(&mut new, "added", 2);
         put(&mut new, "changed", 3);

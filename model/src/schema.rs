@@ -257,7 +257,11 @@ mod tests {
     use super::*;
 
     fn fields(_: &mut SchemaGenerator) -> Schema {
-        json_schema!({"description": "Greets.", "type": "object", "properties": {"name": {"type": "string"}}})
+        json_schema!({
+            "description": "Greets.",
+            "type": "object",
+            "properties": {"name": {"type": "string"}},
+        })
     }
 
     #[test]

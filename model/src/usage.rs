@@ -438,10 +438,19 @@ mod tests {
     proptest! {
         #[test]
         fn reports_have_the_same_result_in_any_order(
-            reports in prop::collection::vec((1_u64..3, 1_u32..3, 1_u64..3, 1_u64..4, 0_u64..9), 0..20),
+            reports in prop::collection::vec(
+                (1_u64..3, 1_u32..3, 1_u64..3, 1_u64..4, 0_u64..9),
+                0..20,
+            ),
             seed in any::<u64>(),
         ) {
-            let reports: Vec<QuotaUsage> = reports.iter().map(|(key, resets, node, at_ms, count)| QuotaUsage { resets: *resets, ..used(*key, 24, &[(*node, *at_ms, *count)]) }).collect();
+            let reports: Vec<QuotaUsage> = reports
+                .iter()
+                .map(|&(key, resets, node, at_ms, count)| QuotaUsage {
+                    resets,
+                    ..used(key, 24, &[(node, at_ms, count)])
+                })
+                .collect();
             let mut shuffled = reports.clone();
             let mut dice = seed;
             for at in (1..shuffled.len()).rev() {
@@ -451,7 +460,9 @@ mod tests {
             let mut one = Usage::default();
             let mut other = Usage::default();
             one.apply(&reports);
-            shuffled.iter().for_each(|report| drop(other.apply(std::slice::from_ref(report))));
+            for report in &shuffled {
+                other.apply(std::slice::from_ref(report));
+            }
             prop_assert!(one.iter().eq(other.iter()));
         }
     }

@@ -395,9 +395,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn an_expression_that_fits_a_path_is_accepted(regex in "(/|a|b|\\.|\\(/?a\\)\\?|\\[/b\\]|é|\\|){1,8}", path in "/[ab/]{0,4}") {
+        fn an_expression_that_fits_a_path_is_accepted(
+            regex in "(/|a|b|\\.|\\(/?a\\)\\?|\\[/b\\]|é|\\|){1,8}",
+            path in "/[ab/]{0,4}",
+        ) {
             if let Ok(whole) = regex::Regex::new(&format!("\\A(?:{regex})\\z")) {
-                prop_assert!(!whole.is_match(&path) || check_regex(&regex, true).is_ok(), "{} {}", regex, path);
+                let is_accepted = check_regex(&regex, true).is_ok();
+                prop_assert!(!whole.is_match(&path) || is_accepted, "{} {}", regex, path);
             }
         }
     }

@@ -51,7 +51,8 @@ pub(super) fn check(route: &Route, violations: &mut Violations) {
         violations.add(
             "https_redirect",
             format!(
-                "needs matches for both http and https: remove match[{index}].scheme or https_redirect"
+                "needs matches for both http and https: remove match[{index}].scheme or \
+                 https_redirect"
             ),
         );
     }

@@ -141,7 +141,9 @@ proptest! {
     /// Applying a change always succeeds with the same result, increases the revision by at most
     /// one, and does nothing on a conflict.
     #[test]
-    fn apply_is_total_and_deterministic(changes in prop::collection::vec(prop::collection::vec(any_op(), 0..6), 0..12)) {
+    fn apply_is_total_and_deterministic(
+        changes in prop::collection::vec(prop::collection::vec(any_op(), 0..6), 0..12),
+    ) {
         let mut one = Config::default();
         let mut other = Config::default();
         for ops in changes {
@@ -155,7 +157,9 @@ proptest! {
             prop_assert_eq!(outcome, other.apply(&change));
             prop_assert_eq!(&one, &other);
             match outcome {
-                crate::Outcome::Applied(revision) => prop_assert_eq!(revision, before.revision.next()),
+                crate::Outcome::Applied(revision) => {
+                    prop_assert_eq!(revision, before.revision.next());
+                }
                 crate::Outcome::Unchanged(revision) => {
                     prop_assert_eq!(revision, before.revision);
                     prop_assert_eq!(&one, &before);

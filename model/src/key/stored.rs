@@ -325,7 +325,8 @@ mod tests {
             let label = label.into();
             let key = Key { consumer, digest, pepper, hint, label, issued_at_s, expires_at_s };
             let mut config = Config::default();
-            let stored = put(&mut config, "k1", document::canonical(&serde_json::to_value(&key).unwrap()));
+            let doc = document::canonical(&serde_json::to_value(&key).unwrap());
+            let stored = put(&mut config, "k1", doc);
             prop_assert_eq!(Arc::strong_count(&stored.doc), 1);
             prop_assert_eq!(config.keys.get("k1").unwrap().object(), stored);
         }
