@@ -7,7 +7,7 @@ mod send;
 mod transport;
 mod tunnel;
 
-use http::{HeaderMap, HeaderName, HeaderValue, Uri, header, request::Parts, uri::PathAndQuery};
+use http::{HeaderMap, HeaderName, HeaderValue, Uri, header, request::Parts, uri::Authority};
 
 pub use self::{
     receive::{Inboxes, ReceivedBody, content_length},
@@ -37,18 +37,18 @@ pub fn connection_window(stream_window: u32, streams_max: u32) -> u32 {
 
 /// Removes the headers that HTTP/2 forbids (RFC 9113, section 8.2.2).
 pub fn remove_connection_headers(headers: &mut HeaderMap) {
-    let is_forbidden = |(name, value): &(&HeaderName, &HeaderValue)| match name.as_str() {
+    while let Some(name) = find_connection_header(headers) {
+        headers.remove(name);
+    }
+}
+
+fn find_connection_header(headers: &HeaderMap) -> Option<HeaderName> {
+    let (name, _) = headers.iter().find(|(name, value)| match name.as_str() {
         "connection" | "keep-alive" | "proxy-connection" | "transfer-encoding" | "upgrade" => true,
         "te" => *value != "trailers",
         _ => false,
-    };
-    while let Some(name) = headers
-        .iter()
-        .find(is_forbidden)
-        .map(|(name, _)| name.clone())
-    {
-        headers.remove(name);
-    }
+    })?;
+    Some(name.clone())
 }
 
 /// Prepares the headers of a response for HTTP/2. `length` is the size of the body, if it is known.
@@ -64,48 +64,20 @@ pub fn prepare_response(headers: &mut HeaderMap, length: Option<u64>) {
 
 /// Converts a request to the form that it has in HTTP/1.1 (RFC 9113, section 8.3.1): `:authority`
 /// becomes `Host`, the target is only a path, and all cookies are in one header (section 8.2.3).
+///
+/// # Errors
+///
+/// Rejects a request that is invalid, or that would have another meaning in HTTP/1.1.
 pub fn to_http1(head: &mut Parts) -> Result<(), ErrorResponse> {
     // One allocation for `Host` and the forwarding headers, instead of several.
     head.headers
         .try_reserve(1 + ADDED_LINES)
         .map_err(|_| ErrorResponse::headers_too_many())?;
+
     if let Some(authority) = head.uri.authority() {
-        match head.headers.get(header::HOST) {
-            // A second `Host` header is rejected later.
-            Some(host)
-                if host
-                    .as_bytes()
-                    .eq_ignore_ascii_case(authority.as_str().as_bytes()) => {}
-            Some(_) => {
-                return Err(ErrorResponse::bad_request(
-                    "The Host header and :authority have different hosts",
-                ));
-            }
-            None => {
-                let host = HeaderValue::try_from(authority.as_str());
-                let host =
-                    host.map_err(|_| ErrorResponse::bad_request("The :authority is not valid"))?;
-                head.headers.insert(header::HOST, host);
-            }
-        }
+        set_host(&mut head.headers, authority)?;
     }
-
-    if let Some(scheme) = head.uri.scheme()
-        && !matches!(scheme.as_str(), "http" | "https")
-    {
-        return Err(ErrorResponse::bad_request(
-            "The scheme of the request is not http or https",
-        ));
-    }
-
-    let mut parts = std::mem::take(&mut head.uri).into_parts();
-    parts.scheme = None;
-    parts.authority = None;
-    let has_path = |target: &PathAndQuery| target.as_str().starts_with(['/', '*']);
-    let uri = Uri::from_parts(parts)
-        .ok()
-        .filter(|uri| uri.path_and_query().is_some_and(has_path));
-    head.uri = uri.ok_or(ErrorResponse::bad_request("The request has no path"))?;
+    convert_to_origin_form(&mut head.uri)?;
     check_fields(&head.headers)?;
     if let Some(protocol) = head.extensions.remove::<h2::ext::Protocol>() {
         websocket::to_http1(head, &protocol)?;
@@ -113,15 +85,53 @@ pub fn to_http1(head: &mut Parts) -> Result<(), ErrorResponse> {
     join_cookies(head)
 }
 
+/// Sets `Host` to the `:authority`. If the client has sent both, they must be equal.
+fn set_host(headers: &mut HeaderMap, authority: &Authority) -> Result<(), ErrorResponse> {
+    let authority = authority.as_str();
+    match headers.get(header::HOST) {
+        // A second `Host` header is rejected later.
+        Some(host) if host.as_bytes().eq_ignore_ascii_case(authority.as_bytes()) => Ok(()),
+        Some(_) => Err(ErrorResponse::bad_request(
+            "The Host header and :authority have different hosts",
+        )),
+        None => {
+            let host = HeaderValue::try_from(authority)
+                .map_err(|_| ErrorResponse::bad_request("The :authority is not valid"))?;
+            headers.insert(header::HOST, host);
+            Ok(())
+        }
+    }
+}
+
+/// Reduces a URI to its path and query (RFC 9112, section 3.2.1).
+fn convert_to_origin_form(uri: &mut Uri) -> Result<(), ErrorResponse> {
+    if let Some(scheme) = uri.scheme()
+        && !matches!(scheme.as_str(), "http" | "https")
+    {
+        return Err(ErrorResponse::bad_request(
+            "The scheme of the request is not http or https",
+        ));
+    }
+
+    let mut parts = std::mem::take(uri).into_parts();
+    parts.scheme = None;
+    parts.authority = None;
+    *uri = Uri::from_parts(parts)
+        .ok()
+        .filter(has_path)
+        .ok_or_else(|| ErrorResponse::bad_request("The request has no path"))?;
+    Ok(())
+}
+
+fn has_path(uri: &Uri) -> bool {
+    uri.path_and_query()
+        .is_some_and(|target| target.as_str().starts_with(['/', '*']))
+}
+
 /// Rejects headers that HTTP/1.1 would change. White space around a value would be removed, so the
 /// target would see another value than routes and policies (RFC 9113, section 8.2.1). Names must be
 /// tokens, and only one `Content-Length` is allowed.
 fn check_fields(headers: &HeaderMap) -> Result<(), ErrorResponse> {
-    let is_space = |byte: Option<&u8>| matches!(byte, Some(b' ' | b'\t'));
-    let has_outer_space = |value: &HeaderValue| {
-        let bytes = value.as_bytes();
-        is_space(bytes.first()) || is_space(bytes.last())
-    };
     if headers.values().any(has_outer_space) {
         return Err(ErrorResponse::bad_request(
             "A header value begins or ends with white space",
@@ -130,12 +140,7 @@ fn check_fields(headers: &HeaderMap) -> Result<(), ErrorResponse> {
     if headers.keys().any(is_invalid_name) {
         return Err(ErrorResponse::bad_request("A header name contains a quote"));
     }
-    if headers
-        .get_all(header::CONTENT_LENGTH)
-        .iter()
-        .nth(1)
-        .is_some()
-    {
+    if headers.get_all(header::CONTENT_LENGTH).iter().count() > 1 {
         return Err(ErrorResponse::bad_request(
             "The request has more than one Content-Length header",
         ));
@@ -143,18 +148,28 @@ fn check_fields(headers: &HeaderMap) -> Result<(), ErrorResponse> {
     Ok(())
 }
 
+fn has_outer_space(value: &HeaderValue) -> bool {
+    matches!(value.as_bytes(), [b' ' | b'\t', ..] | [.., b' ' | b'\t'])
+}
+
+/// Joins all `Cookie` headers into one (RFC 9113, section 8.2.3).
 fn join_cookies(head: &mut Parts) -> Result<(), ErrorResponse> {
-    let mut cookies = head.headers.get_all(header::COOKIE).iter();
-    let (Some(first), Some(second)) = (cookies.next(), cookies.next()) else {
+    let mut cookies = head.headers.get_all(header::COOKIE).iter().peekable();
+    let Some(first) = cookies.next() else {
         return Ok(());
     };
-    let mut joined = first.as_bytes().to_vec();
-    for cookie in [second].into_iter().chain(cookies) {
-        joined.extend_from_slice(b"; ");
-        joined.extend_from_slice(cookie.as_bytes());
+    if cookies.peek().is_none() {
+        return Ok(());
     }
-    let joined = HeaderValue::from_maybe_shared(bytes::Bytes::from(joined));
-    let mut joined = joined.map_err(|_| ErrorResponse::bad_request("The cookies are not valid"))?;
+
+    let mut line = first.as_bytes().to_vec();
+    for cookie in cookies {
+        line.extend_from_slice(b"; ");
+        line.extend_from_slice(cookie.as_bytes());
+    }
+
+    let mut joined = HeaderValue::from_maybe_shared(bytes::Bytes::from(line))
+        .map_err(|_| ErrorResponse::bad_request("The cookies are not valid"))?;
     joined.set_sensitive(first.is_sensitive());
     head.headers.insert(header::COOKIE, joined);
     Ok(())

@@ -37,6 +37,7 @@ pub(crate) fn to_http1(
     rand::fill(&mut random).map_err(|_| ErrorResponse::unavailable(Reason::Internal))?;
     let key = HeaderValue::try_from(STANDARD.encode(random))
         .map_err(|_| ErrorResponse::unavailable(Reason::Internal))?;
+
     head.method = Method::GET;
     head.headers.insert(header::UPGRADE, WEBSOCKET);
     head.headers.insert(header::CONNECTION, UPGRADE);
@@ -51,7 +52,7 @@ impl Key {
         let accept_value = accept_value(&self.0);
         headers
             .get(header::SEC_WEBSOCKET_ACCEPT)
-            .is_some_and(|given| given.as_bytes() == accept_value.as_bytes())
+            .is_some_and(|value| value.as_bytes() == accept_value.as_bytes())
     }
 }
 
@@ -63,35 +64,41 @@ fn accept_value(key: &HeaderValue) -> String {
     STANDARD.encode(digested.finish())
 }
 
-/// Returns the `Sec-WebSocket-Accept` for an HTTP/1.1 client whose target speaks HTTP/2. Returns an
-/// error if the client requests another upgrade or has not sent exactly one valid key (RFC 6455,
+/// Returns the `Sec-WebSocket-Accept` for an HTTP/1.1 client whose target speaks HTTP/2.
+///
+/// # Errors
+///
+/// Fails if the client requests another upgrade, or has not sent exactly one valid key (RFC 6455,
 /// section 4.2.1).
 pub fn accept_for_request<B: Body>(request: &Request<B>) -> Result<HeaderValue, ErrorResponse> {
     let headers = request.headers();
     let is_get = request.method() == Method::GET && request.body().is_end_stream();
-    let protocol = headers.get(header::UPGRADE).filter(|_| is_get);
-    if !protocol.is_some_and(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"websocket")) {
+    let is_websocket = headers
+        .get(header::UPGRADE)
+        .is_some_and(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"websocket"));
+    if !is_get || !is_websocket {
         return Err(ErrorResponse::NO_UPGRADE);
     }
 
+    if let Some(key) = valid_key(headers)
+        && let Ok(accept) = HeaderValue::try_from(accept_value(key))
+    {
+        return Ok(accept);
+    }
+    Err(ErrorResponse::bad_request(
+        "A WebSocket needs one Sec-WebSocket-Key, of 16 bytes in base64",
+    ))
+}
+
+/// Returns the `Sec-WebSocket-Key` of a request, unless it is invalid or repeated.
+fn valid_key(headers: &HeaderMap) -> Option<&HeaderValue> {
     let mut keys = headers.get_all(header::SEC_WEBSOCKET_KEY).iter();
-    let is_key = |key: &&HeaderValue| {
-        STANDARD
-            .decode(key.as_bytes())
-            .is_ok_and(|key| key.len() == KEY_BYTES)
-    };
-    let accept_value = keys
-        .next()
-        .filter(is_key)
-        .filter(|_| keys.next().is_none())
-        .map(accept_value);
-    accept_value
-        .and_then(|accept_value| HeaderValue::try_from(accept_value).ok())
-        .ok_or_else(|| {
-            ErrorResponse::bad_request(
-                "A WebSocket needs one Sec-WebSocket-Key, of 16 bytes in base64",
-            )
-        })
+    let key = keys.next()?;
+    if keys.next().is_some() {
+        return None;
+    }
+    let decoded = STANDARD.decode(key.as_bytes()).ok()?;
+    (decoded.len() == KEY_BYTES).then_some(key)
 }
 
 /// Converts an HTTP/2 request for a WebSocket upgrade to an extended CONNECT request.
@@ -117,14 +124,11 @@ pub fn to_switching_protocols(head: &mut response::Parts, accept_value: HeaderVa
 /// Converts the response that opens a tunnel to the form of HTTP/2.
 pub fn to_http2<B>(response: &mut Response<B>) {
     *response.status_mut() = StatusCode::OK;
-    for name in [
-        header::CONNECTION,
-        header::UPGRADE,
-        header::SEC_WEBSOCKET_ACCEPT,
-        header::CONTENT_LENGTH,
-    ] {
-        response.headers_mut().remove(name);
-    }
+    let headers = response.headers_mut();
+    headers.remove(header::CONNECTION);
+    headers.remove(header::UPGRADE);
+    headers.remove(header::SEC_WEBSOCKET_ACCEPT);
+    headers.remove(header::CONTENT_LENGTH);
 }
 
 #[cfg(test)]

@@ -12,8 +12,10 @@ const END_STREAM: u8 = 0x1;
 const END_HEADERS: u8 = 0x4;
 /// The size of the stream identifier, which ends the header of a frame.
 const STREAM_ID_BYTES: usize = 4;
-/// More empty DATA frames than this, in a row and within a second, are a flood (CVE-2019-9518).
+/// More empty DATA frames than this, in a row and within [`FLOOD_WINDOW_MS`], are a flood
+/// (CVE-2019-9518).
 const EMPTY_FRAMES_MAX: u32 = 1_000;
+const FLOOD_WINDOW_MS: u64 = 1_000;
 
 /// The position in the frames of a connection.
 #[derive(Debug, Default)]
@@ -29,6 +31,7 @@ pub(super) struct FrameScanner {
     is_continued: bool,
     /// The number of HEADERS frames. The owner may reset it.
     pub(super) heads: usize,
+    /// The number of empty DATA frames in a row since `empty_since_ms`.
     empty_frames: u32,
     empty_since_ms: u64,
 }
@@ -45,33 +48,35 @@ impl FrameScanner {
 
     /// True until the preface has arrived, and while a part of a head is missing.
     pub(super) fn is_in_head(&self) -> bool {
-        self.is_continued || self.start_bytes > 0 || self.is_head && self.rest > 0
+        self.is_continued || self.start_bytes > 0 || (self.is_head && self.rest > 0)
     }
 
     /// Returns the number of frames that begin in these bytes.
     ///
     /// Changes the type of empty DATA frames, which mean nothing, unless they are a flood. h2 ends
-    /// a connection after 100 of them in its whole life.
+    /// a connection after 100 such frames in its whole life.
     pub(super) fn scan(&mut self, bytes: &mut [u8]) -> usize {
-        let mut at = 0;
+        let mut offset = 0;
         let mut frames = 0;
         loop {
-            let skipped = self.rest.min(bytes.len() - at);
-            at = at + skipped;
-            self.rest = self.rest - skipped;
-            let Some(byte) = bytes.get(at) else {
+            let skipped = self.rest.min(bytes.len() - offset);
+            offset += skipped;
+            self.rest -= skipped;
+            let Some(byte) = bytes.get(offset) else {
                 return frames;
             };
+
             self.start[self.start_bytes] = *byte;
             self.start_bytes += 1;
             if self.start_bytes == self.start.len() {
                 frames += 1;
+                let is_ignored = self.begin_frame();
                 // The type is the byte before the flags. In rare cases, h2 has got it already.
-                if self.begin_frame() && at > 0 {
-                    bytes[at - 1] = IGNORED;
+                if is_ignored && offset > 0 {
+                    bytes[offset - 1] = IGNORED;
                 }
             }
-            at += 1;
+            offset += 1;
         }
     }
 
@@ -82,14 +87,19 @@ impl FrameScanner {
         self.start_bytes = 0;
         self.rest = STREAM_ID_BYTES + length;
         self.is_head = matches!(kind, HEADERS | CONTINUATION);
-        self.heads += usize::from(kind == HEADERS);
         self.is_continued = self.is_head && flags & END_HEADERS == 0;
+        if kind == HEADERS {
+            self.heads += 1;
+        }
+
         let is_empty = kind == DATA && length == 0 && flags & END_STREAM == 0;
-        if !is_empty || timer::now_ms() > self.empty_since_ms + 1_000 {
+        if !is_empty || timer::now_ms() > self.empty_since_ms + FLOOD_WINDOW_MS {
             self.empty_frames = 0;
             self.empty_since_ms = timer::now_ms();
         }
-        self.empty_frames += u32::from(is_empty);
+        if is_empty {
+            self.empty_frames += 1;
+        }
         is_empty && self.empty_frames <= EMPTY_FRAMES_MAX
     }
 }

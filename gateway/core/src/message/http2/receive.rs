@@ -54,23 +54,18 @@ pub struct Inboxes(Rc<RefCell<Vec<Weak<RefCell<Inbox>>>>>);
 impl Inboxes {
     /// Moves all unread data out of h2.
     pub(super) fn fill(&self) {
-        self.0.borrow_mut().retain(|inbox| {
-            inbox
-                .upgrade()
-                .inspect(|inbox| inbox.borrow_mut().fill())
-                .is_some()
-        });
+        let mut inboxes = self.0.borrow_mut();
+        inboxes.retain(|inbox| inbox.strong_count() > 0);
+        for inbox in inboxes.iter().filter_map(Weak::upgrade) {
+            inbox.borrow_mut().fill();
+        }
     }
 }
 
 /// Returns the `Content-Length` of a message. h2 has checked it, and compares it with the body.
 pub fn content_length(headers: &HeaderMap) -> Option<u64> {
-    headers
-        .get(header::CONTENT_LENGTH)?
-        .to_str()
-        .ok()?
-        .parse()
-        .ok()
+    let length = headers.get(header::CONTENT_LENGTH)?.to_str().ok()?;
+    length.parse().ok()
 }
 
 impl ReceivedBody {
@@ -107,25 +102,13 @@ impl Inbox {
         // h2 keeps only the latest waker.
         let mut cx = Context::from_waker(&self.reader);
         while let Poll::Ready(Some(Ok(data))) = stream.poll_data(&mut cx) {
-            match self
-                .blocks
-                .back_mut()
-                .filter(|last| last.capacity() - last.len() >= data.len())
-            {
-                Some(last) => last.extend_from_slice(&data),
-                None => {
-                    let mut block = BytesMut::with_capacity(data.len().max(BLOCK_BYTES));
-                    block.extend_from_slice(&data);
-                    self.blocks.push_back(block);
-                }
-            }
+            append(&mut self.blocks, &data);
         }
 
-        if self
-            .charge
-            .cover(self.blocks.iter().map(BytesMut::capacity).sum())
-            .is_err()
-        {
+        let bytes = self.blocks.iter().map(BytesMut::capacity).sum();
+        let charged = self.charge.cover(bytes);
+        if charged.is_err() {
+            // The reader gets an error at its next poll.
             self.stream = None;
             self.blocks = VecDeque::new();
             self.charge.release();
@@ -135,23 +118,19 @@ impl Inbox {
 
     fn poll_frame(&mut self, cx: &mut Context<'_>) -> FramePoll {
         let Some(stream) = &mut self.stream else {
-            return Poll::Ready(Some(Err(BodyError::Gateway(Box::new(
-                ErrorResponse::OVER_BUDGET,
-            )))));
+            let error = BodyError::Gateway(Box::new(ErrorResponse::OVER_BUDGET));
+            return Poll::Ready(Some(Err(error)));
         };
 
         let data = match self.blocks.pop_front() {
             Some(block) => block.freeze(),
             None => {
                 self.charge.release();
-                match ready!(stream.poll_data(cx)?) {
-                    Some(data) => data,
-                    None => {
-                        return stream
-                            .poll_trailers(cx)?
-                            .map(|all| all.map(Frame::trailers).map(Ok));
-                    }
-                }
+                let Some(data) = ready!(stream.poll_data(cx)?) else {
+                    let trailers = ready!(stream.poll_trailers(cx)?);
+                    return Poll::Ready(trailers.map(Frame::trailers).map(Ok));
+                };
+                data
             }
         };
 
@@ -159,6 +138,19 @@ impl Inbox {
         let _ = stream.flow_control().release_capacity(data.len());
         Poll::Ready(Some(Ok(Frame::data(data))))
     }
+}
+
+/// Copies data to the last block, or to a new block if it does not fit.
+fn append(blocks: &mut VecDeque<BytesMut>, data: &[u8]) {
+    if let Some(last) = blocks.back_mut()
+        && last.capacity() - last.len() >= data.len()
+    {
+        last.extend_from_slice(data);
+        return;
+    }
+    let mut block = BytesMut::with_capacity(data.len().max(BLOCK_BYTES));
+    block.extend_from_slice(data);
+    blocks.push_back(block);
 }
 
 impl Body for ReceivedBody {
@@ -186,7 +178,6 @@ impl Body for ReceivedBody {
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.remaining
-            .map_or_else(SizeHint::default, SizeHint::with_exact)
+        self.remaining.map(SizeHint::with_exact).unwrap_or_default()
     }
 }

@@ -10,6 +10,7 @@ use std::{
 
 use bytes::{Buf, Bytes};
 use h2::{Reason, SendStream};
+use http::HeaderMap;
 use http_body::{Body, Frame};
 
 use super::{FRAME_BYTES, remove_connection_headers};
@@ -53,7 +54,9 @@ pub struct Backlog {
     charge: RefCell<BufferCharge>,
     is_discarded: Cell<bool>,
     lag: ClientLag,
+    /// The lowest rate at which the peer must read, in bytes per second.
     rate_min: u64,
+    /// The task that waits for the backlog to shrink.
     sender: RefCell<Option<Waker>>,
 }
 
@@ -74,6 +77,35 @@ impl Backlog {
         self.exceeded_limit(timer::now_ms(), timer::millis(limit))
             .is_some()
     }
+
+    /// Adds a chunk that takes this much memory.
+    fn add(&self, bytes: usize) -> Result<(), SendError> {
+        let total = self.bytes.get() + bytes;
+        let charged = self.charge.borrow_mut().cover(total);
+        charged.map_err(|_| SendError::OverBudget)?;
+        self.bytes.set(total);
+        self.lag.start_waiting(timer::now_ms());
+        Ok(())
+    }
+
+    /// Removes a chunk that took this much memory, and wakes the sender.
+    fn remove(&self, bytes: usize) {
+        self.bytes.update(|total| total - bytes);
+        if self.bytes.get() == 0 {
+            // This ends the wait for the peer.
+            self.lag.record_bytes(timer::now_ms(), 0, self.rate_min);
+            self.charge.borrow_mut().release();
+        }
+        if let Some(sender) = self.sender.take() {
+            sender.wake();
+        }
+    }
+
+    /// Records that h2 has written these bytes, and starts the wait for the next write.
+    fn record_written(&self, bytes: usize) {
+        self.lag.record_bytes(timer::now_ms(), bytes, self.rate_min);
+        self.lag.start_waiting(timer::now_ms());
+    }
 }
 
 /// A part of a body in h2's queue. It reports its progress to the [`Backlog`].
@@ -82,7 +114,7 @@ impl Backlog {
 #[derive(Debug)]
 pub struct Chunk {
     data: Bytes,
-    bytes: usize,
+    charged_bytes: usize,
     backlog: Rc<Backlog>,
 }
 
@@ -97,29 +129,16 @@ impl Buf for Chunk {
 
     fn advance(&mut self, count: usize) {
         self.data.advance(count);
-        self.backlog
-            .lag
-            .record_bytes(timer::now_ms(), count, self.backlog.rate_min);
-        self.backlog.lag.start_waiting(timer::now_ms());
+        self.backlog.record_written(count);
     }
 }
 
 impl Drop for Chunk {
     fn drop(&mut self) {
-        let backlog = &self.backlog;
-        backlog
-            .is_discarded
-            .update(|is_discarded| is_discarded || !self.data.is_empty());
-        backlog.bytes.update(|bytes| bytes - self.bytes);
-        if backlog.bytes.get() == 0 {
-            backlog
-                .lag
-                .record_bytes(timer::now_ms(), 0, backlog.rate_min);
-            backlog.charge.borrow_mut().release();
+        if !self.data.is_empty() {
+            self.backlog.is_discarded.set(true);
         }
-        if let Some(sender) = backlog.sender.take() {
-            sender.wake();
-        }
+        self.backlog.remove(self.charged_bytes);
     }
 }
 
@@ -165,25 +184,27 @@ impl BodySender {
             let Poll::Ready(frame) = Pin::new(&mut *body).poll_frame(cx) else {
                 return self.poll_reset(cx).map(|()| Err(SendError::Closed));
             };
-            match frame
-                .transpose()
-                .map_err(SendError::Body)?
-                .map(Frame::into_data)
-            {
+            let frame = frame.transpose().map_err(SendError::Body)?;
+            match frame.map(Frame::into_data) {
                 Some(Ok(data)) => self.push(data, body.is_end_stream())?,
                 Some(Err(frame)) => {
-                    let mut trailers = frame.into_trailers().unwrap_or_default();
-                    remove_connection_headers(&mut trailers);
-                    self.stream
-                        .borrow_mut()
-                        .send_trailers(trailers)
-                        .map_err(|_| SendError::Closed)?;
-                    self.has_ended.set(true);
+                    self.push_trailers(frame.into_trailers().unwrap_or_default())?
                 }
                 None => self.push(Bytes::new(), true)?,
             }
         }
         self.poll_written(cx)
+    }
+
+    /// Queues the trailers, which end the body.
+    fn push_trailers(&self, mut trailers: HeaderMap) -> Result<(), SendError> {
+        remove_connection_headers(&mut trailers);
+        self.stream
+            .borrow_mut()
+            .send_trailers(trailers)
+            .map_err(|_| SendError::Closed)?;
+        self.has_ended.set(true);
+        Ok(())
     }
 
     /// Queues data, whatever the size of the window. Empty data is only sent to end the body.
@@ -196,18 +217,12 @@ impl BodySender {
             data = Bytes::copy_from_slice(&data);
         }
 
-        let bytes = data.len().min(CHARGED_BYTES_MAX) + FRAME_BYTES;
-        backlog
-            .charge
-            .borrow_mut()
-            .cover(backlog.bytes.get() + bytes)
-            .map_err(|_| SendError::OverBudget)?;
-        backlog.bytes.update(|before| before + bytes);
-        backlog.lag.start_waiting(timer::now_ms());
+        let charged_bytes = data.len().min(CHARGED_BYTES_MAX) + FRAME_BYTES;
+        backlog.add(charged_bytes)?;
 
         let chunk = Chunk {
             data,
-            bytes,
+            charged_bytes,
             backlog: backlog.clone(),
         };
         self.stream

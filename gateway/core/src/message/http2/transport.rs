@@ -89,6 +89,7 @@ impl Transport {
         if let Poll::Ready(output) = poll(cx) {
             return Poll::Ready(Ok(output));
         }
+
         let state = &mut *self.0.borrow_mut();
         if let Err(error) = ready!(state.poll_flush(cx)) {
             if state.held_bytes < TURN_BYTES_MAX {
@@ -124,19 +125,26 @@ impl Transport {
         };
         loop {
             timer::refresh();
-            let silence =
-                Duration::from_millis(timer::now_ms().saturating_sub(self.0.borrow().read_at_ms));
-            let left = interval.checked_sub(silence).filter(|left| !left.is_zero());
-            if left.is_none()
-                && is_needed()
-                && tokio::time::timeout(timeout, pings.ping(Ping::opaque()))
-                    .await
-                    .is_err()
-            {
-                return;
+            let silence = self.silence();
+            if silence < interval {
+                tokio::time::sleep(interval.saturating_sub(silence)).await;
+                continue;
             }
-            tokio::time::sleep(left.unwrap_or(interval)).await;
+
+            if is_needed() {
+                let pong = tokio::time::timeout(timeout, pings.ping(Ping::opaque())).await;
+                if pong.is_err() {
+                    return;
+                }
+            }
+            tokio::time::sleep(interval).await;
         }
+    }
+
+    /// Returns the time since the last read.
+    fn silence(&self) -> Duration {
+        let read_at_ms = self.0.borrow().read_at_ms;
+        Duration::from_millis(timer::now_ms().saturating_sub(read_at_ms))
     }
 
     /// Returns the inboxes, for the bodies that arrive on this connection.
@@ -170,11 +178,13 @@ impl State {
     /// Passes the collected writes on. Then up to this number of frames count as answered.
     fn poll_write_out(&mut self, cx: &mut Context<'_>, answered: usize) -> Poll<io::Result<()>> {
         while !self.out.is_empty() {
-            match ready!(Pin::new(&mut self.io).poll_write(cx, &self.out))? {
-                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-                written => drop(self.out.drain(..written)),
+            let written = ready!(Pin::new(&mut self.io).poll_write(cx, &self.out))?;
+            if written == 0 {
+                return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
+            self.out.drain(..written);
         }
+
         if self.unanswered > self.unanswered_max {
             // Reading may go on.
             cx.waker().wake_by_ref();
@@ -231,6 +241,7 @@ impl AsyncWrite for Transport {
         if state.out.len() == WRITE_BYTES_MAX {
             ready!(state.poll_write_out(cx, FRAMES_PER_WRITE))?;
         }
+
         let before = state.out.len();
         state.out.reserve_exact(WRITE_BYTES_MAX - before);
         for slice in slices {

@@ -43,10 +43,8 @@ impl AsyncRead for TunnelStream {
             let Some(frame) = ready!(Pin::new(&mut self.body).poll_frame(cx)) else {
                 break;
             };
-            self.unread = frame
-                .map_err(io::Error::other)?
-                .into_data()
-                .unwrap_or_default();
+            let frame = frame.map_err(io::Error::other)?;
+            self.unread = frame.into_data().unwrap_or_default();
         }
         let count = self.unread.len().min(buf.remaining());
         buf.put_slice(&self.unread.split_to(count));
@@ -60,9 +58,10 @@ impl AsyncWrite for TunnelStream {
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let room = ready!(self.sender.poll_room(cx));
-        let pushed = room.and_then(|()| self.sender.push(Bytes::copy_from_slice(bytes), false));
-        Poll::Ready(pushed.map(|()| bytes.len()).map_err(io::Error::other))
+        ready!(self.sender.poll_room(cx)).map_err(io::Error::other)?;
+        let data = Bytes::copy_from_slice(bytes);
+        self.sender.push(data, false).map_err(io::Error::other)?;
+        Poll::Ready(Ok(bytes.len()))
     }
 
     /// The connection's task writes the data by itself.
