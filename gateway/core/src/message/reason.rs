@@ -11,6 +11,19 @@ const ADDED_MAX: usize = 128;
 /// The reasons that policy types have added in this process.
 static ADDED: [OnceLock<Reason>; ADDED_MAX] = [const { OnceLock::new() }; ADDED_MAX];
 
+/// The properties of a [`Reason`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Definition {
+    /// The name in logs and metrics.
+    pub name: &'static str,
+    /// The `code` that clients get.
+    pub code: &'static str,
+    /// Whose fault the reason is.
+    pub fault: Fault,
+    /// The meaning, and after `Next:` the next step.
+    pub help: &'static str,
+}
+
 /// Declares reasons of a policy type as constants, and `ALL` with all of them for [`Reason::add`].
 /// Each row has the constant, the name in logs and metrics, the `code` that clients get, and the
 /// [`Fault`]. Its doc comment is for users: the meaning, and after `Next:` what to do.
@@ -18,9 +31,12 @@ static ADDED: [OnceLock<Reason>; ADDED_MAX] = [const { OnceLock::new() }; ADDED_
 macro_rules! declare_reasons {
     ($($(#[doc = $help:literal])+ $constant:ident $name:literal $code:literal $fault:ident,)*) => {
         $(pub(crate) const $constant: $crate::message::reason::Reason =
-            $crate::message::reason::Reason::Added(
-                &($name, $code, $crate::message::reason::Fault::$fault, concat!($($help),+))
-            );)*
+            $crate::message::reason::Reason::Added(&$crate::message::reason::Definition {
+                name: $name,
+                code: $code,
+                fault: $crate::message::reason::Fault::$fault,
+                help: concat!($($help),+),
+            });)*
         pub(crate) const ALL: &[$crate::message::reason::Reason] = &[$($constant),*];
     };
 }
@@ -32,9 +48,8 @@ macro_rules! reasons {
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         pub enum Reason {
             $(#[doc = concat!("`", $word, "`")] $variant,)*
-            /// A reason of a policy type, with its name, `code`, fault and help. See
-            /// `declare_reasons!`.
-            Added(&'static (&'static str, &'static str, Fault, &'static str)),
+            /// A reason of a policy type. See `declare_reasons!`.
+            Added(&'static Definition),
         }
 
         impl Reason {
@@ -52,9 +67,14 @@ macro_rules! reasons {
                 }
             }
 
-            fn row(self) -> (&'static str, &'static str, Fault, &'static str) {
+            fn definition(self) -> Definition {
                 match self {
-                    $(Self::$variant => ($word, $code, Fault::$fault, concat!($($help),+)),)*
+                    $(Self::$variant => Definition {
+                        name: $word,
+                        code: $code,
+                        fault: Fault::$fault,
+                        help: concat!($($help),+),
+                    },)*
                     Self::Added(added) => *added,
                 }
             }
@@ -247,22 +267,24 @@ impl Reason {
     /// If another reason has the same name, or if more than 128 reasons are added.
     pub fn add(reasons: &[Self]) {
         for reason in reasons {
-            let is_other = |known: Self| known.as_str() == reason.as_str() && known != *reason;
-            assert!(
-                !Self::all().any(is_other),
-                "two reasons have the name {}",
-                reason.as_str()
-            );
+            let name = reason.as_str();
+            let is_taken =
+                Self::all().any(|existing| existing.as_str() == name && existing != *reason);
+            assert!(!is_taken, "two reasons have the name {name}");
+            // The first look-up assigns the index.
             reason.index();
         }
     }
 
     /// Returns the position in [`ADDED`], and takes the next free one for a new reason.
     fn added_index(self) -> usize {
-        let index = ADDED
-            .iter()
-            .position(|slot| *slot.get_or_init(|| self) == self);
-        index.unwrap_or_else(|| panic!("policy types can add at most {ADDED_MAX} reasons"))
+        for (index, slot) in ADDED.iter().enumerate() {
+            let occupant = *slot.get_or_init(|| self);
+            if occupant == self {
+                return index;
+            }
+        }
+        panic!("policy types can add at most {ADDED_MAX} reasons")
     }
 
     /// Returns all reasons in the order of their indexes.
@@ -275,32 +297,32 @@ impl Reason {
 
     /// Returns the name in the access log, the metrics and `route explain`.
     pub fn as_str(self) -> &'static str {
-        self.row().0
+        self.definition().name
     }
 
     /// Returns the `code` in problem documents. It is less precise than the reason if the reason
     /// would help an attacker or reveal details of the upstream.
     pub fn code(self) -> &'static str {
-        self.row().1
+        self.definition().code
     }
 
     /// Returns whose fault the reason is. Traffic statistics, guards and canaries count a 5xx that
     /// is the client's fault as a client error.
     pub fn fault(self) -> Fault {
-        self.row().2
+        self.definition().fault
     }
 
     /// Returns the meaning and the next step, for `gwctl`, the console and the docs.
     pub fn help(self) -> ReasonHelp {
-        let (reason, code, _, help) = self.row();
+        let Definition {
+            name, code, help, ..
+        } = self.definition();
         let (meaning, next) = help.split_once(" Next: ").unwrap_or((help, ""));
-        let [reason, code, meaning, next] =
-            [reason, code, meaning, next].map(|text| text.trim().to_owned());
         ReasonHelp {
-            reason,
-            code,
-            meaning,
-            next,
+            reason: name.to_owned(),
+            code: code.to_owned(),
+            meaning: meaning.trim().to_owned(),
+            next: next.trim().to_owned(),
         }
     }
 }
@@ -342,7 +364,12 @@ mod tests {
     #[test]
     #[should_panic(expected = "two reasons have the name rule_denied")]
     fn a_name_can_be_added_only_once() {
-        Reason::add(&[Reason::Added(&("rule_denied", "denied", Fault::Client, ""))]);
+        Reason::add(&[Reason::Added(&Definition {
+            name: "rule_denied",
+            code: "denied",
+            fault: Fault::Client,
+            help: "",
+        })]);
     }
 
     #[test]
