@@ -1,7 +1,7 @@
 //! The compiled conditions of a route, apart from the host. They can also explain why a request
 //! does not match.
 
-use std::borrow::Cow;
+use std::{borrow::Cow, cmp::Reverse};
 
 use base::percent;
 use http::{HeaderMap, HeaderName, Method};
@@ -9,7 +9,7 @@ use model::{
     cluster::Role,
     route::{Listener, Match, Scheme, ValueMatch},
 };
-use regex::Regex;
+use regex::{Regex, RegexBuilder};
 use smallvec::SmallVec;
 
 use super::{
@@ -59,16 +59,15 @@ impl Arrival {
 
     /// Returns the scheme of the URL that the client requested.
     pub fn scheme(self, headers: &HeaderMap) -> Scheme {
-        let connection_scheme = match self.listener {
+        if self.is_trusted
+            && let Some(reported) = forwarded::scheme(headers)
+        {
+            return reported;
+        }
+        match self.listener {
             Listener::Proxy => Scheme::Http,
             Listener::ProxyTls => Scheme::Https,
-        };
-        let reported = if self.is_trusted {
-            forwarded::scheme(headers)
-        } else {
-            None
-        };
-        reported.unwrap_or(connection_scheme)
+        }
     }
 }
 
@@ -100,6 +99,15 @@ enum ValueMatcher {
     Present(bool),
 }
 
+/// How specific a match is. The fields are compared in this order, and the lowest rank wins.
+#[derive(Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    connection_conditions: Reverse<usize>,
+    has_methods: Reverse<bool>,
+    header_conditions: Reverse<usize>,
+    query_conditions: Reverse<usize>,
+}
+
 impl CompiledMatch {
     /// Compiles a match. `scheme` limits it to requests with this scheme. `is_raw` is true for a
     /// route with `raw_path`.
@@ -117,87 +125,34 @@ impl CompiledMatch {
             &format!("{path}.path"),
             violations,
         );
-        let mut methods = SmallVec::with_capacity(spec.methods.len());
-        for (index, method) in spec.methods.iter().enumerate() {
-            match Method::from_bytes(method.as_bytes()) {
-                Ok(method) => methods.push(method),
-                Err(_) => violations.add(
-                    format!("{path}.methods[{index}]"),
-                    format!("{method:?} is not a valid method"),
-                ),
-            }
-        }
-
-        let mut headers = Vec::with_capacity(spec.headers.len());
-        for (name, value) in &spec.headers {
-            let header_path = format!("{path}.headers.{name}");
-            let value = ValueMatcher::compile(value, &header_path, violations);
-            match HeaderName::from_bytes(name.as_bytes()) {
-                Ok(name) => headers.extend(value.map(|value| (name, value))),
-                Err(_) => {
-                    violations.add(header_path, format!("{name:?} is not a valid header name"))
-                }
-            }
-        }
-
-        let mut query = Vec::with_capacity(spec.query.len());
-        for (name, value) in &spec.query {
-            let value = ValueMatcher::compile(value, &format!("{path}.query.{name}"), violations);
-            query.extend(value.map(|value| (name.as_str().into(), value)));
-        }
+        let others = OtherConditions::compile(spec, scheme, path, violations);
         if violations.len() > before {
             return None;
         }
 
-        let listener = spec.listener;
-        let port = spec.port;
-        let has_connection = scheme.is_some() || listener.is_some() || port.is_some();
-        let has_more =
-            has_connection || !(methods.is_empty() && headers.is_empty() && query.is_empty());
-        let others = has_more.then(|| {
-            let headers = headers.into();
-            let query = query.into();
-            Box::new(OtherConditions {
-                scheme,
-                listener,
-                port,
-                methods,
-                headers,
-                query,
-            })
-        });
         Some(Self {
             path: pattern?,
-            others,
+            others: (!others.is_empty()).then(|| Box::new(others)),
         })
     }
 
     /// Returns the rank of this match among matches with an equally specific host and path. Lower
     /// ranks are tried first. Scheme, listener and port count only with `counts_connection`.
     pub fn rank(&self, counts_connection: bool) -> impl Ord + use<> {
-        use std::cmp::Reverse;
-        let rank = |others: &OtherConditions| {
-            let has = [
-                others.scheme.is_some(),
-                others.listener.is_some(),
-                others.port.is_some(),
-            ];
-            let connection = has
-                .into_iter()
-                .filter(|has| *has && counts_connection)
-                .count();
-            let headers = others.headers.len();
-            let query = others.query.len();
-            (
-                Reverse(connection),
-                others.methods.is_empty(),
-                Reverse(headers),
-                Reverse(query),
-            )
+        let Some(others) = &self.others else {
+            return Rank::default();
         };
-        self.others
-            .as_deref()
-            .map_or((Reverse(0), true, Reverse(0), Reverse(0)), rank)
+        let connection_conditions = if counts_connection {
+            others.connection_conditions()
+        } else {
+            0
+        };
+        Rank {
+            connection_conditions: Reverse(connection_conditions),
+            has_methods: Reverse(!others.methods.is_empty()),
+            header_conditions: Reverse(others.headers.len()),
+            query_conditions: Reverse(others.query.len()),
+        }
     }
 
     /// True if all conditions apart from host and path are met in this reading of the request.
@@ -213,16 +168,19 @@ impl CompiledMatch {
         let Some(others) = &self.others else {
             return Coverage::All;
         };
-        let has_method = if others.methods.is_empty() {
-            Some(true)
-        } else {
-            method.map(|own| others.methods.contains(own))
+        let method_coverage = match method {
+            _ if others.methods.is_empty() => Coverage::All,
+            Some(method) if others.methods.contains(method) => Coverage::All,
+            Some(_) => return Coverage::None,
+            None => Coverage::Part,
         };
-        match has_method {
-            Some(false) => Coverage::None,
-            _ if !others.matches_sender(head, &Reading::default()) => Coverage::None,
-            Some(true) if others.query.is_empty() => Coverage::All,
-            _ => Coverage::Part,
+
+        if !others.matches_sender(head, &Reading::default()) {
+            Coverage::None
+        } else if others.query.is_empty() {
+            method_coverage
+        } else {
+            Coverage::Part
         }
     }
 
@@ -245,58 +203,142 @@ impl CompiledMatch {
         let Some(others) = &self.others else {
             return self.path.to_string();
         };
-        let mut words = if others.methods.is_empty() {
-            String::new()
-        } else {
-            others.describe_methods() + " "
-        };
-        words.push_str(&self.path.to_string());
+
+        let mut parts = Vec::new();
+        if !others.methods.is_empty() {
+            parts.push(others.describe_methods());
+        }
+        parts.push(self.path.to_string());
         if let Some(scheme) = others.scheme {
-            words.push_str(&format!(" scheme {}", scheme.as_str()));
+            parts.push(format!("scheme {}", scheme.as_str()));
         }
         if let Some(listener) = others.listener {
-            words.push_str(&format!(" listener {}", listener.as_str()));
+            parts.push(format!("listener {}", listener.as_str()));
         }
         if let Some(port) = others.port {
-            words.push_str(&format!(" port {port}"));
+            parts.push(format!("port {port}"));
         }
-        for (name, value) in &others.headers {
-            words.push_str(&format!(
-                " header {name} {}",
-                value.describe(name.as_str(), role)
-            ));
+        for (name, matcher) in &others.headers {
+            let condition = matcher.describe(name.as_str(), role);
+            parts.push(format!("header {name} {condition}"));
         }
-        for (name, value) in &others.query {
-            words.push_str(&format!(" query {name} {}", value.describe(name, role)));
+        for (name, matcher) in &others.query {
+            let condition = matcher.describe(name, role);
+            parts.push(format!("query {name} {condition}"));
         }
-        words
+        parts.join(" ")
     }
 }
 
 impl OtherConditions {
+    /// Compiles the conditions. Invalid conditions are reported, and left out.
+    fn compile(
+        spec: &Match,
+        scheme: Option<Scheme>,
+        path: &str,
+        violations: &mut Violations,
+    ) -> Self {
+        let mut methods = SmallVec::with_capacity(spec.methods.len());
+        for (index, method) in spec.methods.iter().enumerate() {
+            match Method::from_bytes(method.as_bytes()) {
+                Ok(method) => methods.push(method),
+                Err(_) => violations.add(
+                    format!("{path}.methods[{index}]"),
+                    format!("{method:?} is not a valid method"),
+                ),
+            }
+        }
+
+        let mut headers = Vec::with_capacity(spec.headers.len());
+        for (name, value) in &spec.headers {
+            let path = format!("{path}.headers.{name}");
+            let matcher = ValueMatcher::compile(value, &path, violations);
+            let Ok(header) = HeaderName::from_bytes(name.as_bytes()) else {
+                violations.add(path, format!("{name:?} is not a valid header name"));
+                continue;
+            };
+            if let Some(matcher) = matcher {
+                headers.push((header, matcher));
+            }
+        }
+
+        let mut query = Vec::with_capacity(spec.query.len());
+        for (name, value) in &spec.query {
+            let path = format!("{path}.query.{name}");
+            if let Some(matcher) = ValueMatcher::compile(value, &path, violations) {
+                query.push((name.as_str().into(), matcher));
+            }
+        }
+
+        Self {
+            scheme,
+            listener: spec.listener,
+            port: spec.port,
+            methods,
+            headers: headers.into_boxed_slice(),
+            query: query.into_boxed_slice(),
+        }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.connection_conditions() == 0
+            && self.methods.is_empty()
+            && self.headers.is_empty()
+            && self.query.is_empty()
+    }
+
+    /// Counts the conditions for the scheme, the listener and the port.
+    fn connection_conditions(&self) -> usize {
+        let conditions = [
+            self.scheme.is_some(),
+            self.listener.is_some(),
+            self.port.is_some(),
+        ];
+        conditions.into_iter().filter(|is_set| *is_set).count()
+    }
+
     fn matches(&self, head: &Head<'_>, reading: &Reading) -> bool {
-        let has_method = || {
-            let method = reading.method(head.method.as_str(), head.query, head.headers);
-            self.methods.iter().any(|want| want.as_str() == method)
-        };
-        let mut query = self.query.iter();
-        (self.methods.is_empty() || has_method())
+        self.matches_method(head, reading)
             && self.matches_sender(head, reading)
-            && query
-                .all(|(name, value)| value.matches(reading.parameter(head.query, name).as_deref()))
+            && self.matches_query(head, reading)
+    }
+
+    fn matches_method(&self, head: &Head<'_>, reading: &Reading) -> bool {
+        if self.methods.is_empty() {
+            return true;
+        }
+        let method = reading.method(head.method.as_str(), head.query, head.headers);
+        self.methods.iter().any(|want| want.as_str() == method)
     }
 
     /// True if the conditions for the connection and the headers are met.
     fn matches_sender(&self, head: &Head<'_>, reading: &Reading) -> bool {
-        self.listener
-            .is_none_or(|want| want == head.arrival.listener)
-            && self.port.is_none_or(|want| want == head.arrival.port)
+        self.matches_connection(head) && self.matches_headers(head, reading)
+    }
+
+    fn matches_connection(&self, head: &Head<'_>) -> bool {
+        let Head {
+            arrival, headers, ..
+        } = *head;
+        self.listener.is_none_or(|want| want == arrival.listener)
+            && self.port.is_none_or(|want| want == arrival.port)
             && self
                 .scheme
-                .is_none_or(|want| want == head.arrival.scheme(head.headers))
-            && self.headers.iter().all(|(name, value)| {
-                value.matches(reading.header(head.headers, name.as_str()).as_deref())
-            })
+                .is_none_or(|want| want == arrival.scheme(headers))
+    }
+
+    fn matches_headers(&self, head: &Head<'_>, reading: &Reading) -> bool {
+        self.headers.iter().all(|(name, matcher)| {
+            let value = reading.header(head.headers, name.as_str());
+            matcher.matches(value.as_deref())
+        })
+    }
+
+    fn matches_query(&self, head: &Head<'_>, reading: &Reading) -> bool {
+        self.query.iter().all(|(name, matcher)| {
+            let value = reading.parameter(head.query, name);
+            matcher.matches(value.as_deref())
+        })
     }
 
     fn explain_mismatch(&self, head: &Head<'_>, role: Role) -> Option<String> {
@@ -328,25 +370,21 @@ impl OtherConditions {
         }
 
         let reading = Reading::default();
-        for (name, value) in &self.headers {
+        for (name, matcher) in &self.headers {
             let have = reading.header(head.headers, name.as_str());
-            if !value.matches(have.as_deref()) {
-                let want = value.describe(name.as_str(), role);
-                return Some(format!(
-                    "header {name}: want {want}, have {}",
-                    format_value(have)
-                ));
+            if !matcher.matches(have.as_deref()) {
+                let want = matcher.describe(name.as_str(), role);
+                let have = format_value(have);
+                return Some(format!("header {name}: want {want}, have {have}"));
             }
         }
 
-        for (name, value) in &self.query {
+        for (name, matcher) in &self.query {
             let have = reading.parameter(head.query, name);
-            if !value.matches(have.as_deref()) {
-                let want = value.describe(name, role);
-                return Some(format!(
-                    "query {name}: want {want}, have {}",
-                    format_value(have)
-                ));
+            if !matcher.matches(have.as_deref()) {
+                let want = matcher.describe(name, role);
+                let have = format_value(have);
+                return Some(format!("query {name}: want {want}, have {have}"));
             }
         }
         None
@@ -383,12 +421,9 @@ impl ValueMatcher {
     /// Describes the condition for this header or query parameter. Values are hidden from viewers,
     /// and from everybody if the name suggests a credential.
     fn describe(&self, name: &str, role: Role) -> String {
+        let is_hidden = !role.may_see_values() || model::credential::is_credential(name);
         match self {
-            Self::Exact(_) | Self::Regex(_)
-                if !role.may_see_values() || model::credential::is_credential(name) =>
-            {
-                "(hidden)".to_owned()
-            }
+            Self::Exact(_) | Self::Regex(_) if is_hidden => "(hidden)".to_owned(),
             Self::Exact(want) => format!("{want:?}"),
             Self::Regex(regex) => format!("regex {}", original_regex(regex)),
             Self::Present(true) => "any".to_owned(),
@@ -399,20 +434,24 @@ impl ValueMatcher {
 
 /// Compiles a regular expression that must match the whole string.
 pub fn regex(text: &str, path: &str, violations: &mut Violations) -> Option<Regex> {
+    match compile_anchored(text) {
+        Ok(regex) => Some(regex),
+        Err(error) => {
+            violations.add(path.to_owned(), model::check::regex_error(text, &error));
+            None
+        }
+    }
+}
+
+fn compile_anchored(text: &str) -> Result<Regex, regex::Error> {
     // The expression must also be valid alone: `)(` is valid only inside the group below.
-    let mut alone = regex::RegexBuilder::new(text);
-    let alone = alone
+    RegexBuilder::new(text)
         .size_limit(REGEX_BYTES_MAX)
         .nest_limit(model::check::REGEX_LEVELS_MAX)
-        .build();
-    let whole = alone.and_then(|_| {
-        regex::RegexBuilder::new(&format!(r"\A(?:{text})\z"))
-            .size_limit(REGEX_BYTES_MAX)
-            .build()
-    });
-    whole
-        .map_err(|error| violations.add(path.to_owned(), model::check::regex_error(text, &error)))
-        .ok()
+        .build()?;
+    RegexBuilder::new(&format!(r"\A(?:{text})\z"))
+        .size_limit(REGEX_BYTES_MAX)
+        .build()
 }
 
 /// Returns the regular expression without the parts that [`regex`] has added.
@@ -434,20 +473,19 @@ pub fn parameter<'a>(query: Option<&'a str>, name: &str) -> Option<Cow<'a, [u8]>
 /// Returns the decoded values of all query parameters with this name.
 pub fn parameters<'a>(query: Option<&'a str>, name: &str) -> impl Iterator<Item = Cow<'a, [u8]>> {
     query
-        .into_iter()
-        .flat_map(|query| query.split('&'))
-        .filter_map(move |pair| {
-            let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
-            (*percent::decode_form(key) == *name.as_bytes() && !pair.is_empty())
-                .then(|| percent::decode_form(value))
-        })
+        .unwrap_or_default()
+        .split('&')
+        .filter(|pair| !pair.is_empty())
+        .map(|pair| pair.split_once('=').unwrap_or((pair, "")))
+        .filter(move |&(key, _)| *percent::decode_form(key) == *name.as_bytes())
+        .map(|(_, value)| percent::decode_form(value))
 }
 
 fn format_value(have: Option<Cow<'_, [u8]>>) -> String {
-    have.map_or_else(
-        || "none".to_owned(),
-        |have| format!("{:?}", String::from_utf8_lossy(&have)),
-    )
+    match have {
+        Some(value) => format!("{:?}", String::from_utf8_lossy(&value)),
+        None => "none".to_owned(),
+    }
 }
 
 #[cfg(test)]

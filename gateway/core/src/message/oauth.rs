@@ -119,11 +119,12 @@ pub fn resolve_url(
 
 /// Returns `url` with the origin of `to`, or `None` if it does not have the origin of `from`.
 pub fn replace_origin(url: &str, from: &str, to: &str) -> Option<String> {
-    let (own, rest) = split_origin(url)?;
-    let from = split_origin(from)?.0;
-    let to = split_origin(to)?.0;
-    own.eq_ignore_ascii_case(from)
-        .then(|| format!("{to}{rest}"))
+    let (origin, rest) = split_origin(url)?;
+    let (old_origin, _) = split_origin(from)?;
+    let (new_origin, _) = split_origin(to)?;
+    origin
+        .eq_ignore_ascii_case(old_origin)
+        .then(|| format!("{new_origin}{rest}"))
 }
 
 /// Splits a URL after its scheme and authority.
@@ -131,7 +132,7 @@ fn split_origin(url: &str) -> Option<(&str, &str)> {
     let start = url.find("://")? + "://".len();
     let end = url[start..]
         .find(['/', '?', '#'])
-        .map_or(url.len(), |at| start + at);
+        .map_or(url.len(), |offset| start + offset);
     Some(url.split_at(end))
 }
 
@@ -153,7 +154,7 @@ pub fn check_internal_url(internal_url: Option<&str>, path: &str, violations: &m
 pub fn is_loopback(host: &str) -> bool {
     let address = base::address::without_brackets(host);
     host.eq_ignore_ascii_case("localhost")
-        || address.parse::<IpAddr>().is_ok_and(|one| one.is_loopback())
+        || address.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
 /// Encodes further parameters for the end of a form or query. `reserved` are the names that the

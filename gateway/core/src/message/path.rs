@@ -14,6 +14,9 @@ pub use raw::{
     RawPath, encode_signs, has_other_spelling, has_readings, original_position, plainest,
 };
 
+/// The length of an escape such as `%2F`.
+const ESCAPE_BYTES: usize = 3;
+
 /// The reason why a path is rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum BadPath {
@@ -59,6 +62,10 @@ pub enum BadPath {
 /// Normalises a path without query: decodes unreserved characters once, removes dot segments (RFC
 /// 3986, section 5.2.4), merges slashes, and writes escapes in upper case. Allocates nothing if the
 /// path is already normal, and has no bracket or similar character.
+///
+/// # Errors
+///
+/// Fails if the path is invalid, or if servers could read it differently.
 pub fn normalise(path: &str) -> Result<Cow<'_, str>, BadPath> {
     let bytes = path.as_bytes();
     if bytes.first() != Some(&b'/') {
@@ -67,78 +74,88 @@ pub fn normalise(path: &str) -> Result<Cow<'_, str>, BadPath> {
     if is_normal(bytes) {
         return Ok(Cow::Borrowed(path));
     }
+
     let decoded = decode(bytes)?;
     Ok(Cow::Owned(merge_slashes(&remove_dot_segments(&decoded))))
 }
 
-/// The classes of bytes for [`is_normal`].
-const PLAIN: u8 = 0;
-const SLASH: u8 = 1;
-const DOT: u8 = 2;
-const OTHER: u8 = 3;
+/// The class of a byte, for [`is_normal`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Class {
+    Plain,
+    Slash,
+    Dot,
+    /// `%`, a forbidden character, or a character that should have an escape.
+    Special,
+}
 
-static CLASS: [u8; 256] = {
-    let mut class = [PLAIN; 256];
-    let mut byte = 0;
-    while byte < 256 {
+/// The class of each byte.
+static CLASSES: [Class; 256] = {
+    let mut classes = [Class::Plain; 256];
+    let mut index = 0;
+    while index < 256 {
         // Cast: the loop stops at 255.
         #[allow(clippy::cast_possible_truncation)]
-        let this = byte as u8;
-        if is_forbidden(this) || this == b'%' || raw::is_sign(this) {
-            class[byte] = OTHER;
+        let byte = index as u8;
+        if is_forbidden(byte) || byte == b'%' || raw::is_sign(byte) {
+            classes[index] = Class::Special;
         }
-        byte += 1;
+        index += 1;
     }
-    class[b'/' as usize] = SLASH;
-    class[b'.' as usize] = DOT;
-    class
+    classes[b'/' as usize] = Class::Slash;
+    classes[b'.' as usize] = Class::Dot;
+    classes
 };
 
 /// True if the path is certainly normal. `false` means that it needs the complete check.
 fn is_normal(bytes: &[u8]) -> bool {
-    let mut before = PLAIN;
-    let mut at = 0;
-    while let Some(&byte) = bytes.get(at) {
-        let class = CLASS[usize::from(byte)];
-        if class != PLAIN {
-            match class {
-                // A dot at the beginning of a segment may be a dot segment, but `.well-known` is
-                // not.
-                SLASH | DOT if before == SLASH && !starts_dotfile_name(&bytes[at..]) => {
+    let mut previous = Class::Plain;
+    let mut offset = 0;
+    while let Some(&byte) = bytes.get(offset) {
+        let class = CLASSES[usize::from(byte)];
+        match class {
+            Class::Plain => offset += 1,
+            Class::Slash | Class::Dot => {
+                // After a slash, this begins an empty segment or maybe a dot segment.
+                if previous == Class::Slash && !starts_dotfile_name(&bytes[offset..]) {
                     return false;
                 }
-                SLASH | DOT => {}
-                _ if is_normal_escape(&bytes[at..]) => at += 2,
-                _ => return false,
+                offset += 1;
             }
+            Class::Special if is_normal_escape(&bytes[offset..]) => offset += ESCAPE_BYTES,
+            Class::Special => return false,
         }
-        before = class;
-        at += 1;
+        previous = class;
     }
     true
 }
 
 /// True if `rest` begins with a dot that certainly belongs to a name, such as `.well-known`.
 fn starts_dotfile_name(rest: &[u8]) -> bool {
-    matches!(rest, [b'.', next, ..] if CLASS[usize::from(*next)] == PLAIN && *next != b';')
+    let [b'.', next, ..] = *rest else {
+        return false;
+    };
+    CLASSES[usize::from(next)] == Class::Plain && next != b';'
 }
 
 /// True if `rest` begins with an escape that is already in its normal form.
 fn is_normal_escape(rest: &[u8]) -> bool {
-    let upper = |byte: u8| byte.is_ascii_digit() || (b'A'..=b'F').contains(&byte);
     let [b'%', high, low, ..] = rest else {
         return false;
     };
     let Some(byte) = decode_hex(*high, *low) else {
         return false;
     };
+
+    let is_upper_case = !high.is_ascii_lowercase() && !low.is_ascii_lowercase();
     // `%25` needs the complete check.
-    upper(*high)
-        && upper(*low)
-        && byte != b'%'
-        && !is_unreserved(byte)
-        && !is_forbidden_encoded(byte)
-        && !is_overlong(rest)
+    let may_be_rejected = byte == b'%' || is_forbidden_encoded(byte) || is_overlong(rest);
+    is_upper_case && !is_unreserved(byte) && !may_be_rejected
+}
+
+/// True if the path has a percent-encoded overlong UTF-8 sequence.
+fn has_overlong(path: &str) -> bool {
+    path.as_bytes().windows(2 * ESCAPE_BYTES).any(is_overlong)
 }
 
 /// True if `rest` begins with the first two bytes, both percent-encoded, of an overlong UTF-8
@@ -173,12 +190,9 @@ fn is_unreserved(byte: u8) -> bool {
 }
 
 fn decode_hex(high: u8, low: u8) -> Option<u8> {
-    let digit = |byte: u8| {
-        char::from(byte)
-            .to_digit(16)
-            .and_then(|digit| u8::try_from(digit).ok())
-    };
-    Some(digit(high)? << 4 | digit(low)?)
+    let high = char::from(high).to_digit(16)?;
+    let low = char::from(low).to_digit(16)?;
+    u8::try_from(high << 4 | low).ok()
 }
 
 fn push_escape(out: &mut String, byte: u8) {
@@ -194,10 +208,12 @@ pub fn encode(text: &str) -> Cow<'_, str> {
 /// Returns a path in the form that all equivalent escapes share (RFC 3986, section 6.2.2). Only
 /// paths of routes with `raw_path` can differ from it.
 pub fn equivalent(path: &str) -> Cow<'_, str> {
-    match path.contains('%').then(|| raw::equivalent(path)) {
-        Some(Ok(equivalent)) => Cow::Owned(equivalent),
-        _ => Cow::Borrowed(path),
+    if path.contains('%')
+        && let Ok(equivalent) = raw::equivalent(path)
+    {
+        return Cow::Owned(equivalent);
     }
+    Cow::Borrowed(path)
 }
 
 /// Decodes all escapes of a segment of a normalized path.
@@ -209,7 +225,7 @@ pub(crate) fn decode_segment(segment: &str) -> Cow<'_, [u8]> {
     }
 }
 
-/// Decodes unreserved characters once, and rejects invalid paths.
+/// Decodes unreserved characters once, and rejects invalid and ambiguous paths.
 fn decode(bytes: &[u8]) -> Result<String, BadPath> {
     let mut out = String::with_capacity(bytes.len());
     let mut rest = bytes;
@@ -221,14 +237,11 @@ fn decode(bytes: &[u8]) -> Result<String, BadPath> {
             };
             let decoded = decode_hex(*high, *low).ok_or(BadPath::Escape)?;
             rest = tail;
-            if decoded == 0 {
-                return Err(BadPath::Null);
-            } else if is_forbidden_encoded(decoded) {
-                return Err(BadPath::Encoded);
-            } else if is_unreserved(decoded) {
-                out.push(char::from(decoded));
-            } else {
-                push_escape(&mut out, decoded);
+            match decoded {
+                0 => return Err(BadPath::Null),
+                _ if is_forbidden_encoded(decoded) => return Err(BadPath::Encoded),
+                _ if is_unreserved(decoded) => out.push(char::from(decoded)),
+                _ => push_escape(&mut out, decoded),
             }
         } else if is_forbidden(byte) {
             return Err(BadPath::Forbidden);
@@ -237,23 +250,32 @@ fn decode(bytes: &[u8]) -> Result<String, BadPath> {
         }
     }
 
-    // This checks the decoded path, because `%25%32%66` is encoded twice, like `%252f`.
-    let twice = |window: &[u8]| matches!(window, [b'%', b'2', b'5', high, low] if decode_hex(*high, *low).is_some());
-    if out.as_bytes().windows(5).any(twice) {
+    reject_ambiguous(&out)?;
+    Ok(out)
+}
+
+/// Rejects a path that servers read differently. It must be [decoded](decode), because `%25%32%66`
+/// is encoded twice, like `%252f`.
+fn reject_ambiguous(path: &str) -> Result<(), BadPath> {
+    if path.as_bytes().windows("%252F".len()).any(is_encoded_twice) {
         return Err(BadPath::Double);
     }
-    if out.as_bytes().windows(6).any(is_overlong) {
+    if has_overlong(path) {
         return Err(BadPath::Overlong);
     }
-
-    let has_parameter = |segment: &str| remove_parameter(segment).len() < segment.len();
-    if out
-        .split('/')
-        .any(|segment| matches!(remove_parameter(segment), "." | "..") && has_parameter(segment))
-    {
+    if path.split('/').any(is_dot_segment_with_parameter) {
         return Err(BadPath::DotParameter);
     }
-    Ok(out)
+    Ok(())
+}
+
+fn is_encoded_twice(bytes: &[u8]) -> bool {
+    matches!(bytes, [b'%', b'2', b'5', high, low] if decode_hex(*high, *low).is_some())
+}
+
+fn is_dot_segment_with_parameter(segment: &str) -> bool {
+    let name = remove_parameter(segment);
+    matches!(name, "." | "..") && name.len() < segment.len()
 }
 
 /// True if the path has an upper-case letter or a trailing slash.
@@ -267,16 +289,22 @@ pub fn is_loose(path: &str) -> bool {
 pub fn loose_readings(path: &str) -> Vec<String> {
     // Escapes stay in upper case.
     let lower = equivalent(&path.to_ascii_lowercase()).into_owned();
-    let trim = |path: &str| {
-        path.strip_suffix('/')
-            .filter(|rest| !rest.is_empty())
-            .unwrap_or(path)
-            .to_owned()
-    };
-    let mut readings = vec![trim(path), trim(&lower), lower];
+    let mut readings = vec![
+        without_trailing_slash(path).to_owned(),
+        without_trailing_slash(&lower).to_owned(),
+        lower,
+    ];
     readings.retain(|reading| reading != path);
     readings.dedup();
     readings
+}
+
+/// Removes the trailing slash of any path but `/`.
+fn without_trailing_slash(path: &str) -> &str {
+    match path.strip_suffix('/') {
+        Some("") | None => path,
+        Some(rest) => rest,
+    }
 }
 
 /// Returns a segment without its parameters, for example `a` for `a;v=1` (RFC 3986, section 3.3).
@@ -300,23 +328,18 @@ pub fn without_parameters(path: &str) -> Option<String> {
 /// Removes dot segments from a path that begins with `/` (RFC 3986, section 5.2.4).
 fn remove_dot_segments(path: &str) -> String {
     let mut out = String::with_capacity(path.len());
-    let mut segments = path.split('/').skip(1).peekable();
-    while let Some(segment) = segments.next() {
-        let last = segments.peek().is_none();
+    for segment in path.split('/').skip(1) {
         match segment {
-            "." | ".." => {
-                if segment == ".." {
-                    out.truncate(out.rfind('/').unwrap_or(0));
-                }
-                if last {
-                    out.push('/');
-                }
-            }
+            "." => {}
+            ".." => out.truncate(out.rfind('/').unwrap_or(0)),
             _ => {
                 out.push('/');
                 out.push_str(segment);
             }
         }
+    }
+    if path.ends_with("/.") || path.ends_with("/..") {
+        out.push('/');
     }
     out
 }

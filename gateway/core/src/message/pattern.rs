@@ -94,9 +94,14 @@ impl Shape {
     pub fn kinds(code: [u8; 16]) -> impl Iterator<Item = u8> {
         let code = u128::from_be_bytes(code);
         (0..=SEGMENTS_MAX)
-            .map(move |position| (code >> (126 - 2 * position) & 3) as u8)
+            .map(move |position| (code >> kind_shift(position) & 0b11) as u8)
             .take_while(|kind| *kind != 0)
     }
+}
+
+/// Returns the offset of the two bits of a segment in the code of a [`Shape::Template`].
+const fn kind_shift(position: usize) -> usize {
+    2 * (SEGMENTS_MAX - position)
 }
 
 impl PathPattern {
@@ -110,44 +115,43 @@ impl PathPattern {
         path: &str,
         violations: &mut Violations,
     ) -> Option<Self> {
-        let mut normal = |field: &str, text: &str| {
-            let bad =
-                |error: path::BadPath| violations.add(format!("{path}.{field}"), error.to_string());
-            comparable(text, is_raw)
-                .map_err(bad)
-                .ok()
-                .map(|text| CompactString::from(&*text))
-        };
-        match spec {
-            None => Some(Self::Prefix(CompactString::default())),
-            Some(PathMatch::Exact(text)) => normal("exact", text).map(Self::Exact),
-            Some(PathMatch::Prefix(text)) => {
-                let mut prefix = normal("prefix", text)?;
-                if prefix.ends_with('/') {
-                    prefix.pop();
-                }
-                if depth(&prefix) > SEGMENTS_MAX {
-                    let message = format!("has more than {SEGMENTS_MAX} segments");
-                    violations.add(format!("{path}.prefix"), message);
-                    return None;
-                }
-                Some(Self::Prefix(prefix))
-            }
-            Some(PathMatch::Template(text)) => match Template::parse(text, is_raw) {
-                Ok(template) => Some(Self::Template(Box::new(template))),
-                Err(message) => {
-                    violations.add(format!("{path}.template"), message);
-                    None
-                }
-            },
+        let (field, parsed) = match spec {
+            None => return Some(Self::ANY),
+            Some(PathMatch::Exact(text)) => ("exact", Self::parse_exact(text, is_raw)),
+            Some(PathMatch::Prefix(text)) => ("prefix", Self::parse_prefix(text, is_raw)),
+            Some(PathMatch::Template(text)) => ("template", Self::parse_template(text, is_raw)),
             Some(PathMatch::Regex(text)) => {
                 let compiled = matcher::regex(text, &format!("{path}.regex"), violations)?;
-                Some(Self::Regex(Box::new(PathRegex {
-                    compiled,
-                    prefix: regex_prefix(text).into(),
-                })))
+                let prefix = regex_prefix(text).into();
+                return Some(Self::Regex(Box::new(PathRegex { compiled, prefix })));
+            }
+        };
+        match parsed {
+            Ok(pattern) => Some(pattern),
+            Err(message) => {
+                violations.add(format!("{path}.{field}"), message);
+                None
             }
         }
+    }
+
+    fn parse_exact(text: &str, is_raw: bool) -> Result<Self, String> {
+        let normal = comparable(text, is_raw).map_err(|error| error.to_string())?;
+        Ok(Self::Exact(CompactString::from(&*normal)))
+    }
+
+    fn parse_prefix(text: &str, is_raw: bool) -> Result<Self, String> {
+        let normal = comparable(text, is_raw).map_err(|error| error.to_string())?;
+        let prefix = normal.strip_suffix('/').unwrap_or(&normal);
+        if depth(prefix) > SEGMENTS_MAX {
+            return Err(format!("has more than {SEGMENTS_MAX} segments"));
+        }
+        Ok(Self::Prefix(CompactString::from(prefix)))
+    }
+
+    fn parse_template(text: &str, is_raw: bool) -> Result<Self, String> {
+        let template = Template::parse(text, is_raw)?;
+        Ok(Self::Template(Box::new(template)))
     }
 
     /// Returns the shape by which the router finds this pattern.
@@ -228,12 +232,18 @@ impl PathPattern {
                 .filter_map(|variable| Some((Cow::Borrowed(variable.name), variable.find(path)?)))
                 .collect(),
             Self::Regex(regex) => {
-                let names = regex.compiled.capture_names().enumerate().skip(1);
-                let names =
-                    names.map(|(at, name)| name.map_or(Cow::Owned(at.to_string()), Cow::Borrowed));
-                names
-                    .filter_map(|name| Some((name.clone(), self.variable(&name, path)?)))
-                    .collect()
+                let mut variables = Vec::new();
+                // Group 0 is the whole match.
+                for (number, name) in regex.compiled.capture_names().enumerate().skip(1) {
+                    let name = match name {
+                        Some(name) => Cow::Borrowed(name),
+                        None => Cow::Owned(number.to_string()),
+                    };
+                    if let Some(value) = self.variable(&name, path) {
+                        variables.push((name, value));
+                    }
+                }
+                variables
             }
             Self::Exact(_) | Self::Prefix(_) => Vec::new(),
         }
@@ -288,14 +298,15 @@ impl Template {
         }
 
         let mut segments = Vec::with_capacity(parts.len());
-        for (at, part) in parts.iter().enumerate() {
+        for (index, part) in parts.iter().enumerate() {
             segments.push(match part {
                 template::Segment::Variable(_) => Segment::Wildcard,
                 template::Segment::Rest(_) => Segment::Rest,
                 template::Segment::Literal(literal) => {
                     let whole = format!("/{literal}");
                     let normal = comparable(&whole, is_raw).map_err(|error| error.to_string())?;
-                    if normal == "/" && at + 1 < parts.len() || matches!(*literal, "." | "..") {
+                    let is_last = index + 1 == parts.len();
+                    if (normal == "/" && !is_last) || matches!(*literal, "." | "..") {
                         return Err("has empty or dot segments".to_owned());
                     }
                     Segment::Literal(normal[1..].into())
@@ -309,57 +320,54 @@ impl Template {
         })
     }
 
+    /// Returns the code for [`Shape::Template`].
     fn code(&self) -> [u8; 16] {
-        let code = self
-            .segments
-            .iter()
-            .enumerate()
-            .fold(0u128, |code, (position, segment)| {
-                let kind: u128 = match segment {
-                    Segment::Literal(_) => 1,
-                    Segment::Wildcard => 2,
-                    Segment::Rest => 3,
-                };
-                code | kind << (126 - 2 * position)
-            });
+        let mut code = 0_u128;
+        for (position, segment) in self.segments.iter().enumerate() {
+            let kind: u128 = match segment {
+                Segment::Literal(_) => 1,
+                Segment::Wildcard => 2,
+                Segment::Rest => 3,
+            };
+            code |= kind << kind_shift(position);
+        }
         code.to_be_bytes()
     }
 
     fn matches(&self, path: &str) -> bool {
-        let mut have = path.split('/').skip(1);
+        let mut path_segments = path.split('/').skip(1);
         for segment in &self.segments {
-            match (segment, have.next()) {
+            match (segment, path_segments.next()) {
                 (Segment::Literal(want), Some(have)) if **want == *have => {}
                 (Segment::Wildcard, Some(have)) if !have.is_empty() => {}
                 (Segment::Rest, Some(_)) => return true,
                 _ => return false,
             }
         }
-        have.next().is_none()
+        path_segments.next().is_none()
     }
 }
 
 /// Returns the capture of the group with this name or number. The capture is empty if the group did
 /// not participate in the match.
 fn group<'p>(regex: &Regex, name: &str, path: &'p str) -> Option<&'p str> {
-    let named = regex.capture_names().position(|other| other == Some(name));
-    let number = named.or_else(|| {
-        name.parse()
-            .ok()
-            .filter(|number| *number < regex.captures_len())
-    })?;
+    let named = regex.capture_names().position(|group| group == Some(name));
+    let number = named.or_else(|| name.parse().ok())?;
+    if number >= regex.captures_len() {
+        return None;
+    }
 
     // A route with `raw_path` was chosen by the equivalent path, in which the groups can differ.
     let equivalent = path::equivalent(path);
-    let Some(found) = regex.captures(&equivalent)?.get(number) else {
+    let Some(capture) = regex.captures(&equivalent)?.get(number) else {
         return Some("");
     };
     if equivalent.len() == path.len() {
-        return path.get(found.range());
+        return path.get(capture.range());
     }
-    path.get(
-        path::original_position(path, found.start())..path::original_position(path, found.end()),
-    )
+    let start = path::original_position(path, capture.start());
+    let end = path::original_position(path, capture.end());
+    path.get(start..end)
 }
 
 /// Returns a path in the form in which paths of requests are compared.

@@ -27,6 +27,33 @@ enum QueryText {
     Secret(Secret<String>),
 }
 
+impl QueryText {
+    fn compile(
+        spec: &TextOrSecret,
+        scope: &Scope,
+        stored: &Secrets,
+        path: &str,
+        violations: &mut Violations,
+    ) -> Option<Self> {
+        match spec {
+            TextOrSecret::Text(text) => {
+                let scope = secrets::extend_scope(scope, stored);
+                match Template::compile(text, &scope) {
+                    Ok(template) => Some(Self::Template(template)),
+                    Err(problems) => {
+                        violations.add_problems(path, &problems);
+                        None
+                    }
+                }
+            }
+            TextOrSecret::Secret(secret) => {
+                let text = secrets::text(secret, stored, path, violations)?;
+                Some(Self::Secret(Secret(text)))
+            }
+        }
+    }
+}
+
 /// The changes to the query of one request.
 #[derive(Debug, Default)]
 pub struct ChangedQuery {
@@ -49,20 +76,9 @@ impl CompiledQuery {
         for (field, values) in [("set", &spec.set), ("add", &spec.add)] {
             for (name, value) in values {
                 let path = format!("{path}.{field}.{name}");
-                let text = match value {
-                    TextOrSecret::Text(text) => {
-                        Template::compile(text, &secrets::extend_scope(scope, stored))
-                            .map_err(|problems| violations.add_problems(&path, &problems))
-                            .ok()
-                            .map(QueryText::Template)
-                    }
-                    TextOrSecret::Secret(secret) => {
-                        secrets::text(secret, stored, &path, violations)
-                            .map(Secret)
-                            .map(QueryText::Secret)
-                    }
-                };
-                added.extend(text.map(|text| (name.clone(), text)));
+                if let Some(text) = QueryText::compile(value, scope, stored, &path, violations) {
+                    added.push((name.clone(), text));
+                }
             }
         }
         let removed = spec.remove.iter().chain(spec.set.keys()).cloned().collect();
@@ -84,11 +100,10 @@ impl CompiledQuery {
 
     /// Returns the names of the parameters whose values are secrets.
     pub(super) fn secret_names(&self) -> impl Iterator<Item = &str> {
-        let with_secrets = self
-            .added
+        self.added
             .iter()
-            .filter(|(_, text)| matches!(text, QueryText::Secret(_)));
-        with_secrets.map(|(name, _)| name.as_str())
+            .filter(|(_, text)| matches!(text, QueryText::Secret(_)))
+            .map(|(name, _)| name.as_str())
     }
 
     /// Returns changes that only remove: every parameter that would be removed or set is dropped.
@@ -139,6 +154,7 @@ impl ChangedQuery {
         if self.removed.is_empty() && self.added.is_empty() {
             return None;
         }
+
         let is_removed = |sent: &str| {
             self.removed
                 .iter()

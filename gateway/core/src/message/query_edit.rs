@@ -12,26 +12,26 @@ pub const PARAMETERS_READ_MIN: usize = 100;
 
 /// Returns the decoded name of a pair such as `a=1`.
 pub fn name(pair: &str) -> Cow<'_, str> {
-    into_text(percent::decode_form(
-        pair.split('=').next().unwrap_or_default(),
-    ))
+    let encoded = pair.split('=').next().unwrap_or_default();
+    into_text(percent::decode_form(encoded))
 }
 
 /// Returns the pairs of a query, without those for whose decoded name `is_removed` is true. Some
 /// targets also split at `;`, so a `;` that would expose such a name is encoded as `%3B`.
 pub fn without(query: &str, is_removed: impl Fn(&str) -> bool) -> Vec<Cow<'_, str>> {
-    let kept = query
-        .split('&')
-        .filter(|pair| !pair.is_empty() && !is_removed(&name(pair)));
-    kept.map(|pair| {
+    let mut kept = Vec::new();
+    for pair in query.split('&') {
+        if pair.is_empty() || is_removed(&name(pair)) {
+            continue;
+        }
         let hides_name = pair.contains(';') && pair.split(';').any(|part| is_removed(&name(part)));
         if hides_name {
-            Cow::Owned(pair.replace(';', "%3B"))
+            kept.push(Cow::Owned(pair.replace(';', "%3B")));
         } else {
-            Cow::Borrowed(pair)
+            kept.push(Cow::Borrowed(pair));
         }
-    })
-    .collect()
+    }
+    kept
 }
 
 #[cfg(test)]

@@ -82,11 +82,8 @@ impl Ambiguous {
 
     /// Returns the 400 response for the request.
     pub fn refusal(&self) -> Refusal {
-        let detail = format!("The request is not safe to forward: {self}.").into();
-        Refusal {
-            detail,
-            ..Refusal::new(Code::Invalid, Reason::Invalid, "")
-        }
+        let detail = format!("The request is not safe to forward: {self}.");
+        Refusal::new(Code::Invalid, Reason::Invalid, detail)
     }
 }
 
@@ -151,13 +148,13 @@ impl Reading {
     /// If the request has too many readings to check them all.
     pub fn advance(&mut self) -> Result<bool, Ambiguous> {
         let count = self.count();
-        if count > READINGS_MAX {
-            let choices = self.choices.get_mut().iter();
-            let widest = choices.max_by_key(|choice| choice.values.len());
-            return widest.map_or(Ok(false), |choice| {
-                Err(Ambiguous::new(choice.part, &choice.name))
-            });
+        let choices = self.choices.get_mut();
+        if count > READINGS_MAX
+            && let Some(widest) = choices.iter().max_by_key(|choice| choice.values.len())
+        {
+            return Err(Ambiguous::new(widest.part, &widest.name));
         }
+
         self.number += 1;
         Ok(self.number < count)
     }
@@ -222,12 +219,13 @@ impl Reading {
     }
 
     fn record_header(&self, name: &str) {
-        if let Some(recorded) = &self.headers
-            && !recorded.borrow().iter().any(|known| known.as_str() == name)
-        {
-            recorded
-                .borrow_mut()
-                .extend(HeaderName::from_bytes(name.as_bytes()).ok());
+        let Some(recorded) = &self.headers else {
+            return;
+        };
+        let mut recorded = recorded.borrow_mut();
+        let is_recorded = recorded.iter().any(|header| header.as_str() == name);
+        if !is_recorded && let Ok(name) = HeaderName::from_bytes(name.as_bytes()) {
+            recorded.push(name);
         }
     }
 
@@ -242,9 +240,8 @@ impl Reading {
         let mut rest = self.number;
         for choice in choices.iter() {
             if choice.part == part && *choice.name == *name {
-                return choice.values[rest % choice.values.len()]
-                    .clone()
-                    .map(Cow::Owned);
+                let value = &choice.values[rest % choice.values.len()];
+                return value.clone().map(Cow::Owned);
             }
             rest /= choice.values.len();
         }
@@ -266,7 +263,7 @@ impl Reading {
     }
 }
 
-/// Converts bytes to text, and replaces those that are not UTF-8.
+/// Converts bytes to text, and replaces invalid UTF-8.
 pub(super) fn into_text(bytes: Cow<'_, [u8]>) -> Cow<'_, str> {
     match bytes {
         Cow::Borrowed(bytes) => String::from_utf8_lossy(bytes),

@@ -28,31 +28,30 @@ impl CompiledRewrite {
         violations: &mut Violations,
     ) -> Option<Self> {
         let (field, text) = match spec {
-            PathRewrite::Full(text) => ("full", text),
-            PathRewrite::Prefix(text) => ("prefix", text),
-        };
-
-        // An empty prefix removes the matched one, like `/` (Gateway API, ReplacePrefixMatch).
-        let text = if text.is_empty() && field == "prefix" {
-            "/"
-        } else {
-            text
+            PathRewrite::Full(text) => ("full", text.as_str()),
+            // An empty prefix removes the matched one, like `/` (Gateway API, ReplacePrefixMatch).
+            PathRewrite::Prefix(text) if text.is_empty() => ("prefix", "/"),
+            PathRewrite::Prefix(text) => ("prefix", text.as_str()),
         };
         let checked = if is_raw {
             RawPath::read(text).map(|_| text.into())
         } else {
             path::normalise(text)
         };
-        match checked {
-            Ok(normal) if field == "full" => Some(Self::Full((&*normal).into())),
-            Ok(normal) => Some(Self::Prefix(
-                normal.strip_suffix('/').unwrap_or(&normal).into(),
-            )),
+        let normal = match checked {
+            Ok(normal) => normal,
             Err(error) => {
                 violations.add(format!("{path}.{field}"), error.to_string());
-                None
+                return None;
             }
-        }
+        };
+
+        Some(match spec {
+            PathRewrite::Full(_) => Self::Full((&*normal).into()),
+            PathRewrite::Prefix(_) => {
+                Self::Prefix(normal.strip_suffix('/').unwrap_or(&normal).into())
+            }
+        })
     }
 
     /// Returns the new prefix, without a trailing slash.
@@ -70,15 +69,12 @@ impl CompiledRewrite {
         match self {
             Self::Full(full) => Cow::Borrowed(full),
             Self::Prefix(prefix) => {
-                let rest = matched.map_or(path, |matched| {
-                    path.strip_prefix(matched)
-                        .unwrap_or_else(|| strip_matched_segments(path, matched))
-                });
-                match (prefix.is_empty(), rest.is_empty()) {
-                    (true, true) => Cow::Borrowed("/"),
-                    (true, false) => Cow::Borrowed(rest),
-                    (false, true) => Cow::Borrowed(prefix),
-                    (false, false) => Cow::Owned(format!("{prefix}{rest}")),
+                let rest = matched.map_or(path, |matched| strip_matched_segments(path, matched));
+                match (&**prefix, rest) {
+                    ("", "") => Cow::Borrowed("/"),
+                    ("", rest) => Cow::Borrowed(rest),
+                    (prefix, "") => Cow::Borrowed(prefix),
+                    (prefix, rest) => Cow::Owned(format!("{prefix}{rest}")),
                 }
             }
         }
@@ -88,13 +84,14 @@ impl CompiledRewrite {
 /// Returns the path without as many leading segments as `matched` has. Segments are counted,
 /// because a raw path can encode them differently.
 fn strip_matched_segments<'p>(path: &'p str, matched: &str) -> &'p str {
-    let mut slashes = path
-        .bytes()
-        .enumerate()
-        .filter(|(_, byte)| *byte == b'/')
-        .map(|(at, _)| at);
-    let count = matched.bytes().filter(|byte| *byte == b'/').count();
-    slashes.nth(count).map_or("", |at| &path[at..])
+    if let Some(rest) = path.strip_prefix(matched) {
+        return rest;
+    }
+    let segments = matched.matches('/').count();
+    match path.match_indices('/').nth(segments) {
+        Some((offset, _)) => &path[offset..],
+        None => "",
+    }
 }
 
 /// The parts of a request that its redirect depends on.
@@ -154,7 +151,6 @@ impl CompiledRedirect {
         violations: &mut Violations,
     ) -> Option<Self> {
         let before = violations.len();
-        let scheme = spec.scheme.map(Scheme::as_str);
         if let Some(host) = &spec.host
             && (host.contains(':') || host.parse::<http::uri::Authority>().is_err())
         {
@@ -164,19 +160,20 @@ impl CompiledRedirect {
             );
         }
 
-        let rewrite = spec
-            .path
-            .as_ref()
-            .filter(|to| Self::is_fixed(to))
-            .and_then(|to| {
-                CompiledRewrite::compile(to, is_raw, &format!("{path}.path"), violations)
-            });
-        let status = StatusCode::from_u16(spec.status).ok()?;
-        let host = spec.host.as_deref().map(Box::from);
-        (violations.len() == before).then_some(Self {
-            status,
-            scheme,
-            host,
+        let rewrite = match &spec.path {
+            Some(rewrite) if Self::is_fixed(rewrite) => {
+                CompiledRewrite::compile(rewrite, is_raw, &format!("{path}.path"), violations)
+            }
+            _ => None,
+        };
+        if violations.len() > before {
+            return None;
+        }
+
+        Some(Self {
+            status: StatusCode::from_u16(spec.status).ok()?,
+            scheme: spec.scheme.map(Scheme::as_str),
+            host: spec.host.as_deref().map(Box::from),
             port: spec.port,
             path: rewrite,
         })
@@ -196,37 +193,32 @@ impl CompiledRedirect {
     /// Returns the value of `Location`. `matched` is the matched prefix. The default port of the
     /// scheme is omitted.
     pub fn location(&self, request: &RedirectedRequest<'_>, matched: Option<&str>) -> String {
-        let RedirectedRequest {
-            scheme,
-            authority,
-            path,
-            query,
-            ..
-        } = *request;
-        let (host, port) = match authority.rsplit_once(':') {
+        let (request_host, request_port) = match request.authority.rsplit_once(':') {
             Some((host, port)) if !port.contains(']') => (host, port.parse::<u16>().ok()),
-            _ => (authority, None),
+            _ => (request.authority, None),
         };
 
+        let scheme = self.scheme.unwrap_or(request.scheme);
+        let host = self.host.as_deref().unwrap_or(request_host);
         // If the redirect sets a scheme, the port of the request is dropped (Gateway API,
         // HTTPRequestRedirectFilter).
-        let port = self
-            .port
-            .or(if self.scheme.is_some() { None } else { port });
-        let scheme = self.scheme.unwrap_or(scheme);
-        let host = self.host.as_deref().unwrap_or(host);
-        let path = self
-            .path
-            .as_ref()
-            .map_or(Cow::Borrowed(path), |rewrite| rewrite.apply(path, matched));
+        let port = match self.scheme {
+            Some(_) => self.port,
+            None => self.port.or(request_port),
+        };
+        let path = match &self.path {
+            Some(rewrite) => rewrite.apply(request.path, matched),
+            None => Cow::Borrowed(request.path),
+        };
+
         let mut location = format!("{scheme}://{host}");
-        if let Some(port) =
-            port.filter(|port| !matches!((scheme, port), ("http", 80) | ("https", 443)))
+        if let Some(port) = port
+            && !matches!((scheme, port), ("http", 80) | ("https", 443))
         {
             location.push_str(&format!(":{port}"));
         }
         location.push_str(&path);
-        if let Some(query) = query {
+        if let Some(query) = request.query {
             location.push('?');
             location.push_str(query);
         }

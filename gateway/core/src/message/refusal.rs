@@ -85,9 +85,8 @@ impl Refusal {
             model::size::format(bytes_max)
         );
         Self {
-            detail: detail.into(),
             form: Some(Box::new(form)),
-            ..Self::new(Code::Invalid, Reason::BodyTooLarge, "")
+            ..Self::new(Code::Invalid, Reason::BodyTooLarge, detail)
         }
     }
 

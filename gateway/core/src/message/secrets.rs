@@ -41,11 +41,8 @@ pub fn text(
     path: &str,
     violations: &mut Violations,
 ) -> Option<String> {
-    let text = [
-        spec.prefix.as_str(),
-        secrets.get(&spec.secret)?.spec.value.0.as_str(),
-    ]
-    .concat();
+    let value = &secrets.get(&spec.secret)?.spec.value.0;
+    let text = [spec.prefix.as_str(), value.as_str()].concat();
     if text.len() > BYTES_MAX {
         let message = format!(
             "the secret {} is too long: a request can carry at most 16 KiB",
@@ -67,17 +64,18 @@ pub fn header_value(
     let text = text(spec, secrets, path, violations)?;
     // RFC 9110, section 5.5.
     let is_trimmed = text.trim_matches([' ', '\t']).len() == text.len();
-    let Some(mut value) = HeaderValue::from_str(&text).ok().filter(|_| is_trimmed) else {
-        let message = format!(
-            "the secret {} can't be sent in a header: with its prefix, it must have no line \
-             breaks, no other control characters, and no spaces at its ends",
-            spec.secret
-        );
-        violations.add(path.to_owned(), message);
-        return None;
-    };
-    value.set_sensitive(true);
-    Some(value)
+    if is_trimmed && let Ok(mut value) = HeaderValue::from_str(&text) {
+        value.set_sensitive(true);
+        return Some(value);
+    }
+
+    let message = format!(
+        "the secret {} can't be sent in a header: with its prefix, it must have no line breaks, \
+         no other control characters, and no spaces at its ends",
+        spec.secret
+    );
+    violations.add(path.to_owned(), message);
+    None
 }
 
 /// Returns the value of a header whose text has no expressions.
@@ -151,7 +149,7 @@ impl AddedSecrets {
         self.headers.is_empty() && self.parameters.is_empty()
     }
 
-    /// Returns the headers of the request without those that have secrets.
+    /// Returns the headers of the request that have no secrets.
     pub fn visible_headers<'h>(&self, headers: &'h HeaderMap) -> Cow<'h, HeaderMap> {
         let mut visible = Cow::Borrowed(headers);
         for name in &self.headers {
@@ -175,12 +173,12 @@ impl AddedSecrets {
             copy.headers_mut().remove(name);
         }
         if !self.parameters.is_empty() {
-            let target = self.without_parameters(
-                copy.uri()
-                    .path_and_query()
-                    .map_or("/", |target| target.as_str()),
-            );
-            *copy.uri_mut() = Uri::try_from(target).unwrap_or_default();
+            let target = copy
+                .uri()
+                .path_and_query()
+                .map_or("/", |target| target.as_str());
+            let visible = self.without_parameters(target);
+            *copy.uri_mut() = Uri::try_from(visible).unwrap_or_default();
         }
     }
 
@@ -196,10 +194,11 @@ impl AddedSecrets {
         if self.parameters.is_empty() {
             return;
         }
-        for (_, value) in response
-            .iter_mut()
-            .filter(|(name, _)| WITH_URLS.contains(name))
-        {
+
+        for (name, value) in response {
+            if !WITH_URLS.contains(name) {
+                continue;
+            }
             let text = String::from_utf8_lossy(value.as_bytes());
             let kept: String = text
                 .split_inclusive(['>', '#'])

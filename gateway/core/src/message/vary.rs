@@ -3,7 +3,7 @@
 
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 
-use crate::message::header_map::AppendLine;
+use crate::message::{header_map::AppendLine, headers::list_elements};
 
 /// True if `Vary` lists this request header, or is `*`.
 pub fn contains(response: &HeaderMap, name: &HeaderName) -> bool {
@@ -18,9 +18,7 @@ pub fn is_wildcard(response: &HeaderMap) -> bool {
 
 fn tokens(response: &HeaderMap) -> impl Iterator<Item = &[u8]> {
     let lines = response.get_all(header::VARY).into_iter();
-    lines
-        .flat_map(|line| line.as_bytes().split(|byte| *byte == b','))
-        .map(<[u8]>::trim_ascii)
+    lines.flat_map(list_elements)
 }
 
 /// Adds a request header to `Vary`, unless it is already there.

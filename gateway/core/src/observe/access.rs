@@ -29,8 +29,6 @@ pub use steps::{StepLine, StepTrace};
 pub use tcp::TcpLine;
 pub use writer::{LogFile, start};
 
-use super::record::Details;
-
 /// A worker sends its buffer to the writer at each tick, or when it has this many bytes.
 const BUFFER_BYTES: usize = 64 * 1024;
 /// Extra capacity for the line that fills a buffer. Most lines are much shorter.
@@ -61,6 +59,7 @@ pub enum Destination {
 pub struct Log {
     json: bool,
     buffer: RefCell<Vec<u8>>,
+    /// The number of lines in `buffer`.
     count: Cell<u64>,
     writer: LogWriter,
 }
@@ -78,27 +77,28 @@ impl Log {
 
     /// Writes the line of a finished request, unless it belongs only to sinks and taps.
     pub fn write(&self, line: &Line<'_>) {
-        let Details {
-            is_logged,
-            condition,
-            ..
-        } = line.details;
-        if *is_logged
-            && condition
-                .as_ref()
-                .is_none_or(|condition| condition.takes(line))
-        {
-            self.put(|buffer| match self.json {
-                true => line.write_json(Fields::ACCESS_LOG, &[], usize::MAX, buffer),
-                false => line.write_text(buffer),
-            });
+        if !line.details.is_logged {
+            return;
         }
+        if let Some(condition) = &line.details.condition
+            && !condition.takes(line)
+        {
+            return;
+        }
+
+        self.append(|buffer| {
+            if self.json {
+                line.write_json(Fields::ACCESS_LOG, &[], usize::MAX, buffer);
+            } else {
+                line.write_text(buffer);
+            }
+        });
     }
 
     /// Writes the line of a finished connection of a TCP route.
     pub fn write_tcp(&self, line: &TcpLine<'_>) {
         let now = Timestamp::now();
-        self.put(|buffer| {
+        self.append(|buffer| {
             if self.json {
                 line.json(now, buffer)
             } else {
@@ -107,17 +107,19 @@ impl Log {
         });
     }
 
-    fn put(&self, line: impl FnOnce(&mut Vec<u8>)) {
+    /// Appends a line to the buffer, and flushes the buffer if it is full.
+    fn append(&self, write_line: impl FnOnce(&mut Vec<u8>)) {
         let mut buffer = self.buffer.borrow_mut();
         if buffer.capacity() == 0 {
             buffer.reserve(BUFFER_BYTES + LINE_BYTES);
         }
-        line(&mut buffer);
+        write_line(&mut buffer);
         buffer.push(b'\n');
         self.count.set(self.count.get() + 1);
-        let full = buffer.len() >= BUFFER_BYTES;
+
+        let is_full = buffer.len() >= BUFFER_BYTES;
         drop(buffer);
-        if full {
+        if is_full {
             self.flush();
         }
     }

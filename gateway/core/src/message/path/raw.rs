@@ -7,7 +7,8 @@
 use std::borrow::Cow;
 
 use super::{
-    BadPath, decode_hex, is_forbidden, is_overlong, is_unreserved, merge_slashes, push_escape,
+    BadPath, ESCAPE_BYTES, decode_hex, has_overlong, is_forbidden, is_unreserved, merge_slashes,
+    push_escape,
 };
 
 /// The maximum number of readings of a path. Each one costs a look-up of its route.
@@ -51,8 +52,8 @@ impl RawPath {
         let equivalent = equivalent(path)?;
         let mut readings = vec![equivalent.clone()];
         for step in STEPS {
-            for at in 0..readings.len() {
-                let reading = step(&readings[at]);
+            for index in 0..readings.len() {
+                let reading = step(&readings[index]);
                 if !readings.contains(&reading) {
                     readings.push(reading);
                 }
@@ -85,13 +86,16 @@ pub fn has_readings(path: &str) -> bool {
 
 /// Returns the path with all transformations applied, which is the same for all its spellings.
 pub fn plainest(path: &str) -> Cow<'_, str> {
-    match has_readings(path).then(|| equivalent(path)) {
-        Some(Ok(equivalent)) => STEPS
-            .iter()
-            .fold(equivalent, |path, step| step(&path))
-            .into(),
-        _ => path.into(),
+    if !has_readings(path) {
+        return path.into();
     }
+    let Ok(mut plain) = equivalent(path) else {
+        return path.into();
+    };
+    for step in STEPS {
+        plain = step(&plain);
+    }
+    plain.into()
 }
 
 /// Returns an equivalent path for comparisons (RFC 3986, sections 6.2.2.1 and 6.2.2.2): unreserved
@@ -100,6 +104,7 @@ pub(super) fn equivalent(path: &str) -> Result<String, BadPath> {
     if !path.starts_with('/') {
         return Err(BadPath::Relative);
     }
+
     let mut equivalent = String::with_capacity(path.len());
     let mut rest = path.as_bytes();
     while let Some((&byte, tail)) = rest.split_first() {
@@ -117,7 +122,7 @@ pub(super) fn equivalent(path: &str) -> Result<String, BadPath> {
         }
     }
 
-    if equivalent.as_bytes().windows(6).any(is_overlong) {
+    if has_overlong(&equivalent) {
         return Err(BadPath::Overlong);
     }
     Ok(equivalent)
@@ -125,10 +130,15 @@ pub(super) fn equivalent(path: &str) -> Result<String, BadPath> {
 
 /// Converts a position in the equivalent form of a path to the position in the path itself.
 pub fn original_position(path: &str, position: usize) -> usize {
-    (0..position).fold(0, |at, _| match path.as_bytes().get(at..) {
-        Some([b'%', rest @ ..]) if leading_hex(rest).is_some_and(is_unreserved) => at + 3,
-        _ => at + 1,
-    })
+    let mut offset = 0;
+    for _ in 0..position {
+        offset += match path.as_bytes().get(offset..) {
+            // The equivalent form has one byte for this escape.
+            Some([b'%', rest @ ..]) if leading_hex(rest).is_some_and(is_unreserved) => ESCAPE_BYTES,
+            _ => 1,
+        };
+    }
+    offset
 }
 
 /// True if the path has a character that targets read alike with and without an escape, such as
@@ -152,17 +162,19 @@ pub(super) const fn is_sign(byte: u8) -> bool {
 
 /// Returns a path with escapes for its brackets and similar characters, or `None` if it has none.
 pub fn encode_signs(path: &str) -> Option<String> {
-    path.bytes().any(is_sign).then(|| {
-        let mut encoded = String::with_capacity(path.len() + 16);
-        for byte in path.bytes() {
-            if is_sign(byte) {
-                push_escape(&mut encoded, byte)
-            } else {
-                encoded.push(char::from(byte))
-            }
+    if !path.bytes().any(is_sign) {
+        return None;
+    }
+
+    let mut encoded = String::with_capacity(path.len() + 16);
+    for byte in path.bytes() {
+        if is_sign(byte) {
+            push_escape(&mut encoded, byte);
+        } else {
+            encoded.push(char::from(byte));
         }
-        encoded
-    })
+    }
+    Some(encoded)
 }
 
 /// Parses the first two bytes as hexadecimal digits.

@@ -55,15 +55,9 @@ impl PathPattern {
     /// Returns whether none, some or all of `paths` match. They have the form of
     /// [`Address::paths`].
     pub fn coverage(&self, paths: &str) -> Coverage {
-        let literals = |text: &str| -> Vec<Segment> {
-            text.split('/')
-                .skip(1)
-                .map(|text| Segment::Literal(text.into()))
-                .collect()
-        };
         match self {
-            Self::Exact(text) => compare(&literals(text), false, paths),
-            Self::Prefix(text) => compare(&literals(text), true, paths),
+            Self::Exact(text) => compare(&literal_segments(text), false, paths),
+            Self::Prefix(text) => compare(&literal_segments(text), true, paths),
             Self::Template(template) => compare(&template.segments, false, paths),
             // An expression that accepts `*` as a segment is taken to accept any segment.
             Self::Regex(regex) if regex.compiled.is_match(paths) => Coverage::All,
@@ -71,6 +65,13 @@ impl PathPattern {
             Self::Regex(_) => Coverage::None,
         }
     }
+}
+
+fn literal_segments(path: &str) -> Vec<Segment> {
+    path.split('/')
+        .skip(1)
+        .map(|text| Segment::Literal(text.into()))
+        .collect()
 }
 
 /// True if `paths` have a wildcard, and the text before it does not contradict `prefix`.
@@ -86,6 +87,7 @@ fn may_begin_with(paths: &str, prefix: &str) -> bool {
         .all(|(have, want)| have.eq_ignore_ascii_case(&want))
 }
 
+/// Compares `paths` with a pattern, segment by segment. A prefix also covers longer paths.
 fn compare(pattern: &[Segment], is_prefix: bool, paths: &str) -> Coverage {
     let mut segments = paths.split('/').skip(1);
     let mut coverage = Coverage::All;

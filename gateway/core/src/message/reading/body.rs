@@ -31,14 +31,19 @@ pub fn has_one_format(headers: &HeaderMap, body: &[u8]) -> bool {
     let Some(first) = values.next() else {
         return !body.contains(&b'&') && !body.contains(&b';');
     };
-    let (Ok(value), None) = (first.to_str().map(str::to_ascii_lowercase), values.next()) else {
+    if values.next().is_some() {
+        return false;
+    }
+    let Ok(value) = first.to_str().map(str::to_ascii_lowercase) else {
         return false;
     };
 
     let essence = media_type::lowercase_essence(&value);
     let mut named = FORMATS.into_iter().filter(|format| value.contains(format));
-    let is_one_type =
-        named.next().is_none_or(|format| essence.contains(format)) && named.next().is_none();
+    let is_one_type = match named.next() {
+        Some(format) => essence.contains(format) && named.next().is_none(),
+        None => true,
+    };
 
     // Servers take the first or the last item of a list, and some decode `charset*` (RFC 2231).
     let is_plain = !value.contains([',', '*']) && value.matches("charset").count() <= 1;
@@ -50,16 +55,20 @@ pub fn has_one_format(headers: &HeaderMap, body: &[u8]) -> bool {
 
 /// True if no target parses a request body in another format than JSON. `body` is not decoded.
 pub fn is_json_only(headers: &HeaderMap, body: &[u8]) -> bool {
-    let value = headers
+    if !has_one_format(headers, body) {
+        return false;
+    }
+    let content_type = headers
         .get(header::CONTENT_TYPE)
         .and_then(|value| value.to_str().ok());
-    let is_neutral = |value: &str| {
-        NEUTRAL_TYPES
-            .iter()
-            .any(|kind| value.to_ascii_lowercase().starts_with(kind))
-    };
-    has_one_format(headers, body)
-        && (ContentKind::from_headers(headers) == ContentKind::Json || value.is_none_or(is_neutral))
+    ContentKind::from_headers(headers) == ContentKind::Json || content_type.is_none_or(is_neutral)
+}
+
+fn is_neutral(content_type: &str) -> bool {
+    let content_type = content_type.to_ascii_lowercase();
+    NEUTRAL_TYPES
+        .iter()
+        .any(|prefix| content_type.starts_with(prefix))
 }
 
 #[cfg(test)]

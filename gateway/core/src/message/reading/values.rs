@@ -52,8 +52,7 @@ impl<'r> Values<'r> {
 
     /// Returns the values, beginning with the value of the first reading.
     pub fn iter(&self) -> impl Iterator<Item = Option<&[u8]>> {
-        [&self.first]
-            .into_iter()
+        std::iter::once(&self.first)
             .chain(&self.others)
             .map(|value| value.as_deref())
     }
@@ -63,29 +62,29 @@ impl<'r> Values<'r> {
         self.first
     }
 
+    /// Adds a value, unless it is a duplicate or the list is full.
     fn add(&mut self, value: Option<Cow<'r, [u8]>>) {
-        if self.len() <= READINGS_MAX && !self.iter().any(|known| known == value.as_deref()) {
+        if self.len() <= READINGS_MAX && !self.iter().any(|existing| existing == value.as_deref()) {
             self.others.push(value);
         }
+    }
+
+    fn add_text(&mut self, text: String) {
+        self.add(Some(text.into_bytes().into()));
     }
 
     /// Adds the strings that targets decode from invalid UTF-8: with replacement characters, or as
     /// Latin-1.
     fn with_lossy_decodings(mut self) -> Self {
-        let broken = self
-            .iter()
-            .flatten()
-            .filter(|bytes| str::from_utf8(bytes).is_err());
-        let repairs: Vec<[String; 2]> = broken
-            .map(|bytes| {
-                [
-                    String::from_utf8_lossy(bytes).into(),
-                    bytes.iter().copied().map(char::from).collect(),
-                ]
-            })
-            .collect();
-        for text in repairs.into_iter().flatten() {
-            self.add(Some(text.into_bytes().into()));
+        let mut decodings: Vec<String> = Vec::new();
+        for bytes in self.iter().flatten() {
+            if str::from_utf8(bytes).is_err() {
+                decodings.push(String::from_utf8_lossy(bytes).into());
+                decodings.push(bytes.iter().copied().map(char::from).collect());
+            }
+        }
+        for text in decodings {
+            self.add_text(text);
         }
         self
     }
@@ -96,74 +95,81 @@ pub fn is_method_override(name: &HeaderName) -> bool {
     name.as_str().starts_with('x')
         && METHOD_OVERRIDES
             .iter()
-            .any(|known| is_same_for_some(name, known))
+            .any(|header| is_same_for_some(name, header))
 }
 
 /// Returns the method that was `sent`, and its overrides in upper case.
 pub fn methods<'r>(sent: &'r str, query: Option<&str>, headers: &HeaderMap) -> Values<'r> {
     let mut values = Values::new(Some(sent.as_bytes().into()));
-    let mut add = |list: &[u8]| {
-        for method in String::from_utf8_lossy(list)
-            .split(',')
-            .map(str::trim)
-            .filter(|text| !text.is_empty())
-        {
-            let method = method.to_uppercase();
-            if method == "HEAD" && sent != "HEAD" {
-                // The target runs its GET handler, and may also send the body.
-                values.add(Some("GET".as_bytes().into()));
-            }
-            values.add(Some(method.into_bytes().into()));
-        }
-    };
     for (name, value) in headers {
         if is_method_override(name) {
-            add(value.as_bytes());
+            add_overrides(&mut values, value.as_bytes(), sent);
         }
     }
     if query.is_some() {
-        parameter(query, METHOD_PARAMETER)
-            .iter()
-            .flatten()
-            .for_each(add);
+        for list in parameter(query, METHOD_PARAMETER).iter().flatten() {
+            add_overrides(&mut values, list, sent);
+        }
     }
     values
+}
+
+/// Adds the methods in a comma-separated list, which override the method that was `sent`.
+fn add_overrides(values: &mut Values<'_>, list: &[u8], sent: &str) {
+    let list = String::from_utf8_lossy(list);
+    for method in list.split(',').map(str::trim) {
+        if method.is_empty() {
+            continue;
+        }
+        let method = method.to_uppercase();
+        if method == "HEAD" && sent != "HEAD" {
+            // The target runs its GET handler, and may also send the body.
+            values.add(Some("GET".as_bytes().into()));
+        }
+        values.add_text(method);
+    }
 }
 
 /// Returns the path, and the other paths as which a target could interpret it. `named` are the path
 /// parts with which a decision compares it.
 pub(super) fn path<'r>(path: &'r str, named: &[&str]) -> Values<'r> {
     let mut values = Values::new(Some(path.as_bytes().into()));
-    let mut add = |other: String| values.add(Some(other.into_bytes().into()));
-    respell_named_parts(path, named)
-        .into_iter()
-        .for_each(&mut add);
+    if let Some(respelled) = respell_named_parts(path, named) {
+        values.add_text(respelled);
+    }
     if !path::has_readings(path) {
         return values;
     }
 
-    // A configured `/group%2Fproject` means exactly this spelling, so it is not decoded.
-    let kept = named
-        .iter()
-        .filter(|text| text.contains('/') && text.contains(['%', ';']));
-    let mask = |text: &str| text.replace('%', PERCENT_MASK).replace(';', SEMICOLON_MASK);
-    let masked = kept.fold(path.to_owned(), |path, text| {
-        path.replace(*text, &mask(text))
-    });
-
+    let masked = mask_named_parts(path, named);
     // The router has refused the paths whose readings can't be listed.
-    if let Ok(raw) = RawPath::read(&masked).or_else(|_| RawPath::read(path)) {
-        for other in raw.readings() {
-            let other = other
-                .replace(PERCENT_MASK, "%")
-                .replace(SEMICOLON_MASK, ";");
-            respell_named_parts(&other, named)
-                .into_iter()
-                .chain([other])
-                .for_each(&mut add);
+    let Ok(raw) = RawPath::read(&masked).or_else(|_| RawPath::read(path)) else {
+        return values;
+    };
+    for reading in raw.readings().map(unmask) {
+        if let Some(respelled) = respell_named_parts(&reading, named) {
+            values.add_text(respelled);
         }
+        values.add_text(reading);
     }
     values
+}
+
+/// Hides `%` and `;` in the `named` parts of a path. A configured `/group%2Fproject` means exactly
+/// this spelling, so it must not be decoded.
+fn mask_named_parts(path: &str, named: &[&str]) -> String {
+    let mut masked = path.to_owned();
+    for part in named {
+        if part.contains('/') && part.contains(['%', ';']) {
+            let masked_part = part.replace('%', PERCENT_MASK).replace(';', SEMICOLON_MASK);
+            masked = masked.replace(*part, &masked_part);
+        }
+    }
+    masked
+}
+
+fn unmask(path: &str) -> String {
+    path.replace(PERCENT_MASK, "%").replace(SEMICOLON_MASK, ";")
 }
 
 /// Returns the path as seen by a target that ignores case and a trailing slash, if it differs. Only
@@ -172,20 +178,20 @@ fn respell_named_parts(path: &str, named: &[&str]) -> Option<String> {
     if !path::is_loose(path) && !named.iter().any(|text| path::is_loose(text)) {
         return None;
     }
+
     let lower = path.to_ascii_lowercase();
-    let mut other = path.to_owned();
+    let mut respelled = path.to_owned();
     for text in named {
-        for (at, found) in lower.match_indices(text.to_ascii_lowercase().as_str()) {
-            other.replace_range(at..at + found.len(), text);
+        for (start, matched) in lower.match_indices(text.to_ascii_lowercase().as_str()) {
+            respelled.replace_range(start..start + matched.len(), text);
         }
     }
-    if other
-        .strip_suffix('/')
-        .is_some_and(|rest| named.iter().any(|text| rest.ends_with(*text)))
+    if let Some(rest) = respelled.strip_suffix('/')
+        && named.iter().any(|text| rest.ends_with(*text))
     {
-        other.pop();
+        respelled.pop();
     }
-    (other != path).then_some(other)
+    (respelled != path).then_some(respelled)
 }
 
 /// Returns the decoded values of a path variable: unchanged, without `;` parameters, and decoded
@@ -193,15 +199,21 @@ fn respell_named_parts(path: &str, named: &[&str]) -> Option<String> {
 pub(super) fn variable(encoded: &str) -> Values<'_> {
     let mut values = Values::new(Some(path::decode_segment(encoded)));
     let plain = path::without_parameters(encoded);
-    for text in [Some(encoded), plain.as_deref()].into_iter().flatten() {
-        if plain.is_some() || text.contains("%25") {
-            let once = path::decode_segment(text).into_owned();
-            let twice = path::decode_segment(&String::from_utf8_lossy(&once)).into_owned();
-            values.add(Some(once.into()));
-            values.add(Some(twice.into()));
-        }
+    if plain.is_some() || encoded.contains("%25") {
+        add_decodings(&mut values, encoded);
+    }
+    if let Some(plain) = &plain {
+        add_decodings(&mut values, plain);
     }
     values.with_lossy_decodings()
+}
+
+/// Adds a part of a path, decoded once and decoded twice.
+fn add_decodings(values: &mut Values<'_>, encoded: &str) {
+    let once = path::decode_segment(encoded).into_owned();
+    let twice = path::decode_segment(&String::from_utf8_lossy(&once)).into_owned();
+    values.add(Some(once.into()));
+    values.add(Some(twice.into()));
 }
 
 /// Returns the values of a header: its lines as one list (RFC 9110, section 5.3), and each line
@@ -210,41 +222,46 @@ pub(super) fn variable(encoded: &str) -> Values<'_> {
 /// `Host` has its normal form, because targets ignore its case, its port and a final dot.
 pub fn header<'r>(headers: &'r HeaderMap, name: &str) -> Values<'r> {
     if name == "host"
-        && let Some(host) = headers
-            .get(name)
-            .and_then(|value| host::canonical(value.to_str().ok()?))
+        && let Some(value) = headers.get(name)
+        && let Ok(authority) = value.to_str()
+        && let Some(host) = host::canonical(authority)
     {
         return Values::new(Some(host.into_owned().into_bytes().into()));
     }
 
     let mut exact = SmallVec::<[&[u8]; 2]>::new();
     let mut all = SmallVec::<[&[u8]; 2]>::new();
-    for (key, value) in headers
-        .iter()
-        .filter(|(key, _)| is_same_for_some(key.as_str(), name))
-    {
+    for (key, value) in headers {
+        if !is_same_for_some(key.as_str(), name) {
+            continue;
+        }
         all.push(value.as_bytes());
         if key.as_str() == name {
             exact.push(value.as_bytes());
         }
     }
 
-    let join = |lines: &[&'r [u8]], separator: &str| match lines {
-        [] => None,
-        [line] => Some(Cow::Borrowed(*line)),
-        _ => Some(Cow::Owned(lines.join(separator.as_bytes()))),
-    };
-    let mut values = Values::new(join(&exact, ", "));
+    let mut values = Values::new(join_lines(&exact, ", "));
     if all.len() > 1 || exact.is_empty() {
         for line in &all {
             values.add(Some(Cow::Borrowed(*line)));
         }
-        for separator in [", ", if name == "cookie" { "; " } else { "," }] {
-            values.add(join(&exact, separator));
-            values.add(join(&all, separator));
+        let alternative = if name == "cookie" { "; " } else { "," };
+        for separator in [", ", alternative] {
+            values.add(join_lines(&exact, separator));
+            values.add(join_lines(&all, separator));
         }
     }
     values.with_lossy_decodings()
+}
+
+/// Joins the lines of a header. A single line needs no copy.
+fn join_lines<'r>(lines: &[&'r [u8]], separator: &str) -> Option<Cow<'r, [u8]>> {
+    match lines {
+        [] => None,
+        [line] => Some(Cow::Borrowed(*line)),
+        _ => Some(Cow::Owned(lines.join(separator.as_bytes()))),
+    }
 }
 
 /// Returns the values of a cookie, without quotes and percent-decoded: each occurrence, also with
@@ -260,11 +277,10 @@ pub(super) fn cookie<'r>(headers: &'r HeaderMap, name: &str) -> Values<'r> {
                 values.add(None);
             }
         }
-        is_in_quotes ^= !pair
-            .iter()
-            .filter(|byte| **byte == b'"')
-            .count()
-            .is_multiple_of(2);
+        let quotes = pair.iter().filter(|byte| **byte == b'"').count();
+        if !quotes.is_multiple_of(2) {
+            is_in_quotes = !is_in_quotes;
+        }
 
         // Older libraries also separate cookies by commas or spaces.
         let parts = pair.split(|byte| matches!(byte, b',' | b' ' | b'\t'));
@@ -279,11 +295,11 @@ pub(super) fn cookie<'r>(headers: &'r HeaderMap, name: &str) -> Values<'r> {
 
 /// Returns the decoded value of a pair that a target may treat as the cookie `name`.
 fn find_cookie<'p>(pair: &'p [u8], name: &str) -> Option<Cow<'p, [u8]>> {
-    let at = pair.iter().position(|byte| *byte == b'=')?;
-    let key = decode_cookie(pair[..at].trim_ascii());
+    let equals = pair.iter().position(|byte| *byte == b'=')?;
+    let key = decode_cookie(pair[..equals].trim_ascii());
     let is_named = *key == *name.as_bytes()
         || Spelling::Parameter.matches(&String::from_utf8_lossy(&key), name);
-    is_named.then(|| decode_cookie(pair[at + 1..].trim_ascii()))
+    is_named.then(|| decode_cookie(pair[equals + 1..].trim_ascii()))
 }
 
 fn decode_cookie(value: &[u8]) -> Cow<'_, [u8]> {
@@ -298,12 +314,11 @@ fn decode_cookie(value: &[u8]) -> Cow<'_, [u8]> {
 /// Parameters with another spelling of the name count too.
 pub fn parameter<'r>(query: Option<&'r str>, name: &str) -> Values<'r> {
     let query = query.unwrap_or_default();
-    let has_semicolon = query.contains(';');
     let mut first = None;
     let mut may_be_missing = false;
     let mut all = SmallVec::<[Cow<'r, [u8]>; 2]>::new();
     for (position, pair) in query.split('&').enumerate() {
-        let Some((is_exact, value)) = find_value(pair, name) else {
+        let Some(ParameterMatch { value, is_exact }) = find_parameter(pair, name) else {
             continue;
         };
         if is_exact && first.is_none() {
@@ -326,36 +341,41 @@ pub fn parameter<'r>(query: Option<&'r str>, name: &str) -> Values<'r> {
     for value in all {
         values.add(Some(value));
     }
-    if has_semicolon {
+    if query.contains(';') {
         // Older libraries also separate parameters by semicolons.
-        for (_, value) in query
-            .split(['&', ';'])
-            .filter_map(|pair| find_value(pair, name))
-        {
-            values.add(Some(percent::decode_form(value)));
+        for pair in query.split(['&', ';']) {
+            if let Some(parameter) = find_parameter(pair, name) {
+                values.add(Some(percent::decode_form(parameter.value)));
+            }
         }
     }
     values.with_lossy_decodings()
 }
 
-/// Returns the encoded value of a pair that a target may treat as the parameter `name`, and whether
-/// the name matches exactly.
-fn find_value<'p>(pair: &'p str, name: &str) -> Option<(bool, &'p str)> {
+/// A pair of a query that a target may treat as a certain parameter.
+struct ParameterMatch<'p> {
+    /// The value, still encoded.
+    value: &'p str,
+    /// False if the name has another spelling.
+    is_exact: bool,
+}
+
+fn find_parameter<'p>(pair: &'p str, name: &str) -> Option<ParameterMatch<'p>> {
     if pair.is_empty() {
         return None;
     }
     let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
     let key = percent::decode_form(key);
     let is_exact = *key == *name.as_bytes();
-    (is_exact || Spelling::Parameter.matches(&String::from_utf8_lossy(&key), name))
-        .then_some((is_exact, value))
+    let is_named = is_exact || Spelling::Parameter.matches(&String::from_utf8_lossy(&key), name);
+    is_named.then_some(ParameterMatch { value, is_exact })
 }
 
 fn has_invalid_escape(value: &str) -> bool {
     let is_hex = |rest: &str| {
         rest.as_bytes()
             .get(..2)
-            .is_some_and(|two| two.iter().all(u8::is_ascii_hexdigit))
+            .is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit))
     };
     !value.split('%').skip(1).all(is_hex)
 }
