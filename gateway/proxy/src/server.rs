@@ -37,7 +37,7 @@ use crate::{
         sinks::{self, webhook::Post},
     },
     server::{
-        listeners::Addresses,
+        listeners::{Addresses, Listeners},
         worker::{Phase, Shared},
     },
     settings::Settings,
@@ -76,16 +76,16 @@ impl Server {
         (counts, sink_counts): (&[WorkerCounts], WorkerCounts),
     ) -> Result<Self, Error> {
         let (addresses, listeners) = listeners::bind(&settings, counts.len())?;
-        let sockets = listeners
-            .iter()
-            .flatten()
-            .filter(|_| settings.handovers.is_some());
-        let shared_listeners: Result<_, _> =
-            sockets.map(|(socket, _)| socket.try_clone()).collect();
-        let shared_listeners: Vec<TcpListener> = shared_listeners.map_err(Error::Worker)?;
+        let shared_listeners = if settings.handovers.is_some() {
+            duplicate_sockets(&listeners)?
+        } else {
+            Vec::new()
+        };
+
         let (phase, phases) = watch::channel(Phase::Serve);
         let (running, ended) = watch::channel(());
         let running = Arc::new(running);
+
         let log = settings.access_log.as_ref().unwrap_or(&settings.route_log);
         let (access_log, log_file) = access::start(log)?;
         let taps = Arc::new(Taps::new(
@@ -95,8 +95,8 @@ impl Server {
         let by_address_max = settings.limits.connections_by_address_max;
         let by_address =
             (by_address_max > 0).then(|| Arc::new(ConnectionsByAddress::new(by_address_max)));
-        timer::refresh();
 
+        timer::refresh();
         let shared = Shared {
             ticks_due_ms: counts
                 .iter()
@@ -121,23 +121,20 @@ impl Server {
             addresses: by_address,
             phase: phases,
         };
+
         let (working, posts) = start_sinks(shared.services.clone(), sink_counts, running.clone())?;
         let mut threads = Vec::with_capacity(listeners.len());
-        for (number, (listeners, counts)) in listeners
-            .into_iter()
-            .zip(counts.iter().cloned())
-            .enumerate()
-        {
+        let workers = listeners.into_iter().zip(counts.iter().cloned());
+        for (number, (listeners, counts)) in workers.enumerate() {
             let shared = shared.clone();
             let running = (running.clone(), working.clone());
-            let thread = std::thread::Builder::new().name(format!("gateway-{number}"));
-            let thread = thread.stack_size(panics::STACK_BYTES).spawn(move || {
+            let thread = spawn_thread(format!("gateway-{number}"), move || {
                 let _running = running;
                 if let Err(error) = worker::run(number, shared, counts, listeners) {
                     tracing::error!(%error, number, "a worker of the data plane has failed");
                 }
-            });
-            threads.push(thread.map_err(Error::Worker)?);
+            })?;
+            threads.push(thread);
         }
 
         Ok(Self {
@@ -161,9 +158,10 @@ impl Server {
             .iter()
             .map(|due_ms| due_ms.load(Relaxed))
             .min();
-        Duration::from_millis(
-            earliest_ms.map_or(0, |due_ms| timer::now().as_millis().saturating_sub(due_ms)),
-        )
+        let Some(due_ms) = earliest_ms else {
+            return Duration::ZERO;
+        };
+        Duration::from_millis(timer::now().as_millis().saturating_sub(due_ms))
     }
 
     /// Announces to clients that their connections will close soon. Requests are served as before.
@@ -175,15 +173,9 @@ impl Server {
     pub(crate) async fn drain(mut self, grace: Duration) {
         self.shared_listeners.clear();
         self.phase.send_replace(Phase::Drain);
-        // `changed` fails once all senders are dropped, which means that all workers have exited.
-        let ended =
-            tokio::time::timeout(grace, async { while self.ended.changed().await.is_ok() {} });
-        if ended.await.is_err() {
+        if !self.wait_for_workers(grace).await {
             self.phase.send_replace(Phase::Stop);
-            let _ = tokio::time::timeout(STOP_WAIT, async {
-                while self.ended.changed().await.is_ok() {}
-            })
-            .await;
+            self.wait_for_workers(STOP_WAIT).await;
         }
 
         let access_log = self.shared.access.clone();
@@ -194,6 +186,33 @@ impl Server {
             }
         }
     }
+
+    /// Waits until all workers have exited. Returns `false` after a timeout.
+    async fn wait_for_workers(&mut self, timeout: Duration) -> bool {
+        // `changed` fails once all senders are dropped.
+        let exited = async { while self.ended.changed().await.is_ok() {} };
+        tokio::time::timeout(timeout, exited).await.is_ok()
+    }
+}
+
+/// Returns a second descriptor for each listening socket of each worker.
+fn duplicate_sockets(listeners: &[Listeners]) -> Result<Vec<TcpListener>, Error> {
+    listeners
+        .iter()
+        .flatten()
+        .map(|(socket, _)| socket.try_clone().map_err(Error::Worker))
+        .collect()
+}
+
+fn spawn_thread(
+    name: String,
+    run: impl FnOnce() + Send + 'static,
+) -> Result<JoinHandle<()>, Error> {
+    std::thread::Builder::new()
+        .name(name)
+        .stack_size(panics::STACK_BYTES)
+        .spawn(run)
+        .map_err(Error::Worker)
 }
 
 /// Returns whether workers use io_uring, and logs the choice. `None` uses it if it is available.
@@ -202,12 +221,14 @@ fn choose_io_uring(wanted: Option<bool>, workers: usize) -> Result<bool, Error> 
         tracing::info!(workers, "using epoll alone: the setting io_uring is off");
         return Ok(false);
     }
-    // Closing a ring interrupts a later system call of its thread (EINTR).
-    match panics::with_stack(
+
+    // Check on another thread: closing a ring interrupts a later system call there (EINTR).
+    let checked = panics::with_stack(
         "io-uring-check",
         panics::STACK_BYTES,
         socket::check_io_uring,
-    ) {
+    );
+    match checked {
         Ok(()) => {
             tracing::info!(workers, "using io_uring");
             Ok(true)
@@ -240,14 +261,12 @@ fn start_sinks(
     let (post, posts) = mpsc::unbounded_channel();
     let ending = CancellationToken::new();
     let working = ending.clone().drop_guard();
-    let thread = std::thread::Builder::new().name("gateway-sinks".into());
-    let thread = thread.stack_size(panics::STACK_BYTES).spawn(move || {
+    spawn_thread("gateway-sinks".into(), move || {
         let _running = running;
         let number = shared.settings.worker_count();
         if let Err(error) = sinks::thread::run(number, shared, counts, ending, posts) {
             tracing::error!(%error, "the thread that sends to sinks has failed");
         }
-    });
-    thread.map_err(Error::Worker)?;
+    })?;
     Ok((Arc::new(working), post))
 }

@@ -5,7 +5,10 @@ use std::{rc::Rc, time::Duration};
 use bytes::Bytes;
 use gateway_core::{
     client::{connection::Connection, watched::Watched},
-    message::{error::ErrorResponse, h1},
+    message::{
+        error::ErrorResponse,
+        h1::{self, io::Io},
+    },
     observe::{Outcome, record::ExchangeRecord, traffic::Verdict},
     support::{limits::Limit, socket::Socket},
 };
@@ -21,23 +24,19 @@ use crate::proxy::services::Services;
 /// Serves a connection until it ends. Detects HTTP/2 without TLS if the settings permit it.
 pub(crate) async fn serve(services: Rc<Services>, stream: TcpStream, connection: Rc<Connection>) {
     if services.settings.options.http2_plain {
-        let start = Box::pin(connection.unless_ended(http2::has_preface(&stream)));
-        match services
-            .deadlines
-            .within(services.settings.limits.header_timeout, start)
-            .await
-        {
-            Some(Some(Ok(false))) => {}
-            Some(Some(Ok(true))) => {
-                let io =
-                    h1::io::Io::Layered(Box::new(Watched::new(stream, connection.watch.clone())));
-                return Box::pin(http2::serve(&services, io, &connection)).await;
-            }
-            Some(Some(Err(_)) | None) => return,
-            None => return services.metrics.count_limit(Limit::HeaderTimeout),
+        let detecting = Box::pin(connection.unless_ended(http2::has_preface(&stream)));
+        let timeout = services.settings.limits.header_timeout;
+        let Some(detected) = services.deadlines.within(timeout, detecting).await else {
+            services.metrics.count_limit(Limit::HeaderTimeout);
+            return;
+        };
+        let Some(Ok(is_http2)) = detected else { return };
+        if is_http2 {
+            let io = Io::Layered(Box::new(Watched::new(stream, connection.watch.clone())));
+            return Box::pin(http2::serve(&services, io, &connection)).await;
         }
     }
-    http1::serve(&services, h1::io::Io::Tcp(Socket::new(stream)), &connection).await;
+    http1::serve(&services, Io::Tcp(Socket::new(stream)), &connection).await;
 }
 
 /// Serves a TLS connection until it ends.
@@ -60,19 +59,13 @@ pub(crate) async fn serve_handshake(
 ) {
     // Boxed, so that the memory for the handshake is freed after it.
     let accepted = Box::pin(handshake::accept(&services, start, left, &connection)).await;
-    match accepted {
-        Some(accepted) if accepted.http2 => {
-            Box::pin(http2::serve(
-                &services,
-                h1::io::Io::Layered(accepted.stream),
-                &connection,
-            ))
-            .await;
-        }
-        Some(accepted) => {
-            http1::serve(&services, h1::io::Io::Layered(accepted.stream), &connection).await;
-        }
-        None => {}
+    let Some(accepted) = accepted else { return };
+
+    let io = Io::Layered(accepted.stream);
+    if accepted.http2 {
+        Box::pin(http2::serve(&services, io, &connection)).await;
+    } else {
+        http1::serve(&services, io, &connection).await;
     }
 }
 
@@ -85,6 +78,7 @@ pub(super) fn refuse_head(
     let error = ErrorResponse::from_head(error);
     services.metrics.count_invalid_head(error.status);
     services.metrics.count_refusal(error.reason);
+
     let id = services.ids.create();
     let plan = services.plan();
     let mut record = ExchangeRecord::default();

@@ -18,6 +18,20 @@ struct Tracked {
     task: AbortHandle,
 }
 
+impl Tracked {
+    fn apply(&self, step: &HandoverStep) {
+        let connection = &self.connection;
+        match step {
+            HandoverStep::Drain if connection.is_idle_for(IDLE_MAX) => connection.finish(),
+            HandoverStep::Notify | HandoverStep::Drain => connection.end_soon(),
+            HandoverStep::Close => {
+                connection.end_now();
+                self.task.abort();
+            }
+        }
+    }
+}
+
 /// The connections of a worker with their local addresses.
 pub(super) struct LocalConnections {
     handovers: watch::Receiver<Handovers>,
@@ -40,14 +54,13 @@ impl LocalConnections {
         if self.handovers.borrow().contains_key(&local) {
             connection.end_soon();
         }
-        self.tracked.borrow_mut().insert(
-            number,
-            Tracked {
-                local,
-                connection,
-                task,
-            },
-        );
+
+        let tracked = Tracked {
+            local,
+            connection,
+            task,
+        };
+        self.tracked.borrow_mut().insert(number, tracked);
     }
 
     pub(super) fn remove(&self, number: u64) {
@@ -60,22 +73,9 @@ impl LocalConnections {
         loop {
             let steps = handovers.borrow_and_update().clone();
             timer::refresh();
-            for Tracked {
-                local,
-                connection,
-                task,
-            } in self.tracked.borrow().values()
-            {
-                match steps.get(local) {
-                    None => {}
-                    Some(HandoverStep::Drain) if connection.is_idle_for(IDLE_MAX) => {
-                        connection.finish()
-                    }
-                    Some(HandoverStep::Notify | HandoverStep::Drain) => connection.end_soon(),
-                    Some(HandoverStep::Close) => {
-                        connection.end_now();
-                        task.abort();
-                    }
+            for tracked in self.tracked.borrow().values() {
+                if let Some(step) = steps.get(&tracked.local) {
+                    tracked.apply(step);
                 }
             }
 

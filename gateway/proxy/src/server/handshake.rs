@@ -1,6 +1,6 @@
 //! The TLS handshake with a client, using the certificate for the host that the client requests.
 
-use std::{io, rc::Rc, sync::Arc, time::Duration};
+use std::{io, pin::pin, rc::Rc, sync::Arc, time::Duration};
 
 use base::{clock::Timestamp, log_limit::LogLimit};
 use gateway_core::{
@@ -12,7 +12,7 @@ use gateway_core::{
         client::ClientCertificate,
     },
 };
-use rustls::{CertificateError, HandshakeKind, server::Acceptor};
+use rustls::{CertificateError, HandshakeKind, ServerConnection, server::Acceptor};
 use tokio_rustls::{
     LazyConfigAcceptor,
     server::{StartHandshake, TlsStream},
@@ -55,58 +55,63 @@ pub(crate) async fn accept(
 ) -> Option<Accepted> {
     let handshaking = connection.unless_ended(handshake(services, start));
     let metrics = &services.metrics;
-    match services
-        .deadlines
-        .within(limit, std::pin::pin!(handshaking))
-        .await
-    {
-        Some(Some(Ok((stream, served)))) => {
-            let (_, session) = stream.get_ref();
-            let leaf = session.peer_certificates().and_then(<[_]>::first);
-            let client = leaf
-                .and_then(|leaf| ClientCertificate::from_der(leaf, served.forwards_certificate))
-                .map(Box::new);
-            let chain = session
-                .peer_certificates()
-                .map(|chain| Rc::new(ClientChain::new(chain)));
-            connection.set_handshake(Handshake {
-                context: served.context,
-                client,
-                chain,
-            });
-            metrics.tls_handshakes.add(1);
-            if session.handshake_kind() == Some(HandshakeKind::Resumed) {
-                metrics.tls_resumptions.add(1);
-            } else {
-                served.handshakes.count_success();
-            }
+    let Some(finished) = services.deadlines.within(limit, pin!(handshaking)).await else {
+        metrics.count_limit(Limit::HandshakeTimeout);
+        tracing::debug!(peer = %connection.peer, "a TLS handshake took too long");
+        return None;
+    };
 
+    match finished? {
+        Ok((stream, served)) => {
+            let (_, session) = stream.get_ref();
+            record_success(services, connection, session, &served);
             let http2 = session.alpn_protocol() == Some(b"h2");
-            return Some(Accepted {
+            Some(Accepted {
                 stream: Box::new(stream),
                 http2,
-            });
+            })
         }
-        Some(Some(Err(HandshakeError::NoCertificate))) => {
+        Err(HandshakeError::NoCertificate) => {
             metrics.tls_no_certificate.add(1);
             tracing::debug!(
                 peer = %connection.peer,
                 "there is no certificate for the host that a client requests"
             );
+            None
         }
-        Some(Some(Err(HandshakeError::Io(error)))) => {
+        Err(HandshakeError::Io(error)) => {
             metrics.tls_handshake_failures.add(1);
             tracing::debug!(peer = %connection.peer, %error, "a TLS handshake failed");
-        }
-        Some(None) => {}
-        None => {
-            metrics.count_limit(Limit::HandshakeTimeout);
-            tracing::debug!(peer = %connection.peer, "a TLS handshake took too long");
+            None
         }
     }
-    None
 }
 
+/// Stores the client's certificate in the connection, and counts the handshake.
+fn record_success(
+    services: &Services,
+    connection: &Connection,
+    session: &ServerConnection,
+    served: &ServerCertificate,
+) {
+    let chain = session.peer_certificates();
+    let client = chain
+        .and_then(|chain| ClientCertificate::from_der(chain.first()?, served.forwards_certificate));
+    connection.set_handshake(Handshake {
+        context: served.context,
+        client: client.map(Box::new),
+        chain: chain.map(|chain| Rc::new(ClientChain::new(chain))),
+    });
+
+    services.metrics.tls_handshakes.add(1);
+    if session.handshake_kind() == Some(HandshakeKind::Resumed) {
+        services.metrics.tls_resumptions.add(1);
+    } else {
+        served.handshakes.count_success();
+    }
+}
+
+/// Runs the handshake. Returns the stream, and the certificate that the gateway has served.
 async fn handshake(
     services: &Services,
     start: HandshakeStart,
@@ -137,33 +142,31 @@ async fn handshake(
         }
         served.cloned()
     };
-    match served {
-        Some(served) => {
-            // Scanners of addresses send no host name, and refuse any default certificate.
-            let is_counted =
-                start.client_hello().server_name().is_some() || served.handshakes.worked_before();
-            let result = start.into_stream(served.config.clone()).await;
-            if is_counted && result.as_ref().is_err_and(|error| !is_intended(error)) {
-                served.handshakes.count_failure(Timestamp::now());
-            }
-            Ok((result.map_err(HandshakeError::Io)?, served))
+    let Some(served) = served else {
+        // Sends an alert to the client.
+        if let Some(config) = &*certificate::NO_CERTIFICATE {
+            let _ = start.into_stream(config.clone()).await;
         }
-        None => {
-            // Sends an alert to the client.
-            if let Some(config) = &*certificate::NO_CERTIFICATE {
-                let _ = start.into_stream(config.clone()).await;
-            }
-            Err(HandshakeError::NoCertificate)
-        }
+        return Err(HandshakeError::NoCertificate);
+    };
+
+    // Scanners of addresses send no host name, and refuse any default certificate.
+    let is_counted =
+        start.client_hello().server_name().is_some() || served.handshakes.worked_before();
+    let result = start.into_stream(served.config.clone()).await;
+    if is_counted && result.as_ref().is_err_and(|error| !is_mtls_refusal(error)) {
+        served.handshakes.count_failure(Timestamp::now());
     }
+    Ok((result.map_err(HandshakeError::Io)?, served))
 }
 
 /// True if mTLS has refused a client that has no certificate, or a revoked one.
-fn is_intended(error: &io::Error) -> bool {
+fn is_mtls_refusal(error: &io::Error) -> bool {
+    let cause = error
+        .get_ref()
+        .and_then(|inner| inner.downcast_ref::<rustls::Error>());
     matches!(
-        error
-            .get_ref()
-            .and_then(|inner| inner.downcast_ref::<rustls::Error>()),
+        cause,
         Some(
             rustls::Error::NoCertificatesPresented
                 | rustls::Error::InvalidCertificate(CertificateError::Revoked)

@@ -2,6 +2,7 @@
 //! connection.
 
 use std::{
+    future::{pending, poll_fn},
     pin::{Pin, pin},
     rc::Rc,
     task::{Context, Poll, Waker, ready},
@@ -17,6 +18,7 @@ use gateway_core::{
     },
     message::{
         body::ResponseBody,
+        error::ErrorResponse,
         h1::{
             ParseError, buffers,
             encode::{self, Framing, Persistence},
@@ -28,7 +30,7 @@ use gateway_core::{
     },
     support::{task, timer::TICK},
 };
-use http::{Method, Response, StatusCode, Version, header};
+use http::{Method, Response, StatusCode, Version, header, response::Parts};
 use http_body::Body;
 use tokio::io::AsyncWrite;
 
@@ -52,11 +54,35 @@ struct RequestProperties {
     is_head: bool,
     version: Version,
     keep_alive: bool,
+    /// True if the client accepts trailers.
     trailers: bool,
 }
 
-/// Shows the client by a reset that a response without framing is incomplete (RFC 9112, section 8).
-/// That also holds if a handover or the end of the grace period drops the task.
+impl RequestProperties {
+    /// Chooses how the end of the response body is marked (RFC 9112, section 6.3).
+    fn framing(&self, status: StatusCode, body: &ClientBody) -> Framing {
+        if self.is_head || forbids_body(status) {
+            return Framing::None;
+        }
+        match body.size_hint().exact() {
+            Some(length) => Framing::Length(length),
+            None if self.version == Version::HTTP_11 => Framing::Chunked,
+            None => Framing::Close,
+        }
+    }
+
+    /// For a HEAD request, returns the length of the GET response (RFC 9110, section 8.6).
+    fn omitted_length(&self, status: StatusCode, body: &ClientBody) -> Option<u64> {
+        if self.is_head && !forbids_body(status) {
+            body.full_length()
+        } else {
+            None
+        }
+    }
+}
+
+/// Resets the connection, so that the client can tell that a response without framing is incomplete
+/// (RFC 9112, section 8). As a guard, it also works if a handover or a shutdown drops the task.
 struct ResetOnDrop<'a>(&'a Wire);
 
 impl Drop for ResetOnDrop<'_> {
@@ -70,7 +96,7 @@ impl Drop for ResetOnDrop<'_> {
 pub(crate) async fn serve(services: &Rc<Services>, io: Io, connection: &Rc<Connection>) {
     let wire = Rc::new(Wire::new(io, connection.watch.clone()));
     loop {
-        let next_step = match next(services, &wire, connection).await {
+        let next_step = match next_request(services, &wire, connection).await {
             NextRequest::Valid(head) => {
                 task::pin_in_place(|| exchange(services, &wire, connection, head)).await
             }
@@ -96,16 +122,18 @@ pub(crate) async fn serve(services: &Rc<Services>, io: Io, connection: &Rc<Conne
             None => break,
         }
     }
-    match connection.watch.parse_error().map(ParseError::limit) {
-        Some(Some(limit)) => services.metrics.count_limit(limit),
-        Some(None) => services.metrics.framing_refusals.add(1),
-        None => {}
+
+    if let Some(error) = connection.watch.parse_error() {
+        match error.limit() {
+            Some(limit) => services.metrics.count_limit(limit),
+            None => services.metrics.framing_refusals.add(1),
+        }
     }
 }
 
 /// Waits for the next request. Returns [`NextRequest::End`] if the connection must end.
-async fn next(services: &Services, wire: &Wire, connection: &Connection) -> NextRequest {
-    std::future::poll_fn(|cx| {
+async fn next_request(services: &Services, wire: &Wire, connection: &Connection) -> NextRequest {
+    poll_fn(|cx| {
         if connection.must_end() {
             return Poll::Ready(NextRequest::End);
         }
@@ -145,24 +173,23 @@ async fn exchange(
     let body = wire
         .begin(decoder, expects)
         .map_or(Incoming::Empty, Incoming::H1);
+
     let response = {
         let mut handling = pin!(proxy::handle(services, connection, parts, body, None));
         let mut next_check = None;
-        std::future::poll_fn(|cx| {
+        poll_fn(|cx| {
             if connection.must_end() {
                 return Poll::Ready(None);
             }
             if let Poll::Ready(response) = handling.as_mut().poll(cx) {
                 return Poll::Ready(Some(response));
             }
+
             connection.wake_on_end(cx.waker());
             wire.queue_interims(&connection.interims.take());
             if wire.is_body_stalled() {
-                let check = next_check.insert(
-                    services
-                        .deadlines
-                        .within(TICK, std::future::pending::<()>()),
-                );
+                // A stalled body causes no wakeups, so check again at the next tick.
+                let check = next_check.insert(services.deadlines.within(TICK, pending::<()>()));
                 let _ = Pin::new(check).poll(cx);
             }
 
@@ -187,10 +214,11 @@ async fn send(
     body: &mut ClientBody,
     trailers: bool,
 ) -> bool {
-    std::future::poll_fn(|cx| {
+    poll_fn(|cx| {
         if connection.must_end() {
             return Poll::Ready(false);
         }
+
         let before = outbox.written_bytes();
         let sent = outbox.poll_send(&wire.io, Pin::new(&mut *body), trailers, cx);
         connection.record_written(outbox.written_bytes() - before, outbox.is_waiting());
@@ -232,60 +260,31 @@ async fn respond(
     if switches && !wire.is_between_requests() {
         // The client sent more data without waiting for the 101. That data could be a smuggled
         // request.
+        let error = ParseError::DataBeforeUpgrade;
         body.replace_status(StatusCode::BAD_REQUEST, Reason::Invalid);
         let id = body
             .take_tunnel()
             .and_then(|tunnel| tunnel.id)
             .unwrap_or_else(|| services.ids.create());
-        let message =
-            gateway_core::message::error::ErrorResponse::from_head(ParseError::DataBeforeUpgrade)
-                .message(&id);
-        send_error(
-            services,
-            wire,
-            connection,
-            ParseError::DataBeforeUpgrade,
-            &message,
-        )
-        .await;
+        let message = ErrorResponse::from_head(error).message(&id);
+        send_error(services, wire, connection, error, &message).await;
         return Some(NextStep::Close);
     }
 
-    let status_has_no_body = head.status.is_informational()
-        || matches!(
-            head.status,
-            StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED
-        );
-    let has_no_body = request.is_head || status_has_no_body;
-    let framing = match body.size_hint().exact() {
-        _ if has_no_body => Framing::None,
-        Some(length) => Framing::Length(length),
-        None if request.version == Version::HTTP_11 => Framing::Chunked,
-        None => Framing::Close,
+    let framing = request.framing(head.status, &body);
+    let closes =
+        !request.keep_alive || framing == Framing::Close || must_close(wire, connection, &head);
+    let persistence = if switches {
+        Persistence::Implied
+    } else if closes {
+        Persistence::Close
+    } else if request.version == Version::HTTP_10 {
+        Persistence::KeepAlive
+    } else {
+        Persistence::Implied
     };
-    let closes = !request.keep_alive
-        || framing == Framing::Close
-        || connection.is_ending_soon()
-        || wire.is_closed() && wire.is_between_requests()
-        || head
-            .headers
-            .get(header::CONNECTION)
-            .is_some_and(|value| value == "close");
-    let persistence = match closes {
-        _ if switches => Persistence::Implied,
-        true => Persistence::Close,
-        false if request.version == Version::HTTP_10 => Persistence::KeepAlive,
-        false => Persistence::Implied,
-    };
-    let mut outbox = Outbox::new(framing, |out| {
-        wire.begin_response(out);
-        let at = out.len();
-        // The length that a GET response would have (RFC 9110, section 8.6).
-        let length = if request.is_head && !status_has_no_body {
-            body.full_length()
-        } else {
-            None
-        };
+    let mut outbox = queue_head(services, wire, framing, |out| {
+        let length = request.omitted_length(head.status, &body);
         encode::response(
             out,
             head.status,
@@ -294,11 +293,6 @@ async fn respond(
             persistence,
             length,
         );
-
-        if services.settings.options.title_case_headers {
-            encode::to_title_case(&mut out[at..]);
-        }
-        wire.continue_response(out, at);
     });
     if closes && !switches {
         outbox.close_connection_after();
@@ -307,12 +301,14 @@ async fn respond(
     // The buffer of the target's response can only be recycled when nothing refers to it.
     buffers::recycle_headers(&mut head.headers);
     drop(head);
+
     let reset = (framing == Framing::Close).then(|| ResetOnDrop(wire));
     if !send(wire, connection, &mut outbox, &mut body, request.trailers).await {
         body.record_truncation(Reason::ClientGone);
         return None;
     }
     std::mem::forget(reset);
+
     if switches {
         connection.watch.become_tunnel();
         return body.take_tunnel().map(NextStep::Tunnel);
@@ -325,15 +321,50 @@ async fn respond(
         && body
             .poll_upload(&mut Context::from_waker(Waker::noop()))
             .is_ready();
-    let read = is_sent || (is_forwarded && read_rest(services, wire, connection, &mut body).await);
+    let is_read =
+        is_sent || (is_forwarded && read_rest(services, wire, connection, &mut body).await);
     drop(body);
-    Some(
-        if read && !closes && connection.watch.parse_error().is_none() {
-            NextStep::Request
-        } else {
-            NextStep::Close
-        },
-    )
+
+    if is_read && !closes && connection.watch.parse_error().is_none() {
+        Some(NextStep::Request)
+    } else {
+        Some(NextStep::Close)
+    }
+}
+
+/// True if a response with this status never has a body.
+fn forbids_body(status: StatusCode) -> bool {
+    status.is_informational() || matches!(status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED)
+}
+
+/// True if the state of the connection, or a header of the response, rules out another request.
+fn must_close(wire: &Wire, connection: &Connection, head: &Parts) -> bool {
+    let has_client_finished = wire.is_closed() && wire.is_between_requests();
+    if connection.is_ending_soon() || has_client_finished {
+        return true;
+    }
+    head.headers
+        .get(header::CONNECTION)
+        .is_some_and(|value| value == "close")
+}
+
+/// Returns an outbox with the response head that `encode_head` writes.
+#[inline]
+fn queue_head(
+    services: &Services,
+    wire: &Wire,
+    framing: Framing,
+    encode_head: impl FnOnce(&mut Vec<u8>),
+) -> Outbox {
+    Outbox::new(framing, |out| {
+        wire.begin_response(out);
+        let head_start = out.len();
+        encode_head(out);
+        if services.settings.options.title_case_headers {
+            encode::to_title_case(&mut out[head_start..]);
+        }
+        wire.continue_response(out, head_start);
+    })
 }
 
 /// Drains the body of an already answered request, forwarding it to the target or discarding it.
@@ -344,24 +375,24 @@ async fn read_rest(
     connection: &Connection,
     body: &mut ClientBody,
 ) -> bool {
-    let mut left = UNWANTED_BYTES_MAX;
-    let unwanted = wire.is_body_unwanted();
+    let mut discard_budget = UNWANTED_BYTES_MAX;
+    let is_unwanted = wire.is_body_unwanted();
     loop {
-        let before = (left, body.upload_moved_at());
-        let reading = std::future::poll_fn(|cx| {
+        let before = (discard_budget, body.upload_moved_at());
+        let reading = poll_fn(|cx| {
             if connection.must_end() {
                 return Poll::Ready(false);
             }
             connection.wake_on_end(cx.waker());
-            if unwanted {
-                return wire.poll_discard_body(&mut left, cx);
+            if is_unwanted {
+                return wire.poll_discard_body(&mut discard_budget, cx);
             }
             ready!(body.poll_upload(cx));
             wire.poll_body_read(cx)
         });
         match services.deadlines.within(UPLOAD_WAIT, reading).await {
             Some(read) => return read,
-            None if before == (left, body.upload_moved_at()) => return false,
+            None if before == (discard_budget, body.upload_moved_at()) => return false,
             None => {}
         }
     }
@@ -378,17 +409,13 @@ async fn send_error(
     if error != ParseError::Syntax {
         connection.watch.set_parse_error(error);
     }
-    let mut outbox = Outbox::new(Framing::None, |out| {
-        wire.begin_response(out);
-        let at = out.len();
+
+    let mut outbox = queue_head(services, wire, Framing::None, |out| {
         out.extend_from_slice(message);
-        if services.settings.options.title_case_headers {
-            encode::to_title_case(&mut out[at..]);
-        }
-        wire.continue_response(out, at);
     });
+
     let mut body = pin!(ResponseBody::empty());
-    std::future::poll_fn(|cx| {
+    poll_fn(|cx| {
         if connection.must_end() {
             return Poll::Ready(());
         }
@@ -406,7 +433,7 @@ async fn close(wire: &Wire, connection: &Connection) {
     if wire.is_sending() {
         connection.watch.linger.enable(Linger::LONG);
     }
-    std::future::poll_fn(|cx| {
+    poll_fn(|cx| {
         if connection.must_end() {
             return Poll::Ready(());
         }

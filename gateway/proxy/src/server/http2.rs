@@ -50,10 +50,10 @@ pub(crate) async fn serve(services: &Rc<Services>, io: Io, connection: &Rc<Conne
 
     let transport = Transport::for_client(io);
     let mut handshake = builder(limits).handshake(transport.clone());
-    let shaking = run(&transport, connection, |cx| {
+    let handshaking = drive(&transport, connection, |cx| {
         Pin::new(&mut handshake).poll(cx)
     });
-    let Some(Some(Ok(mut h2))) = connection.unless_ended(shaking).await else {
+    let Some(Some(Ok(mut h2))) = connection.unless_ended(handshaking).await else {
         return;
     };
 
@@ -75,7 +75,7 @@ pub(crate) async fn serve(services: &Rc<Services>, io: Io, connection: &Rc<Conne
     };
     let served = tokio::select! {
         biased;
-        served = run(&transport, connection, |cx| server.poll(cx)) => served,
+        served = drive(&transport, connection, |cx| server.poll(cx)) => served,
         () = transport.watch_with_pings(pings, limits.http2.ping_timeout, || true) => None,
     };
     drop(server);
@@ -87,11 +87,11 @@ pub(crate) async fn serve(services: &Rc<Services>, io: Io, connection: &Rc<Conne
             services.metrics.http2_floods.add(1);
         }
     }
-    run(&transport, connection, |cx| transport.poll_close(cx)).await;
+    drive(&transport, connection, |cx| transport.poll_close(cx)).await;
 }
 
 /// Polls h2 in turns. Returns `None` if the connection fails or must end at once.
-async fn run<T>(
+async fn drive<T>(
     transport: &Transport,
     connection: &Connection,
     mut poll: impl FnMut(&mut Context<'_>) -> Poll<T>,
@@ -131,8 +131,9 @@ impl Server<'_> {
 
         // A new connection is not closed before its first request.
         let is_ending =
-            connection.is_finishing() || connection.is_ending_soon() && connection.is_used();
-        if is_ending && !std::mem::replace(&mut self.is_finishing, true) {
+            connection.is_finishing() || (connection.is_ending_soon() && connection.is_used());
+        if is_ending && !self.is_finishing {
+            self.is_finishing = true;
             self.h2.graceful_shutdown();
         }
         if connection.streams.is_refusing() && connection.streams.is_empty() {
@@ -154,8 +155,11 @@ impl Server<'_> {
             self.heads.earn();
         }
 
-        if !(0..self.transport.take_heads()).all(|_| self.heads.spend(timer::now())) {
-            stream::end_flood(self.services, connection);
+        for _ in 0..self.transport.take_heads() {
+            if !self.heads.spend(timer::now()) {
+                stream::end_flood(self.services, connection);
+                break;
+            }
         }
         Poll::Pending
     }

@@ -45,10 +45,8 @@ pub(super) fn bind(
         .transpose()?;
     let mut tcp = Vec::new();
     for (name, wanted) in &settings.listen_tcp {
-        tcp.push((
-            name.clone(),
-            bind(*wanted, ListenerKind::Tcp(name.clone()))?,
-        ));
+        let address = bind(*wanted, ListenerKind::Tcp(name.clone()))?;
+        tcp.push((name.clone(), address));
     }
     Ok((Addresses { plain, tls, tcp }, workers))
 }

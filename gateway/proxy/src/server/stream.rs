@@ -41,7 +41,9 @@ struct OpenStream {
     connection: Rc<Connection>,
     state: Rc<Stream>,
     respond: SendResponse<Chunk>,
+    /// Charges the buffers of the stream to the budget for open requests.
     account: Account,
+    /// The memory that the request head holds in this budget.
     _memory: Option<Permit>,
     opened_at: CoarseInstant,
 }
@@ -57,10 +59,8 @@ pub(super) fn accept(
     if connection.streams.is_refusing() {
         return respond.send_reset(h2::Reason::REFUSED_STREAM);
     }
-    if matches!(
-        respond.poll_reset(&mut Context::from_waker(Waker::noop())),
-        Poll::Ready(Ok(_))
-    ) {
+    let reset = respond.poll_reset(&mut Context::from_waker(Waker::noop()));
+    if matches!(reset, Poll::Ready(Ok(_))) {
         return count_rapid_reset(services, connection);
     }
 
@@ -76,14 +76,12 @@ pub(super) fn accept(
         return respond.send_reset(h2::Reason::REFUSED_STREAM);
     };
 
-    let body = (!received.is_end_stream() || head.method == Method::CONNECT).then(|| {
-        ReceivedBody::new(
-            received,
-            http2::content_length(&head.headers),
-            inboxes,
-            account.clone(),
-        )
+    let has_body = !received.is_end_stream() || head.method == Method::CONNECT;
+    let body = has_body.then(|| {
+        let length = http2::content_length(&head.headers);
+        ReceivedBody::new(received, length, inboxes, account.clone())
     });
+
     let state = connection
         .streams
         .open(services.settings.limits.client_rate_min);
@@ -104,16 +102,18 @@ pub(super) fn accept(
 /// Returns the memory of a head. With HPACK, a client can repeat a large head in a few bytes on
 /// each stream (RFC 7541, section 7.3).
 fn head_bytes(uri: &Uri, headers: &HeaderMap) -> usize {
-    let lines = headers
+    let header_bytes: usize = headers
         .iter()
-        .map(|(name, value)| name.as_str().len() + value.len() + LINE_BYTES);
-    lines.sum::<usize>()
-        + uri
-            .path_and_query()
-            .map_or(0, |target| target.as_str().len())
+        .map(|(name, value)| name.as_str().len() + value.len() + LINE_BYTES)
+        .sum();
+    let target_bytes = uri
+        .path_and_query()
+        .map_or(0, |target| target.as_str().len());
+    header_bytes + target_bytes
 }
 
 impl OpenStream {
+    /// Handles the request, and sends the response. Ends early if the client resets the stream.
     async fn serve(mut self, head: Box<Parts>, mut received: Option<ReceivedBody>) {
         if self.connection.streams.allowance.may_be_cancelled() {
             // If the reset is already on its way, no target has to work on the request.
@@ -124,8 +124,9 @@ impl OpenStream {
         let body = received
             .take_if(|_| head.method != Method::CONNECT)
             .map_or(Incoming::Empty, Incoming::H2);
-        let mut expects =
+        let mut expects_continue =
             !matches!(body, Incoming::Empty) && head.headers.contains_key(header::EXPECT);
+
         let Self {
             services,
             connection,
@@ -135,13 +136,8 @@ impl OpenStream {
             ..
         } = &mut self;
         let response = {
-            let mut handling = pin!(proxy::handle(
-                services,
-                connection,
-                head,
-                body,
-                Some(state.clone())
-            ));
+            let stream = Some(state.clone());
+            let mut handling = pin!(proxy::handle(services, connection, head, body, stream));
             poll_fn(|cx| {
                 if let Poll::Ready(reset) = respond.poll_reset(cx) {
                     // h2 also resets a stream if the client sends an invalid frame on it
@@ -153,17 +149,16 @@ impl OpenStream {
                 }
 
                 let polled = handling.as_mut().poll(cx);
-                if polled.is_pending() && state.is_body_wanted() && std::mem::take(&mut expects) {
-                    let mut interim = Response::new(());
-                    *interim.status_mut() = StatusCode::CONTINUE;
-                    // The next poll notices a closed stream.
-                    let _ = respond.send_informational(interim);
+                if expects_continue && polled.is_pending() && state.is_body_wanted() {
+                    expects_continue = false;
+                    send_continue(respond);
                 }
                 polled.map(Some)
             })
             .await
         };
         let Some(response) = response else { return };
+
         let (mut body, Some(sender)) = self.send_head(response) else {
             return;
         };
@@ -184,28 +179,26 @@ impl OpenStream {
             StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED
         );
         let is_empty = (has_no_body || body.is_end_stream()) && !body.has_tunnel();
-        let length = body
-            .size_hint()
-            .exact()
-            .filter(|_| !is_empty && !body.has_tunnel());
+        let length = if is_empty || body.has_tunnel() {
+            None
+        } else {
+            body.size_hint().exact()
+        };
         http2::prepare_response(&mut head.headers, length);
 
-        let stream = self
-            .respond
-            .send_response(Response::from_parts(head, ()), is_empty)
-            .ok();
-        if is_empty && stream.is_some() {
+        let head = Response::from_parts(head, ());
+        let Ok(stream) = self.respond.send_response(head, is_empty) else {
+            return (body, None);
+        };
+        if is_empty {
             self.state.complete_response();
+            return (body, None);
         }
 
         let rate_min = self.services.settings.limits.client_rate_min;
-        let sender = stream
-            .filter(|_| !is_empty)
-            .map(|stream| BodySender::new(stream, self.account.clone(), rate_min));
-        sender
-            .iter()
-            .for_each(|sender| self.state.begin_response(sender.backlog()));
-        (body, sender)
+        let sender = BodySender::new(stream, self.account.clone(), rate_min);
+        self.state.begin_response(sender.backlog());
+        (body, Some(sender))
     }
 
     async fn send_body(&self, body: &mut ClientBody, sender: &BodySender) {
@@ -217,6 +210,7 @@ impl OpenStream {
             }
             sent
         };
+
         let Err(error) = poll_fn(sending).await else {
             return self.state.complete_response();
         };
@@ -261,6 +255,14 @@ impl Drop for OpenStream {
     }
 }
 
+/// Sends the interim response `100 Continue`.
+fn send_continue(respond: &mut SendResponse<Chunk>) {
+    let mut interim = Response::new(());
+    *interim.status_mut() = StatusCode::CONTINUE;
+    // The next poll notices a closed stream.
+    let _ = respond.send_informational(interim);
+}
+
 /// Waits until h2 has written the head and the data of a response, which a reset would discard.
 async fn write_before_reset(sender: &BodySender) {
     tokio::task::yield_now().await;
@@ -268,7 +270,8 @@ async fn write_before_reset(sender: &BodySender) {
     let _ = poll_fn(|cx| sender.poll_written(cx)).await;
 }
 
-/// A cancelled request costs the client almost nothing, but a target may already have worked on it.
+/// Charges a rapid reset (CVE-2023-44487) to the client's allowance. A cancelled request costs the
+/// client almost nothing, but a target may already have worked on it.
 fn count_rapid_reset(services: &Services, connection: &Connection) {
     services.count_for_address(connection, 1);
     if !connection.streams.allowance.spend(timer::now()) {

@@ -16,7 +16,7 @@ use model::{Name, tcp_route::PROXY_TLS};
 use rustls::server::Accepted;
 use tokio::{io::AsyncWriteExt, net::TcpStream};
 use tokio_rustls::server::StartHandshake;
-use upstream::{self, forward::stream};
+use upstream::{forward::stream, retry::FailureKind};
 
 use crate::{
     plan::tcp::{self, CompiledTcpRoute, ConnectionSlot},
@@ -57,61 +57,55 @@ async fn find_route(session: &mut TcpSession, stream: &mut TcpStream) -> Option<
             session.end = End::NoRoute;
             return None;
         }
-        Some(on) if !on.reads_hello() => return on.any().cloned().map(|route| (route, Vec::new())),
+        Some(routes) if !routes.reads_hello() => {
+            return routes.any().cloned().map(|route| (route, Vec::new()));
+        }
         Some(_) => {}
     }
 
     let mut reader = Reader::default();
-    let reading = connection.unless_ended(reader.read(stream));
-    let read = services
-        .deadlines
-        .within(
-            services.settings.limits.handshake_timeout,
-            Box::pin(reading),
-        )
-        .await;
+    let reading = Box::pin(connection.unless_ended(reader.read(stream)));
+    let timeout = services.settings.limits.handshake_timeout;
+    let Some(finished) = services.deadlines.within(timeout, reading).await else {
+        services.metrics.count_limit(Limit::HandshakeTimeout);
+        session.end = End::HelloTimeout;
+        return None;
+    };
+    let Some(hello) = finished else {
+        session.end = End::Cut;
+        return None;
+    };
 
     // The config may have changed while the ClientHello was read.
     let plan = services.plan();
-    let on = plan.tcp.on(session.listener.as_str());
-    let any = || on.and_then(|on| on.any()).cloned();
-    let (route, end, alert) = match read {
-        Some(Some(Ok(accepted))) => {
+    let routes = plan.tcp.on(session.listener.as_str());
+    match hello {
+        Ok(accepted) => {
             session.sni = server_name(&accepted);
-            let route = on
-                .and_then(|on| on.for_host(session.sni.as_deref()))
-                .cloned();
-            (route, End::NoRoute, &UNRECOGNIZED_NAME[..])
+            if let Some(route) = routes.and_then(|routes| routes.for_host(session.sni.as_deref())) {
+                return Some((route.clone(), reader.into_bytes()));
+            }
+            session.end = End::NoRoute;
+            send_alert(stream, &UNRECOGNIZED_NAME).await;
         }
-        Some(Some(Err(HelloError::Closed))) => (None, End::Gone, &[][..]),
-        Some(Some(Err(error))) => {
+        Err(HelloError::Closed) => session.end = End::Gone,
+        Err(error) => {
             tracing::debug!(
                 peer = %connection.peer,
                 %error,
                 "can't read the ClientHello of a client"
             );
-            match error {
-                HelloError::Invalid(_, alert) if any().is_none() => {
-                    send_alert(stream, &alert).await;
-                    (None, End::BadHello, &[][..])
-                }
-                _ => (any(), End::BadHello, &[][..]),
+            // A route for any host also takes clients that don't use TLS.
+            if let Some(route) = routes.and_then(|routes| routes.any()) {
+                return Some((route.clone(), reader.into_bytes()));
             }
-        }
-        Some(None) => (None, End::Cut, &[][..]),
-        None => {
-            services.metrics.count_limit(Limit::HandshakeTimeout);
-            (None, End::HelloTimeout, &[][..])
-        }
-    };
-    match route {
-        Some(route) => Some((route, reader.into_bytes())),
-        None => {
-            session.end = end;
-            send_alert(stream, alert).await;
-            None
+            if let HelloError::Invalid(_, alert) = error {
+                send_alert(stream, &alert).await;
+            }
+            session.end = End::BadHello;
         }
     }
+    None
 }
 
 /// Serves a connection of the TLS listener until it ends. A matching TCP route forwards it;
@@ -143,64 +137,50 @@ enum TlsDecision {
     Terminate(HandshakeStart, Duration),
 }
 
+/// Reads the ClientHello, and decides by its server name. Returns `None` if reading fails.
 async fn decide_tls(
     services: &Rc<Services>,
     mut stream: TcpStream,
     connection: &Rc<Connection>,
 ) -> Option<TlsDecision> {
-    let since = timer::now();
+    let began_at = timer::now();
+    let timeout = services.settings.limits.handshake_timeout;
     let mut reader = Reader::default();
-    let reading = connection.unless_ended(reader.read(&mut stream));
-    match services
-        .deadlines
-        .within(
-            services.settings.limits.handshake_timeout,
-            Box::pin(reading),
-        )
-        .await
-    {
-        Some(Some(Ok(accepted))) => {
-            let host = server_name(&accepted);
-            let plan = services.plan();
-            let Some(route) = plan
-                .tcp
-                .for_tls(host.as_deref(), &plan.certificates, &plan.router)
-                .cloned()
-            else {
-                let stream = Watched::new(stream, connection.watch.clone());
-                let start = Box::new(StartHandshake::from_parts(accepted, stream));
-                let passed = timer::now().since(since);
-                let left = services
-                    .settings
-                    .limits
-                    .handshake_timeout
-                    .saturating_sub(passed);
-                return Some(TlsDecision::Terminate(HandshakeStart::Hello(start), left));
-            };
-
-            let listener = Name::new(PROXY_TLS).ok()?;
-            let mut session = TcpSession::begin(services, connection, listener);
-            session.sni = host;
-            return Some(TlsDecision::Forward(
-                session,
-                stream,
-                (route, reader.into_bytes()),
-            ));
-        }
-        Some(Some(Err(error))) => {
+    let reading = Box::pin(connection.unless_ended(reader.read(&mut stream)));
+    let Some(finished) = services.deadlines.within(timeout, reading).await else {
+        services.metrics.count_limit(Limit::HandshakeTimeout);
+        tracing::debug!(peer = %connection.peer, "a TLS handshake took too long");
+        return None;
+    };
+    let accepted = match finished? {
+        Ok(accepted) => accepted,
+        Err(error) => {
             services.metrics.tls_handshake_failures.add(1);
             tracing::debug!(peer = %connection.peer, %error, "a TLS handshake failed");
             if let HelloError::Invalid(_, alert) = error {
                 send_alert(&mut stream, &alert).await;
             }
+            return None;
         }
-        Some(None) => {}
-        None => {
-            services.metrics.count_limit(Limit::HandshakeTimeout);
-            tracing::debug!(peer = %connection.peer, "a TLS handshake took too long");
-        }
-    }
-    None
+    };
+
+    let host = server_name(&accepted);
+    let plan = services.plan();
+    let route = plan
+        .tcp
+        .for_tls(host.as_deref(), &plan.certificates, &plan.router);
+    let Some(route) = route.cloned() else {
+        let stream = Watched::new(stream, connection.watch.clone());
+        let start = Box::new(StartHandshake::from_parts(accepted, stream));
+        let left = timeout.saturating_sub(timer::now().since(began_at));
+        return Some(TlsDecision::Terminate(HandshakeStart::Hello(start), left));
+    };
+
+    let listener = Name::new(PROXY_TLS).ok()?;
+    let mut session = TcpSession::begin(services, connection, listener);
+    session.sni = host;
+    let routed = (route, reader.into_bytes());
+    Some(TlsDecision::Forward(session, stream, routed))
 }
 
 /// Returns the normalised server name (SNI) that the client requests.
@@ -273,15 +253,16 @@ async fn forward(
     .await;
     let target_stream = match target_stream {
         Ok(target_stream) => target_stream,
-        Err(why) => {
-            session.end = if why == upstream::retry::FailureKind::Overflow {
-                End::Overflow
-            } else {
-                End::Unconnected
-            };
+        Err(FailureKind::Overflow) => {
+            session.end = End::Overflow;
+            return;
+        }
+        Err(_) => {
+            session.end = End::Unconnected;
             return;
         }
     };
+
     let stream::TargetStream {
         stream: target,
         proxy_header: mut first,
@@ -289,11 +270,17 @@ async fn forward(
         permit,
     } = target_stream;
     let _in_use = (slot, load, permit);
-    let count = read.len();
+
+    let client_bytes = read.len();
     first.extend_from_slice(&read);
     drop(read);
 
-    let mut relay = Relay::new(client, target, (first, count), route.spec.idle_timeout);
+    let mut relay = Relay::new(
+        client,
+        target,
+        (first, client_bytes),
+        route.spec.idle_timeout,
+    );
     drop(route);
     session.end = relay
         .run(&services, |relay| session.record_bytes(relay.bytes()))

@@ -15,7 +15,7 @@ use std::{
 };
 
 use base::log_limit::LogLimit;
-use futures::{FutureExt, future::OptionFuture};
+use futures::FutureExt;
 use gateway_core::{
     client::{connection::Connection, proxy_protocol},
     support::{
@@ -36,6 +36,7 @@ use tokio::{
 use upstream::health::active;
 
 use crate::{
+    plan::Plan,
     proxy::services::{self, Services, WorkerCounts},
     server::{
         connection,
@@ -118,6 +119,8 @@ struct Worker {
     local_connections: Option<LocalConnections>,
     /// How many connections have been accepted.
     accepted: Cell<u64>,
+    /// How often the node had run out of file descriptors at the last sweep.
+    descriptor_shortages: Cell<usize>,
     /// Notified when a connection is added or removed.
     changed: Notify,
     shared: Shared,
@@ -125,16 +128,13 @@ struct Worker {
 
 impl Worker {
     fn new(number: usize, shared: Shared, counts: WorkerCounts) -> Self {
+        let handovers = shared.services.settings.handovers.clone();
         Self {
             services: Services::new(number, shared.services.clone(), counts),
             connections: RefCell::default(),
-            local_connections: shared
-                .services
-                .settings
-                .handovers
-                .clone()
-                .map(LocalConnections::new),
+            local_connections: handovers.map(LocalConnections::new),
             accepted: Cell::new(0),
+            descriptor_shortages: Cell::new(0),
             changed: Notify::new(),
             shared,
         }
@@ -148,9 +148,8 @@ impl Worker {
     fn admit(self: &Rc<Self>, stream: TcpStream, peer: SocketAddr, listener: &ListenerInfo) {
         self.services.metrics.connections_total.add(1);
         let limits = &self.services.settings.limits;
-        if self.shared.connections.fetch_add(1, Relaxed) >= limits.connections_max
-            || !self.services.client.has_descriptor(&stream)
-        {
+        let open = self.shared.connections.fetch_add(1, Relaxed);
+        if open >= limits.connections_max || !self.services.client.has_descriptor(&stream) {
             self.shared.connections.fetch_sub(1, Relaxed);
             self.services.metrics.connections_refused.add(1);
             self.services.metrics.count_limit(Limit::Connections);
@@ -167,33 +166,25 @@ impl Worker {
         };
         self.services.metrics.connections.add(1);
         timer::refresh();
-        match self
-            .services
-            .settings
-            .options
-            .proxy_protocol
-            .filter(|_| self.trusts(peer.ip()))
+
+        if let Some(version) = self.services.settings.options.proxy_protocol
+            && self.trusts(peer.ip())
         {
-            None => self.serve(guard, stream, peer, listener),
-            Some(version) => {
-                let worker = self.clone();
-                let listener = listener.clone();
-                task::spawn(Operation::Connection, async move {
-                    worker
-                        .serve_behind_proxy(version, guard, stream, peer, &listener)
-                        .await
-                });
-            }
+            let worker = self.clone();
+            let listener = listener.clone();
+            task::spawn(Operation::Connection, async move {
+                worker
+                    .serve_behind_proxy(version, guard, stream, peer, &listener)
+                    .await
+            });
+        } else {
+            self.serve(guard, stream, peer, listener);
         }
     }
 
     fn trusts(&self, peer: IpAddr) -> bool {
-        self.services
-            .settings
-            .options
-            .trusted_proxies
-            .iter()
-            .any(|range| range.contains(peer))
+        let proxies = &self.services.settings.options.trusted_proxies;
+        proxies.iter().any(|range| range.contains(peer))
     }
 
     /// Serves a connection after reading the client's address from the header of the PROXY
@@ -207,12 +198,8 @@ impl Worker {
         listener: &ListenerInfo,
     ) {
         let reading = Box::pin(proxy_protocol::read(&mut stream, version));
-        match self
-            .services
-            .deadlines
-            .within(self.services.settings.limits.header_timeout, reading)
-            .await
-        {
+        let timeout = self.services.settings.limits.header_timeout;
+        match self.services.deadlines.within(timeout, reading).await {
             Some(Ok(source)) => self.serve(guard, stream, source.unwrap_or(proxy), listener),
             Some(Err(error)) => {
                 self.services.metrics.proxy_header_failures.add(1);
@@ -238,7 +225,7 @@ impl Worker {
         listener: &ListenerInfo,
     ) {
         let trusted = self.trusts(peer.ip());
-        if let Some(addresses) = self.shared.addresses.as_ref().filter(|_| !trusted) {
+        if !trusted && let Some(addresses) = &self.shared.addresses {
             let Some(slot) = addresses.acquire(peer.ip()) else {
                 self.services.metrics.connections_refused.add(1);
                 self.services
@@ -267,25 +254,33 @@ impl Worker {
         }
 
         let connection = Rc::new(connection);
-        if self
+        let number = guard.number;
+        let replaced = self
             .connections
             .borrow_mut()
-            .insert(guard.number, connection.clone())
-            .is_none()
-        {
+            .insert(number, connection.clone());
+        if replaced.is_none() {
             self.changed.notify_waiters();
         }
 
-        let services = self.services.clone();
-        let number = guard.number;
-        let local = self
-            .local_connections
-            .as_ref()
-            .map(|all| (all, connection.clone()));
+        let task = self.spawn_connection(guard, stream, connection.clone(), &listener.kind, &plan);
+        if let Some(local_connections) = &self.local_connections {
+            local_connections.insert(number, connection, task.abort_handle());
+        }
+    }
 
-        // Spawn a separate future for each kind, so that small ones don't pay for the size of the
-        // largest.
-        let task = match &listener.kind {
+    /// Spawns the task that serves a connection. Each kind of listener has its own future, so that
+    /// small futures don't pay for the size of the largest.
+    fn spawn_connection(
+        &self,
+        guard: ConnectionGuard,
+        stream: TcpStream,
+        connection: Rc<Connection>,
+        kind: &ListenerKind,
+        plan: &Plan,
+    ) -> JoinHandle<()> {
+        let services = self.services.clone();
+        match kind {
             ListenerKind::Plain => spawn(guard, connection::serve(services, stream, connection)),
             ListenerKind::Tls if plan.tcp.on(PROXY_TLS).is_some() => {
                 spawn(guard, tcp::serve_tls(services, stream, connection))
@@ -295,9 +290,6 @@ impl Worker {
                 guard,
                 tcp::serve(services, stream, connection, name.clone()),
             ),
-        };
-        if let Some((all, connection)) = local {
-            all.insert(number, connection, task.abort_handle());
         }
     }
 
@@ -306,7 +298,6 @@ impl Worker {
     async fn run_periodic_work(&self, number: usize) {
         let due_ms = &self.shared.ticks_due_ms[number];
         let mut ticks = 0_u32;
-        let mut shortages = 0;
         loop {
             if self.is_empty() && self.services.deadlines.is_empty() {
                 // The next connection wakes this task. The pools still need a check from time to
@@ -320,30 +311,46 @@ impl Worker {
                 tokio::time::sleep(timer::TICK).await;
             }
 
-            timer::refresh();
-            self.services.deadlines.tick();
-            self.services.sampler.flush();
-            self.services.failures.flush();
-            self.services.access.flush();
-            self.services.client.traffic.flush();
-            self.services.sinks.flush(&self.services.plan().sinks);
-            self.services.taps.close_unread(timer::now());
-
-            // Also releases an old Plan that a worker without requests would keep.
-            self.services.end_revoked_streams();
+            self.tick();
             if ticks.is_multiple_of(TICKS_PER_SWEEP) {
-                for connection in self.connections.borrow().values() {
-                    if let Some(limit) = connection.sweep(&self.services.settings.limits) {
-                        self.services.metrics.count_limit(limit);
-                    }
-                }
-                self.services.client.pools.sweep(timer::now());
-                let latest = self.services.client.descriptor_shortages();
-                if std::mem::replace(&mut shortages, latest) != latest {
-                    while self.services.client.pools.close_oldest() {}
-                }
+                self.sweep();
             }
             ticks = ticks.wrapping_add(1);
+        }
+    }
+
+    /// Fires the expired deadlines, and flushes the buffered logs and statistics.
+    fn tick(&self) {
+        let services = &self.services;
+        timer::refresh();
+        services.deadlines.tick();
+        services.sampler.flush();
+        services.failures.flush();
+        services.access.flush();
+        services.client.traffic.flush();
+        services.sinks.flush(&services.plan().sinks);
+        services.taps.close_unread(timer::now());
+
+        // Also releases an old Plan that a worker without requests would keep.
+        services.end_revoked_streams();
+    }
+
+    /// Enforces the timeouts of client connections and of pooled connections.
+    fn sweep(&self) {
+        for connection in self.connections.borrow().values() {
+            if let Some(limit) = connection.sweep(&self.services.settings.limits) {
+                self.services.metrics.count_limit(limit);
+            }
+        }
+
+        let client = &self.services.client;
+        client.pools.sweep(timer::now());
+
+        // If the node has run out of file descriptors since the last sweep, empty the pools.
+        let shortages = client.descriptor_shortages();
+        if shortages != self.descriptor_shortages.get() {
+            self.descriptor_shortages.set(shortages);
+            while client.pools.close_oldest() {}
         }
     }
 
@@ -376,13 +383,18 @@ impl Worker {
                 }
             }
         }
+        self.accept_queued(listener, &info);
+    }
 
-        // Accept connections that are still in the kernel's queue, because closing the listener
-        // would reset them. tokio may not have noticed them yet. Clients can refill the queue, so
-        // take no more than it holds.
+    /// Accepts the connections that are still in the kernel's queue, because closing the listener
+    /// would reset them.
+    fn accept_queued(self: &Rc<Self>, listener: TcpListener, info: &ListenerInfo) {
+        // tokio may not have noticed these connections yet.
         let Ok(listener) = listener.into_std() else {
             return;
         };
+
+        // Clients can refill the queue, so take no more than it holds.
         for _ in 0..=BACKLOG {
             let Ok((stream, peer)) = listener.accept() else {
                 break;
@@ -390,18 +402,25 @@ impl Worker {
             if stream.set_nonblocking(true).is_ok()
                 && let Ok(stream) = TcpStream::from_std(stream)
             {
-                self.admit(stream, peer, &info);
+                self.admit(stream, peer, info);
             }
+        }
+    }
+
+    /// Ends the connections to floating IPs that move to other nodes. Never returns.
+    async fn follow_handovers(&self) {
+        match &self.local_connections {
+            Some(local_connections) => local_connections.follow().await,
+            None => std::future::pending().await,
         }
     }
 
     /// Notifies the clients of all connections that the node will stop soon.
     async fn announce_end(&self, mut phase: watch::Receiver<Phase>) {
         if phase.wait_for(|phase| *phase != Phase::Serve).await.is_ok() {
-            self.connections
-                .borrow()
-                .values()
-                .for_each(|connection| connection.end_soon());
+            for connection in self.connections.borrow().values() {
+                connection.end_soon();
+            }
         }
         std::future::pending().await
     }
@@ -446,8 +465,8 @@ struct ConnectionGuard {
 impl Drop for ConnectionGuard {
     fn drop(&mut self) {
         self.worker.connections.borrow_mut().remove(&self.number);
-        if let Some(all) = &self.worker.local_connections {
-            all.remove(self.number);
+        if let Some(local_connections) = &self.worker.local_connections {
+            local_connections.remove(self.number);
         }
         self.worker.shared.connections.fetch_sub(1, Relaxed);
         self.worker.services.metrics.connections.sub(1);
@@ -477,47 +496,50 @@ pub(crate) fn run(
     counts: WorkerCounts,
     listeners: Listeners,
 ) -> io::Result<()> {
-    let mut runtime = tokio::runtime::Builder::new_current_thread();
-    runtime
+    let runtime = tokio::runtime::Builder::new_current_thread()
         .max_blocking_threads(helper::THREADS_MAX)
-        .thread_stack_size(panics::STACK_BYTES);
-
-    let runtime = runtime
+        .thread_stack_size(panics::STACK_BYTES)
         .enable_all()
         .event_interval(EVENT_INTERVAL)
         .build_local(LocalOptions::default())?;
-    let _log = shared
-        .services
-        .settings
-        .log
-        .as_ref()
-        .map(tracing::dispatcher::set_default);
-    runtime.block_on(async move {
-        timer::refresh();
-        tokio::task::spawn_local(socket::batch_writes(shared.has_io_uring));
-        let mut phase = shared.phase.clone();
-        let announced = shared.phase.clone();
-        let worker = Rc::new(Worker::new(number, shared, counts));
-        let accepting = listeners.into_iter().map(|(listener, kind)| {
-            let accepting = worker.clone().accept(TcpListener::from_std(listener)?, kind, phase.clone());
-            Ok(tokio::task::spawn_local(accepting))
-        });
-        let accepting: Vec<_> = accepting.collect::<io::Result<_>>()?;
-        let serving = async {
-            for accepting in accepting {
-                accepting.await?;
-            }
-            worker.close_connections(&mut phase).await;
-            Ok(())
-        };
-        tokio::select! {
-            served = serving => served,
-            () = worker.run_periodic_work(number) => Ok(()),
-            () = worker.announce_end(announced) => Ok(()),
-            Some(()) = OptionFuture::from(worker.local_connections.as_ref().map(LocalConnections::follow)) => Ok(()),
-            () = check_targets(&worker.services), if number == 0 => Ok(()),
+    let log = shared.services.settings.log.as_ref();
+    let _log_guard = log.map(tracing::dispatcher::set_default);
+    runtime.block_on(serve_listeners(number, shared, counts, listeners))
+}
+
+/// The main task of a worker. Returns after a shutdown has closed all connections.
+async fn serve_listeners(
+    number: usize,
+    shared: Shared,
+    counts: WorkerCounts,
+    listeners: Listeners,
+) -> io::Result<()> {
+    timer::refresh();
+    tokio::task::spawn_local(socket::batch_writes(shared.has_io_uring));
+    let mut phase = shared.phase.clone();
+    let worker = Rc::new(Worker::new(number, shared, counts));
+
+    let mut accept_tasks = Vec::new();
+    for (listener, kind) in listeners {
+        let listener = TcpListener::from_std(listener)?;
+        let accepting = worker.clone().accept(listener, kind, phase.clone());
+        accept_tasks.push(tokio::task::spawn_local(accepting));
+    }
+
+    let serving = async {
+        for task in accept_tasks {
+            task.await?;
         }
-    })
+        worker.close_connections(&mut phase).await;
+        Ok(())
+    };
+    tokio::select! {
+        served = serving => served,
+        () = worker.run_periodic_work(number) => Ok(()),
+        () = worker.announce_end(worker.shared.phase.clone()) => Ok(()),
+        () = worker.follow_handovers() => Ok(()),
+        () = check_targets(&worker.services), if number == 0 => Ok(()),
+    }
 }
 
 /// Runs the active health checks of the node.

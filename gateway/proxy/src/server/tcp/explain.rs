@@ -20,35 +20,29 @@ impl Plan {
     pub fn explain_tcp(&self, request: &TcpExplainRequest) -> TcpExplanation {
         let listener = request.listener.as_deref().unwrap_or(PROXY_TLS);
         let host = request.host.as_deref().map(tcp::normalise_host);
-        let on = self.tcp.on(listener);
+        let routes = self.tcp.on(listener);
         let is_tls = listener == PROXY_TLS;
-        let (route, action) = if is_tls {
-            match self
-                .tcp
+        let route = if is_tls {
+            self.tcp
                 .for_tls(host.as_deref(), &self.certificates, &self.router)
-            {
-                Some(route) => (Some(route), route.to.describe()),
-                None if self.certificates.has_any_for(host.as_deref()) => (
-                    None,
-                    "terminate TLS, and use the HTTP routes for its requests".to_owned(),
-                ),
-                None => (
-                    None,
-                    "refuse: no TCP route and no certificate match the host".to_owned(),
-                ),
-            }
         } else {
-            match on.and_then(|on| on.for_host(host.as_deref())) {
-                Some(route) => (Some(route), route.to.describe()),
-                None => (None, "close: no TCP route matches".to_owned()),
-            }
+            routes.and_then(|routes| routes.for_host(host.as_deref()))
         };
+        let action = match route {
+            Some(route) => route.to.describe(),
+            None if !is_tls => "close: no TCP route matches".to_owned(),
+            None if self.certificates.has_any_for(host.as_deref()) => {
+                "terminate TLS, and use the HTTP routes for its requests".to_owned()
+            }
+            None => "refuse: no TCP route and no certificate match the host".to_owned(),
+        };
+
         let (candidates, candidates_left_out) =
             self.tcp_candidates(listener, host.as_deref(), route.map(|route| &**route));
         TcpExplanation {
             revision: self.revision(),
             has_listener: self.has_listener(listener),
-            reads_hello: is_tls || on.is_some_and(|on| on.reads_hello()),
+            reads_hello: is_tls || routes.is_some_and(|routes| routes.reads_hello()),
             route: route.map(|route| route.name.clone()),
             action,
             candidates,
@@ -65,18 +59,12 @@ impl Plan {
         host: Option<&str>,
         winner: Option<&CompiledTcpRoute>,
     ) -> (Vec<TcpCandidate>, usize) {
-        let routes = self
-            .tcp
-            .all()
-            .filter(|route| route.spec.listener_names().any(|on| on == listener));
-        let mut all: Vec<_> = routes
-            .flat_map(|route| {
-                route
-                    .spec
-                    .host_patterns()
-                    .map(move |pattern| (pattern, route))
-            })
-            .collect();
+        let mut patterns = Vec::new();
+        for route in self.tcp.all() {
+            if route.spec.listener_names().any(|name| name == listener) {
+                patterns.extend(route.spec.host_patterns().map(|pattern| (pattern, route)));
+            }
+        }
 
         // Matching patterns first: the exact one, then wildcards by length, then `*`.
         let rank = |pattern: &str| {
@@ -84,20 +72,20 @@ impl Plan {
                 !matches(pattern, host),
                 pattern == "*",
                 pattern.starts_with('*'),
-                usize::MAX - pattern.len(),
+                std::cmp::Reverse(pattern.len()),
             )
         };
-        all.sort_by_key(|&(pattern, route)| (rank(pattern), route.rank()));
+        patterns.sort_by_key(|&(pattern, route)| (rank(pattern), route.rank()));
 
-        let left_out = all.len().saturating_sub(CANDIDATES_MAX);
-        all.truncate(CANDIDATES_MAX);
+        let left_out = patterns.len().saturating_sub(CANDIDATES_MAX);
+        patterns.truncate(CANDIDATES_MAX);
+
         let mut has_won = false;
-        let candidates = all.into_iter().map(|(pattern, route)| {
+        let mut candidates = Vec::new();
+        for (pattern, route) in patterns {
             let failed = if !matches(pattern, host) {
-                Some(match host {
-                    Some(host) => format!("host: want {pattern}, have {host}"),
-                    None => format!("host: want {pattern}, have none"),
-                })
+                let host = host.unwrap_or("none");
+                Some(format!("host: want {pattern}, have {host}"))
             } else if !route.is_attached(host.unwrap_or_default()) {
                 Some("not attached to a Gateway's listener that owns the host".to_owned())
             } else if !has_won && winner.is_some_and(|winner| winner.name == route.name) {
@@ -112,13 +100,13 @@ impl Plan {
                     _ => "a certificate matches the host more exactly".to_owned(),
                 })
             };
-            TcpCandidate {
+            candidates.push(TcpCandidate {
                 route: route.name.clone(),
                 host: pattern.to_owned(),
                 failed,
-            }
-        });
-        (candidates.collect(), left_out)
+            });
+        }
+        (candidates, left_out)
     }
 }
 

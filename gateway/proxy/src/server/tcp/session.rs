@@ -49,13 +49,9 @@ impl TcpSession {
     }
 
     fn stats(&self) -> Option<&TcpRouteCounts> {
-        let workers = || self.services.client.worker_count;
-        self.route.as_ref().map(|route| {
-            route
-                .state
-                .stats
-                .worker(self.services.client.number, workers)
-        })
+        let stats = &self.route.as_ref()?.state.stats;
+        let client = &self.services.client;
+        Some(stats.worker(client.number, || client.worker_count))
     }
 
     /// Records the matched route.
