@@ -44,6 +44,7 @@ pub(super) async fn keep_sending(sender: &Sender) {
             set_delivered(sender, &sink, last);
             continue;
         };
+
         sink.queue
             .set_oldest_audit_record(Some(Timestamp::from_millis(oldest.at_ms)));
         if sender.ending.is_cancelled() {
@@ -61,22 +62,18 @@ fn undelivered<'l>(sender: &Sender, sink: &CompiledSink, log: &'l AuditLog) -> &
     let Some(replicated) = log.delivered.get(&sink.name) else {
         return &[];
     };
-    let own = sender
-        .services
-        .settings
-        .audit_delivered
-        .borrow()
-        .get(&sink.name)
-        .copied();
-    let delivered = own.unwrap_or(0).max(*replicated);
-    let waiting = &log.records[log
+    let delivered_here = &sender.services.settings.audit_delivered;
+    let local = delivered_here.borrow().get(&sink.name).copied();
+    let delivered = local.unwrap_or(0).max(*replicated);
+    let start = log
         .records
-        .partition_point(|event| event.number <= delivered)..];
-    if let Some(last) = waiting
-        .first()
-        .map(|next| next.number - 1)
-        .filter(|last| *last > delivered)
+        .partition_point(|event| event.number <= delivered);
+    let waiting = &log.records[start..];
+
+    if let Some(next) = waiting.first()
+        && next.number - 1 > delivered
     {
+        let last = next.number - 1;
         tracing::error!(
             sink = %sink.name,
             first = delivered + 1,
@@ -116,13 +113,16 @@ fn encode(sink: &CompiledSink, node: &str, events: &[Arc<Event>]) -> (Chunk, u64
 /// Moves the oldest records to the spool while too many wait. From then on, only this node has
 /// them.
 async fn spool_surplus(sender: &Sender, sink: &CompiledSink, waiting: &[Arc<Event>]) {
-    let Some(disk) = sender.disk.as_ref().filter(|_| sink.spool_bytes > 0) else {
+    let Some(disk) = &sender.disk else { return };
+    if sink.spool_bytes == 0 {
         return;
-    };
+    }
+
     let mut surplus = &waiting[..waiting.len().saturating_sub(WAITING_MAX)];
     while !surplus.is_empty() {
         let (chunk, last) = encode(sink, &sender.services.settings.name, surplus);
-        if !disk.store(sink, [chunk].into()).await.is_empty() {
+        let not_stored = disk.store(sink, [chunk].into()).await;
+        if !not_stored.is_empty() {
             return;
         }
         set_delivered(sender, sink, last);

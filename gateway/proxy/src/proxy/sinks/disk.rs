@@ -41,15 +41,18 @@ impl Disk {
         let stored = self.work(sink, move |spool| {
             let mut chunks = chunks.lock();
             loop {
-                match spool.append(chunks.iter().map(Chunk::to_record), bytes_max)? {
-                    0 => return Ok(()),
-                    count => drop(chunks.drain(..count)),
+                let count = spool.append(chunks.iter().map(Chunk::to_record), bytes_max)?;
+                if count == 0 {
+                    return Ok(());
                 }
+                chunks.drain(..count);
             }
         });
-        if stored.await.is_some() && self.is_failing.replace(false) {
+        if stored.await.is_some() && self.is_failing.get() {
+            self.is_failing.set(false);
             tracing::info!(sink = %sink.name, "the spool of a sink can be written again");
         }
+
         self.may_have_data.set(true);
         std::mem::take(&mut *shared.lock())
     }
@@ -57,13 +60,14 @@ impl Disk {
     /// Reads about `bytes` bytes of the oldest chunks. They stay spooled until
     /// [`confirm`](Self::confirm) is called.
     pub(super) async fn read(&self, sink: &CompiledSink, bytes: usize) -> Vec<Chunk> {
-        // Storing a chunk in the meantime sets the flag again.
-        while self.may_have_data.replace(false) {
-            let Some(found) = self.work(sink, move |spool| spool.read(bytes)).await else {
+        while self.may_have_data.get() {
+            // Storing a chunk in the meantime sets the flag again.
+            self.may_have_data.set(false);
+            let Some(batch) = self.work(sink, move |spool| spool.read(bytes)).await else {
                 self.may_have_data.set(true);
                 break;
             };
-            for error in &found.damage {
+            for error in &batch.damage {
                 tracing::warn!(
                     sink = %sink.name,
                     %error,
@@ -71,17 +75,18 @@ impl Disk {
                 );
             }
 
-            let chunks: Vec<Chunk> = found
+            let chunks: Vec<Chunk> = batch
                 .records
                 .iter()
                 .filter_map(|record| Chunk::from_record(record))
                 .collect();
-            if !found.records.is_empty() {
+            if !batch.records.is_empty() {
                 self.may_have_data.set(true);
             }
             if !chunks.is_empty() {
                 return chunks;
             }
+
             self.confirm(sink).await;
             if sink.spool_bytes == 0 {
                 self.remove_if_empty(sink).await;
@@ -129,10 +134,12 @@ impl Disk {
             queue.set_spool_bytes(spool.bytes());
             result
         });
+
         let result = working.await.ok()?;
         if let Err(error) = &result
-            && !self.is_failing.replace(true)
+            && !self.is_failing.get()
         {
+            self.is_failing.set(true);
             tracing::warn!(
                 sink = %sink.name,
                 %error,
@@ -145,8 +152,10 @@ impl Disk {
 
 /// Deletes the spools in this directory that belong to none of these sinks.
 pub(super) fn remove_orphaned_spools(spools: &DataDir, sinks: &[Name]) {
-    let entries = std::fs::read_dir(spools.path());
-    for spool in entries.into_iter().flatten().flatten() {
+    let Ok(entries) = std::fs::read_dir(spools.path()) else {
+        return;
+    };
+    for spool in entries.flatten() {
         if !sinks.iter().any(|sink| spool.file_name() == sink.as_str()) {
             remove(&spool.path());
         }

@@ -47,9 +47,11 @@ pub(super) struct Sender {
     waiting: RefCell<VecDeque<Chunk>>,
     /// The number of failed attempts since the last success.
     failures: Cell<u32>,
+    /// Notified after new chunks were collected.
     collected: Notify,
     /// True once the workers have ended and all their data was collected.
     is_complete: Cell<bool>,
+    /// Notified after the config of the sink has changed.
     changed: Notify,
     pub(super) ending: CancellationToken,
 }
@@ -58,13 +60,13 @@ impl Sender {
     pub(super) fn new(
         services: Rc<Services>,
         sink: Arc<CompiledSink>,
-        spool_folder: Option<DataDir>,
+        spool_directory: Option<DataDir>,
         ending: CancellationToken,
     ) -> Self {
         Self {
             services,
             sink: RefCell::new(sink),
-            disk: spool_folder.map(Disk::new),
+            disk: spool_directory.map(Disk::new),
             waiting: RefCell::default(),
             failures: Cell::default(),
             collected: Notify::new(),
@@ -102,8 +104,8 @@ impl Sender {
             let is_last = self.ending.is_cancelled();
             let sink = self.sink();
             let bytes = sink.memory.used_bytes();
-            let is_much = bytes >= sink.in_flight_bytes_max.min(BATCH_BYTES);
-            if is_last || is_much || collected_at.elapsed() >= INTERVAL {
+            let has_full_batch = bytes >= sink.in_flight_bytes_max.min(BATCH_BYTES);
+            if is_last || has_full_batch || collected_at.elapsed() >= INTERVAL {
                 collected_at = Instant::now();
                 self.collect(&sink).await;
                 self.is_complete.set(is_last);
@@ -126,10 +128,9 @@ impl Sender {
     async fn collect(&self, sink: &CompiledSink) {
         let mut chunks = self.waiting.take();
         chunks.extend(std::iter::from_fn(|| sink.queue.chunks.pop()));
-        if let Some(disk) = self
-            .disk
-            .as_ref()
-            .filter(|_| sink.spool_bytes > 0 && !chunks.is_empty())
+        if let Some(disk) = &self.disk
+            && sink.spool_bytes > 0
+            && !chunks.is_empty()
         {
             chunks = disk.store(sink, chunks).await;
         }
@@ -144,8 +145,8 @@ impl Sender {
                 Some(disk) => disk.read(&sink, sink.in_flight_bytes_max).await,
                 None => Vec::new(),
             };
-            let disk = self.disk.as_ref().filter(|_| !stored.is_empty());
-            let chunks = if disk.is_some() {
+            let is_from_disk = !stored.is_empty();
+            let chunks = if is_from_disk {
                 stored
             } else {
                 self.take_waiting(sink.in_flight_bytes_max)
@@ -156,9 +157,14 @@ impl Sender {
                     return;
                 }
                 self.collected.notified().await;
-            } else if !self.deliver(batches(chunks)).await {
+                continue;
+            }
+
+            let is_delivered = self.deliver(batches(chunks)).await;
+            if !is_delivered {
                 return;
-            } else if let Some(disk) = disk {
+            }
+            if is_from_disk && let Some(disk) = &self.disk {
                 disk.confirm(&sink).await;
             }
         }
@@ -184,34 +190,34 @@ impl Sender {
         while !batches.is_empty() {
             let sink = self.sink();
             // After a failure, send one request at a time until one succeeds.
-            let count = batches.len().min(if self.failures.get() == 0 {
-                PARALLEL_MAX
-            } else {
-                1
-            });
+            let count = match self.failures.get() {
+                0 => batches.len().min(PARALLEL_MAX),
+                _ => 1,
+            };
             let sending = batches[..count]
                 .iter()
                 .map(|batch| transport::send(&self.services, &sink, batch));
-            let mut answers = join_all(sending).await.into_iter();
+            let answers = join_all(sending).await;
+
+            // The batches that must be retried stay in front of the unsent batches.
+            let unsent = batches.split_off(count);
+            let sent = std::mem::take(&mut batches);
             let mut retry_after = None::<Duration>;
-            batches.retain(|batch| {
-                let Some(answer) = answers.next() else {
-                    return true;
-                };
-                let after = record(&sink, batch, answer);
-                retry_after = retry_after.max(after);
-                after.is_some()
-            });
+            for (batch, answer) in sent.into_iter().zip(answers) {
+                if let Some(after) = record(&sink, &batch, answer) {
+                    retry_after = retry_after.max(Some(after));
+                    batches.push(batch);
+                }
+            }
+            batches.extend(unsent);
 
             match retry_after {
                 None => self.failures.set(0),
                 Some(_) if self.ending.is_cancelled() => return false,
                 Some(after) => {
-                    self.wait(
-                        self.failures.replace(self.failures.get().saturating_add(1)),
-                        after,
-                    )
-                    .await
+                    let failures = self.failures.get();
+                    self.failures.set(failures.saturating_add(1));
+                    self.wait(failures, after).await;
                 }
             }
         }
@@ -238,15 +244,12 @@ fn batches(mut chunks: Vec<Chunk>) -> Vec<Vec<Chunk>> {
     let mut batches = Vec::<Vec<Chunk>>::new();
     let mut bytes = 0;
     for chunk in chunks {
-        match batches
-            .last_mut()
-            .filter(|batch| bytes < BATCH_BYTES && batch[0].content == chunk.content)
-        {
-            Some(batch) => {
+        match batches.last_mut() {
+            Some(batch) if bytes < BATCH_BYTES && batch[0].content == chunk.content => {
                 bytes += chunk.bytes.len();
                 batch.push(chunk);
             }
-            None => {
+            _ => {
                 bytes = chunk.bytes.len();
                 batches.push(vec![chunk]);
             }

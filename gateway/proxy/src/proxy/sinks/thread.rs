@@ -33,30 +33,24 @@ pub(crate) fn run(
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build_local(LocalOptions::default())?;
-    let _log = shared
-        .settings
-        .log
-        .as_ref()
-        .map(tracing::dispatcher::set_default);
+    let log = shared.settings.log.as_ref();
+    let _log_guard = log.map(tracing::dispatcher::set_default);
+
     runtime.block_on(async move {
         timer::refresh();
         // A trial has the data directory of the real gateway, but none of its sinks.
-        let data = shared
-            .settings
-            .data
-            .as_ref()
-            .filter(|_| !shared.settings.is_trial);
-        let spools = data.map(|data| data.subdirectory("spools"));
-        let services = Services::new(number, shared, counts);
-        Senders {
-            services,
+        let spools = match &shared.settings.data {
+            Some(data) if !shared.settings.is_trial => Some(data.subdirectory("spools")),
+            _ => None,
+        };
+        let senders = Senders {
+            services: Services::new(number, shared, counts),
             spools,
             ending,
             posts,
             all: BTreeMap::new(),
-        }
-        .run()
-        .await;
+        };
+        senders.run().await;
     });
     Ok(())
 }
@@ -72,7 +66,7 @@ struct Senders {
 
 impl Senders {
     async fn run(mut self) {
-        let mut last_end = None;
+        let mut deadline = None;
         let mut cleaned_at = Instant::now();
         loop {
             let is_ending = self.ending.is_cancelled();
@@ -82,23 +76,21 @@ impl Senders {
             self.services.client.traffic.flush();
 
             let plan = self.services.plan();
-            if self.sync_with(&plan) || cleaned_at.elapsed() >= CLEANING_INTERVAL {
+            let has_deleted = self.sync_with(&plan);
+            if has_deleted || cleaned_at.elapsed() >= CLEANING_INTERVAL {
                 self.clean(&plan);
                 cleaned_at = Instant::now();
             }
             drop(plan);
+
             if is_ending {
-                let end = *last_end.get_or_insert_with(|| Instant::now() + SHUTDOWN_TIMEOUT);
+                let end = *deadline.get_or_insert_with(|| Instant::now() + SHUTDOWN_TIMEOUT);
                 if Instant::now() >= end || self.all.values().all(|(_, task)| task.is_finished()) {
                     return;
                 }
                 tokio::time::sleep(timer::TICK).await;
             } else {
-                let tick = match (self.all.is_empty(), self.services.deadlines.is_empty()) {
-                    (true, true) => IDLE_TICK,
-                    (false, true) => QUIET_TICK,
-                    (_, false) => timer::TICK,
-                };
+                let tick = self.tick_interval();
                 tokio::select! {
                     _ = tokio::time::timeout(tick, self.ending.cancelled()) => {}
                     Some(post) = self.posts.recv() => {
@@ -106,6 +98,16 @@ impl Senders {
                     }
                 }
             }
+        }
+    }
+
+    fn tick_interval(&self) -> Duration {
+        if !self.services.deadlines.is_empty() {
+            timer::TICK
+        } else if self.all.is_empty() {
+            IDLE_TICK
+        } else {
+            QUIET_TICK
         }
     }
 
@@ -133,23 +135,18 @@ impl Senders {
         }
 
         let before = self.all.len();
-        self.all.retain(|name, (_, task)| {
-            let exists = plan.sinks.all.iter().any(|sink| sink.name == *name);
-            if !exists {
-                task.abort();
-            }
-            exists
-        });
+        let exists = |name: &Name| plan.sinks.all.iter().any(|sink| sink.name == *name);
+        for (_, (_, task)) in self.all.extract_if(.., |name, _| !exists(name)) {
+            task.abort();
+        }
         self.all.len() < before
     }
 
     /// Deletes the spools of sinks that no longer exist, in the background.
     fn clean(&self, plan: &Plan) {
         // Without a revision, the node has no config that it can use, and does not know its sinks.
-        if let Some(spools) = self
-            .spools
-            .clone()
-            .filter(|_| plan.revision() > Revision::default())
+        if plan.revision() > Revision::default()
+            && let Some(spools) = self.spools.clone()
         {
             let sinks: Vec<Name> = self.all.keys().cloned().collect();
             tokio::task::spawn_blocking(move || disk::remove_orphaned_spools(&spools, &sinks));

@@ -61,6 +61,18 @@ impl Answer {
             count: u64::MAX,
         }
     }
+
+    fn partly_refused(Rejected { count, message }: Rejected) -> Self {
+        let message: String = message
+            .chars()
+            .filter(|character| !character.is_control())
+            .take(REASON_CHARS_MAX)
+            .collect();
+        Self::Refused {
+            reason: format!("the receiver has rejected a part: {message}"),
+            count,
+        }
+    }
 }
 
 /// Sends a batch, whose chunks all have the same content kind.
@@ -101,6 +113,7 @@ async fn stream(services: &Rc<Services>, sink: &CompiledSink, buffers: &[&[u8]])
         Ok(stream) => stream,
         Err(reason) => return Answer::failed(reason.as_str()),
     };
+
     let sending = async {
         stream.write_all(&buffers.concat()).await?;
         stream.shutdown().await?;
@@ -118,6 +131,7 @@ async fn stream(services: &Rc<Services>, sink: &CompiledSink, buffers: &[&[u8]])
     sent.map_or_else(Answer::failed, |()| Answer::Accepted)
 }
 
+/// Sends an OTLP/HTTP export request.
 async fn post(
     services: &Rc<Services>,
     sink: &CompiledSink,
@@ -144,19 +158,12 @@ async fn post(
     match head.status {
         status if status.is_success() => {
             let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await;
-            match body
-                .ok()
-                .and_then(|body| Rejected::from_response(&body.to_bytes()))
+            if let Ok(body) = body
+                && let Some(rejected) = Rejected::from_response(&body.to_bytes())
             {
-                None => Answer::Accepted,
-                Some(Rejected { count, message }) => {
-                    let message = message.chars().filter(|character| !character.is_control());
-                    let message: String = message.take(REASON_CHARS_MAX).collect();
-                    Answer::Refused {
-                        reason: format!("the receiver has rejected a part: {message}"),
-                        count,
-                    }
-                }
+                Answer::partly_refused(rejected)
+            } else {
+                Answer::Accepted
             }
         }
         // The statuses that OTLP defines as retryable.

@@ -53,9 +53,8 @@ impl Post {
         let sending = Box::pin(send(&services, &self.sink, self.body));
         let outcome = tokio::time::timeout(WEBHOOK_TIMEOUT, sending).await;
         let outcome = outcome.unwrap_or_else(|_| {
-            Err(WebhookFailure::unanswered(format!(
-                "no response within {WEBHOOK_TIMEOUT:?}"
-            )))
+            let reason = format!("no response within {WEBHOOK_TIMEOUT:?}");
+            Err(WebhookFailure::unanswered(reason))
         });
         let _ = self.outcome.send(outcome);
     }
@@ -64,15 +63,16 @@ impl Post {
 async fn send(services: &Services, sink: &Name, body: String) -> Result<(), WebhookFailure> {
     // Refresh the cached clock, so that the upstream's timeouts start now.
     timer::refresh();
+
     let webhook = services
         .plan()
         .sinks
         .webhooks
         .iter()
         .find(|webhook| webhook.name == *sink)
-        .cloned();
-    let webhook = webhook
+        .cloned()
         .ok_or_else(|| WebhookFailure::unanswered("the node's config has no such webhook"))?;
+
     let mut headers = webhook.headers;
     headers.insert(
         header::CONTENT_TYPE,
@@ -84,6 +84,7 @@ async fn send(services: &Services, sink: &Name, body: String) -> Result<(), Webh
     *request.method_mut() = Method::POST;
     *request.uri_mut() = webhook.uri;
     *request.headers_mut() = headers;
+
     match services.send(&webhook.spec.upstream, request).await {
         Ok(response) if response.status().is_success() => Ok(()),
         Ok(response) => Err(WebhookFailure {
