@@ -1,5 +1,15 @@
-//! One exchange, in phases. The request is admitted, routed, authorized, prepared and forwarded,
-//! and the response is finished.
+//! Handles one exchange: a request and its response. Start reading at [`handle`].
+//!
+//! A [`Flow`] carries the request through these phases:
+//!
+//! 1. [`admit`] validates the head, and finds the route.
+//! 2. [`authorize`] runs the policies of the route.
+//! 3. [`serve`] runs the action of the route: [`forward`], [`redirect`], [`compose`], or a fixed
+//!    response.
+//! 4. [`finish`] runs the response hooks, also on errors.
+//! 5. [`client_body`] streams the response, and then counts and logs the exchange.
+//!
+//! docs/inside/life-of-a-request.md describes the whole path, from the listener to the target.
 
 mod admit;
 pub(crate) mod authorize;
@@ -19,6 +29,7 @@ mod redirect;
 pub(crate) mod relay;
 mod render;
 mod secrets;
+mod serve;
 pub(crate) mod services;
 pub(crate) mod sinks;
 mod underscores;
@@ -32,55 +43,37 @@ use gateway_core::{
         upload::Upload,
     },
     message::{
-        authority::RequestHost,
-        body::ResponseBody,
-        changed_body::{NotShared, has_byte_range},
-        error::ErrorResponse,
-        grpc::Call,
-        headers::{self},
-        http2,
-        reason::Reason,
-        redirect::CompiledRedirect,
-        refusal::Refusal,
+        authority::RequestHost, body::ResponseBody, error::ErrorResponse, grpc::Call,
+        headers::HopInfo, http2, reason::Reason, redirect::CompiledRedirect, refusal::Refusal,
         websocket,
     },
-    observe::{metrics::CountedResponse, traffic::Verdict},
-    support::timer,
+    observe::metrics::CountedResponse,
 };
-use http::{HeaderMap, HeaderValue, Method, Response, header, request::Parts};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, request::Parts};
 use model::{Name, route::Scheme};
-use policy::{
-    ReceivedRequest,
-    caller::{Caller, HiddenCredentials},
-    directory::Directory,
-    facts::RequestCopy,
-    host::HookQueue,
-};
+use policy::{ReceivedRequest, caller::Caller, facts::RequestCopy, host::HookQueue};
 use traffic::Variant;
 use upstream::compiled::CompiledUpstream;
 
 use self::{
     client_body::{ClientBody, Ending},
-    compose::ComposedRequest,
-    forward::Forwarding,
     owned_streams::CallerId,
     redirect::build_redirect,
     services::{PinnedPlan, Services},
     upgrade::Tunnel,
 };
-use crate::plan::{
-    Action, CompiledRoute, Matched,
-    route::{Candidates, CompiledResponse, SplitChanges, Weighted},
-};
+use crate::plan::Matched;
 
 /// Why the gateway answers a request with an error.
 enum Rejection {
+    /// The request is invalid, or the gateway could not serve it.
     Error(ErrorResponse),
+    /// A policy or a composition has refused the request.
     Refusal(Refusal),
 }
 
 impl Rejection {
-    /// True if the action of the route has failed with a 5xx. Refusals of policies are no failures.
+    /// True if the route's action has failed with a 5xx. A policy's refusal is not a failure.
     fn is_failure(&self) -> bool {
         let status = match self {
             Self::Error(error) => Some(error.status),
@@ -111,19 +104,21 @@ pub(crate) async fn handle(
 ) -> Response<ClientBody> {
     let ending = Box::new(Ending::begin(services.clone(), connection.clone(), stream));
     let id = services.ids.for_request(&head.headers, connection.trusted);
-    let head_fault = ending
-        .stream
-        .as_ref()
-        .and_then(|_| http2::to_http1(&mut head).err());
+    let head_error = if ending.stream.is_some() {
+        http2::to_http1(&mut head).err()
+    } else {
+        None
+    };
     let form = ResponseForm {
         is_websocket: head.extensions.get::<websocket::Key>().is_some(),
         is_http2_head: head.method == Method::HEAD && ending.stream.is_some(),
     };
+
     let plan = services.plan();
     let mut flow = Flow::new(services, connection, &plan, &id, ending);
     flow.begin(&mut head, body);
 
-    let outcome = match head_fault {
+    let outcome = match head_error {
         Some(error) => Err(error.into()),
         None => {
             let caught = {
@@ -133,6 +128,7 @@ pub(crate) async fn handle(
             caught.unwrap_or_else(|panic| Err(flow.ending.fail(panic, &id).into()))
         }
     };
+
     let response = flow.run_hooks(outcome, &form).await;
     flow.finish(response, &form)
 }
@@ -141,6 +137,7 @@ pub(crate) async fn handle(
 struct ResponseForm {
     /// True for a WebSocket of an HTTP/2 client.
     is_websocket: bool,
+    /// True for a HEAD request of an HTTP/2 client, whose response body must be dropped here.
     is_http2_head: bool,
 }
 
@@ -148,10 +145,13 @@ struct ResponseForm {
 struct Flow<'a> {
     services: &'a Rc<Services>,
     connection: &'a Rc<Connection>,
+    /// The compiled config. A request uses the same Plan from its start to its end.
     plan: &'a Rc<PinnedPlan>,
+    /// The request id.
     id: &'a HeaderValue,
     /// Dropped before `ending`, which reads the cost that a hook reports if the client leaves.
     hooks: HookQueue,
+    /// Counts and logs the exchange on drop. It outlives the flow, as a part of the response body.
     ending: Box<Ending>,
     /// The body of the request, until a target has responded.
     upload: Option<Upload>,
@@ -169,7 +169,9 @@ struct Flow<'a> {
     caller: Option<CallerId>,
     /// A copy of the request after the policies ran, if the route has expressions.
     request: Option<Box<RequestCopy>>,
+    /// Counts the response in the metrics of the route.
     counted: CountedResponse<'a>,
+    /// Set after a target has accepted an upgrade.
     tunnel: Option<Box<Tunnel>>,
 }
 
@@ -179,12 +181,13 @@ struct Start {
     /// The policy after which to resume, or `None` to start with the first policy.
     after: Option<Name>,
     caller: Option<Box<Caller<'static>>>,
-    hop: headers::HopInfo,
+    hop: HopInfo,
+    /// The request as the client sent it, if a policy of the route needs that.
     received: Option<Rc<ReceivedRequest>>,
 }
 
 /// The parts of a request by which it is routed.
-struct Target<'h> {
+struct RequestTarget<'h> {
     /// The `Host` header. An HTTP/1.0 request may have none.
     authority: Option<HeaderValue>,
     host: Rc<str>,
@@ -192,6 +195,9 @@ struct Target<'h> {
     path: Cow<'h, str>,
     query: Option<&'h str>,
 }
+
+/// An upstream borrowed from the current Plan, or an owned one from a later Plan.
+type UpstreamRef<'p> = Cow<'p, Arc<CompiledUpstream>>;
 
 impl<'a> Flow<'a> {
     fn new(
@@ -234,7 +240,9 @@ impl<'a> Flow<'a> {
         } = self;
         *upload = Upload::from_request(head, body);
         ending.upload = upload.as_ref().map(Upload::progress);
-        if let Some((stream, upload)) = ending.stream.as_ref().zip(ending.upload.as_ref()) {
+        if let Some(stream) = &ending.stream
+            && let Some(upload) = &ending.upload
+        {
             upload.report_to(stream);
         }
 
@@ -242,20 +250,19 @@ impl<'a> Flow<'a> {
         services
             .trails
             .begin(&mut record.trail, id, connection.peer.ip(), plan.revision());
-        record.trail.read_head(
-            head,
-            connection.arrival().scheme(&head.headers) == Scheme::Https,
-        );
+        let is_https = connection.arrival().scheme(&head.headers) == Scheme::Https;
+        record.trail.read_head(head, is_https);
         if services.records_all(plan) {
-            services.begin_details(record, plan, connection, (&mut *head, upload.as_ref()));
+            services.begin_details(record, plan, connection, head, upload.as_ref());
         }
+
         self.call = Call::from_request(&head.method, &head.headers);
     }
 
-    /// Returns the response to the request.
+    /// Admits, routes and serves the request. The response hooks have not run on the result yet.
     async fn respond(&mut self, mut head: Box<Parts>) -> Result<Response<ResponseBody>, Rejection> {
         let mut removed = Vec::new();
-        let (RequestHost { authority, host }, found) = self.admit(&mut head, &mut removed)?;
+        let (RequestHost { authority, host }, hop) = self.admit(&mut head, &mut removed)?;
         if head.method == Method::OPTIONS && head.uri.path() == "*" {
             // The request is about the server as a whole, and not about a target (RFC 9112, section
             // 3.2.4).
@@ -273,7 +280,7 @@ impl<'a> Flow<'a> {
         }
 
         let (matched, path) = self.route(&head, &host, uri.path(), query)?;
-        let target = Target {
+        let target = RequestTarget {
             authority,
             host,
             path,
@@ -282,260 +289,53 @@ impl<'a> Flow<'a> {
         let route = matched.route;
         crate::test_faults::trigger_while_serving(&route.name);
 
-        let received = route.keeps_received_request().then(|| {
-            let mut headers = head.headers.clone();
-            headers.extend(removed);
-            Rc::new(ReceivedRequest {
-                headers,
-                query: query.map(Box::from),
-            })
-        });
-        if found.has_punctuation {
+        let received = route
+            .keeps_received_request()
+            .then(|| copy_received(&head, removed));
+        if hop.has_punctuation {
             self.drop_punctuated(matched, &mut head);
         }
         if route.https_redirect && self.connection.arrival().scheme(&head.headers) == Scheme::Http {
-            let client = client_address(self.services, self.connection, &head.headers);
-            self.ending.record.trail.client = Some(client.nearest());
-            let to_https = &CompiledRedirect::TO_HTTPS;
-            let response =
-                build_redirect(self.connection, matched, to_https, &head, &target, None)?;
-            return Ok(self.finish_route_response(route, response));
+            return self.redirect_to_https(&head, matched, &target);
         }
 
-        self.serve(
-            head,
-            matched,
-            &target,
-            Start {
-                hop: found,
-                received,
-                ..Start::default()
-            },
-        )
-        .await
-    }
-
-    fn record_upstream(&mut self, upstream: &CompiledUpstream) {
-        let trail = &mut self.ending.record.trail;
-        trail.side = self.side;
-        trail.set_upstream(&upstream.name);
-        trail.has_new_targets = upstream.targets_changed_at >= self.plan.revision_at;
-    }
-
-    /// Runs the policies of the route, and then its action.
-    async fn serve(
-        &mut self,
-        mut head: Box<Parts>,
-        matched: Matched<'a>,
-        target: &Target<'_>,
-        start: Start,
-    ) -> Result<Response<ResponseBody>, Rejection> {
-        let route = matched.route;
-        let found = start.hop;
-        // Read the address before policies can change `X-Forwarded-For`.
-        let client = client_address(self.services, self.connection, &head.headers);
-        self.ending.record.trail.client = Some(client.nearest());
-
-        let mut query = target.query.map(Cow::Borrowed);
-        let mut caller = None;
-        let mut new_path = None;
-        let mut hidden = HiddenCredentials::default();
-        if route.needs_exchange() {
-            self.matched = Some(matched);
-            // The client may leave before the policies have decided.
-            self.ending.record.trail.verdict = Verdict::Refused;
-            let authorized = self
-                .authorize(&mut head, matched, target, client, start)
-                .await;
-
-            // The time of the policies is a part of the latency.
-            timer::refresh();
-            let authorized = authorized?;
-            self.ending.record.trail.verdict = Verdict::Admitted;
-            caller = authorized.caller;
-            new_path = authorized.new_path;
-            hidden = authorized.hidden;
-            if let Some(changed) = authorized.changed_query {
-                query = changed.map(Cow::Owned);
-            }
-            if let Some(mut response) = authorized.response {
-                self.is_from_policy = true;
-                self.call
-                    .iter()
-                    .for_each(|call| call.convert(&mut response));
-                return Ok(*response);
-            }
-        }
-
-        if let Some(canary) = route.canary().filter(|_| self.side == Variant::None) {
-            let headers = hidden.restore_headers(&head.headers);
-            let query = hidden.restore_query(query.as_deref());
-            self.side = canary.choose(self.plan, &headers, query.as_deref(), client.nearest());
-        }
-        self.plan.remove_private_cookies(&mut head.headers);
-
-        let weighted = match &route.action {
-            Action::Forward(weighted) => weighted,
-            Action::Redirect(redirect) => {
-                let new = route
-                    .redirect_path()
-                    .map(|text| self.render_path(text, matched, target));
-                let new = new.transpose()?;
-                let mut response =
-                    build_redirect(self.connection, matched, redirect, &head, target, new)?;
-                if query.as_deref() != target.query {
-                    // `Location` contains the client's query, parts of which may be missing from
-                    // the cache key.
-                    response.extensions_mut().insert(NotShared);
-                }
-                return Ok(self.finish_route_response(route, response));
-            }
-            Action::Respond(fixed) => return Ok(self.respond_with(fixed, route, None)),
-            Action::Compose(composition) => {
-                let request = ComposedRequest {
-                    matched,
-                    target,
-                    query: query.as_deref(),
-                    client,
-                    caller,
-                };
-                return Box::pin(self.compose(&head, composition, request)).await;
-            }
+        let start = Start {
+            hop,
+            received,
+            ..Start::default()
         };
-        if !decrement_max_forwards(&head.method, &mut head.headers) {
-            return Ok(self.finish_route_response(route, Response::new(ResponseBody::empty())));
-        }
-
-        let (name, split) = self.choose_upstream(route, weighted, &head);
-        if let Some(fixed) = split.and_then(|split| split.respond.as_ref()) {
-            return Ok(self.respond_with(fixed, route, split));
-        }
-
-        let upstream = self.upstream(name).await?;
-        self.record_upstream(&upstream);
-        let client = client.nearest();
-        if let Some(rules) = &upstream.affinity {
-            let headers = hidden.restore_headers(&head.headers);
-            let query = hidden.restore_query(query.as_deref());
-            let affinity = rules.read(&headers, query.as_deref(), || client);
-            head.extensions.insert(affinity);
-        }
-
-        let scheme = self.connection.arrival().scheme(&head.headers);
-        let upstream = &upstream;
-        let to = Forwarding {
-            matched,
-            upstream,
-            split,
-            new_path,
-            client,
-            scheme,
-            found,
-            is_repeat: false,
-        };
-        if self.hooks.needs_whole_body(None) && has_byte_range(&head.headers) {
-            return Box::pin(self.forward_range(head, target, query.as_deref(), to)).await;
-        }
-        self.forward(head, target, query.as_deref(), to).await
+        self.serve(head, matched, &target, start).await
     }
 
-    /// Returns the fixed response of a route, or of one of its splits.
-    fn respond_with(
+    fn redirect_to_https(
         &mut self,
-        fixed: &CompiledResponse,
-        route: &CompiledRoute,
-        split: Option<&SplitChanges>,
-    ) -> Response<ResponseBody> {
-        self.ending.record.trail.is_fixed_response = true;
-        let mut response = Response::new(ResponseBody::full(fixed.body.clone()));
-        *response.status_mut() = fixed.status;
-        *response.headers_mut() = fixed.headers.clone();
-        // gRPC clients would report 500 as `UNKNOWN`. GRPCRoute of the Gateway API needs
-        // `UNAVAILABLE`.
-        if let Some(call) = self
-            .call
-            .as_ref()
-            .filter(|_| fixed.status.is_server_error())
-        {
-            call.convert(&mut response);
-        }
-        self.finish_target_response(route, split, response)
-    }
-
-    /// Chooses the upstream. Also returns what the route does only for this entry of `upstreams`.
-    fn choose_upstream(
-        &self,
-        route: &'a CompiledRoute,
-        weighted: &'a Weighted,
         head: &Parts,
-    ) -> (Option<&'a Name>, Option<&'a SplitChanges>) {
-        if let Some(canary) = route.canary().filter(|_| self.side == Variant::Canary) {
-            return (Some(canary.upstream()), None);
-        }
-
-        let candidates: Option<Candidates> = head.extensions.get().copied();
-        let has_target = |index: usize, target: u64| {
-            let upstream = weighted
-                .upstream(index)
-                .and_then(|name| self.plan.upstream(name));
-            upstream.is_some_and(|upstream| upstream.endpoints.index_of_target(target).is_some())
-        };
-        let index = self
-            .connection
-            .logins
-            .find_latest(|target| {
-                weighted
-                    .entries_among(candidates)
-                    .find(|index| has_target(*index, *target))
-            })
-            .or_else(|| {
-                let picked = weighted.pick_among(candidates, self.services.turn())?;
-                weighted
-                    .find_session(self.plan, picked, candidates, &head.headers)
-                    .or(Some(picked))
-            });
-        index.map_or((None, None), |index| {
-            (weighted.upstream(index), route.split_changes(index))
-        })
+        matched: Matched<'_>,
+        target: &RequestTarget<'_>,
+    ) -> Result<Response<ResponseBody>, Rejection> {
+        self.record_client(&head.headers);
+        let to_https = &CompiledRedirect::TO_HTTPS;
+        let response = build_redirect(self.connection, matched, to_https, head, target, None)?;
+        Ok(self.finish_route_response(matched.route, response))
     }
 
-    /// Returns the chosen upstream, once its targets are known.
-    async fn upstream(&self, name: Option<&Name>) -> Result<UpstreamRef<'a>, ErrorResponse> {
-        // Borrow from the pinned Plan instead of cloning: all cores contend on an upstream's
-        // reference count.
-        let plan = self.plan;
-        let name = name.ok_or_else(|| ErrorResponse::unavailable(Reason::Internal))?;
-        let upstream = plan
-            .upstream(name)
-            .ok_or_else(|| ErrorResponse::unavailable(Reason::Internal))?;
-        if upstream.is_resolving {
-            let resolved = Box::pin(self.services.resolved(upstream.clone())).await;
-            return Ok(UpstreamRef::Owned(resolved));
-        }
-        Ok(UpstreamRef::Borrowed(upstream))
+    /// Adds the client's address to the record of the exchange, and returns the address.
+    #[inline]
+    fn record_client(&mut self, headers: &HeaderMap) -> ClientAddress {
+        let client = client_address(self.services, self.connection, headers);
+        self.ending.record.trail.client = Some(client.nearest());
+        client
     }
 }
 
-/// An upstream borrowed from the current Plan, or an owned one from a later Plan.
-type UpstreamRef<'p> = Cow<'p, Arc<CompiledUpstream>>;
-
-/// Decrements `Max-Forwards` of an OPTIONS or TRACE request (RFC 9110, section 7.6.2). Returns
-/// `false` if the gateway must answer the request itself.
-fn decrement_max_forwards(method: &Method, headers: &mut HeaderMap) -> bool {
-    if !matches!(*method, Method::OPTIONS | Method::TRACE) {
-        return true;
-    }
-    match headers
-        .get(header::MAX_FORWARDS)
-        .and_then(|hops| hops.to_str().ok()?.parse::<u32>().ok())
-    {
-        None => true,
-        Some(0) => false,
-        Some(hops) => {
-            headers.insert(header::MAX_FORWARDS, HeaderValue::from(hops - 1));
-            true
-        }
-    }
+/// Copies the request as the client sent it, including the headers that admission has removed.
+fn copy_received(head: &Parts, removed: Vec<(HeaderName, HeaderValue)>) -> Rc<ReceivedRequest> {
+    let mut headers = head.headers.clone();
+    headers.extend(removed);
+    Rc::new(ReceivedRequest {
+        headers,
+        query: head.uri.query().map(Box::from),
+    })
 }
 
 /// Returns the client's address: the address of the connection, or the address that trusted proxies

@@ -1,6 +1,6 @@
 //! The phases in which a request is checked and routed.
 
-use std::borrow::Cow;
+use std::{borrow::Cow, sync::Arc};
 
 use gateway_core::{
     message::{
@@ -14,11 +14,11 @@ use gateway_core::{
     observe::access::LogRule,
     support::limits::Limit,
 };
-use http::{HeaderName, HeaderValue, Method, request::Parts};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, request::Parts};
 use model::Name;
 
 use super::{Flow, Rejection, client_address};
-use crate::plan::{Matched, paths::Unrouted};
+use crate::plan::{CompiledRoute, Matched, paths::Unrouted};
 
 impl<'a> Flow<'a> {
     /// Checks the head of the request, and moves the headers that clients may not send to
@@ -33,27 +33,28 @@ impl<'a> Flow<'a> {
             return Err(ErrorResponse::headers_too_many().into());
         }
 
-        let addressed = authority::read(head, limits.target_bytes_max, &self.connection.host)?;
+        let host = authority::read(head, limits.target_bytes_max, &self.connection.host)?;
         let trust = Trust {
             addresses: self.connection.trusted,
             identity: self.connection.is_identity_trusted,
         };
-        let found = headers::clean_request_into(&mut head.headers, trust, removed);
-        if found.expects_more {
+        let hop = headers::clean_request_into(&mut head.headers, trust, removed);
+        if hop.expects_more {
             return Err(ErrorResponse::expectation().into());
         }
         if head.method == Method::TRACE && self.upload.is_some() {
             // RFC 9110, section 9.3.8.
             return Err(ErrorResponse::bad_request("A TRACE has no body").into());
         }
+
         changed_body::restore_if_match(&mut head.headers);
-        Ok((addressed, found))
+        Ok((host, hop))
     }
 
     /// Checks the size of the body, and that the host may be requested on this connection.
     pub(super) fn check_limits(&self, host: &str) -> Result<(), Rejection> {
-        let bytes_max = self.services.settings.limits.body_bytes_max;
-        if let Some((bytes_max, upload)) = bytes_max.zip(self.upload.as_ref())
+        if let Some(bytes_max) = self.services.settings.limits.body_bytes_max
+            && let Some(upload) = &self.upload
             && let Err(bytes_max) = upload.limit(bytes_max)
         {
             self.services.metrics.count_limit(Limit::BodyBytes);
@@ -68,43 +69,61 @@ impl<'a> Flow<'a> {
         Ok(())
     }
 
-    /// Finds and records the matching route. `sent` is the raw path from the client. Also returns
-    /// the path for policies and the target.
+    /// Finds and records the matching route. Also returns the path for policies and the target.
     pub(super) fn route<'h>(
         &mut self,
         head: &Parts,
         host: &str,
-        sent: &'h str,
+        raw_path: &'h str,
         query: Option<&str>,
     ) -> Result<(Matched<'a>, Cow<'h, str>), Rejection> {
-        let method = &head.method;
-        let headers = &head.headers;
-        let arrival = self.connection.arrival();
-        let wanted = Head {
-            method,
+        let request = Head {
+            method: &head.method,
             host,
-            path: sent,
+            path: raw_path,
             query,
-            headers,
-            arrival,
+            headers: &head.headers,
+            arrival: self.connection.arrival(),
         };
         let mut reading = Reading::new(self.upload.is_some());
         let (matched, path) = self
             .plan
-            .find(&wanted, sent, &mut reading)
-            .map_err(|why| self.unrouted_error(&wanted, why))?;
+            .find(&request, raw_path, &mut reading)
+            .map_err(|why| self.unrouted_error(&request, why))?;
         if let Some(upload) = &self.upload {
             upload.withhold_trailers(&reading.take_headers());
         }
 
-        let route = matched.route;
-        if self.services.sampler.routed.is_due() {
-            self.sample(&wanted, Some(&route.name));
+        self.record_route(&request, matched.route);
+        if self.plan.bypasses_mtls(&request, matched) {
+            self.record_client(&head.headers);
+            return Err(ErrorResponse::MTLS_REQUIRED.into());
         }
-        if self.services.sampler.grouped.is_due() {
-            self.services.sampler.count(&wanted, Some(&route.name));
+        Ok((matched, path))
+    }
+
+    /// Attributes the request to its route in the samples, the log record and the metrics.
+    #[inline]
+    fn record_route(&mut self, head: &Head<'_>, route: &'a Arc<CompiledRoute>) {
+        let services = self.services;
+        if services.sampler.routed.is_due() {
+            self.sample(head, Some(&route.name));
+        }
+        if services.sampler.grouped.is_due() {
+            services.sampler.count(head, Some(&route.name));
         }
 
+        self.apply_log_rule(route, head.headers);
+        let label = services.client.traffic.route_label(&route.name);
+        self.ending.record.trail.set_route(&route.name, label);
+
+        let counts = &self.plan.route_counts;
+        self.counted.counts = Some(counts.for_worker(self.plan, route, services.client.number));
+    }
+
+    /// Applies the route's `access_log`, which overrides the setting of the node.
+    #[inline]
+    fn apply_log_rule(&mut self, route: &CompiledRoute, headers: &HeaderMap) {
         let services = self.services;
         let record = &mut self.ending.record;
         match route.access_log {
@@ -123,27 +142,11 @@ impl<'a> Flow<'a> {
             }
             details.condition = route.log_condition().cloned();
         }
-        record.trail.set_route(
-            &route.name,
-            services.client.traffic.route_label(&route.name),
-        );
-
-        let counts = &self.plan.route_counts;
-        self.counted.counts =
-            Some(counts.for_worker(self.plan, route, self.services.client.number));
-
-        if self.plan.bypasses_mtls(&wanted, matched) {
-            let client = client_address(self.services, self.connection, headers);
-            self.ending.record.trail.client = Some(client.nearest());
-            return Err(ErrorResponse::MTLS_REQUIRED.into());
-        }
-        Ok((matched, path))
     }
 
     /// Returns the error response for a request that could not be routed.
     fn unrouted_error(&mut self, head: &Head<'_>, why: Unrouted) -> ErrorResponse {
-        let client = client_address(self.services, self.connection, head.headers);
-        self.ending.record.trail.client = Some(client.nearest());
+        self.record_client(head.headers);
         if self.services.sampler.unrouted.is_due() {
             self.sample(head, None);
         }

@@ -10,7 +10,7 @@ use gateway_core::{
     },
     support::timer::{self, Deadlines},
 };
-use http::{Response, request::Parts};
+use http::{Method, Response, request::Parts};
 use model::{Code, Name};
 use policy::{
     CompiledPolicy, Exchange, Stage, Verdict,
@@ -22,8 +22,8 @@ use policy::{
 use upstream::retry::ClientMethod;
 
 use super::{
-    Flow, Rejection, Start, Target, background::RouteChain, client_body::Ending, decoded_size,
-    owned_streams::CallerId,
+    Flow, Rejection, RequestTarget, Start, background::RouteChain, client_body::Ending,
+    decoded_size, owned_streams::CallerId,
 };
 use crate::plan::{Action, Matched, Plan};
 
@@ -48,6 +48,25 @@ pub(super) struct Authorized {
     pub(super) hidden: HiddenCredentials,
 }
 
+impl Authorized {
+    /// Takes the changes of the policies out of an exchange. `query` is the client's query.
+    #[inline]
+    fn take_from(exchange: &mut Exchange<'_>, action: &Action, query: Option<&str>) -> Self {
+        let mut authorized = Self {
+            changed_query: changed_query(exchange.query.take(), query),
+            new_path: exchange.new_path.take(),
+            ..Self::default()
+        };
+        if let Some(caller) = &mut exchange.caller {
+            if matches!(action, Action::Compose(_)) {
+                authorized.caller = Some(Box::new(caller.detached()));
+            }
+            authorized.hidden = std::mem::take(&mut caller.hidden);
+        }
+        authorized
+    }
+}
+
 impl Flow<'_> {
     /// Runs the policies of the route, until one answers or refuses the request. If the upstreams
     /// have conditions, stores the candidates in the extensions of `head`.
@@ -55,7 +74,7 @@ impl Flow<'_> {
         &mut self,
         head: &mut Parts,
         matched: Matched<'_>,
-        target: &Target<'_>,
+        target: &RequestTarget<'_>,
         client: ClientAddress,
         start: Start,
     ) -> Result<Authorized, Rejection> {
@@ -97,15 +116,12 @@ impl Flow<'_> {
         exchange.received = remaining.received.as_deref();
 
         let policies = policies_to_run(self.plan, matched, start.after.as_ref(), &exchange);
-        let outcome = run_policies(
-            &self.services.deadlines,
-            policies,
-            &mut exchange,
-            |policy, decided, _| {
-                record_decision(&mut self.ending, self.plan, policy.name(), decided);
-            },
-        )
+        let deadlines = &self.services.deadlines;
+        let outcome = run_policies(deadlines, policies, &mut exchange, |policy, decided, _| {
+            record_decision(&mut self.ending, self.plan, policy.name(), decided);
+        })
         .await;
+
         self.side = remaining.side.get();
         record_chain(&mut self.ending, &mut exchange, outcome.as_ref().err());
         if let Some(facts) = route.expression_facts() {
@@ -113,56 +129,46 @@ impl Flow<'_> {
         }
 
         let mut outcome = outcome.map_err(|refused| Rejection::Refusal(refused.refusal));
-        if let Some(conditions) = route.conditions().filter(|_| matches!(outcome, Ok(None))) {
-            let found = Box::pin(self.services.find_candidates(conditions, &mut exchange)).await;
-            outcome = found
-                .map(|candidates| head.extensions.insert(candidates))
-                .and(outcome);
+        if let Some(conditions) = route.conditions()
+            && matches!(outcome, Ok(None))
+        {
+            match Box::pin(self.services.find_candidates(conditions, &mut exchange)).await {
+                Ok(candidates) => {
+                    head.extensions.insert(candidates);
+                }
+                Err(rejection) => outcome = Err(rejection),
+            }
         }
 
-        let is_composed = matches!(route.action, Action::Compose(_));
-        let caller = exchange
-            .caller
-            .as_ref()
-            .filter(|_| is_composed)
-            .map(|caller| Box::new(caller.detached()));
-        let hidden = exchange
-            .caller
-            .as_mut()
-            .map(|caller| std::mem::take(&mut caller.hidden))
-            .unwrap_or_default();
+        // The response hooks need the caller even if the request is refused.
+        let mut authorized = Authorized::take_from(&mut exchange, &route.action, target.query);
         self.caller = exchange.caller.take().map(CallerId::from);
-
-        let changed_query = changed_query(exchange.query.take(), target.query);
-        let new_method = exchange.new_method.take();
-        let new_path = exchange.new_path.take();
-        if let Some(method) = new_method {
-            head.extensions
-                .insert(ClientMethod(std::mem::replace(&mut head.method, method)));
+        if let Some(method) = exchange.new_method.take() {
+            replace_method(head, method);
         }
-        Ok(Authorized {
-            response: outcome?,
-            changed_query,
-            new_path,
-            caller,
-            hidden,
-        })
+        authorized.response = outcome?;
+        Ok(authorized)
     }
 
     /// Records that the policy that has run last, or its hook, has refused or failed the request.
     #[cold]
     pub(super) fn blame_running_policy(&mut self) {
-        let plan = self.plan;
-        let running = self.hooks.running;
-        let mut names = self.matched.into_iter().flat_map(Matched::policies);
-        if let Some(name) = names.find(|name| {
-            plan.policies
-                .get(*name)
-                .is_some_and(|one| id(one) == running)
-        }) {
-            self.ending.record.trail.set_policy(name);
+        let Some(matched) = self.matched else { return };
+        for name in matched.policies() {
+            if let Some(policy) = self.plan.policies.get(name)
+                && id(policy) == self.hooks.running
+            {
+                self.ending.record.trail.set_policy(name);
+                return;
+            }
         }
     }
+}
+
+/// Sets the method that a policy has chosen, and keeps the client's method for the retry rules.
+pub(super) fn replace_method(head: &mut Parts, method: Method) {
+    let client_method = std::mem::replace(&mut head.method, method);
+    head.extensions.insert(ClientMethod(client_method));
 }
 
 /// Returns the id of a policy in its Plan. A clone of the name would contend on its reference
@@ -180,28 +186,26 @@ fn record_decision(
     decided: &Result<Verdict, Refusal>,
 ) {
     if let Some(began) = ending.wait_began.take() {
-        ending
-            .record
-            .trail
-            .add_wait(policy, timer::refresh().saturating_duration_since(began));
+        let waited = timer::refresh().saturating_duration_since(began);
+        ending.record.trail.add_wait(policy, waited);
     }
+
     ending.denial = None;
     match decided {
         Ok(Verdict::Deny(reason, _)) => ending.denial = Some(*reason),
-        // A cache waits for the target.
-        Ok(Verdict::Wait(_))
-            if plan
-                .policies
-                .get(policy)
-                .is_some_and(|one| one.stage != Stage::Cache) =>
-        {
-            ending.wait_began = Some(timer::last());
+        Ok(Verdict::Wait(_)) => {
+            // A cache waits for the target, so that time is not attributed to the policy.
+            if let Some(waiting) = plan.policies.get(policy)
+                && waiting.stage != Stage::Cache
+            {
+                ending.wait_began = Some(timer::last());
+            }
         }
         _ => {}
     }
 }
 
-/// Records what the policies have found out about a request.
+/// Records the results of a policy chain: the refusal, the caller, the log fields and the cost.
 #[inline]
 fn record_chain(ending: &mut Ending, exchange: &mut Exchange<'_>, refused: Option<&Refused<'_>>) {
     if let Some(policy) = refused.and_then(|refused| refused.policy) {
@@ -210,10 +214,8 @@ fn record_chain(ending: &mut Ending, exchange: &mut Exchange<'_>, refused: Optio
             ending.record.trail.set_cause(cause);
         }
     }
-    if let Some(policy) = exchange
-        .caller
-        .as_ref()
-        .and_then(|caller| caller.found_by.as_ref())
+    if let Some(caller) = &exchange.caller
+        && let Some(policy) = &caller.found_by
         && let Some(details) = &mut ending.record.details
     {
         details.auth = Some(policy.as_str().into());
@@ -223,27 +225,26 @@ fn record_chain(ending: &mut Ending, exchange: &mut Exchange<'_>, refused: Optio
         .record
         .take_policy_fields(&mut exchange.hooks.log_fields);
     ending.cost = exchange.hooks.cost().cloned();
-    for id in exchange
-        .hooks
-        .notes
-        .get::<AcceptedIds>()
-        .into_iter()
-        .flat_map(|ids| &ids.0)
-    {
-        ending.record.trail.add_id(id);
+    if let Some(AcceptedIds(ids)) = exchange.hooks.notes.get::<AcceptedIds>() {
+        for id in ids {
+            ending.record.trail.add_id(id);
+        }
     }
 
-    let consumer = exchange
-        .caller
-        .as_ref()
-        .and_then(|caller| caller.consumer.as_ref());
-    if let Some(consumer) = consumer.or(exchange.verified_consumer.filter(|_| refused.is_some())) {
+    if let Some(caller) = &exchange.caller
+        && let Some(consumer) = &caller.consumer
+    {
+        ending.record.trail.set_consumer(consumer);
+    } else if refused.is_some()
+        && let Some(consumer) = exchange.verified_consumer
+    {
         ending.record.trail.set_consumer(consumer);
     }
 }
 
 /// Returns a request's policies in order, or only the ones after `after`. A route added by the
-/// gateway itself can inherit the early limits of another route.
+/// gateway itself can inherit the early limits of another route. An item is `None` if the Plan
+/// lacks the policy.
 fn policies_to_run<'p>(
     plan: &'p Plan,
     matched: Matched<'p>,
@@ -258,16 +259,22 @@ fn policies_to_run<'p>(
         headers: &*exchange.headers,
         arrival: exchange.arrival,
     });
-    let names = limiting.into_iter().flat_map(Matched::policies);
-    let limits = names.filter_map(move |name| plan.policies.get(name));
-    let limits = limits
+    let inherited_limits = limiting
+        .into_iter()
+        .flat_map(Matched::policies)
+        .filter_map(move |name| plan.policies.get(name))
         .filter(|policy| policy.stage == Stage::EarlyLimit)
         .map(|policy| Some(&**policy));
-    let skipped = after.map_or(0, |after| {
-        matched.policies().take_while(|name| *name != after).count() + 1
-    });
-    let names = matched.policies().skip(skipped);
-    limits.chain(names.map(move |name| plan.policies.get(name).map(|policy| &**policy)))
+
+    let skipped = match after {
+        Some(after) => matched.policies().take_while(|name| *name != after).count() + 1,
+        None => 0,
+    };
+    let own_policies = matched
+        .policies()
+        .skip(skipped)
+        .map(move |name| plan.policies.get(name).map(|policy| &**policy));
+    inherited_limits.chain(own_policies)
 }
 
 /// Returns the query if policies have changed it. The inner value is `None` if they have removed
@@ -290,6 +297,16 @@ pub(crate) struct Refused<'p> {
     pub(crate) refusal: Refusal,
 }
 
+impl Refused<'_> {
+    fn missing_policy() -> Self {
+        let text = "The gateway can't serve this route. Try again later.";
+        Self {
+            policy: None,
+            refusal: Refusal::new(Code::Unavailable, Reason::Internal, text),
+        }
+    }
+}
+
 /// Runs policies on a request until one answers or refuses it. Returns the response of the policy
 /// that answers. `observe` sees each result of a policy, before shadow mode applies to it.
 pub(crate) async fn run_policies<'p, 'e>(
@@ -299,14 +316,8 @@ pub(crate) async fn run_policies<'p, 'e>(
     mut observe: impl FnMut(&CompiledPolicy, &Result<Verdict, Refusal>, &mut Exchange<'e>),
 ) -> Result<Option<Box<Response<ResponseBody>>>, Refused<'p>> {
     for policy in policies {
-        // Fail closed: a route is never served if one of its policies is missing.
-        let policy = policy.ok_or_else(|| {
-            let text = "The gateway can't serve this route. Try again later.";
-            Refused {
-                policy: None,
-                refusal: Refusal::new(Code::Unavailable, Reason::Internal, text),
-            }
-        })?;
+        // Fail closed: a route is never served without all its policies.
+        let policy = policy.ok_or_else(Refused::missing_policy)?;
         exchange.hooks.running = id(policy);
 
         let policy = policy.for_groups(exchange.groups());
@@ -320,14 +331,16 @@ pub(crate) async fn run_policies<'p, 'e>(
             observe(policy, &decided, exchange);
             policy.conclude(decided, exchange)
         };
+
+        // Most policies decide at once. Only a policy that waits needs a boxed future.
         let decided = match panics::with_label("policy", name, || step(exchange, None)) {
             Ok(Verdict::Pass) => Ok(None),
             Ok(Verdict::Respond(response) | Verdict::Deny(_, response)) => Ok(Some(response)),
             Ok(wait) => {
                 // A limit that asks other nodes does no work for the request.
-                if !(policy.declaration().refunds_earlier_limits
-                    && matches!(wait, Verdict::Wait(_)))
-                {
+                let is_waiting_limit =
+                    policy.declaration().refunds_earlier_limits && matches!(wait, Verdict::Wait(_));
+                if !is_waiting_limit {
                     exchange.hooks.settle_charges();
                 }
                 let mut deciding = Box::pin(decide(deadlines, exchange, wait, step));
@@ -380,10 +393,12 @@ pub(super) async fn decide<'e>(
         exchange.resumed_at = Some(Timestamp::now());
         verdict = step(exchange, resume)?;
     }
+
     let text = "The request could not be checked in time. Try again later.";
     Err(Refusal::new(Code::Timeout, Reason::PolicyTimeout, text))
 }
 
+/// Buffers up to `bytes_max` bytes of the request body for a policy.
 async fn read_body(exchange: &mut Exchange<'_>, bytes_max: usize) -> Result<(), Refusal> {
     let Some(body) = exchange.body else {
         return Ok(());

@@ -16,7 +16,7 @@ use policy::{
 use traffic::Variant;
 
 use super::{
-    Flow, ResponseForm, Start, Target,
+    Flow, RequestTarget, ResponseForm, Start,
     client_body::Ending,
     forward::origin_form,
     services::{PinnedPlan, Services},
@@ -29,7 +29,7 @@ pub(super) struct RouteChain<'f> {
     pub(super) connection: &'f Rc<Connection>,
     pub(super) plan: &'f Rc<PinnedPlan>,
     pub(super) matched: Matched<'f>,
-    pub(super) target: &'f Target<'f>,
+    pub(super) target: &'f RequestTarget<'f>,
     /// The version of HTTP that the client speaks.
     pub(super) version: Version,
     pub(super) received: Option<Rc<ReceivedRequest>>,
@@ -71,21 +71,23 @@ impl RemainingChain for RouteChain<'_> {
             .policies()
             .skip_while(|name| *name != after)
             .skip(1);
-        let later = later.chain(route.steps().iter().flat_map(|step| &step.policies));
-        let later = later.filter_map(|name| self.plan.policies.get(name)?.effect(groups));
-        later.fold(self.action_effect(exchange), Effect::and)
+        let step_policies = route.steps().iter().flat_map(|step| &step.policies);
+        later
+            .chain(step_policies)
+            .filter_map(|name| self.plan.policies.get(name)?.effect(groups))
+            .fold(self.action_effect(exchange), Effect::and)
     }
 
     fn for_each_declaration(&self, visit: &mut dyn FnMut(&Declaration)) {
-        self.plan.declarations(self.matched).for_each(visit);
+        for declaration in self.plan.declarations(self.matched) {
+            visit(declaration);
+        }
     }
 
     fn body_bytes_max(&self, groups: &[Name]) -> Option<u64> {
-        let policies = self
-            .matched
+        self.matched
             .policies()
-            .filter_map(|name| self.plan.policies.get(name));
-        policies
+            .filter_map(|name| self.plan.policies.get(name))
             .filter_map(|policy| policy.for_groups(groups).declaration().body_bytes_max)
             .min()
     }
@@ -112,7 +114,7 @@ impl RemainingChain for RouteChain<'_> {
             route: route.clone(),
             index,
             exempt,
-            target: Target {
+            target: RequestTarget {
                 authority: self.target.authority.clone(),
                 host: self.target.host.clone(),
                 path: Cow::Owned(self.target.path.clone().into_owned()),
@@ -135,7 +137,7 @@ struct Detached {
     route: Arc<CompiledRoute>,
     index: usize,
     exempt: RequirementSet,
-    target: Target<'static>,
+    target: RequestTarget<'static>,
     version: Version,
     received: Option<Rc<ReceivedRequest>>,
     side: Variant,
@@ -162,7 +164,7 @@ impl Detached {
             caller,
             hook,
         } = request;
-        let target = Target {
+        let target = RequestTarget {
             query: query.as_deref(),
             ..target
         };
@@ -189,18 +191,13 @@ impl Detached {
             received,
             ..Start::default()
         };
-        let outcome = flow
-            .serve(
-                Box::new(head),
-                Matched {
-                    route: &route,
-                    index,
-                    exempt,
-                },
-                &target,
-                start,
-            )
-            .await;
+        let matched = Matched {
+            route: &route,
+            index,
+            exempt,
+        };
+        let outcome = flow.serve(Box::new(head), matched, &target, start).await;
+
         let form = ResponseForm {
             is_websocket: false,
             is_http2_head: false,

@@ -134,11 +134,32 @@ impl Ending {
         self.reason = Some(Reason::Panic);
     }
 
-    /// Tells the resources that the response ends, if it does. Most exchanges have none.
+    /// Notifies the held resources if the response ends. Most exchanges hold none, and skip the
+    /// call of `is_end`.
     fn announce_end_if(&mut self, is_end: impl FnOnce() -> bool) {
         if !self.resources.is_empty() && is_end() {
             for resource in &mut self.resources {
                 resource.response_ends();
+            }
+        }
+    }
+
+    /// Records a frame of `body` on its way to the client.
+    #[inline]
+    fn record_frame(&mut self, frame: &Frame<Bytes>, body: &mut ResponseBody) {
+        if let Some(trailers) = frame.trailers_ref() {
+            self.record.trail.read_grpc_status(trailers);
+            // A gRPC response reports an error of the request body in its trailers.
+            if let Some(error) = self.upload.as_deref().and_then(Progress::error) {
+                self.reason.get_or_insert(error.reason);
+            }
+        } else if let Some(data) = frame.data_ref() {
+            self.bytes_out += data.len() as u64;
+            self.record.send(data);
+            if self.call.is_some()
+                && let Some(trailers) = body.embedded_trailers()
+            {
+                self.record.trail.read_grpc_status(trailers);
             }
         }
     }
@@ -179,10 +200,8 @@ impl Drop for Ending {
         let duration = timer::refresh().saturating_duration_since(self.began);
         let metrics = &self.services.metrics;
         metrics.count_response(self.status, duration);
-        if self
-            .stream
-            .as_ref()
-            .is_some_and(|stream| !stream.is_complete())
+        if let Some(stream) = &self.stream
+            && !stream.is_complete()
         {
             self.reason.get_or_insert(Reason::ClientGone);
         }
@@ -286,26 +305,9 @@ impl Body for ClientBody {
                 return Poll::Ready(Some(Err(BodyError::Panic)));
             }
         };
+
         match &frame {
-            Some(Ok(frame)) => match frame.trailers_ref() {
-                Some(trailers) => {
-                    exchange.record.trail.read_grpc_status(trailers);
-                    // A gRPC response reports an error of the request body in its trailers.
-                    if let Some(error) = exchange.upload.as_deref().and_then(Progress::error) {
-                        exchange.reason.get_or_insert(error.reason);
-                    }
-                }
-                None => {
-                    let data = frame.data_ref().map_or(&[][..], |data| &data[..]);
-                    exchange.bytes_out += data.len() as u64;
-                    exchange.record.send(data);
-                    if exchange.call.is_some()
-                        && let Some(trailers) = body.embedded_trailers()
-                    {
-                        exchange.record.trail.read_grpc_status(trailers);
-                    }
-                }
-            },
+            Some(Ok(frame)) => exchange.record_frame(frame, body),
             Some(Err(BodyError::Timeout)) => exchange.reason = Some(Reason::ResponseTimeout),
             Some(Err(BodyError::Gateway(error))) => exchange.reason = Some(error.reason),
             Some(Err(_)) => exchange.reason = Some(Reason::ResponseIncomplete),

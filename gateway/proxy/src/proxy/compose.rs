@@ -51,24 +51,28 @@ use policy::{
 use self::{
     budget::Budget,
     facts::ClientRequest,
+    failure::StepFailure,
     large::{Document, Unreadable},
     respond::INCOMPLETE_PARTS,
     run::{Composed, FailedStep, StepReport, deadline_after, run},
     send::Upstreams,
 };
-use super::{Flow, Rejection, Target, authorize::unreadable};
+use super::{Flow, Rejection, RequestTarget, authorize::unreadable, decoded_size};
 use crate::plan::{
     Matched,
     compose::{
-        Composition,
+        Composition, PlannedStep,
         counts::{RequestOutcome, StepOutcome},
     },
 };
 
+/// The pseudo step name that refers to the response.
+const RESPOND: &str = "respond";
+
 /// The parts of a client's request that a composition needs in addition to its head.
 pub(super) struct ComposedRequest<'a> {
     pub(super) matched: Matched<'a>,
-    pub(super) target: &'a Target<'a>,
+    pub(super) target: &'a RequestTarget<'a>,
     /// The query after the policies.
     pub(super) query: Option<&'a str>,
     pub(super) client: ClientAddress,
@@ -91,6 +95,7 @@ impl Flow<'_> {
             caller,
         } = request;
         let Matched { route, index, .. } = matched;
+
         let memory = || {
             self.services
                 .body_memory
@@ -103,13 +108,14 @@ impl Flow<'_> {
             Some(body) if composition.client_body.is_json => {
                 if let Some(upload) = &self.upload {
                     let checking =
-                        super::decoded_size::check(upload, &head.headers, composition.bytes_max);
+                        decoded_size::check(upload, &head.headers, composition.bytes_max);
                     checking.await.map_err(Rejection::Refusal)?;
                 }
                 Some(read_json(&head.headers, body, composition.bytes_max, &budget).await?)
             }
             _ => None,
         };
+
         let view = RequestView {
             method: &head.method,
             scheme: self.connection.arrival().scheme(&head.headers).as_str(),
@@ -125,11 +131,11 @@ impl Flow<'_> {
             now: Timestamp::now(),
         };
         let request = ClientRequest { view, body };
-        let client_headers = caller
-            .as_ref()
-            .map_or(Cow::Borrowed(&head.headers), |caller| {
-                caller.hidden.restore_headers(&head.headers)
-            });
+
+        let client_headers = match &caller {
+            Some(caller) => caller.hidden.restore_headers(&head.headers),
+            None => Cow::Borrowed(&head.headers),
+        };
         let upstreams = Upstreams {
             services: self.services,
             connection: self.connection,
@@ -148,8 +154,9 @@ impl Flow<'_> {
             record: &self.ending.record,
             delivery: self.hooks.delivery().cloned(),
         };
-        let whole = route.timeout().request.filter(|limit| !limit.is_zero());
-        let ends_at = whole.map(|limit| deadline_after(self.ending.began, limit));
+
+        let timeout = route.timeout().request.filter(|limit| !limit.is_zero());
+        let ends_at = timeout.map(|limit| deadline_after(self.ending.began, limit));
         let composed = run(composition, &request, &upstreams, ends_at).await;
         let reservation = upstreams.budget.into_reservation();
         self.record(composition, &composed);
@@ -172,7 +179,7 @@ impl Flow<'_> {
         &self,
         head: &Parts,
         matched: Matched<'_>,
-        target: &Target<'_>,
+        target: &RequestTarget<'_>,
     ) -> Result<HeaderMap, ErrorResponse> {
         let mut headers = header_map::with_capacity(16);
         // A step gets a credential only if its `send` names it.
@@ -182,11 +189,12 @@ impl Flow<'_> {
                 .any(|policy| policy.identity_headers.contains(name))
                 && !model::credential::is_credential(name.as_str())
         };
-        let is_sent =
-            |name: &HeaderName| headers::is_for_every_target(name) || describes_caller(name);
-        for (name, value) in head.headers.iter().filter(|(name, _)| is_sent(name)) {
-            headers.append_line(name, value.clone());
+        for (name, value) in &head.headers {
+            if headers::is_for_every_target(name) || describes_caller(name) {
+                headers.append_line(name, value.clone());
+            }
         }
+
         self.describe_client(&mut headers, self.hooks.overrides, target, head.version)?;
         Ok(headers)
     }
@@ -195,7 +203,7 @@ impl Flow<'_> {
     /// time to adaptive policies.
     fn record(&mut self, composition: &Composition, composed: &Composed) {
         let Composed { response, steps } = composed;
-        self.count(composition, steps, response.is_ok());
+        self.count(composition, composed);
         if response.is_err() || self.ending.record.details.is_some() {
             let lines = composition
                 .steps
@@ -216,21 +224,23 @@ impl Flow<'_> {
     }
 
     /// Counts the request and its steps.
-    fn count(&self, composition: &Composition, reports: &[StepReport], has_response: bool) {
+    fn count(&self, composition: &Composition, composed: &Composed) {
         let client = &self.services.client;
+        let reports = &composed.steps;
         let is_incomplete = reports
             .iter()
             .any(|report| report.outcome == Some(StepOutcome::Failed));
-        let outcome = match (has_response, is_incomplete) {
-            (true, false) => RequestOutcome::Complete,
-            (true, true) => RequestOutcome::Incomplete,
-            (false, _) => RequestOutcome::Failed,
+        let outcome = match &composed.response {
+            Ok(_) if is_incomplete => RequestOutcome::Incomplete,
+            Ok(_) => RequestOutcome::Complete,
+            Err(_) => RequestOutcome::Failed,
         };
         composition
             .counts
             .requests
             .worker(client.number, || client.worker_count)
             .add(outcome);
+
         for (counts, report) in composition.counts.steps.iter().zip(reports) {
             if let Some(outcome) = report.outcome {
                 counts
@@ -240,39 +250,40 @@ impl Flow<'_> {
         }
     }
 
-    /// Reads the client's body, if a step needs it. Before writes, it also reads an unused body,
-    /// because a client's close can wait behind that.
+    /// Reads the client's body, if a step needs it. If a step writes, an unused body is read too:
+    /// behind an unread body, the gateway would not notice that the client has left.
     async fn client_body(
         &mut self,
         composition: &Composition,
         budget: &Budget,
         memory: Permit,
     ) -> Result<Option<Bytes>, Rejection> {
-        let is_read = composition.client_body.is_json || composition.client_body.is_forwarded;
-        let writes = || composition.steps.iter().any(|step| step.writes);
-        let Some(upload) = self.upload.as_mut().filter(|_| is_read || writes()) else {
+        let Some(upload) = &mut self.upload else {
             return Ok(None);
         };
+        let is_needed = composition.client_body.is_json || composition.client_body.is_forwarded;
+        if !is_needed && !composition.steps.iter().any(|step| step.writes) {
+            return Ok(None);
+        }
 
         let bytes_max = composition.bytes_max;
-        let refusal = match upload.read(bytes_max, memory).await {
-            Ok(()) if !is_read => return Ok(None),
-            Ok(()) => match upload.content(bytes_max) {
-                Content::Whole(body) => {
-                    // This cannot fail, because the body is within the limit.
-                    let _ = budget.count(body.len());
-                    return Ok(Some(body.clone()));
-                }
-                Content::Unread | Content::TooLarge(_) => Refusal::body_too_large(bytes_max as u64),
-            },
-            Err(missing) => unreadable(missing, upload.progress().exceeded()),
+        if let Err(missing) = upload.read(bytes_max, memory).await {
+            let refusal = unreadable(missing, upload.progress().exceeded());
+            return Err(Rejection::Refusal(refusal));
+        }
+        if !is_needed {
+            return Ok(None);
+        }
+
+        let Content::Whole(body) = upload.content(bytes_max) else {
+            let refusal = Refusal::body_too_large(bytes_max as u64);
+            return Err(Rejection::Refusal(refusal));
         };
-        Err(Rejection::Refusal(refusal))
+        // This cannot fail, because the body is within the limit.
+        let _ = budget.count(body.len());
+        Ok(Some(body.clone()))
     }
 }
-
-/// The pseudo step name that refers to the response.
-const RESPOND: &str = "respond";
 
 fn no_memory() -> Refusal {
     Refusal::no_memory("for this request")
@@ -299,31 +310,39 @@ async fn read_json(
         encoding,
         ..Document::default()
     };
-    let (value, decoded) = document.read(bytes_max).await.map_err(|why| {
-        Rejection::Refusal(match why {
-            Unreadable::Encoding(DecodeError::Larger) => Refusal::body_too_large(bytes_max as u64),
-            Unreadable::Encoding(DecodeError::Invalid) | Unreadable::Text => {
-                let text =
-                    "The body does not have the Content-Encoding or charset that its headers name.";
-                Refusal::new(Code::Invalid, Reason::Invalid, text)
-            }
-            Unreadable::Json(error) => {
-                let detail = Cow::Owned(format!("The body is not valid JSON: {error}."));
-                Refusal {
-                    detail,
-                    ..Refusal::new(Code::Invalid, Reason::Invalid, "")
-                }
-            }
-            Unreadable::Stopped => no_memory(),
-        })
-    })?;
+    let (value, decoded) = document
+        .read(bytes_max)
+        .await
+        .map_err(|why| Rejection::Refusal(invalid_body(why, bytes_max)))?;
 
     // The body itself is counted already.
-    let is_counted = budget.count(decoded.saturating_sub(body.len()));
-    is_counted.map_err(|_| Rejection::Refusal(Refusal::body_too_large(bytes_max as u64)))?;
-    let is_reserved = budget.reserve_more(value.memory().saturating_sub(body.len()));
-    is_reserved.map_err(|_| Rejection::Refusal(no_memory()))?;
+    budget
+        .count(decoded.saturating_sub(body.len()))
+        .map_err(|_| Rejection::Refusal(Refusal::body_too_large(bytes_max as u64)))?;
+    budget
+        .reserve_more(value.memory().saturating_sub(body.len()))
+        .map_err(|_| Rejection::Refusal(no_memory()))?;
     Ok(value)
+}
+
+/// Returns the refusal for a request body that can't be parsed.
+fn invalid_body(why: Unreadable, bytes_max: usize) -> Refusal {
+    match why {
+        Unreadable::Encoding(DecodeError::Larger) => Refusal::body_too_large(bytes_max as u64),
+        Unreadable::Encoding(DecodeError::Invalid) | Unreadable::Text => {
+            let text =
+                "The body does not have the Content-Encoding or charset that its headers name.";
+            Refusal::new(Code::Invalid, Reason::Invalid, text)
+        }
+        Unreadable::Json(error) => {
+            let detail = Cow::Owned(format!("The body is not valid JSON: {error}."));
+            Refusal {
+                detail,
+                ..Refusal::new(Code::Invalid, Reason::Invalid, "")
+            }
+        }
+        Unreadable::Stopped => no_memory(),
+    }
 }
 
 /// Returns the client's response after a required step has failed: with `pass_errors`, the response
@@ -337,22 +356,8 @@ fn respond_to_failed_step(
         failure,
         response,
     } = failed;
-    if let Some(target) = response {
-        let (head, body) = target.into_parts();
-        let mut response = Response::new(body);
-        *response.status_mut() = head.status;
-        for name in [header::CONTENT_TYPE, header::CONTENT_ENCODING] {
-            if let Some(value) = head.headers.get(&name) {
-                response.headers_mut().insert(name, value.clone());
-            }
-        }
-        for (name, value) in failure.headers {
-            response.headers_mut().append_line(name, value);
-        }
-        response
-            .headers_mut()
-            .insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-        return Ok(response);
+    if let Some(response) = response {
+        return Ok(pass_error(response, failure));
     }
 
     let name = step.map(|step| &*composition.steps[step].name);
@@ -381,16 +386,32 @@ fn respond_to_failed_step(
     Err(Rejection::Refusal(refusal))
 }
 
+/// Returns a target's error response, with only the headers that the client needs.
+fn pass_error(from_target: Response<Bytes>, failure: StepFailure) -> Response<Bytes> {
+    let (head, body) = from_target.into_parts();
+    let mut response = Response::new(body);
+    *response.status_mut() = head.status;
+
+    let headers = response.headers_mut();
+    for name in [header::CONTENT_TYPE, header::CONTENT_ENCODING] {
+        if let Some(value) = head.headers.get(&name) {
+            headers.insert(name, value.clone());
+        }
+    }
+    for (name, value) in failure.headers {
+        headers.append_line(name, value);
+    }
+    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    response
+}
+
 /// The entry of a step in the access log and in traces.
-fn log_line(step: &crate::plan::compose::PlannedStep, report: &StepReport) -> StepLine {
+fn log_line(step: &PlannedStep, report: &StepReport) -> StepLine {
     StepLine {
         step: step.name.clone(),
         upstream: step.upstream.clone(),
         outcome: report.outcome.map_or("unfinished", StepOutcome::as_str),
-        reason: report
-            .failure
-            .as_ref()
-            .map(failure::StepFailure::logged_reason),
+        reason: report.failure.as_ref().map(StepFailure::logged_reason),
         status: report.status.map(|status| status.as_u16()),
         ms: report.duration.as_micros() as f64 / 1e3,
         bytes: report.bytes,
@@ -399,7 +420,7 @@ fn log_line(step: &crate::plan::compose::PlannedStep, report: &StepReport) -> St
         trace: report.began.map(|began| StepTrace {
             began,
             ended: report.outcome.map(|_| began + report.duration),
-            failure: report.failure.as_ref().map(failure::StepFailure::describe),
+            failure: report.failure.as_ref().map(StepFailure::describe),
         }),
     }
 }

@@ -31,6 +31,7 @@ pub(super) async fn check(
     let Content::Whole(body) = upload.content(reader_max) else {
         return Ok(());
     };
+
     match helper::run(move || decoding::decompress(Some(&encoding), body, limit).err()).await {
         Some(Some(DecodeError::Larger)) => Err(Refusal::body_too_large(limit as u64)),
         _ => Ok(()),

@@ -6,7 +6,7 @@ use gateway_core::{
     message::{
         body::ResponseBody,
         error::{ErrorResponse, X_REQUEST_ID},
-        headers::{self},
+        headers,
         reason::Reason,
         refusal::Refusal,
         websocket,
@@ -19,6 +19,23 @@ use policy::ResponseFacts;
 
 use super::{Flow, Rejection, ResponseForm, client_body::ClientBody, outer_caches};
 
+/// The error that a response reports. Empty unless the gateway has refused or failed the request.
+#[derive(Default)]
+struct ReportedError {
+    reason: Option<Reason>,
+    /// The code of the problem document.
+    problem: Option<&'static str>,
+}
+
+impl From<&ErrorResponse> for ReportedError {
+    fn from(error: &ErrorResponse) -> Self {
+        Self {
+            reason: Some(error.reason),
+            problem: error.problem(),
+        }
+    }
+}
+
 impl Flow<'_> {
     /// Runs the policies' response hooks on an outcome, and returns the resulting response.
     pub(super) async fn run_hooks(
@@ -28,15 +45,17 @@ impl Flow<'_> {
     ) -> Response<ResponseBody> {
         let mut is_failure = outcome.as_ref().is_err_and(Rejection::is_failure);
         let is_refused = outcome.is_err() && !is_failure;
-        let (mut response, mut reason, mut problem) = self.outcome_to_response(outcome, form);
-        if reason.is_some() {
+        let (mut response, mut reported) = self.outcome_to_response(outcome, form);
+        if reported.reason.is_some() {
             self.ending.record.trail.verdict = if is_refused {
                 Verdict::Refused
             } else {
                 Verdict::Failed
             };
-        } else if let Some(denial) = self.ending.denial.filter(|_| self.is_from_policy) {
-            reason = Some(denial);
+        } else if self.is_from_policy
+            && let Some(denial) = self.ending.denial
+        {
+            reported.reason = Some(denial);
             self.ending.replace_verdict(response.status(), denial);
             self.blame_running_policy();
         }
@@ -46,29 +65,26 @@ impl Flow<'_> {
             let facts = ResponseFacts {
                 is_from_policy: self.is_from_policy,
                 is_failure,
-                ..self.services.facts(self.id, problem)
+                ..self.services.facts(self.id, reported.problem)
             };
             let name = hook.type_name();
             let client = (self.client, self.caller.is_some());
             let caught = {
-                let changing =
-                    pin!(
-                        self.services
-                            .change_response(hook, &mut response, &facts, client)
-                    );
+                let services = self.services;
+                let changing = pin!(services.change_response(hook, &mut response, &facts, client));
                 panics::catch_future(changing).await
             };
             let changed = caught
                 .unwrap_or_else(|panic| Err(self.ending.fail(panic.label("hook", name), self.id)));
+
             if let Err(error) = changed {
-                self.ending.replace_verdict(error.status, error.reason);
-                if !error.reason.is_reported_by_target() {
-                    self.blame_running_policy();
-                }
-                (response, reason, problem) = self.outcome_to_response(Err(error.into()), form);
+                // The error replaces the response, and the remaining hooks see the error.
+                self.record_hook_error(&error);
+                (response, reported) = self.outcome_to_response(Err(error.into()), form);
                 self.hooks.add_headers_again(&mut response);
             } else if facts.has_recovered.get() {
-                (response, reason, problem) = self.outcome_to_response(Ok(response), form);
+                // The hook has replaced an error, for example by a stale response from a cache.
+                (response, reported) = self.outcome_to_response(Ok(response), form);
                 self.hooks.add_headers_again(&mut response);
                 self.is_from_policy = true;
                 is_failure = false;
@@ -87,8 +103,15 @@ impl Flow<'_> {
         if form.is_websocket && response.status() == StatusCode::SWITCHING_PROTOCOLS {
             websocket::to_http2(&mut response);
         }
-        self.ending.reason = reason;
+        self.ending.reason = reported.reason;
         response
+    }
+
+    fn record_hook_error(&mut self, error: &ErrorResponse) {
+        self.ending.replace_verdict(error.status, error.reason);
+        if !error.reason.is_reported_by_target() {
+            self.blame_running_policy();
+        }
     }
 
     /// Finishes the response. The exchange ends with its body.
@@ -105,15 +128,17 @@ impl Flow<'_> {
         {
             self.ending.record.trail.add_id(id);
         }
+
         if self.hooks.is_response_shared() {
             self.watch_access(response.body_mut());
         }
         if form.is_http2_head && !response.body().is_end_stream() {
             // Clients treat a body as a protocol error.
-            let length = response.body().full_length().map(HeaderValue::from);
-            response
-                .headers_mut()
-                .extend(length.map(|length| (header::CONTENT_LENGTH, length)));
+            if let Some(length) = response.body().full_length() {
+                response
+                    .headers_mut()
+                    .insert(header::CONTENT_LENGTH, HeaderValue::from(length));
+            }
             *response.body_mut() = ResponseBody::empty();
         }
 
@@ -136,25 +161,25 @@ impl Flow<'_> {
         if let Some(upload) = upload.filter(|_| ending.stream.is_none()) {
             upload.discard(response.headers_mut());
         }
+
         ending.status = response.status();
         counted.status = response.status();
         response.map(|body| ClientBody::new(body, tunnel, ending))
     }
 
-    /// Converts an outcome to a response. If the gateway itself refused or failed the request, also
-    /// returns the reason and the code of the problem document.
+    /// Converts an outcome to a response, and also returns the error that the response reports.
     fn outcome_to_response(
         &self,
         outcome: Result<Response<ResponseBody>, Rejection>,
         form: &ResponseForm,
-    ) -> (Response<ResponseBody>, Option<Reason>, Option<&'static str>) {
+    ) -> (Response<ResponseBody>, ReportedError) {
         let (error, headers) = match outcome {
             // The client would mistake a 2xx response for an established tunnel.
             Ok(response) if form.is_websocket && response.status().is_success() => {
                 let error = ErrorResponse::from_target(Reason::InvalidResponse);
-                return (error.response(self.id), Some(error.reason), error.problem());
+                return (error.response(self.id), ReportedError::from(&error));
             }
-            Ok(response) => return (response, None, None),
+            Ok(response) => return (response, ReportedError::default()),
             Err(Rejection::Error(error)) => (error, Vec::new()),
             Err(Rejection::Refusal(Refusal {
                 code,
@@ -171,6 +196,6 @@ impl Flow<'_> {
 
         // A refusal may have several challenges in `WWW-Authenticate`.
         headers::replace(response.headers_mut(), headers);
-        (response, Some(error.reason), error.problem())
+        (response, ReportedError::from(&error))
     }
 }

@@ -1,6 +1,6 @@
 //! The phases in which a request is prepared for its upstream, and forwarded.
 
-use std::{borrow::Cow, net::IpAddr, time::Duration};
+use std::{borrow::Cow, net::IpAddr, pin::pin, time::Duration};
 
 use base::clock::Timestamp;
 use bytes::Bytes;
@@ -19,6 +19,7 @@ use gateway_core::{
         grpc, headers,
         reason::Reason,
         refusal::Refusal,
+        websocket,
     },
     support::timer::{self, CoarseInstant},
 };
@@ -38,7 +39,7 @@ use upstream::{
 };
 
 use super::{
-    Flow, Rejection, Target, UpstreamRef,
+    Flow, Rejection, RequestTarget, UpstreamRef,
     public_urls::{self, PublicUrls},
     render::NoFacts,
     upgrade,
@@ -74,9 +75,22 @@ pub(super) struct Forwarding<'f> {
     /// The scheme of the URL that the client requested.
     pub(super) scheme: Scheme,
     /// The options from the client's hop-by-hop headers.
-    pub(super) found: headers::HopInfo,
-    /// True if the mirrors have got their copies already.
+    pub(super) hop: headers::HopInfo,
+    /// True if the request was forwarded before, so the mirrors already have their copies.
     pub(super) is_repeat: bool,
+}
+
+/// The facts about a forwarded request that are needed to pass on its response.
+struct SentRequest {
+    /// The client's HTTP version.
+    version: Version,
+    times: Timeouts,
+    /// True if the gateway has added secrets, which the target may repeat in URLs.
+    has_secrets: bool,
+    /// The `public_urls` setting of the split or route.
+    public_urls: Option<bool>,
+    /// The host that the client has requested, as a trusted proxy reports it.
+    reported_host: Option<HeaderValue>,
 }
 
 /// True if a body may take a long time to transfer.
@@ -91,45 +105,16 @@ impl Flow<'_> {
     fn prepare(
         &self,
         head: &mut Parts,
-        target: &Target<'_>,
+        target: &RequestTarget<'_>,
         query: Option<&str>,
         to: &Forwarding<'_>,
     ) -> Result<Version, Rejection> {
-        let Forwarding {
-            matched,
-            split,
-            found,
-            ..
-        } = to;
-        let route = matched.route;
-        let (path, query) = match to.changed_path() {
-            _ if to.new_path.is_some() => (
-                Cow::Owned(to.new_path.clone().unwrap_or_default()),
-                query.map(Cow::Borrowed),
-            ),
-            None => (Cow::Borrowed(&*target.path), query.map(Cow::Borrowed)),
-            Some(NewPath::Rewrite(new)) => (
-                new.apply(&target.path, route.prefix(matched.index)),
-                query.map(Cow::Borrowed),
-            ),
-            Some(NewPath::Text(text)) => {
-                let (path, new_query) = self.render_path(text, *matched, target)?;
-                (Cow::Owned(path), join_queries(new_query, query))
-            }
-        };
-        let query = self.change_query(to, query);
-        let query = query.as_deref();
-        let is_unchanged = query == head.uri.query()
-            && head.uri.authority().is_none()
-            && matches!((&target.path, &path), (Cow::Borrowed(_), Cow::Borrowed(to)) if *to == head.uri.path());
-        if !is_unchanged {
-            head.uri = origin_form(&path, query.filter(|query| !query.is_empty()))?;
-        }
-
+        self.rewrite_uri(&mut head.uri, target, query, to)?;
         let version = std::mem::replace(&mut head.version, Version::HTTP_11);
+
         let mut overrides = self.hooks.overrides;
-        self.change_headers(&route.request, &mut head.headers, &mut overrides);
-        if let Some(split) = split {
+        self.change_headers(&to.matched.route.request, &mut head.headers, &mut overrides);
+        if let Some(split) = to.split {
             self.change_headers(&split.request, &mut head.headers, &mut overrides);
         }
         if self.hooks.delivery().is_some() {
@@ -137,17 +122,54 @@ impl Flow<'_> {
             head.headers.remove(header::ACCEPT_ENCODING);
             changed_body::remove_byte_range(&mut head.headers);
         }
+
         self.describe_client(&mut head.headers, overrides, target, version)?;
         if let Some(host) = to.new_host() {
             head.headers.insert(header::HOST, host.clone());
         }
 
         // The client's own `TE` was removed. If there is one, it is from a policy.
-        if found.trailers || head.headers.contains_key(header::TE) {
+        if to.hop.trailers || head.headers.contains_key(header::TE) {
             head.headers.insert(header::TE, TRAILERS);
             head.headers.insert(header::CONNECTION, TE);
         }
         Ok(version)
+    }
+
+    /// Sets the path and query that the target gets. An unchanged URI needs no allocation.
+    #[inline]
+    fn rewrite_uri(
+        &self,
+        uri: &mut Uri,
+        target: &RequestTarget<'_>,
+        query: Option<&str>,
+        to: &Forwarding<'_>,
+    ) -> Result<(), Rejection> {
+        let matched = to.matched;
+        let mut new_query = query.map(Cow::Borrowed);
+        let path: Cow<'_, str> = match (&to.new_path, to.changed_path()) {
+            (Some(from_policy), _) => Cow::Owned(from_policy.clone()),
+            (None, None) => Cow::Borrowed(&*target.path),
+            (None, Some(NewPath::Rewrite(rewrite))) => {
+                rewrite.apply(&target.path, matched.route.prefix(matched.index))
+            }
+            (None, Some(NewPath::Text(template))) => {
+                let (path, rendered_query) = self.render_path(template, matched, target)?;
+                new_query = join_queries(rendered_query, query);
+                Cow::Owned(path)
+            }
+        };
+        let new_query = self.change_query(to, new_query);
+        let query = new_query.as_deref();
+
+        // An owned path was normalised or rewritten.
+        let is_borrowed = matches!((&target.path, &path), (Cow::Borrowed(_), Cow::Borrowed(_)));
+        let is_same_path = is_borrowed && path == uri.path();
+        let is_unchanged = is_same_path && query == uri.query() && uri.authority().is_none();
+        if !is_unchanged {
+            *uri = origin_form(&path, query.filter(|query| !query.is_empty()))?;
+        }
+        Ok(())
     }
 
     /// Applies the changes of the route and of its split to the query.
@@ -156,16 +178,12 @@ impl Flow<'_> {
         to: &Forwarding<'_>,
         mut query: Option<Cow<'q, str>>,
     ) -> Option<Cow<'q, str>> {
-        let targets = to
-            .matched
-            .route
-            .new_target()
-            .into_iter()
-            .chain(to.split.map(|split| &split.target));
-        for changes in targets
-            .map(|target| &target.query)
-            .filter(|changes| !changes.is_empty())
-        {
+        let route_changes = to.matched.route.new_target().map(|target| &target.query);
+        let split_changes = to.split.map(|split| &split.target.query);
+        for changes in route_changes.into_iter().chain(split_changes) {
+            if changes.is_empty() {
+                continue;
+            }
             let rendered = match &self.request {
                 Some(request) => {
                     changes.render(&MessageFacts::head(request.view()), COST_ON_WORKER)
@@ -198,7 +216,7 @@ impl Flow<'_> {
         &self,
         headers: &mut HeaderMap,
         overrides: Overrides,
-        target: &Target<'_>,
+        target: &RequestTarget<'_>,
         version: Version,
     ) -> Result<(), ErrorResponse> {
         let connection = self.connection;
@@ -213,6 +231,7 @@ impl Flow<'_> {
         if !is_added {
             return Err(ErrorResponse::LOOP);
         }
+
         if let Some(certificate) = connection.certificate_for(&target.host, &self.plan.certificates)
         {
             certificate.add_headers(headers, |name| !overrides.contains(name));
@@ -223,13 +242,14 @@ impl Flow<'_> {
         Ok(())
     }
 
-    /// Forwards a request for bytes of a body that a policy may need whole. That depends on the
-    /// type of the body, so the target first gets the range: a video must not be fetched from its
-    /// start.
+    /// Forwards a range request on a route whose policies may need the whole response body.
+    ///
+    /// Whether they do depends on the content type, so the target first gets the range: a video
+    /// must not be fetched from its start. If they do, the request is repeated without the range.
     pub(super) async fn forward_range(
         &mut self,
         head: Box<Parts>,
-        target: &Target<'_>,
+        target: &RequestTarget<'_>,
         query: Option<&str>,
         mut to: Forwarding<'_>,
     ) -> Result<Response<ResponseBody>, Rejection> {
@@ -256,23 +276,19 @@ impl Flow<'_> {
     pub(super) async fn forward(
         &mut self,
         mut head: Box<Parts>,
-        target: &Target<'_>,
+        target: &RequestTarget<'_>,
         query: Option<&str>,
         to: Forwarding<'_>,
     ) -> Result<Response<ResponseBody>, Rejection> {
-        // A trusted proxy reports the host that the client has requested.
-        let reported_host = self
-            .connection
-            .trusted
-            .then(|| head.headers.get(forwarded::X_FORWARDED_HOST).cloned())
-            .flatten();
+        // Read this before `prepare` changes the header.
+        let reported_host = self.reported_host(&head.headers);
         let version = self.prepare(&mut head, target, query, &to)?;
         let Forwarding {
             matched: Matched { route, .. },
             upstream,
             split,
             client: address,
-            found,
+            hop,
             ..
         } = to;
         let client = &self.services.client;
@@ -287,17 +303,19 @@ impl Flow<'_> {
             .map_or(RequestBody::Empty, Upload::take);
 
         // A target may answer only at the end of an upload, which can take hours.
-        let uploader = is_long(&body).then(|| {
+        let uploader = if is_long(&body) {
             self.services
                 .open_stream(self.caller.clone(), self.connection)
-        });
-        let uploader = uploader.flatten();
+        } else {
+            None
+        };
         let mut request = Box::new(Request::from_parts(*head, body));
-        let upgrade = if found.upgrade {
+        let upgrade = if hop.upgrade {
             requested_upgrade(&mut request, version)
         } else {
             None
         };
+
         let timeout = self.call.as_ref().and_then(|call| call.timeout);
         let times = Timeouts::new(&upstream.spec.timeout, route.timeout()).capped_at(timeout);
         let has_secrets = self.protect_secrets(route, &request)?;
@@ -316,19 +334,15 @@ impl Flow<'_> {
             .with_delivery(self.hooks.delivery());
         let forwarded = {
             let record = &mut self.ending.record;
-            let forwarding = std::pin::pin!(upstream::forward(
+            let forwarding = pin!(upstream::forward(
                 client, upstream, times, &caller, request, record
             ));
             unless_revoked(uploader, forwarding).await
         };
         let Some(forwarded) = forwarded else {
-            let text = "The caller's access has expired or was revoked.";
-            return Err(Rejection::Refusal(Refusal::new(
-                Code::Denied,
-                Reason::AccessEnded,
-                text,
-            )));
+            return Err(access_ended());
         };
+
         if let Some(copies) = copies {
             copies.send(client, self.connection);
         }
@@ -346,33 +360,54 @@ impl Flow<'_> {
             return Ok(self.finish_target_response(route, split, response));
         }
 
+        let sent = SentRequest {
+            version,
+            times,
+            has_secrets,
+            public_urls,
+            reported_host,
+        };
+        let response = self.pass_response(*answer, &sent, target, &to);
+        Ok(self.finish_target_response(route, split, response))
+    }
+
+    /// Returns the host that the client has requested, if a trusted proxy reports it.
+    fn reported_host(&self, headers: &HeaderMap) -> Option<HeaderValue> {
+        if !self.connection.trusted {
+            return None;
+        }
+        headers.get(forwarded::X_FORWARDED_HOST).cloned()
+    }
+
+    /// Converts the target's response for the client: cleans the head, and wraps the body.
+    #[inline]
+    fn pass_response(
+        &mut self,
+        answer: TargetResponse,
+        sent: &SentRequest,
+        target: &RequestTarget<'_>,
+        to: &Forwarding<'_>,
+    ) -> Response<ResponseBody> {
         let TargetResponse {
             response,
             open_request,
             target: answered_by,
             ..
-        } = *answer;
+        } = answer;
         let (mut head, body) = response.into_parts();
-        clean_head(&mut head, version);
-        if has_secrets {
-            for added in self.added_secrets(route) {
+        clean_head(&mut head, sent.version);
+        if sent.has_secrets {
+            for added in self.added_secrets(to.matched.route) {
                 added.remove_from_urls(&mut head.headers);
             }
         }
-        if public_urls::may_need_rewrite(head.status, public_urls) {
-            let headers = &mut head.headers;
-            let is_complete = public_urls == Some(true);
-            self.rewrite_public_urls(
-                headers,
-                (&to, answered_by),
-                target,
-                reported_host,
-                is_complete,
-            );
+        if public_urls::may_need_rewrite(head.status, sent.public_urls) {
+            rewrite_public_urls(&mut head.headers, sent, target, to, answered_by);
         }
 
-        let idle = times.idle(&upstream.spec.timeout);
-        let timeout = BodyTimeout::new(client.deadlines.clone(), idle, times.ends_at);
+        let idle = sent.times.idle(&to.upstream.spec.timeout);
+        let deadlines = self.services.client.deadlines.clone();
+        let timeout = BodyTimeout::new(deadlines, idle, sent.times.ends_at);
         let mut body = ResponseBody::stream(TargetBody::new(body, timeout, open_request, None));
         if !self.hooks.is_response_shared() {
             self.watch_access(&mut body);
@@ -380,10 +415,10 @@ impl Flow<'_> {
 
         // In HTTP/1.1, trailers may get lost on the way. Then an incomplete response would look
         // complete.
-        if self.call.is_some() && version == Version::HTTP_2 {
+        if self.call.is_some() && sent.version == Version::HTTP_2 {
             body.wrap(grpc::WithStatus::new);
         }
-        Ok(self.finish_target_response(route, split, Response::from_parts(head, body)))
+        Response::from_parts(head, body)
     }
 
     /// Applies the changes of the split and of the route to the response of a target.
@@ -403,12 +438,15 @@ impl Flow<'_> {
     /// True if the client's body may have delayed the response to a request that was forwarded at
     /// `began_at`.
     fn is_upload(&self, began_at: CoarseInstant) -> bool {
-        self.ending.upload.as_ref().is_some_and(|upload| {
-            self.call.is_none()
-                || upload
-                    .ended_at()
-                    .is_none_or(|ended_at| ended_at > began_at + CALL_UPLOAD_TIME_MAX)
-        })
+        let Some(upload) = &self.ending.upload else {
+            return false;
+        };
+        if self.call.is_none() {
+            return true;
+        }
+        upload
+            .ended_at()
+            .is_none_or(|ended_at| ended_at > began_at + CALL_UPLOAD_TIME_MAX)
     }
 
     /// Opens the tunnel after a target has answered with 101, if the client has requested this
@@ -427,11 +465,8 @@ impl Flow<'_> {
         if let RawBody::Http1(body) = response.body_mut() {
             // The other protocol begins after the body of the request (RFC 9110, section 7.8).
             let uploading = std::future::poll_fn(|cx| body.poll_upload(cx));
-            self.services
-                .client
-                .deadlines
-                .until(ends_at, std::pin::pin!(uploading))
-                .await;
+            let deadlines = &self.services.client.deadlines;
+            deadlines.until(ends_at, pin!(uploading)).await;
         }
 
         let accepted = upgrade.filter(|upgrade| upgrade.is_accepted_by(&response));
@@ -440,7 +475,7 @@ impl Flow<'_> {
             .services
             .open_stream(self.caller.take(), self.connection);
         let opened = accepted.and_then(|accepted| {
-            upgrade::open(*accepted, response, (open_request, resources, owned))
+            upgrade::open(*accepted, response, open_request, resources, owned)
         });
         let (response, tunnel) =
             opened.ok_or(ErrorResponse::from_target(Reason::InvalidResponse))?;
@@ -450,63 +485,71 @@ impl Flow<'_> {
 
     /// Arranges for a long response to be aborted when its caller loses access.
     pub(super) fn watch_access(&mut self, body: &mut ResponseBody) {
-        if is_long(body)
-            && let Some(stream) = self
-                .services
-                .open_stream(self.caller.take(), self.connection)
-        {
+        if !is_long(body) {
+            return;
+        }
+        let caller = self.caller.take();
+        if let Some(stream) = self.services.open_stream(caller, self.connection) {
             body.wrap(|body| OwnedBody { body, stream });
         }
     }
+}
 
-    /// Replaces URLs of the target in the headers of its response. `reported_host` is the host that
-    /// a trusted proxy reports.
-    fn rewrite_public_urls(
-        &self,
-        headers: &mut HeaderMap,
-        (to, answered_by): (&Forwarding<'_>, u64),
-        target: &Target<'_>,
-        reported_host: Option<HeaderValue>,
-        is_complete: bool,
-    ) {
-        let text = |value: Option<&HeaderValue>| -> String {
-            value
-                .and_then(|value| value.to_str().ok())
-                .unwrap_or_default()
-                .to_owned()
-        };
-        let public = text(reported_host.as_ref().or(target.authority.as_ref()));
-        let authority = public.split(',').next().unwrap_or_default().trim();
-        let endpoints = &to.upstream.endpoints;
-        let endpoint = endpoints
-            .index_of_target(answered_by)
-            .and_then(|index| endpoints.all().get(index));
-        let Some(endpoint) = endpoint.filter(|_| !authority.is_empty()) else {
-            return;
-        };
-
-        let new_prefix = match to.changed_path() {
-            Some(NewPath::Rewrite(new)) => new.prefix(),
-            _ => None,
-        };
-        let upstream_host = to
-            .upstream
-            .headers
-            .as_ref()
-            .and_then(|headers| headers.host());
-        let urls = PublicUrls {
-            scheme: to.scheme.as_str(),
-            authority,
-            sent_host: &text(
-                upstream_host
-                    .or(to.new_host())
-                    .or(target.authority.as_ref()),
-            ),
-            prefixes: new_prefix.zip(to.matched.route.prefix(to.matched.index)),
-            is_complete,
-        };
-        urls.apply(headers, endpoint);
+/// Replaces the URLs of a target in the headers of its response. `answered_by` is the target's id.
+fn rewrite_public_urls(
+    headers: &mut HeaderMap,
+    sent: &SentRequest,
+    target: &RequestTarget<'_>,
+    to: &Forwarding<'_>,
+    answered_by: u64,
+) {
+    let public_hosts = header_text(sent.reported_host.as_ref().or(target.authority.as_ref()));
+    let authority = public_hosts.split(',').next().unwrap_or_default().trim();
+    if authority.is_empty() {
+        return;
     }
+
+    let endpoints = &to.upstream.endpoints;
+    let endpoint = endpoints
+        .index_of_target(answered_by)
+        .and_then(|index| endpoints.all().get(index));
+    let Some(endpoint) = endpoint else {
+        return;
+    };
+
+    let new_prefix = match to.changed_path() {
+        Some(NewPath::Rewrite(new)) => new.prefix(),
+        _ => None,
+    };
+    let upstream_host = to
+        .upstream
+        .headers
+        .as_ref()
+        .and_then(|headers| headers.host());
+    let sent_host = upstream_host
+        .or(to.new_host())
+        .or(target.authority.as_ref());
+    let urls = PublicUrls {
+        scheme: to.scheme.as_str(),
+        authority,
+        sent_host: header_text(sent_host),
+        prefixes: new_prefix.zip(to.matched.route.prefix(to.matched.index)),
+        is_complete: sent.public_urls == Some(true),
+    };
+    urls.apply(headers, endpoint);
+}
+
+/// Returns the text of a header, which is empty if the header is missing or not ASCII.
+fn header_text(value: Option<&HeaderValue>) -> &str {
+    value
+        .and_then(|value| value.to_str().ok())
+        .unwrap_or_default()
+}
+
+/// Returns the rejection for a caller who has lost access during an upload.
+fn access_ended() -> Rejection {
+    let text = "The caller's access has expired or was revoked.";
+    Rejection::Refusal(Refusal::new(Code::Denied, Reason::AccessEnded, text))
 }
 
 impl Forwarding<'_> {
@@ -559,10 +602,7 @@ fn clean_head(head: &mut http::response::Parts, version: Version) {
     headers::clean_response(&mut head.headers, false);
     if let Some(protocols) = protocols {
         head.headers.insert(header::UPGRADE, protocols);
-        head.headers.insert(
-            header::CONNECTION,
-            gateway_core::message::websocket::UPGRADE,
-        );
+        head.headers.insert(header::CONNECTION, websocket::UPGRADE);
     }
     head.version = Version::HTTP_11;
 }

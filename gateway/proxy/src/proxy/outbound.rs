@@ -20,9 +20,12 @@ impl Outbound for Services {
         upstream: &Name,
         request: Request<Bytes>,
     ) -> Pin<Box<dyn Future<Output = Outcome>>> {
-        let request = request.map(|bytes| match bytes.is_empty() {
-            true => RequestBody::Empty,
-            false => RequestBody::Full(Some(bytes)),
+        let request = request.map(|bytes| {
+            if bytes.is_empty() {
+                RequestBody::Empty
+            } else {
+                RequestBody::Full(Some(bytes))
+            }
         });
         self.send_own_request(upstream, request)
     }
@@ -49,19 +52,19 @@ impl Services {
         let upstream = upstream.clone();
         Box::pin(async move {
             let services = services.ok_or(Reason::NoTarget)?;
-            let found = services
+            let compiled = services
                 .plan()
                 .upstream(&upstream)
                 .cloned()
                 .ok_or(Reason::NoTarget)?;
-            let found = if found.is_resolving {
-                services.resolved(found).await
+            let compiled = if compiled.is_resolving {
+                services.resolved(compiled).await
             } else {
-                found
+                compiled
             };
             services
                 .client
-                .send(&found, request)
+                .send(&compiled, request)
                 .await
                 .map_err(|error| error.reason)
         })

@@ -10,7 +10,8 @@ use gateway_core::message::{
 };
 use http::{HeaderMap, HeaderName, Response, header};
 use policy::{
-    CONSUMER_HEADER, Dependence, credential_source::CredentialSource, notes::PersonalChanges,
+    CONSUMER_HEADER, Declaration, Dependence, credential_source::CredentialSource,
+    notes::PersonalChanges,
 };
 
 use crate::plan::{Matched, Plan};
@@ -29,7 +30,7 @@ impl Audience {
     fn from_headers(headers: &HeaderMap) -> Self {
         // These headers can allow what `Cache-Control` forbids.
         let is_for_cdn = CDN_DIRECTIVES.iter().any(|name| headers.contains_key(name));
-        let fewest = if is_for_cdn {
+        let narrowest = if is_for_cdn {
             Self::Unstated
         } else {
             Self::Nobody
@@ -43,12 +44,16 @@ impl Audience {
         let has_lifetime = directives.peek().is_some()
             || headers.contains_key(header::EXPIRES)
             || headers.contains_key(header::LAST_MODIFIED);
-        let mut audience = if has_lifetime { Self::Unstated } else { fewest };
+        let mut audience = if has_lifetime {
+            Self::Unstated
+        } else {
+            narrowest
+        };
         for directive in directives.map(<[u8]>::trim_ascii) {
             if directive.eq_ignore_ascii_case(b"private")
                 || directive.eq_ignore_ascii_case(b"no-store")
             {
-                return fewest;
+                return narrowest;
             }
             if directive.eq_ignore_ascii_case(b"public") {
                 audience = Self::Public;
@@ -81,48 +86,78 @@ pub(super) fn describe<B>(
         return;
     }
 
-    let policies = || plan.declarations(matched);
-    policies()
-        .flat_map(|policy| &policy.varies_by)
-        .for_each(|name| vary::add(headers, name));
+    for policy in plan.declarations(matched) {
+        for name in &policy.varies_by {
+            vary::add(headers, name);
+        }
+    }
 
-    let of_steps = route.steps().iter().flat_map(|step| &step.policies);
-    let of_steps =
-        of_steps.filter_map(|name| plan.policies.get(name)?.declaration().assumed_dependence());
-    let dependence = policies()
+    let dependence = policy_dependence(plan, matched);
+    let is_per_caller = !is_public || dependence.max(route.dependence()) != Dependence::None;
+    let is_per_request = dependence == Dependence::Request
+        || (route.dependence() == Dependence::Request && !is_public);
+    let is_personalised = is_per_caller && changes.is_some();
+    if is_per_request || is_personalised || varies_by_computed(plan, matched, changes, headers) {
+        return make_private(response);
+    }
+
+    if is_per_caller {
+        for policy in plan.declarations(matched) {
+            vary_by_credentials(policy, headers);
+        }
+    }
+}
+
+/// Returns the strongest dependence among the policies of a route and of its steps.
+fn policy_dependence(plan: &Plan, matched: Matched<'_>) -> Dependence {
+    let of_steps = matched
+        .route
+        .steps()
+        .iter()
+        .flat_map(|step| &step.policies)
+        .filter_map(|name| plan.policies.get(name)?.declaration().assumed_dependence());
+    plan.declarations(matched)
         .map(|policy| policy.dependence)
         .chain(of_steps)
         .max()
-        .unwrap_or_default();
-    let is_per_caller = !is_public || dependence.max(route.dependence()) != Dependence::None;
+        .unwrap_or_default()
+}
+
+/// True if `Vary` names a request header that the gateway computes. Outer caches never see it.
+fn varies_by_computed(
+    plan: &Plan,
+    matched: Matched<'_>,
+    changes: Option<&PersonalChanges>,
+    headers: &HeaderMap,
+) -> bool {
     let varies_by = |name: &HeaderName| vary::contains(headers, name);
-    let is_private = dependence == Dependence::Request
-        || (route.dependence() == Dependence::Request && !is_public)
-        || changes.is_some_and(|changes| is_per_caller || changes.headers.iter().any(varies_by))
+    let route_changes = &matched.route.request;
+    let mut identity_headers = plan
+        .declarations(matched)
+        .flat_map(|policy| &policy.identity_headers);
+
+    changes.is_some_and(|changes| changes.headers.iter().any(varies_by))
         || varies_by(&HeaderName::from_static(CONSUMER_HEADER))
-        || (route.request.is_personal() && route.request.written().any(varies_by))
-        || policies()
-            .flat_map(|policy| &policy.identity_headers)
-            .any(varies_by);
-    if is_private {
-        return make_private(response);
-    }
-    for policy in policies().filter(|_| is_per_caller) {
-        // An auth service may take any header that it gets for a credential.
-        if policy.delegates_authentication || !policy.identity_headers.is_empty() {
-            policy
-                .reads
-                .iter()
-                .for_each(|name| vary::add(headers, name));
+        || (route_changes.is_personal() && route_changes.written().any(varies_by))
+        || identity_headers.any(varies_by)
+}
+
+/// Adds the headers from which a policy reads credentials to `Vary`.
+fn vary_by_credentials(policy: &Declaration, headers: &mut HeaderMap) {
+    // An auth service may take any header that it gets for a credential.
+    if policy.delegates_authentication || !policy.identity_headers.is_empty() {
+        for name in &policy.reads {
+            vary::add(headers, name);
         }
-        for source in &policy.credentials {
-            match source {
-                CredentialSource::Cookie(_) => vary::add(headers, &header::COOKIE),
-                CredentialSource::Subprotocol(_) => {}
-                _ => source
-                    .header()
-                    .iter()
-                    .for_each(|name| vary::add(headers, name)),
+    }
+    for source in &policy.credentials {
+        match source {
+            CredentialSource::Cookie(_) => vary::add(headers, &header::COOKIE),
+            CredentialSource::Subprotocol(_) => {}
+            _ => {
+                if let Some(name) = source.header() {
+                    vary::add(headers, &name);
+                }
             }
         }
     }

@@ -50,26 +50,25 @@ impl From<Caller<'_>> for CallerId {
 impl CallerId {
     /// True if the caller would still be accepted with the same credential.
     fn has_access(&self, directory: &dyn Directory, now: Timestamp) -> bool {
-        let is_enabled = |name: &Name| {
-            directory
-                .consumer(name.as_str())
-                .is_some_and(|(_, consumer)| !consumer.disabled)
-        };
-        let is_valid = |id: &str| {
-            directory
+        if let Some(name) = &self.consumer {
+            let consumer = directory.consumer(name.as_str());
+            if consumer.is_none_or(|(_, consumer)| consumer.disabled) {
+                return false;
+            }
+        }
+        if let Some(id) = &self.key
+            && directory
                 .key_named(id)
-                .is_some_and(|key| !key.is_expired(now))
+                .is_none_or(|key| key.is_expired(now))
+        {
+            return false;
+        }
+
+        let Some(token) = &self.token else {
+            return true;
         };
-        let is_accepted = |token: &AccessToken| {
-            !directory.is_revoked(token)
-                && token
-                    .rotating_key
-                    .as_deref()
-                    .is_none_or(|id| directory.has_rotating_key(id))
-        };
-        self.consumer.as_ref().is_none_or(is_enabled)
-            && self.key.as_deref().is_none_or(is_valid)
-            && self.token.as_deref().is_none_or(is_accepted)
+        let rotating_key = token.rotating_key.as_deref();
+        !directory.is_revoked(token) && rotating_key.is_none_or(|id| directory.has_rotating_key(id))
     }
 }
 
@@ -82,13 +81,14 @@ pub(super) struct Owner {
 
 impl Owner {
     fn has_access(&self, plan: &Plan, now: Timestamp) -> bool {
-        self.caller
+        if let Some(caller) = &self.caller
+            && !caller.has_access(plan, now)
+        {
+            return false;
+        }
+        self.chain
             .as_ref()
-            .is_none_or(|caller| caller.has_access(plan, now))
-            && !self
-                .chain
-                .as_ref()
-                .is_some_and(|chain| plan.certificates.is_revoked(chain))
+            .is_none_or(|chain| !plan.certificates.is_revoked(chain))
     }
 }
 
@@ -119,6 +119,7 @@ impl OwnedStreams {
             is_revoked,
             waker: RefCell::default(),
         });
+
         let mut open = self.open.borrow_mut();
         // Removes closed streams before the list grows.
         if open.len() == open.capacity() {
@@ -130,17 +131,18 @@ impl OwnedStreams {
 
     /// Ends the streams of callers who have lost their access.
     pub(crate) fn end_revoked(&self, plan: &Plan, now: Timestamp) {
-        if self.checked.replace(plan.access_version) == plan.access_version {
+        if self.checked.get() == plan.access_version {
             return;
         }
+        self.checked.set(plan.access_version);
+
         self.open.borrow_mut().retain(|stream| {
             let Some(stream) = stream.upgrade() else {
                 return false;
             };
             let has_access = stream.owner.has_access(plan, now);
             if !has_access {
-                stream.is_revoked.set(true);
-                stream.waker.take().into_iter().for_each(Waker::wake);
+                stream.revoke();
             }
             has_access
         });
@@ -148,16 +150,22 @@ impl OwnedStreams {
 }
 
 impl OwnedStream {
+    /// Records that the caller has lost access, and wakes the task of the stream.
+    fn revoke(&self) {
+        self.is_revoked.set(true);
+        if let Some(waker) = self.waker.take() {
+            waker.wake();
+        }
+    }
+
     /// Ready when the caller has lost access.
     fn poll_revoked(&self, cx: &Context<'_>) -> Poll<()> {
         if self.is_revoked.get() {
             return Poll::Ready(());
         }
+
         let mut waker = self.waker.borrow_mut();
-        if !waker
-            .as_ref()
-            .is_some_and(|known| known.will_wake(cx.waker()))
-        {
+        if !waker.as_ref().is_some_and(|old| old.will_wake(cx.waker())) {
             *waker = Some(cx.waker().clone());
         }
         Poll::Pending

@@ -37,12 +37,10 @@ impl PublicUrls<'_> {
             self.replace(headers, &name, |url| self.url(url, target));
         }
         self.replace(headers, &REFRESH, |value| {
-            let at = value.to_ascii_lowercase().find("url=")? + "url=".len();
-            let (before, url) = value.split_at(at);
-            Some(format!(
-                "{before}{}",
-                self.url(url.trim_matches(['"', '\'', ' ']), target)?
-            ))
+            let url_start = value.to_ascii_lowercase().find("url=")? + "url=".len();
+            let (before, url) = value.split_at(url_start);
+            let public_url = self.url(url.trim_matches(['"', '\'', ' ']), target)?;
+            Some(format!("{before}{public_url}"))
         });
         if self.is_complete {
             self.replace(headers, &header::LINK, |value| self.links(value, target));
@@ -83,21 +81,25 @@ impl PublicUrls<'_> {
             Some(("", rest)) => (self.scheme, rest),
             Some((scheme, rest)) if scheme.eq_ignore_ascii_case("http:") => ("http", rest),
             Some((scheme, rest)) if scheme.eq_ignore_ascii_case("https:") => ("https", rest),
-            _ if self.is_complete && url.starts_with('/') => {
-                let path = Some(self.path(url)).filter(|path| path != url)?;
-                // Browsers treat `//other.example` as another host, also with a backslash or tab.
-                let names_host = matches!(path.as_bytes(), [_, b'/' | b'\\' | b'\t', ..]);
-                return Some(if names_host {
-                    self.absolute(&path)
-                } else {
-                    path
-                });
-            }
+            _ if self.is_complete && url.starts_with('/') => return self.relative_url(url),
             _ => return None,
         };
         let (authority, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
         let is_own = self.is_own(scheme, authority, target);
         is_own.then(|| self.absolute(&self.path(path)))
+    }
+
+    /// Like [`Self::url`], for a URL that begins with its path.
+    fn relative_url(&self, url: &str) -> Option<String> {
+        let path = self.path(url);
+        if path == url {
+            return None;
+        }
+        match path.as_bytes() {
+            // Browsers treat `//other.example` as another host, also with a backslash or tab.
+            [_, b'/' | b'\\' | b'\t', ..] => Some(self.absolute(&path)),
+            _ => Some(path),
+        }
     }
 
     /// Returns the URL of a public path.
@@ -108,16 +110,28 @@ impl PublicUrls<'_> {
     /// True if this host and port refer to the target.
     fn is_own(&self, scheme: &str, authority: &str, target: &Endpoint) -> bool {
         let (host, port) = split_port(authority, scheme);
-        let is = |(name, at): (&str, u16)| host.eq_ignore_ascii_case(name) && port == at;
-        let public = split_port(self.authority, self.scheme);
-        let sent = split_port(self.sent_host, scheme);
+        let points_to = |name: &str, number: u16| host.eq_ignore_ascii_case(name) && port == number;
+
+        let (target_host, target_port) = split_port(&target.authority, scheme);
         let own_port = target.address.port();
-        is(split_port(&target.authority, scheme))
-            || is((&target.address.ip().to_string(), own_port))
-            // Some servers combine the requested host with their own port.
-            || is((sent.0, own_port)) && own_port != public.1
-            || is(sent) && !sent.0.eq_ignore_ascii_case(public.0)
-            || self.is_complete && host.eq_ignore_ascii_case(public.0) && (is(public) || is(sent))
+        if points_to(target_host, target_port)
+            || points_to(&target.address.ip().to_string(), own_port)
+        {
+            return true;
+        }
+
+        // Some servers combine the requested host with their own port.
+        let (public_host, public_port) = split_port(self.authority, self.scheme);
+        let (sent_host, sent_port) = split_port(self.sent_host, scheme);
+        if points_to(sent_host, own_port) && own_port != public_port {
+            return true;
+        }
+
+        if host.eq_ignore_ascii_case(public_host) {
+            self.is_complete && (port == public_port || points_to(sent_host, sent_port))
+        } else {
+            points_to(sent_host, sent_port)
+        }
     }
 
     /// Returns the path that a client must request for this path of the target.
@@ -145,9 +159,8 @@ impl PublicUrls<'_> {
         let mut links = String::with_capacity(value.len());
         let mut rest = value;
         let mut is_changed = false;
-        while let Some((before, (url, after))) = rest
-            .split_once('<')
-            .and_then(|(before, link)| Some((before, link.split_once('>')?)))
+        while let Some((before, link)) = rest.split_once('<')
+            && let Some((url, after)) = link.split_once('>')
         {
             let new = self.url(url, target);
             is_changed |= new.is_some();
@@ -162,9 +175,9 @@ impl PublicUrls<'_> {
     /// section 4.1.2).
     fn cookie(&self, cookie: &str, target: &Endpoint) -> Option<String> {
         let mut parts: Vec<String> = Vec::new();
-        for (at, part) in cookie.split(';').enumerate() {
+        for (index, part) in cookie.split(';').enumerate() {
             let (name, value) = part.trim().split_once('=').unwrap_or((part.trim(), ""));
-            if at > 0 && name.eq_ignore_ascii_case("path") && value.starts_with('/') {
+            if index > 0 && name.eq_ignore_ascii_case("path") && value.starts_with('/') {
                 let path = self.path(value);
                 // The cookie path `/a/` would not match a request for `/a`.
                 let path = if value == "/" && path.len() > 1 {
@@ -173,11 +186,14 @@ impl PublicUrls<'_> {
                     &path
                 };
                 parts.push(format!(" {name}={path}"));
-            } else if at > 0 && name.eq_ignore_ascii_case("domain") {
+            } else if index > 0 && name.eq_ignore_ascii_case("domain") {
                 let domain = value.trim_start_matches('.');
-                let is =
-                    |authority: &str| split_port(authority, "http").0.eq_ignore_ascii_case(domain);
-                if !(is(&target.authority) || is(self.sent_host)) || is(self.authority) {
+                let has_domain = |authority: &str| {
+                    let (host, _) = split_port(authority, "http");
+                    host.eq_ignore_ascii_case(domain)
+                };
+                let is_internal = has_domain(&target.authority) || has_domain(self.sent_host);
+                if !is_internal || has_domain(self.authority) {
                     parts.push(part.to_owned());
                 }
             } else {

@@ -48,7 +48,8 @@ impl Services {
         record: &mut ExchangeRecord,
         plan: &Plan,
         connection: &Connection,
-        (head, upload): (&mut Parts, Option<&Upload>),
+        head: &mut Parts,
+        upload: Option<&Upload>,
     ) {
         let details = self.add_details(record, plan, connection, &head.headers);
         if self.taps.is_active() {
@@ -56,11 +57,9 @@ impl Services {
             let is_own =
                 path::normalise(head.uri.path()).is_ok_and(|path| plan.catalog.has_path(&path));
             details.capture = self.taps.capture(&head.headers, !is_own);
-            if let Some((copy, upload)) = details
-                .capture
-                .as_ref()
-                .and_then(|capture| capture.request_body())
-                .zip(upload)
+            if let Some(capture) = &details.capture
+                && let Some(copy) = capture.request_body()
+                && let Some(upload) = upload
             {
                 upload.progress().copy_to(copy);
             }

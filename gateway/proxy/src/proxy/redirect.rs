@@ -10,26 +10,24 @@ use gateway_core::{
 };
 use http::{HeaderValue, Response, header, request::Parts};
 
-use super::{Rejection, Target};
+use super::{Rejection, RequestTarget};
 use crate::plan::{Matched, new_path::join_queries};
 
-/// The response that redirects a request. `new` is the new path with its query, if it depends on
-/// the request.
+/// Builds the response that redirects a request. `rendered` is the new path with its query, if the
+/// route has a template for them.
 pub(super) fn build_redirect(
     connection: &Connection,
     Matched { route, index, .. }: Matched<'_>,
     redirect: &CompiledRedirect,
     head: &Parts,
-    target: &Target<'_>,
-    new: Option<(String, Option<String>)>,
+    target: &RequestTarget<'_>,
+    rendered: Option<(String, Option<String>)>,
 ) -> Result<Response<ResponseBody>, Rejection> {
     let authority = target.authority.as_ref();
     if authority.is_none() && !redirect.sets_host() {
         // An HTTP/1.0 request may lack a `Host` header.
-        return Err(ErrorResponse::bad_request(
-            "The request can't be redirected, since it names no host",
-        )
-        .into());
+        let text = "The request can't be redirected, since it names no host";
+        return Err(ErrorResponse::bad_request(text).into());
     }
 
     let request = RedirectedRequest {
@@ -41,18 +39,16 @@ pub(super) fn build_redirect(
         path: &target.path,
         query: target.query,
     };
-    let location = match new {
+    let location = match rendered {
         None => redirect.location(&request, route.prefix(index)),
         Some((path, query)) => {
             let query = join_queries(query, target.query);
-            redirect.location(
-                &RedirectedRequest {
-                    path: &path,
-                    query: query.as_deref(),
-                    ..request
-                },
-                None,
-            )
+            let rewritten = RedirectedRequest {
+                path: &path,
+                query: query.as_deref(),
+                ..request
+            };
+            redirect.location(&rewritten, None)
         }
     };
     if redirect.repeats(&request, &location) {

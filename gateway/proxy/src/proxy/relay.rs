@@ -64,6 +64,15 @@ struct Direction {
     is_closed: bool,
 }
 
+/// A snapshot of a direction. It changes when data moves, or the direction is blocked or closed.
+#[derive(PartialEq, Eq)]
+struct Progress {
+    bytes_read: u64,
+    bytes_written: u64,
+    is_blocked: bool,
+    is_closed: bool,
+}
+
 /// The side whose connection has failed.
 enum FailedSide {
     Sender,
@@ -71,6 +80,35 @@ enum FailedSide {
 }
 
 impl Direction {
+    fn progress(&self) -> Progress {
+        Progress {
+            bytes_read: self.bytes,
+            bytes_written: self.written_total,
+            is_blocked: self.is_blocked,
+            is_closed: self.is_closed,
+        }
+    }
+
+    /// Writes the data that the receiver has not accepted yet, and then frees its buffer.
+    fn poll_write_pending<S: Side>(
+        &mut self,
+        to: &mut S,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<(), FailedSide>> {
+        while self.written < self.pending.len() {
+            match ready!(Pin::new(&mut *to).poll_write(cx, &self.pending[self.written..])) {
+                Ok(count) if count > 0 => {
+                    self.written += count;
+                    self.written_total += count as u64;
+                }
+                _ => return Poll::Ready(Err(FailedSide::Receiver)),
+            }
+        }
+        self.pending = Vec::new();
+        self.written = 0;
+        Poll::Ready(Ok(()))
+    }
+
     /// Copies available data. Ready when this direction is closed.
     fn poll<S: Side>(
         &mut self,
@@ -82,20 +120,10 @@ impl Direction {
         if self.is_closed {
             return Poll::Ready(Ok(()));
         }
+
         for _ in 0..ROUNDS_MAX {
             self.is_blocked = true;
-            while self.written < self.pending.len() {
-                match ready!(Pin::new(&mut *to).poll_write(cx, &self.pending[self.written..])) {
-                    Ok(count) if count > 0 => {
-                        self.written += count;
-                        self.written_total += count as u64;
-                    }
-                    _ => return Poll::Ready(Err(FailedSide::Receiver)),
-                }
-            }
-
-            self.pending = Vec::new();
-            self.written = 0;
+            ready!(self.poll_write_pending(to, cx))?;
             if self.sender_closed {
                 // The receiver may already be gone, which does not matter here.
                 let _ = ready!(Pin::new(&mut *to).poll_shutdown(cx));
@@ -107,6 +135,7 @@ impl Direction {
             // TLS may still hold a part of the last write.
             ready!(Pin::new(&mut *to).poll_flush(cx)).map_err(|_| FailedSide::Receiver)?;
             self.is_blocked = false;
+
             let mut read = ReadBuf::new(buffer);
             if ready!(Pin::new(&mut *from).poll_read(cx, &mut read)).is_err() {
                 return Poll::Ready(Err(FailedSide::Sender));
@@ -127,6 +156,7 @@ impl Direction {
                 Poll::Ready(Err(_)) => return Poll::Ready(Err(FailedSide::Receiver)),
             }
         }
+
         cx.waker().wake_by_ref();
         Poll::Pending
     }
@@ -137,7 +167,9 @@ impl Direction {
 pub(crate) struct Relay<S: Side> {
     client: S,
     target: S,
+    /// From the client to the target.
     up: Direction,
+    /// From the target to the client.
     down: Direction,
     /// The idle timeout in milliseconds. 0 means no limit.
     idle_ms: u64,
@@ -205,7 +237,7 @@ impl<S: Side> Relay<S> {
                 self.poll(buffer, cx)
             });
             moved(self);
-            if polled.is_pending() && idle_timer.is_closed(self.idle_until(), cx) {
+            if polled.is_pending() && idle_timer.poll_expired(self.idle_until(), cx) {
                 // A blocked direction loses data.
                 self.is_finished = !self.is_blocked();
                 return Poll::Ready(End::Idle);
@@ -257,10 +289,8 @@ impl<S: Side> Relay<S> {
         }
     }
 
-    /// Changes whenever data is transferred, or a direction is blocked or closed.
-    fn progress(&self) -> [(u64, u64, bool, bool); 2] {
-        [&self.up, &self.down]
-            .map(|way| (way.bytes, way.written_total, way.is_blocked, way.is_closed))
+    fn progress(&self) -> [Progress; 2] {
+        [self.up.progress(), self.down.progress()]
     }
 
     fn is_blocked(&self) -> bool {
@@ -269,13 +299,18 @@ impl<S: Side> Relay<S> {
 
     /// Returns when the idle timeout expires, or `None` if there is none.
     fn idle_until(&self) -> Option<CoarseInstant> {
-        let is_half = self.up.is_closed || self.down.is_closed;
-        let of_all = Some(self.idle_ms).filter(|idle_ms| *idle_ms > 0);
-        let of_stall = self.stall_ms.filter(|_| is_half || self.is_blocked());
-        let limit_ms = of_all
-            .into_iter()
-            .chain(of_stall.or(is_half.then_some(HALF_CLOSED_MS)))
-            .min()?;
+        let is_half_closed = self.up.is_closed || self.down.is_closed;
+        let stall_ms = if is_half_closed {
+            Some(self.stall_ms.unwrap_or(HALF_CLOSED_MS))
+        } else if self.is_blocked() {
+            self.stall_ms
+        } else {
+            None
+        };
+        let limit_ms = match self.idle_ms {
+            0 => stall_ms?,
+            idle_ms => stall_ms.map_or(idle_ms, |stall_ms| stall_ms.min(idle_ms)),
+        };
         Some(self.moved_at + Duration::from_millis(limit_ms))
     }
 }
@@ -299,7 +334,7 @@ struct IdleTimer<'w> {
 
 impl IdleTimer<'_> {
     /// Returns `true` if the idle timeout has expired. Otherwise arms the timer.
-    fn is_closed(&mut self, idle_until: Option<CoarseInstant>, cx: &Context<'_>) -> bool {
+    fn poll_expired(&mut self, idle_until: Option<CoarseInstant>, cx: &Context<'_>) -> bool {
         let Some(until) = idle_until else {
             return false;
         };

@@ -3,7 +3,7 @@
 use expression::{COST_ON_WORKER, Facts};
 use gateway_core::message::{
     body::ResponseBody,
-    changed_body::{self},
+    changed_body,
     changes::{CompiledHeaders, RenderedHeaders},
     error::ErrorResponse,
     reason::Reason,
@@ -12,7 +12,7 @@ use http::{HeaderMap, Response, StatusCode};
 use model::Code;
 use policy::facts::MessageFacts;
 
-use super::{Flow, Rejection, Target};
+use super::{Flow, Rejection, RequestTarget};
 use crate::plan::{CompiledRoute, Matched, new_path::NewPathTemplate};
 
 impl Flow<'_> {
@@ -45,16 +45,16 @@ impl Flow<'_> {
     /// Renders the new path and query of a request from a template.
     pub(super) fn render_path(
         &self,
-        text: &NewPathTemplate,
+        template: &NewPathTemplate,
         Matched { route, index, .. }: Matched<'_>,
-        target: &Target<'_>,
+        target: &RequestTarget<'_>,
     ) -> Result<(String, Option<String>), Rejection> {
         let pattern = &route.matches[index].path;
         let rendered = match &self.request {
             Some(request) => {
-                text.render(&MessageFacts::head(request.view()), pattern, &target.path)
+                template.render(&MessageFacts::head(request.view()), pattern, &target.path)
             }
-            None => text.render(&NoFacts, pattern, &target.path),
+            None => template.render(&NoFacts, pattern, &target.path),
         };
         rendered.ok_or_else(|| {
             let text = "The request lacks something that the gateway needs for the path.";

@@ -13,7 +13,10 @@ use base::{clock::Timestamp, log_writer::LogWriter};
 use gateway_core::{
     client::connection::Connection,
     message::{
-        body::ResponseBody, changed_body, error::ErrorResponse, forwarded::RequestIds,
+        body::{ResponseBody, Unframed},
+        changed_body,
+        error::ErrorResponse,
+        forwarded::RequestIds,
         reason::Reason,
     },
     observe::{
@@ -33,17 +36,13 @@ use gateway_core::{
 };
 use http::{HeaderValue, Response, header};
 use policy::{ResponseFacts, ResponseHook, host::Environment};
-use upstream::{self, client::metrics::ClientCounts, compiled::CompiledUpstream};
+use upstream::{client::metrics::ClientCounts, compiled::CompiledUpstream};
 
-use super::owned_streams::{CallerId, Owner};
-use crate::{
-    plan::Plan,
-    proxy::{
-        owned_streams::{OwnedStream, OwnedStreams},
-        sinks::SinkBuffers,
-    },
-    settings::Settings,
+use super::{
+    owned_streams::{CallerId, OwnedStream, OwnedStreams, Owner},
+    sinks::SinkBuffers,
 };
+use crate::{plan::Plan, settings::Settings};
 
 /// The per-worker services that exchanges use.
 pub(crate) struct Services {
@@ -153,11 +152,8 @@ impl Services {
         client.has_title_case = settings.options.title_case_headers;
         client.traffic = Traffic::new(settings.traffic.clone());
 
-        let is_json = settings
-            .access_log
-            .as_ref()
-            .unwrap_or(&settings.route_log)
-            .json;
+        let log = settings.access_log.as_ref().unwrap_or(&settings.route_log);
+        let is_json = log.json;
         Rc::new_cyclic(|this| Self {
             this: this.clone(),
             deadlines: client.deadlines.clone(),
@@ -200,11 +196,11 @@ impl Services {
             caller,
             chain: connection.chain().cloned(),
         };
-        let is_known = owner.caller.is_some() || owner.chain.is_some();
-        is_known.then(|| {
-            self.owned_streams
-                .open(owner, &self.plan(), Timestamp::now())
-        })
+        if owner.caller.is_none() && owner.chain.is_none() {
+            return None;
+        }
+        let plan = self.plan();
+        Some(self.owned_streams.open(owner, &plan, Timestamp::now()))
     }
 
     /// Ends the streams of callers who have lost their access.
@@ -215,13 +211,11 @@ impl Services {
 
     /// Returns the environment in which the policies of this Plan run.
     pub(super) fn environment<'a>(&'a self, plan: &'a Plan) -> Environment<'a> {
-        let freshness = &self.settings.freshness;
-        let rates = &self.settings.rate_limits;
         Environment {
             directory: plan,
             outbound: self,
-            freshness,
-            rates,
+            freshness: &self.settings.freshness,
+            rates: &self.settings.rate_limits,
             memory: &self.body_memory,
         }
     }
@@ -256,23 +250,18 @@ impl Services {
         (client, has_caller): (Option<IpAddr>, bool),
     ) -> Result<(), ErrorResponse> {
         let headers = response.headers();
-        // Several ranges have no `Content-Range`, and don't show the type of the body.
-        if changed_body::is_byte_range(response.status(), headers)
-            && hook.needs_whole_body(
-                headers
-                    .contains_key(header::CONTENT_RANGE)
-                    .then_some(headers),
-            )
-        {
-            return Err(ErrorResponse::from_target(Reason::InvalidResponse));
+        if changed_body::is_byte_range(response.status(), headers) {
+            // Several ranges have no `Content-Range`, and don't show the type of the body.
+            let is_single_range = headers.contains_key(header::CONTENT_RANGE);
+            if hook.needs_whole_body(is_single_range.then_some(headers)) {
+                return Err(ErrorResponse::from_target(Reason::InvalidResponse));
+            }
         }
 
         if let Some(bytes_max) = hook.reads_body(response) {
             // The hook may replace the body, and a cache must still know that it can be truncated.
             if response.body_mut().ends_with_connection() {
-                response
-                    .extensions_mut()
-                    .insert(gateway_core::message::body::Unframed);
+                response.extensions_mut().insert(Unframed);
             }
             let body = std::mem::replace(response.body_mut(), ResponseBody::empty());
             let memory = self.response_memory.reserve_for(client, has_caller);
@@ -282,10 +271,10 @@ impl Services {
         if let Some(work) = hook.prepare(response, facts) {
             work.await;
         }
-        match hook.failure() {
-            None => hook.respond(response, facts),
-            Some(error) => return Err(error),
+        if let Some(error) = hook.failure() {
+            return Err(error);
         }
+        hook.respond(response, facts);
         Ok(())
     }
 
@@ -327,9 +316,10 @@ impl Services {
     /// Returns `true` if that address is busy. Trusted proxies stand for many clients and are not
     /// counted.
     pub(crate) fn count_for_address(&self, connection: &Connection, count: u64) -> bool {
-        !connection.trusted
-            && self
-                .cancellations
-                .add(connection.peer.ip(), count, timer::now())
+        if connection.trusted {
+            return false;
+        }
+        self.cancellations
+            .add(connection.peer.ip(), count, timer::now())
     }
 }

@@ -11,6 +11,8 @@ use crate::plan::Matched;
 
 const ADVICE: &str = "its name has `_` or other punctuation. Use `-`, or turn on the setting \
                       `underscores_in_headers`";
+/// A logged header name is truncated to this length, because the client chooses the name.
+const LOGGED_NAME_BYTES_MAX: usize = 64;
 
 static REPORTS: LazyLock<LogLimit> = LazyLock::new(LogLimit::default);
 
@@ -22,12 +24,13 @@ impl Flow<'_> {
         if settings.limits.underscores_in_headers {
             return;
         }
-        for name in self
+
+        let dropped = self
             .plan
-            .drop_punctuated(matched, &head.method, &mut head.headers)
-        {
-            // Truncate the name, because its length is client-controlled.
-            let header = name.as_str().get(..64).unwrap_or(name.as_str());
+            .drop_punctuated(matched, &head.method, &mut head.headers);
+        for name in dropped {
+            let name = name.as_str();
+            let header = name.get(..LOGGED_NAME_BYTES_MAX).unwrap_or(name);
             if !settings.is_trial && REPORTS.admit() {
                 tracing::info!(
                     route = %matched.route.name,

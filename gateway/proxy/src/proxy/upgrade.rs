@@ -35,14 +35,22 @@ fn is_permitted(protocol: &[u8]) -> bool {
         .next()
         .unwrap_or_default();
     let is_token = |byte: &u8| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~/".contains(byte);
-    !name.is_empty()
-        && protocol.iter().all(is_token)
-        && !name
-            .get(..2)
-            .is_some_and(|beginning| beginning.eq_ignore_ascii_case(b"h2"))
-        && !REFUSED
-            .iter()
-            .any(|refused| name.eq_ignore_ascii_case(refused))
+    if name.is_empty() || !protocol.iter().all(is_token) {
+        return false;
+    }
+
+    let is_http2 = matches!(name, [b'h' | b'H', b'2', ..]);
+    let is_refused = REFUSED
+        .iter()
+        .any(|refused| name.eq_ignore_ascii_case(refused));
+    !is_http2 && !is_refused
+}
+
+/// Splits a line of the `Upgrade` header into its protocols.
+fn split_protocols(line: &HeaderValue) -> impl Iterator<Item = &[u8]> {
+    line.as_bytes()
+        .split(|byte| *byte == b',')
+        .map(<[u8]>::trim_ascii)
 }
 
 /// An upgrade that a client has requested.
@@ -60,50 +68,45 @@ pub(crate) struct RequestedUpgrade {
 pub(crate) fn requested<B>(request: &mut Request<B>) -> Option<RequestedUpgrade> {
     let key = request.extensions_mut().remove::<Key>();
     let can_upgrade = request.version() == Version::HTTP_11 || key.is_some();
-    let Some(protocols) = permitted_protocols(request.headers()).filter(|_| can_upgrade) else {
-        request.headers_mut().remove(header::UPGRADE);
-        return None;
-    };
-    request
-        .headers_mut()
-        .insert(header::UPGRADE, protocols.clone());
-    request.headers_mut().insert(header::CONNECTION, UPGRADE);
-    let id = request.headers().get(X_REQUEST_ID).cloned();
-    Some(RequestedUpgrade { protocols, id, key })
+    let headers = request.headers_mut();
+    if can_upgrade && let Some(protocols) = permitted_protocols(headers) {
+        headers.insert(header::UPGRADE, protocols.clone());
+        headers.insert(header::CONNECTION, UPGRADE);
+        let id = headers.get(X_REQUEST_ID).cloned();
+        Some(RequestedUpgrade { protocols, id, key })
+    } else {
+        headers.remove(header::UPGRADE);
+        None
+    }
 }
 
 /// Returns the permitted protocols in the `Upgrade` header of a request or a 426 response (RFC
 /// 9110, sections 7.8 and 15.5.22).
 pub(crate) fn permitted_protocols(headers: &HeaderMap) -> Option<HeaderValue> {
-    let lines = headers.get_all(header::UPGRADE).iter();
-    let named = lines
-        .flat_map(|line| line.as_bytes().split(|byte| *byte == b','))
-        .map(<[u8]>::trim_ascii);
-    let permitted: Vec<&[u8]> = named.filter(|protocol| is_permitted(protocol)).collect();
-    HeaderValue::from_bytes(&permitted.join(&b", "[..]))
-        .ok()
-        .filter(|protocols| !protocols.is_empty())
+    let permitted: Vec<&[u8]> = headers
+        .get_all(header::UPGRADE)
+        .iter()
+        .flat_map(split_protocols)
+        .filter(|protocol| is_permitted(protocol))
+        .collect();
+    if permitted.is_empty() {
+        return None;
+    }
+    HeaderValue::from_bytes(&permitted.join(&b", "[..])).ok()
 }
 
 impl RequestedUpgrade {
     fn offers(&self, protocol: &[u8]) -> bool {
-        let mut offered = self
-            .protocols
-            .as_bytes()
-            .split(|byte| *byte == b',')
-            .map(<[u8]>::trim_ascii);
-        offered.any(|offered| offered.eq_ignore_ascii_case(protocol))
+        split_protocols(&self.protocols).any(|offered| offered.eq_ignore_ascii_case(protocol))
     }
 
     /// True if the target has accepted a requested protocol.
     pub(crate) fn is_accepted_by(&self, response: &Response<RawBody>) -> bool {
-        let answer = response.headers().get(header::UPGRADE);
+        let headers = response.headers();
+        let chosen = headers.get(header::UPGRADE);
         response.status() == StatusCode::SWITCHING_PROTOCOLS
-            && answer.is_some_and(|answer| self.offers(answer.as_bytes()))
-            && self
-                .key
-                .as_ref()
-                .is_none_or(|key| key.is_accepted(response.headers()))
+            && chosen.is_some_and(|chosen| self.offers(chosen.as_bytes()))
+            && self.key.as_ref().is_none_or(|key| key.is_accepted(headers))
     }
 }
 
@@ -135,6 +138,7 @@ impl Tunnel {
             ..
         } = self;
         let _in_flight = (permit, resources, open_request);
+
         let revoked = async {
             match owned {
                 Some(owned) => owned.revoked().await,
@@ -165,11 +169,9 @@ impl Tunnel {
 pub(super) fn open(
     upgrade: RequestedUpgrade,
     response: Response<RawBody>,
-    (open_request, resources, owned): (
-        OpenRequest,
-        Vec<Box<dyn HeldResource>>,
-        Option<Rc<OwnedStream>>,
-    ),
+    open_request: OpenRequest,
+    resources: Vec<Box<dyn HeldResource>>,
+    owned: Option<Rc<OwnedStream>>,
 ) -> Option<(Response<ResponseBody>, Box<Tunnel>)> {
     let (mut head, body) = response.into_parts();
     let (target, permit) = match body {
@@ -188,12 +190,11 @@ pub(super) fn open(
         open_request,
         owned,
     };
+
     headers::clean_response(&mut head.headers, true);
     head.headers.insert(header::CONNECTION, UPGRADE);
-    Some((
-        Response::from_parts(head, ResponseBody::empty()),
-        Box::new(tunnel),
-    ))
+    let response = Response::from_parts(head, ResponseBody::empty());
+    Some((response, Box::new(tunnel)))
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Resends a step's request in the background, on behalf of one of the step's policies.
+//! Resends a step's request in the background, on behalf of a policy of the step.
 
 use std::{pin::Pin, rc::Rc, sync::Arc};
 
@@ -39,30 +39,24 @@ pub(super) struct StepChain<'f> {
 impl RemainingChain for StepChain<'_> {
     fn effect(&self, after: &Name, exchange: &Exchange<'_>) -> Effect {
         let step = &self.upstreams.composition.steps[self.step];
-        let later = step.policies_after(Some(after)).iter();
-        let later = later.filter_map(|name| {
-            self.upstreams
-                .plan
-                .policies
-                .get(name)?
-                .effect(exchange.groups())
-        });
+        let policies = &self.upstreams.plan.policies;
 
         // The step's expressions have already run, so the request contains all their results.
-        later.fold(
-            Effect {
-                version: step.version,
-                ..Effect::default()
-            },
-            Effect::and,
-        )
+        let step_effect = Effect {
+            version: step.version,
+            ..Effect::default()
+        };
+        step.policies_after(Some(after))
+            .iter()
+            .filter_map(|name| policies.get(name)?.effect(exchange.groups()))
+            .fold(step_effect, Effect::and)
     }
 
     fn for_each_declaration(&self, visit: &mut dyn FnMut(&Declaration)) {
         let Upstreams { plan, route, .. } = self.upstreams;
-        plan.policies(route)
-            .flatten()
-            .for_each(|policy| visit(policy.declaration()));
+        for policy in plan.policies(route).flatten() {
+            visit(policy.declaration());
+        }
     }
 
     fn chosen_headers(&self) -> &[HeaderName] {
@@ -127,26 +121,23 @@ impl Detached {
         let Ok(uri) = origin_form(&path, query.as_deref()) else {
             return;
         };
-        let Some(budget) =
-            Budget::reserve(services.body_memory.reserve(None), composition.bytes_max)
-        else {
+        let memory = services.body_memory.reserve(None);
+        let Some(budget) = Budget::reserve(memory, composition.bytes_max) else {
             return;
         };
 
         let id = services.ids.create();
-        let no_headers = HeaderMap::new();
-        let record = ExchangeRecord::default();
-        if !composition.steps[step]
-            .headers
-            .iter()
-            .any(|(name, _)| *name == X_REQUEST_ID)
-        {
+        let step_headers = &composition.steps[step].headers;
+        if !step_headers.iter().any(|(name, _)| *name == X_REQUEST_ID) {
             headers.insert(X_REQUEST_ID, id.clone());
         }
 
         let mut request = Box::new(Request::new(RequestBody::Empty));
         *request.uri_mut() = uri;
         *request.headers_mut() = headers;
+
+        let no_headers = HeaderMap::new();
+        let record = ExchangeRecord::default();
         let upstreams = Upstreams {
             services: &services,
             connection: &connection,

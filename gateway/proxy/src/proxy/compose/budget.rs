@@ -30,13 +30,14 @@ impl Budget {
     /// `None` if there is no room.
     pub(super) fn reserve(mut reservation: Permit, bytes_max: usize) -> Option<Self> {
         let reserved = MEMORY_BYTES.min(bytes_max);
-        reservation.grow(reserved).then(|| {
-            Self(RefCell::new(Spent {
-                left: bytes_max,
-                reserved,
-                reservation,
-            }))
-        })
+        if !reservation.grow(reserved) {
+            return None;
+        }
+        Some(Self(RefCell::new(Spent {
+            left: bytes_max,
+            reserved,
+            reservation,
+        })))
     }
 
     /// Counts bytes that are already in memory.
@@ -83,7 +84,8 @@ impl Budget {
     where
         B: Body<Data = Bytes, Error = BodyError> + Unpin,
     {
-        Ok(self.read_with_trailers(body).await?.0)
+        let (bytes, _trailers) = self.read_with_trailers(body).await?;
+        Ok(bytes)
     }
 
     /// Reads a whole body, and its trailers.

@@ -68,16 +68,17 @@ impl MergedCacheControl {
 
         self.no_cache |= vary::is_wildcard(headers);
         self.is_per_consumer |= vary::contains(headers, &HeaderName::from_static(CONSUMER_HEADER));
+
         // The time that the part has spent in intermediate caches (RFC 9111, section 5.1).
         let age = headers
             .get(header::AGE)
             .and_then(|age| age.to_str().ok()?.trim().parse().ok());
         let max_age_s = max_age_s.map(|seconds| seconds.min(shared_max_age_s.unwrap_or(seconds)));
         let left_s = max_age_s.map(|seconds| seconds.saturating_sub(age.unwrap_or(0)));
-        self.max_age_s = self
-            .max_age_s
-            .zip(left_s)
-            .map(|(strictest, part)| strictest.min(part));
+        self.max_age_s = match (self.max_age_s, left_s) {
+            (Some(strictest_s), Some(left_s)) => Some(strictest_s.min(left_s)),
+            _ => None,
+        };
     }
 
     /// Returns the `Cache-Control` value, or `None` if no directive applies.
@@ -85,18 +86,24 @@ impl MergedCacheControl {
         if self.no_store {
             return Some(HeaderValue::from_static("no-store"));
         }
-        let max_age = self.max_age_s.filter(|seconds| *seconds != u64::MAX);
-        let words = [
-            (self.is_private || self.is_personal).then(|| "private".to_owned()),
-            self.no_cache.then(|| "no-cache".to_owned()),
-            max_age.map(|seconds| format!("max-age={seconds}")),
-        ];
-        let words: Vec<String> = words.into_iter().flatten().collect();
-        if words.is_empty() {
-            None
-        } else {
-            HeaderValue::try_from(words.join(", ")).ok()
+
+        let mut directives = Vec::new();
+        if self.is_private || self.is_personal {
+            directives.push("private".to_owned());
         }
+        if self.no_cache {
+            directives.push("no-cache".to_owned());
+        }
+        if let Some(seconds) = self.max_age_s
+            && seconds != u64::MAX
+        {
+            directives.push(format!("max-age={seconds}"));
+        }
+
+        if directives.is_empty() {
+            return None;
+        }
+        HeaderValue::try_from(directives.join(", ")).ok()
     }
 }
 

@@ -48,12 +48,12 @@ impl Call {
             Target::Fixed(uri) => uri.clone(),
             Target::Expressions { path, query } => {
                 let mut target = render_path(path, facts, effort.next_string_cost_max().await)?;
-                let mut mark = "?";
+                let mut separator = "?";
                 for (name, template) in query {
                     let values = template.render_all(facts, effort.next_string_cost_max().await);
                     for value in values.map_err(|failure| facts.explain(&failure))? {
-                        target.extend([mark, name, "=", &path::encode(&value)]);
-                        mark = "&";
+                        target.extend([separator, name, "=", &path::encode(&value)]);
+                        separator = "&";
                     }
                 }
                 Uri::from_maybe_shared(Bytes::from(target)).map_err(|_| {
@@ -63,6 +63,7 @@ impl Call {
                 })?
             }
         };
+
         let body = match &step.body {
             RequestBody::None => CallBody::None,
             RequestBody::FromClient => CallBody::FromClient,
@@ -70,6 +71,7 @@ impl Call {
                 CallBody::Json(large::run_json(program, facts, effort).await?.into())
             }
         };
+
         let mut headers = Vec::with_capacity(step.headers.len());
         write_headers(&step.headers, facts, effort, &mut headers).await?;
         Ok(Self {
@@ -94,26 +96,28 @@ fn render_path(
 ) -> Result<String, StepFailure> {
     let rendered = template.render_path(facts, cost_max);
     let target = rendered.map_err(|failure| facts.explain(&failure))?;
-    let wrong = match path::normalise(&target) {
+    let why = match path::normalise(&target) {
         Ok(normal) if normal == target => return Ok(target),
         Ok(_) => "a segment of the path is empty or a dot segment".to_owned(),
         Err(error) => format!("can't send the path: {error}"),
     };
 
     // Only interpolated values can make the path invalid. Find the first such value.
-    let is_wrong = |program: &&Program| {
-        let value = program.run(facts, cost_max).ok();
-        let segment = value
-            .as_ref()
-            .and_then(Value::to_text)
-            .map(|text| format!("/x{}", path::encode(&text)));
-        segment.is_none_or(|path| !matches!(path::normalise(&path), Ok(normal) if normal == path))
-    };
     let names = template
         .programs()
-        .find(is_wrong)
+        .find(|program| !is_valid_in_path(program, facts, cost_max))
         .map_or(template.names(), Program::names);
-    Err(facts.invalid_value(names, wrong))
+    Err(facts.invalid_value(names, why))
+}
+
+/// True if an expression has a value that can be a part of a normalised path.
+fn is_valid_in_path(program: &Program, facts: &StepFacts<'_>, cost_max: u64) -> bool {
+    let value = program.run(facts, cost_max).ok();
+    let Some(text) = value.as_ref().and_then(Value::to_text) else {
+        return false;
+    };
+    let sample = format!("/x{}", path::encode(&text));
+    path::normalise(&sample).is_ok_and(|normal| normal == sample)
 }
 
 /// Appends the values of headers.

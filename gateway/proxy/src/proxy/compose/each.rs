@@ -23,15 +23,23 @@ struct Calls {
     by_element: Vec<Result<usize, StepFailure>>,
 }
 
+/// The result of one deduplicated request.
+#[derive(Clone)]
+struct Reply {
+    value: Result<Value, StepFailure>,
+    /// The decompressed size of the response body.
+    bytes: usize,
+}
+
 /// Sends the requests for all elements, and returns the list of responses, or of elements with
 /// their responses. Returns `None` if there is no list and the step is optional.
 pub(super) async fn run<T: Targets>(
     run: &Run<'_, T>,
-    at: usize,
+    step_index: usize,
     each: &Each,
     ends_at: Option<CoarseInstant>,
 ) -> Result<Option<Finished>, StepFailure> {
-    let step = &run.composition.steps[at];
+    let step = &run.composition.steps[step_index];
     let list = large::run(&each.list, &run.facts(None), &CpuBudget::new(1, 0)).await?;
     if list.is_null() && step.optional {
         // The list comes from an optional step that has no value.
@@ -48,62 +56,34 @@ pub(super) async fn run<T: Targets>(
 
     // All requests are built before the first is sent: nothing is sent if a required value is
     // missing.
-    let calls = build(run, at, each, &elements).await?;
-    let mut responses: Vec<Option<Result<Value, StepFailure>>> = vec![None; calls.unique.len()];
-    let mut sizes = vec![0; calls.unique.len()];
-    let mut running = FuturesUnordered::new();
-    let mut waiting = calls.unique.into_iter().enumerate();
-    loop {
-        while running.len() < each.parallel
-            && let Some((index, call)) = waiting.next()
-        {
-            running.push(async move { (index, run.send(at, call, ends_at).await) });
-        }
+    let calls = build(run, step_index, each, &elements).await?;
+    let replies = send_all(run, step_index, each, calls.unique, ends_at).await?;
 
-        let Some((index, response)) = running.next().await else {
-            break;
-        };
-        let value = match response {
-            Ok(response) => run.read(step, response).await.map(|(read, size)| {
-                sizes[index] = size;
-                read.value
-            }),
-            Err(failure) => Err(failure),
-        };
-        if let Err(failure) = &value
-            && !step.optional
-        {
-            return Err(failure.clone());
-        }
-        responses[index] = Some(value);
-    }
-
-    drop(running);
     // A deduplicated response occurs several times in the value.
     let bytes = calls
         .by_element
         .iter()
         .flatten()
-        .fold(0_usize, |sum, index| sum.saturating_add(sizes[*index]));
+        .map(|index| replies[*index].bytes)
+        .fold(0, usize::saturating_add);
     if bytes > run.composition.bytes_max {
         return Err(Cause::TooLarge.into());
     }
 
     let mut failure = None;
-    let values = calls.by_element.into_iter().map(|call| {
-        let response = call.and_then(|index| {
-            responses[index]
-                .clone()
-                .unwrap_or_else(|| Ok(Value::null()))
-        });
-        response.unwrap_or_else(|failed| {
-            if !failed.is_not_found() {
-                failure = Some(failed);
+    let mut values = Vec::with_capacity(calls.by_element.len());
+    for call in calls.by_element {
+        match call.and_then(|index| replies[index].value.clone()) {
+            Ok(value) => values.push(value),
+            Err(failed) => {
+                values.push(Value::null());
+                if !failed.is_not_found() {
+                    failure = Some(failed);
+                }
             }
-            Value::null()
-        })
-    });
-    let values: Vec<Value> = values.collect();
+        }
+    }
+
     let value = match &each.add {
         None => Value::from(values),
         Some(member) => {
@@ -121,20 +101,64 @@ pub(super) async fn run<T: Targets>(
     }))
 }
 
+/// Sends the requests, at most `each.parallel` at a time, and returns their results in the same
+/// order. A required step ends at its first failure.
+async fn send_all<T: Targets>(
+    run: &Run<'_, T>,
+    step_index: usize,
+    each: &Each,
+    calls: Vec<Call>,
+    ends_at: Option<CoarseInstant>,
+) -> Result<Vec<Reply>, StepFailure> {
+    let step = &run.composition.steps[step_index];
+    let placeholder = Reply {
+        value: Ok(Value::null()),
+        bytes: 0,
+    };
+    let mut replies = vec![placeholder; calls.len()];
+    let mut running = FuturesUnordered::new();
+    let mut waiting = calls.into_iter().enumerate();
+    loop {
+        while running.len() < each.parallel
+            && let Some((index, call)) = waiting.next()
+        {
+            running.push(async move { (index, run.send(step_index, call, ends_at).await) });
+        }
+
+        let Some((index, response)) = running.next().await else {
+            return Ok(replies);
+        };
+        let parsed = match response {
+            Ok(response) => run.read(step, response).await,
+            Err(failure) => Err(failure),
+        };
+        match parsed {
+            Ok((parsed, bytes)) => {
+                replies[index] = Reply {
+                    value: Ok(parsed.value),
+                    bytes,
+                };
+            }
+            Err(failure) if step.optional => replies[index].value = Err(failure),
+            Err(failure) => return Err(failure),
+        }
+    }
+}
+
 /// Builds the requests for all elements. In an optional step, an expression may fail for some of
 /// them.
 async fn build<T: Targets>(
     run: &Run<'_, T>,
-    at: usize,
+    step_index: usize,
     each: &Each,
     elements: &[Value],
 ) -> Result<Calls, StepFailure> {
-    let step = &run.composition.steps[at];
+    let step = &run.composition.steps[step_index];
     let mut calls = Calls {
         unique: Vec::new(),
         by_element: Vec::with_capacity(elements.len()),
     };
-    let mut known: HashMap<Call, usize, ahash::RandomState> = HashMap::default();
+    let mut index_by_call: HashMap<Call, usize, ahash::RandomState> = HashMap::default();
     let mut bytes = 0_usize;
     let effort = CpuBudget::for_step(step, elements.len());
     for value in elements {
@@ -158,7 +182,7 @@ async fn build<T: Targets>(
 
         let next = calls.unique.len();
         let index = if call.is_shareable(&step.method) {
-            *known.entry(call.clone()).or_insert(next)
+            *index_by_call.entry(call.clone()).or_insert(next)
         } else {
             next
         };

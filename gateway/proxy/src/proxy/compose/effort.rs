@@ -43,12 +43,12 @@ impl CpuBudget {
 
     /// Yields if the time slice is used up, then returns the `cost_max` for the next string.
     pub(super) async fn next_string_cost_max(&self) -> u64 {
-        self.pass().await;
+        self.yield_if_due().await;
         self.text_max
     }
 
     /// Yields to other requests if the time slice is used up.
-    pub(super) async fn pass(&self) {
+    pub(super) async fn yield_if_due(&self) {
         if timer::refresh().saturating_duration_since(self.turn_began.get()) >= TIME_SLICE {
             tokio::task::yield_now().await;
             self.turn_began.set(timer::refresh());

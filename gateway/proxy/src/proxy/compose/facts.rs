@@ -76,11 +76,10 @@ impl Facts for StepFacts<'_> {
         match source(&self.composition.sources, name) {
             Source::Request(Fact::Body) => self.request.body.clone(),
             Source::Request(fact) => self.request.view.value(fact),
-            Source::Variable(variable) => self
-                .request
-                .view
-                .entry(Fact::Params, &self.composition.variables[variable])
-                .ok()?,
+            Source::Variable(index) => {
+                let variable = &self.composition.variables[index];
+                self.request.view.entry(Fact::Params, variable).ok()?
+            }
             Source::Step(step) => Some(self.values[step].get()?.value.clone()),
             Source::StepStatus(step) => {
                 Some(i64::from(self.values[step].get()?.status?.as_u16()).into())

@@ -21,15 +21,16 @@ pub(super) fn error_headers_for_client(
     status: StatusCode,
     headers: &HeaderMap,
 ) -> Vec<(HeaderName, HeaderValue)> {
-    let challenges = headers.get_all(header::WWW_AUTHENTICATE).iter();
-    let challenges = challenges.filter(|_| status == StatusCode::UNAUTHORIZED);
-    let retry_after = headers
-        .get(header::RETRY_AFTER)
-        .map(|value| (header::RETRY_AFTER, value.clone()));
-    challenges
-        .map(|value| (header::WWW_AUTHENTICATE, value.clone()))
-        .chain(retry_after)
-        .collect()
+    let mut passed = Vec::new();
+    if status == StatusCode::UNAUTHORIZED {
+        for challenge in headers.get_all(header::WWW_AUTHENTICATE) {
+            passed.push((header::WWW_AUTHENTICATE, challenge.clone()));
+        }
+    }
+    if let Some(value) = headers.get(header::RETRY_AFTER) {
+        passed.push((header::RETRY_AFTER, value.clone()));
+    }
+    passed
 }
 
 /// The cause of a failed step.
@@ -158,13 +159,9 @@ impl StepFailure {
     /// Describes the failure for the client. `step` is `None` if the response could not be built.
     pub(super) fn detail(&self, step: Option<&str>) -> String {
         match (&self.cause, step) {
-            (
-                Cause::Request {
-                    why,
-                    is_missing: true,
-                },
-                _,
-            ) => format!("The request is incomplete: {why}."),
+            (Cause::Request { why, is_missing }, _) if *is_missing => {
+                format!("The request is incomplete: {why}.")
+            }
             (Cause::Request { .. }, Some(step)) => {
                 format!("The request has a value that the step {step} can't use.")
             }

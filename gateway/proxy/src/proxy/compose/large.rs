@@ -43,7 +43,7 @@ const BUDGET_BYTES_MIN: usize = 1 << 20;
 pub(super) struct Document {
     pub(super) body: Bytes,
     pub(super) encoding: BodyEncoding,
-    /// True for plain text, false for JSON.
+    /// True if the body is plain text instead of JSON.
     pub(super) is_text: bool,
     /// The JSON members to keep. Empty means all.
     pub(super) pick: Arc<[Box<str>]>,
@@ -63,11 +63,10 @@ pub(super) enum Unreadable {
 impl Document {
     /// Returns the value and the decompressed body size, which may be at most `bytes_max`.
     pub(super) async fn read(self, bytes_max: usize) -> Result<(Value, usize), Unreadable> {
-        compute(!self.encoding.is_long(self.body.len()), move || {
-            self.value(bytes_max)
-        })
-        .await
-        .unwrap_or(Err(Unreadable::Stopped))
+        let is_short = !self.encoding.is_long(self.body.len());
+        compute(is_short, move || self.value(bytes_max))
+            .await
+            .unwrap_or(Err(Unreadable::Stopped))
     }
 
     fn value(self, bytes_max: usize) -> Result<(Value, usize), Unreadable> {
@@ -131,6 +130,8 @@ pub(super) async fn run(
         if cost_max <= COST_ON_WORKER {
             return Ok(value);
         }
+
+        // On a helper thread, serialise the value, so that the worker need not free its parts.
         let json = value.to_json();
         if !facts.reserve(Value::json_memory(&json)) {
             return Err(Failure::invalid("the result needs too much memory"));
@@ -152,38 +153,36 @@ pub(super) async fn run_json(
     .await
 }
 
+/// Calls `run` on the worker first, and again on a helper thread if the expression costs too much.
 async fn run_with<T: Send + 'static>(
     program: &Program,
     facts: &StepFacts<'_>,
     effort: &CpuBudget,
     run: fn(&Program, &dyn Facts, u64) -> Result<T, Failure>,
 ) -> Result<T, StepFailure> {
-    effort.pass().await;
+    effort.yield_if_due().await;
     let cost_max = effort.body_max;
-    let ended = match helper::try_here(cost_max, |cost_max| run(program, facts, cost_max)) {
-        Some(ended) => ended,
-        None => {
-            let (program, copy) = (program.clone(), Snapshot::new(program, facts));
-            let memory = facts.memory.clone();
-            let bytes_max = facts.composition.bytes_max.max(BUDGET_BYTES_MIN) * MEMORY_PER_BYTE;
-            let running = helper::run_for(move |waiter| {
-                let budget = Budget::new(memory, bytes_max, waiter);
-                let ended = run(
-                    &program,
-                    &HelperFacts {
-                        facts: &copy,
-                        budget: &budget,
-                    },
-                    cost_max,
-                );
-                (budget.shortage() != Some(Shortage::Memory)).then_some(ended)
-            });
-            running
-                .await
-                .ok_or_else(stopped)?
-                .ok_or(Cause::Gateway(Reason::Overloaded))?
+    if let Some(ended) = helper::try_here(cost_max, |cost_max| run(program, facts, cost_max)) {
+        return ended.map_err(|failure| facts.explain(&failure));
+    }
+
+    let snapshot = Snapshot::new(program, facts);
+    let program = program.clone();
+    let memory = facts.memory.clone();
+    let bytes_max = facts.composition.bytes_max.max(BUDGET_BYTES_MIN) * MEMORY_PER_BYTE;
+    let running = helper::run_for(move |waiter| {
+        let budget = Budget::new(memory, bytes_max, waiter);
+        let facts = HelperFacts {
+            facts: &snapshot,
+            budget: &budget,
+        };
+        let ended = run(&program, &facts, cost_max);
+        match budget.shortage() {
+            Some(Shortage::Memory) => Err(Cause::Gateway(Reason::Overloaded)),
+            _ => Ok(ended),
         }
-    };
+    });
+    let ended = running.await.ok_or_else(stopped)??;
     ended.map_err(|failure| facts.explain(&failure))
 }
 
@@ -239,11 +238,9 @@ impl Snapshot {
         for name in program.names() {
             match source(&facts.composition.sources, name) {
                 Source::StepHeaders(step) => {
-                    headers.extend(
-                        facts.values[step]
-                            .get()
-                            .map(|value| (name.index(), value.headers.clone())),
-                    );
+                    if let Some(value) = facts.values[step].get() {
+                        headers.push((name.index(), value.headers.clone()));
+                    }
                 }
                 _ if name.is_lookup() => {}
                 _ => values.push((name.index(), facts.value(name))),
@@ -267,12 +264,9 @@ struct HelperFacts<'r> {
 
 impl Facts for HelperFacts<'_> {
     fn value(&self, name: &Name) -> Option<Value> {
-        self.facts
-            .values
-            .iter()
-            .find(|(index, _)| *index == name.index())?
-            .1
-            .clone()
+        let values = &self.facts.values;
+        let (_, value) = values.iter().find(|(index, _)| *index == name.index())?;
+        value.clone()
     }
 
     fn entry(&self, name: &Name, key: &str) -> Result<Option<Value>, Failure> {

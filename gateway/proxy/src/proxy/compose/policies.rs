@@ -21,7 +21,7 @@ use policy::{
     caller::Caller,
     host::{HookQueue, RoutedRequest},
 };
-use upstream::{compiled::CompiledUpstream, retry::ClientMethod};
+use upstream::compiled::CompiledUpstream;
 
 use super::{
     background::StepChain,
@@ -29,7 +29,7 @@ use super::{
     send::{StepRequestState, Upstreams},
 };
 use crate::proxy::{
-    authorize::{changed_query, run_policies},
+    authorize::{changed_query, replace_method, run_policies},
     forward::origin_form,
 };
 
@@ -63,49 +63,39 @@ impl Upstreams<'_> {
         sending: &mut StepRequestState,
     ) -> Result<Response<Bytes>, StepFailure> {
         let ends_at = sending.ends_at;
-        start.hooks.secrets = self.composition.steps[sending.step].secrets.clone();
-        start
-            .hooks
-            .secrets
-            .headers
-            .extend_from_slice(self.secret_headers);
+        let secrets = &mut start.hooks.secrets;
+        *secrets = self.composition.steps[sending.step].secrets.clone();
+        secrets.headers.extend_from_slice(self.secret_headers);
 
         // A cache can wait for another request's response, which has a different deadline.
-        let passed = self
-            .with_deadline(
-                ends_at,
-                self.run_policies(sending.step, request, &mut start),
-            )
-            .await;
+        let running = self.run_policies(sending.step, request, &mut start);
+        let passed = self.with_deadline(ends_at, running).await;
         let is_from_policy = matches!(passed, Ok(PolicyOutcome::Response(_)));
-        let (outcome, received) = match passed {
+        let (outcome, received_bytes) = match passed {
             Ok(PolicyOutcome::Response(response)) => (Ok(*response), 0),
             Ok(PolicyOutcome::Request(request)) => {
-                let mut response = self.receive(upstream, request, sending).await;
-                if let Ok(response) = &mut response {
-                    start.hooks.secrets.remove_from_urls(response.headers_mut());
+                match self.receive(upstream, request, sending).await {
+                    Ok(mut response) => {
+                        start.hooks.secrets.remove_from_urls(response.headers_mut());
+                        let received_bytes = response.body().len();
+                        (Ok(response.map(ResponseBody::full)), received_bytes)
+                    }
+                    Err(failure) => (Err(failure), 0),
                 }
-                let received = response
-                    .as_ref()
-                    .map_or(0, |response| response.body().len());
-                (
-                    response.map(|response| response.map(ResponseBody::full)),
-                    received,
-                )
             }
             Err(failure) => (Err(failure), 0),
         };
-        let response = self
-            .with_deadline(
-                ends_at,
-                self.change_response(outcome, start.hooks, is_from_policy),
-            )
-            .await;
-        self.budget.release(received);
+
+        let changing = self.change_response(outcome, start.hooks, is_from_policy);
+        let response = self.with_deadline(ends_at, changing).await;
+        self.budget.release(received_bytes);
 
         let (head, body) = response?.into_parts();
         let body = match body.content().ok().cloned() {
-            Some(content) => self.budget.spend(content.len()).map(|()| content)?,
+            Some(content) => {
+                self.budget.spend(content.len())?;
+                content
+            }
             None => self.with_deadline(ends_at, self.budget.read(body)).await?,
         };
         Ok(Response::from_parts(head, body))
@@ -156,8 +146,9 @@ impl Upstreams<'_> {
         let host = head
             .headers
             .get(header::HOST)
-            .and_then(|host| host.to_str().ok());
-        let host = host.and_then(host::canonical).map(Cow::into_owned);
+            .and_then(|host| host.to_str().ok())
+            .and_then(host::canonical)
+            .map(Cow::into_owned);
         let remaining = StepChain {
             upstreams: self,
             step,
@@ -196,13 +187,8 @@ impl Upstreams<'_> {
         let policies = names
             .iter()
             .map(|name| self.plan.policies.get(name).map(|policy| &**policy));
-        let answered = run_policies(
-            &self.services.deadlines,
-            policies,
-            &mut exchange,
-            |_, _, _| (),
-        )
-        .await;
+        let deadlines = &self.services.deadlines;
+        let answered = run_policies(deadlines, policies, &mut exchange, |_, _, _| ()).await;
         if let Some(response) = answered.map_err(|refused| Cause::Policy(refused.refusal.reason))? {
             return Ok(PolicyOutcome::Response(response));
         }
@@ -214,21 +200,17 @@ impl Upstreams<'_> {
             changed_body::remove_byte_range(&mut head.headers);
         }
         if let Some(method) = new_method {
-            head.extensions
-                .insert(ClientMethod(std::mem::replace(&mut head.method, method)));
+            replace_method(&mut head, method);
         }
         if changed_query.is_some() || new_path.is_some() {
             let query = changed_query.unwrap_or_else(|| head.uri.query().map(str::to_owned));
-            head.uri = origin_form(
-                new_path.as_deref().unwrap_or(head.uri.path()),
-                query.as_deref(),
-            )?;
+            let path = new_path.as_deref().unwrap_or(head.uri.path());
+            head.uri = origin_form(path, query.as_deref())?;
         }
 
         let body = upload.as_mut().map_or(RequestBody::Empty, Upload::take);
-        Ok(PolicyOutcome::Request(Box::new(Request::from_parts(
-            head, body,
-        ))))
+        let request = Request::from_parts(head, body);
+        Ok(PolicyOutcome::Request(Box::new(request)))
     }
 
     /// Lets the policies of a step change a response. They see a failure as a response with the
@@ -239,7 +221,18 @@ impl Upstreams<'_> {
         mut hooks: HookQueue,
         mut is_from_policy: bool,
     ) -> Outcome {
-        let (mut response, mut failure, mut problem) = as_response(outcome);
+        let mut response;
+        let mut failure = None;
+        let mut problem = None;
+        match outcome {
+            Ok(received) => response = received,
+            Err(failed) => {
+                response = failure_response(&failed);
+                problem = Some(failed.logged_reason());
+                failure = Some(failed);
+            }
+        }
+
         while let Some(hook) = hooks.next(&mut response) {
             let is_failure = matches!(
                 failure,
@@ -254,11 +247,10 @@ impl Upstreams<'_> {
                 ..self.services.facts(self.id, problem)
             };
             let client = (self.client.single(), self.caller.is_some());
-            match self
+            let changing = self
                 .services
-                .change_response(hook, &mut response, &facts, client)
-                .await
-            {
+                .change_response(hook, &mut response, &facts, client);
+            match changing.await {
                 Ok(()) if facts.has_recovered.get() => {
                     failure = None;
                     problem = None;
@@ -271,8 +263,10 @@ impl Upstreams<'_> {
                     problem = error.problem();
                 }
                 Err(error) => {
-                    (response, failure, problem) =
-                        as_response(Err(Cause::Policy(error.reason).into()))
+                    let failed = StepFailure::from(Cause::Policy(error.reason));
+                    response = failure_response(&failed);
+                    problem = Some(failed.logged_reason());
+                    failure = Some(failed);
                 }
             }
         }
@@ -280,21 +274,9 @@ impl Upstreams<'_> {
     }
 }
 
-/// Returns the response that hooks see. For a failure, also returns the failure and its code.
-fn as_response(
-    outcome: Outcome,
-) -> (
-    Response<ResponseBody>,
-    Option<StepFailure>,
-    Option<&'static str>,
-) {
-    match outcome {
-        Ok(response) => (response, None, None),
-        Err(failure) => {
-            let mut response = Response::new(ResponseBody::empty());
-            *response.status_mut() = failure.client_status();
-            let code = failure.logged_reason();
-            (response, Some(failure), Some(code))
-        }
-    }
+/// Returns the empty response that hooks see in place of a failure.
+fn failure_response(failure: &StepFailure) -> Response<ResponseBody> {
+    let mut response = Response::new(ResponseBody::empty());
+    *response.status_mut() = failure.client_status();
+    response
 }

@@ -33,13 +33,8 @@ impl<T: Targets> Run<'_, T> {
                 let value = program
                     .run(&facts, effort.next_string_cost_max().await)
                     .map_err(|failure| facts.explain(&failure))?;
-                let status = value
-                    .as_int()
-                    .and_then(|status| StatusCode::from_u16(u16::try_from(status).ok()?).ok());
-                let is_final = |status: &StatusCode| (200..600).contains(&status.as_u16());
                 let why = "respond.status is not a number from 200 to 599";
-                let wrong = || facts.invalid_value(program.names(), why);
-                status.filter(is_final).ok_or_else(wrong)?
+                final_status(&value).ok_or_else(|| facts.invalid_value(program.names(), why))?
             }
         };
         let mut headers = Vec::new();
@@ -58,18 +53,24 @@ impl<T: Targets> Run<'_, T> {
 
         let mut response = Response::new(Bytes::from(body));
         *response.status_mut() = status;
-        let to = response.headers_mut();
         if has_body {
-            to.insert(header::CONTENT_TYPE, JSON);
+            response.headers_mut().insert(header::CONTENT_TYPE, JSON);
         }
-        headers::replace(to, headers);
+        headers::replace(response.headers_mut(), headers);
+        self.add_cache_headers(&mut response);
+        Ok(response)
+    }
+
+    /// Adds `Vary` and `Cache-Control`, and `Incomplete-Parts` if optional steps have failed.
+    fn add_cache_headers(&self, response: &mut Response<Bytes>) {
+        let headers = response.headers_mut();
         for name in &self.composition.vary {
-            to.append_line(header::VARY, HeaderValue::from(name.clone()));
+            headers.append_line(header::VARY, HeaderValue::from(name.clone()));
         }
 
         let mut cache_control = self.cache_control.get();
         if cache_control.is_per_consumer {
-            to.append_line(header::VARY, HeaderValue::from_static(CONSUMER_HEADER));
+            headers.append_line(header::VARY, HeaderValue::from_static(CONSUMER_HEADER));
         }
 
         let missing = self.missing_parts();
@@ -78,19 +79,14 @@ impl<T: Targets> Run<'_, T> {
         }
 
         // The config may choose another value, but an incomplete response is never stored.
-        let is_merged = missing.is_some() || !to.contains_key(header::CACHE_CONTROL);
-        if is_merged {
-            to.extend(
-                cache_control
-                    .header()
-                    .map(|value| (header::CACHE_CONTROL, value)),
-            );
+        let is_merged = missing.is_some() || !headers.contains_key(header::CACHE_CONTROL);
+        if is_merged && let Some(value) = cache_control.header() {
+            headers.extend([(header::CACHE_CONTROL, value)]);
         }
-        to.extend(missing.map(|missing| (INCOMPLETE_PARTS, missing)));
+        headers.extend(missing.map(|missing| (INCOMPLETE_PARTS, missing)));
         if is_merged && cache_control.adds_private() {
             response.extensions_mut().insert(AddedPrivate);
         }
-        Ok(response)
     }
 
     /// Returns the memory used by all step values, in bytes.
@@ -105,25 +101,17 @@ impl<T: Targets> Run<'_, T> {
     /// The values of all steps by name.
     fn all_values(&self) -> Value {
         let steps = self.composition.steps.iter().zip(&self.values);
-        Value::object(steps.map(|(step, value)| {
-            (
-                &*step.name,
-                value
-                    .get()
-                    .map_or_else(Value::null, |finished| finished.value.clone()),
-            )
+        Value::object(steps.map(|(step, finished)| match finished.get() {
+            Some(finished) => (&*step.name, finished.value.clone()),
+            None => (&*step.name, Value::null()),
         }))
     }
 
     /// Returns the `Incomplete-Parts` value, which lists the failed optional steps.
     fn missing_parts(&self) -> Option<HeaderValue> {
         let mut list = String::new();
-        for (step, report) in self
-            .composition
-            .steps
-            .iter()
-            .zip(self.reports.borrow().iter())
-        {
+        let reports = self.reports.borrow();
+        for (step, report) in self.composition.steps.iter().zip(reports.iter()) {
             let Some(failure) = &report.failure else {
                 continue;
             };
@@ -141,5 +129,13 @@ impl<T: Targets> Run<'_, T> {
         } else {
             HeaderValue::try_from(list).ok()
         }
+    }
+}
+
+/// Converts a number from 200 to 599 to a status.
+fn final_status(value: &Value) -> Option<StatusCode> {
+    match u16::try_from(value.as_int()?) {
+        Ok(status @ 200..600) => StatusCode::from_u16(status).ok(),
+        _ => None,
     }
 }

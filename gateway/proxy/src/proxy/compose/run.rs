@@ -121,7 +121,7 @@ pub(crate) async fn run<T: Targets>(
             composition.dependence != policy::Dependence::None || request.view.caller.is_some(),
         )),
     };
-    let response = match run.steps().await {
+    let response = match run.run_steps().await {
         Ok(()) => run.respond().await.map_err(|failure| FailedStep {
             step: None,
             failure,
@@ -158,12 +158,12 @@ pub(super) struct Finished {
 impl<T: Targets> Run<'_, T> {
     /// Runs all steps, until they have finished or a required one has failed. The other requests
     /// are then dropped.
-    async fn steps(&self) -> Result<(), FailedStep> {
+    async fn run_steps(&self) -> Result<(), FailedStep> {
         let mut schedule = Schedule::new(&self.composition.waits);
         let mut running = FuturesUnordered::new();
         loop {
             while let Some(step) = schedule.start_next() {
-                running.push(self.step(step));
+                running.push(self.run_step(step));
             }
             let Some((step, ended)) = running.next().await else {
                 return Ok(());
@@ -184,14 +184,17 @@ impl<T: Targets> Run<'_, T> {
         }
     }
 
-    async fn step(&self, at: usize) -> (usize, Result<StepValue, FailedStep>) {
-        let step = &self.composition.steps[at];
+    /// Runs a step, and writes its report. Returns the index of the step with the result.
+    async fn run_step(&self, index: usize) -> (usize, Result<StepValue, FailedStep>) {
+        let step = &self.composition.steps[index];
         let began = timer::last();
-        self.reports.borrow_mut()[at].began = Some(began);
+        self.reports.borrow_mut()[index].began = Some(began);
+
         let mut passed = None;
-        let ended = self.value(at, step, &mut passed).await;
+        let ended = self.value(index, step, &mut passed).await;
+
         let mut reports = self.reports.borrow_mut();
-        let report = &mut reports[at];
+        let report = &mut reports[index];
         report.duration = timer::refresh().saturating_duration_since(began);
 
         let default = || StepValue::from(step.default.clone());
@@ -220,21 +223,21 @@ impl<T: Targets> Run<'_, T> {
                     Ok(default())
                 } else {
                     Err(FailedStep {
-                        step: Some(at),
+                        step: Some(index),
                         failure,
                         response: passed,
                     })
                 }
             }
         };
-        (at, ended)
+        (index, ended)
     }
 
     /// Returns the value of a step, or `None` if its condition is false. If the step fails with a
     /// response that the client must get, it is stored in `passed`.
     async fn value(
         &self,
-        at: usize,
+        index: usize,
         step: &PlannedStep,
         passed: &mut Option<Response<Bytes>>,
     ) -> Result<Option<Finished>, StepFailure> {
@@ -246,38 +249,17 @@ impl<T: Targets> Run<'_, T> {
             }
         };
         let facts = self.facts(None);
-        if let Some(when) = &step.when {
-            let agreed = Decision::new(when, self.request.view).condition(&facts, COST_ON_WORKER);
-            let refuse = |why: Ambiguous| Cause::Request {
-                why: why.to_string().into(),
-                is_missing: false,
-            };
-            match agreed.map_err(refuse)? {
-                Ok(true) => {}
-                Ok(false) => return Ok(None),
-                Err(failure) if failure.reason() == expression::Reason::Cost => {
-                    return Err(facts.explain(&failure));
-                }
-                // As in policies, a condition that reads a missing value counts as false.
-                Err(failure) => {
-                    tracing::debug!(
-                        target: DIAGNOSTIC,
-                        step = %step.name,
-                        %failure,
-                        "a condition has failed"
-                    );
-                    return Ok(None);
-                }
-            }
+        if !self.is_enabled(step, &facts)? {
+            return Ok(None);
+        }
+        if let Some(each) = &step.each {
+            return each::run(self, index, each, ends_at).await;
         }
 
-        if let Some(each) = &step.each {
-            return each::run(self, at, each, ends_at).await;
-        }
         let call = Call::build(step, &facts, &CpuBudget::for_step(step, 1)).await?;
         self.targets.reserve(call.body.len())?;
 
-        let response = self.send(at, call, ends_at).await?;
+        let response = self.send(index, call, ends_at).await?;
         // A 407 response is addressed to the gateway, not to the client.
         let is_for_client = (response.status().is_client_error()
             || response.status().is_server_error())
@@ -291,6 +273,36 @@ impl<T: Targets> Run<'_, T> {
             value,
             failure: None,
         }))
+    }
+
+    /// Evaluates the condition (`when`) of a step.
+    fn is_enabled(&self, step: &PlannedStep, facts: &StepFacts<'_>) -> Result<bool, StepFailure> {
+        let Some(when) = &step.when else {
+            return Ok(true);
+        };
+
+        let evaluated = Decision::new(when, self.request.view)
+            .condition(facts, COST_ON_WORKER)
+            .map_err(|why: Ambiguous| Cause::Request {
+                why: why.to_string().into(),
+                is_missing: false,
+            })?;
+        match evaluated {
+            Ok(is_true) => Ok(is_true),
+            Err(failure) if failure.reason() == expression::Reason::Cost => {
+                Err(facts.explain(&failure))
+            }
+            // As in policies, a condition that reads a missing value counts as false.
+            Err(failure) => {
+                tracing::debug!(
+                    target: DIAGNOSTIC,
+                    step = %step.name,
+                    %failure,
+                    "a condition has failed"
+                );
+                Ok(false)
+            }
+        }
     }
 
     /// Parses a response into a value, and also returns the decompressed body size. Counts the
@@ -312,18 +324,18 @@ impl<T: Targets> Run<'_, T> {
     /// Sends a request of a step, and records it.
     pub(super) async fn send(
         &self,
-        at: usize,
+        index: usize,
         call: Call,
         ends_at: Option<CoarseInstant>,
     ) -> Result<Response<Bytes>, StepFailure> {
         if ends_at.is_some_and(|ends_at| ends_at <= timer::now()) {
             return Err(Cause::Gateway(Reason::RequestTimeout).into());
         }
-        self.reports.borrow_mut()[at].requests += 1;
+        self.reports.borrow_mut()[index].requests += 1;
 
-        let Received { response, retries } = self.targets.send(at, call, ends_at).await;
+        let Received { response, retries } = self.targets.send(index, call, ends_at).await;
         let mut reports = self.reports.borrow_mut();
-        let report = &mut reports[at];
+        let report = &mut reports[index];
         report.retries += retries;
 
         let response = response?;

@@ -40,7 +40,7 @@ use crate::{
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 const ACCEPT: HeaderValue = HeaderValue::from_static("application/json, text/*;q=0.8, */*;q=0.1");
 const IDENTITY: HeaderValue = HeaderValue::from_static("identity");
-const NOTHING: HeaderValue = HeaderValue::from_static("0");
+const ZERO_LENGTH: HeaderValue = HeaderValue::from_static("0");
 /// The maximum size of an error body that is drained to keep the connection reusable.
 const ERROR_BYTES_MAX: u64 = 16 << 10;
 
@@ -159,10 +159,8 @@ impl Upstreams<'_> {
         }
 
         // The error body is not needed, but draining a short one keeps the connection reusable.
-        if body
-            .size_hint()
-            .upper()
-            .is_some_and(|bytes| bytes <= ERROR_BYTES_MAX)
+        if let Some(bytes) = body.size_hint().upper()
+            && bytes <= ERROR_BYTES_MAX
         {
             drop(self.budget.read(body).await);
         }
@@ -174,9 +172,8 @@ impl Upstreams<'_> {
         let planned = self.plan.upstream(&self.composition.steps[step].upstream);
         let planned = planned.ok_or(Cause::Gateway(Reason::Internal))?;
         if planned.is_resolving {
-            return Ok(UpstreamRef::Owned(
-                Box::pin(self.services.resolved(planned.clone())).await,
-            ));
+            let resolved = Box::pin(self.services.resolved(planned.clone())).await;
+            return Ok(UpstreamRef::Owned(resolved));
         }
         Ok(UpstreamRef::Borrowed(planned))
     }
@@ -196,11 +193,9 @@ impl Upstreams<'_> {
         }
         if let Some(secrets) = &self.composition.steps[sending.step].secret_query {
             let uri = request.uri();
-            let uri = origin_form(
-                uri.path(),
-                join_queries(Some(secrets.0.clone()), uri.query()).as_deref(),
-            )?;
-            *request.uri_mut() = uri;
+            let query = join_queries(Some(secrets.0.clone()), uri.query());
+            let with_secrets = origin_form(uri.path(), query.as_deref())?;
+            *request.uri_mut() = with_secrets;
         }
 
         let method = request.method().clone();
@@ -208,15 +203,7 @@ impl Upstreams<'_> {
             .record
             .begin_step_request(sending.step, &method, request.headers_mut());
 
-        let until =
-            |ends_at: CoarseInstant| ends_at.since(timer::now()).max(Duration::from_millis(1));
-        let of_route = self.route.timeout();
-        let request_timeout = sending.ends_at.map(until).or(of_route.request);
-        let of_step = RouteTimeout {
-            request: request_timeout,
-            attempt: of_route.attempt,
-        };
-        let times = Timeouts::new(&upstream.spec.timeout, &of_step);
+        let times = self.timeouts(upstream, sending.ends_at);
         let client = &self.services.client;
         let caller = Caller::gateway(self.connection)
             .for_route(self.route_label)
@@ -228,14 +215,28 @@ impl Upstreams<'_> {
         Ok(response)
     }
 
+    /// Returns the timeouts of a request. The step's deadline replaces the route's request timeout.
+    fn timeouts(&self, upstream: &CompiledUpstream, ends_at: Option<CoarseInstant>) -> Timeouts {
+        let route_timeout = self.route.timeout();
+        let request = match ends_at {
+            Some(ends_at) => Some(ends_at.since(timer::now()).max(Duration::from_millis(1))),
+            None => route_timeout.request,
+        };
+        let step_timeout = RouteTimeout {
+            request,
+            attempt: route_timeout.attempt,
+        };
+        Timeouts::new(&upstream.spec.timeout, &step_timeout)
+    }
+
     /// Builds the request. `host` is the default `Host`, which the step can override.
     fn request(
         &self,
-        at: usize,
+        index: usize,
         call: Call,
         host: Option<&str>,
     ) -> Box<Request<upload::RequestBody>> {
-        let step = &self.composition.steps[at];
+        let step = &self.composition.steps[index];
         let mut headers = self.headers.clone();
         for name in &step.send {
             headers.remove(name);
@@ -251,44 +252,19 @@ impl Upstreams<'_> {
                 .any(|(name, _)| headers::is_same_for_some(header, name))
         });
 
-        let mut length = None;
-        let body = match call.body {
-            CallBody::None => upload::RequestBody::Empty,
-            CallBody::Json(json) => {
-                headers.insert(header::CONTENT_TYPE, JSON);
-                length = Some(json.len());
-                upload::RequestBody::Full(Some(json))
+        let body = match self.describe_body(call.body, &mut headers) {
+            Some(bytes) => {
+                headers.insert(header::CONTENT_LENGTH, HeaderValue::from(bytes.len()));
+                upload::RequestBody::Full(Some(bytes))
             }
-            CallBody::FromClient => {
-                for name in [
-                    header::CONTENT_TYPE,
-                    header::CONTENT_ENCODING,
-                    header::CONTENT_LANGUAGE,
-                ] {
-                    headers.extend(
-                        self.client_headers
-                            .get(&name)
-                            .map(|value| (name, value.clone())),
-                    );
+            None => {
+                // Some servers refuse a POST without a length (RFC 9110, section 8.6).
+                if matches!(step.method, Method::POST | Method::PUT | Method::PATCH) {
+                    headers.insert(header::CONTENT_LENGTH, ZERO_LENGTH);
                 }
-                length = self.client_body.as_ref().map(Bytes::len);
-                self.client_body
-                    .clone()
-                    .map_or(upload::RequestBody::Empty, |body| {
-                        upload::RequestBody::Full(Some(body))
-                    })
+                upload::RequestBody::Empty
             }
         };
-        match length {
-            Some(length) => {
-                headers.insert(header::CONTENT_LENGTH, HeaderValue::from(length));
-            }
-            // Some servers refuse a POST without a length (RFC 9110, section 8.6).
-            None if matches!(step.method, Method::POST | Method::PUT | Method::PATCH) => {
-                headers.insert(header::CONTENT_LENGTH, NOTHING);
-            }
-            None => {}
-        }
 
         headers::replace(&mut headers, call.headers);
         headers.entry(header::ACCEPT).or_insert(ACCEPT);
@@ -303,5 +279,28 @@ impl Upstreams<'_> {
         *request.uri_mut() = call.target;
         *request.headers_mut() = headers;
         request
+    }
+
+    /// Adds the headers that describe the content of a request body, and returns the content.
+    fn describe_body(&self, body: CallBody, headers: &mut HeaderMap) -> Option<Bytes> {
+        match body {
+            CallBody::None => None,
+            CallBody::Json(json) => {
+                headers.insert(header::CONTENT_TYPE, JSON);
+                Some(json)
+            }
+            CallBody::FromClient => {
+                for name in [
+                    header::CONTENT_TYPE,
+                    header::CONTENT_ENCODING,
+                    header::CONTENT_LANGUAGE,
+                ] {
+                    if let Some(value) = self.client_headers.get(&name) {
+                        headers.insert(name, value.clone());
+                    }
+                }
+                self.client_body.clone()
+            }
+        }
     }
 }

@@ -280,7 +280,10 @@ proptest! {
         let route = config(&steps);
         let mut violations = Violations::default();
         let spec = route.compose.as_ref().unwrap();
-        let kinds = crate::plan::route::PolicyKinds { catalog: &Default::default(), config: &Default::default() };
+        let kinds = crate::plan::route::PolicyKinds {
+            catalog: &Default::default(),
+            config: &Default::default(),
+        };
         let composition = Composition::compile(spec, &route, "compose", &kinds, &mut violations);
         let composition = composition.unwrap_or_else(|| panic!("{:?}", violations.into_vec()));
         let view = RequestView {
@@ -298,8 +301,13 @@ proptest! {
             now: Timestamp::EPOCH,
         };
         let request = ClientRequest { view, body: None };
-        let targets =
-            Simulated { steps: &steps, requests: RefCell::default(), writing: RefCell::default(), memory: Memory::new(1 << 20) };
+        let targets = Simulated {
+            steps: &steps,
+            requests: RefCell::default(),
+            writing: RefCell::default(),
+            memory: Memory::new(1 << 20),
+        };
+
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         let composed = runtime.block_on(run(&composition, &request, &targets, None));
         let want = oracle(&steps);
@@ -308,9 +316,12 @@ proptest! {
             Ok(response) => {
                 prop_assert_eq!(&want.failures, &BTreeSet::new());
                 prop_assert_eq!(&*sent, &want.requests);
-                let body: BTreeMap<String, Value> = serde_json::from_slice(response.body()).unwrap();
+                let body: BTreeMap<String, Value> =
+                    serde_json::from_slice(response.body()).unwrap();
                 prop_assert_eq!(body, want.values);
-                let is_incomplete = steps.iter().any(|step| step.optional && !matches!(step.status(), 200 | 404));
+                let is_incomplete = steps
+                    .iter()
+                    .any(|step| step.optional && !matches!(step.status(), 200 | 404));
                 prop_assert_eq!(response.headers().contains_key("incomplete-parts"), is_incomplete);
             }
             Err(failed) => {

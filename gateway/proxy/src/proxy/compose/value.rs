@@ -58,10 +58,8 @@ impl StepValue {
                 return Err(Cause::Response("the response is neither JSON nor text".into()).into());
             }
             if kind != ContentKind::Text && is_byte_range(head.status, &head.headers) {
-                return Err(Cause::Response(
-                    "the response is only a part of a JSON document".into(),
-                )
-                .into());
+                let why = "the response is only a part of a JSON document";
+                return Err(Cause::Response(why.into()).into());
             }
 
             let document = Document {
@@ -72,20 +70,19 @@ impl StepValue {
             };
             document.read(bytes_max).await?
         };
-        Ok((
-            Self {
-                value,
-                status: Some(head.status),
-                headers: head.headers,
-            },
-            decoded,
-        ))
+
+        let value = Self {
+            value,
+            status: Some(head.status),
+            headers: head.headers,
+        };
+        Ok((value, decoded))
     }
 }
 
 impl From<Unreadable> for StepFailure {
     fn from(why: Unreadable) -> Self {
-        Cause::Response(match why {
+        let text = match why {
             Unreadable::Encoding(DecodeError::Larger) => return Cause::TooLarge.into(),
             Unreadable::Encoding(DecodeError::Invalid) => {
                 "the response does not have the Content-Encoding or charset that its headers name"
@@ -94,7 +91,7 @@ impl From<Unreadable> for StepFailure {
             Unreadable::Json(error) => format!("the response is not valid JSON: {error}").into(),
             Unreadable::Text => "the text of the response is not UTF-8".into(),
             Unreadable::Stopped => "the gateway is shutting down".into(),
-        })
-        .into()
+        };
+        Cause::Response(text).into()
     }
 }
