@@ -102,36 +102,24 @@ pub struct Gateway {
 impl Gateway {
     /// Binds all listeners, installs the current config, and starts the workers. When this returns,
     /// the gateway accepts requests.
+    ///
+    /// # Errors
+    /// If a listener can't be bound, the access log can't be opened, a thread or a policy type
+    /// can't start, or a metric is already registered. An invalid config is not an error: see
+    /// [`Self::installed`].
     pub fn start(
         settings: Settings,
         catalog: Catalog,
         mut config: watch::Receiver<Arc<Config>>,
         registry: &Registry,
     ) -> Result<Self, Error> {
-        let mut counts: Vec<WorkerCounts> = (0..settings.worker_count())
-            .map(|_| Default::default())
-            .collect();
         let (sources, unresolved) = Sources::new();
-        let mut context = CompileContext::new(sources.clone(), settings.options.zone.clone());
-        context.connector = Arc::new(settings.options.connector());
-
-        let tls = settings.listen_tls.map(|_| PROXY_TLS.to_owned());
-        let listeners = settings
-            .listen_tcp
-            .iter()
-            .map(|(name, _)| name.to_string())
-            .chain(tls);
-        let mut initial =
-            Plan::with_context(catalog, Tickets::new(settings.options.tls_tickets), context);
-        initial.listeners = Some(Arc::new(listeners.collect()));
-        initial.route_counts = Arc::new(RouteCounts::new(settings.worker_count()));
-        initial.limits = Arc::new(settings.limits.clone());
-        initial.is_trial = settings.is_trial;
-
+        let initial = initial_plan(&settings, catalog, sources.clone());
         let plan = Arc::new(ArcSwap::from_pointee(initial));
         let first = config.borrow_and_update().clone();
         let installer = Installer::new(plan.clone(), sources.clone(), registry)?;
         let installed = installer.publish.subscribe();
+
         let (running, ended) = watch::channel(());
         let dns_metrics = sources::DnsMetrics::new(registry)?;
         sources::start(
@@ -149,20 +137,19 @@ impl Gateway {
         });
 
         let settings = Arc::new(settings);
+        let mut counts: Vec<WorkerCounts> = (0..settings.worker_count())
+            .map(|_| WorkerCounts::default())
+            .collect();
         let sink_counts = WorkerCounts::default();
-        let all_counts = (&counts[..], sink_counts.clone());
-        let server = Server::start(settings.clone(), plan.clone(), all_counts)?;
+        let server = Server::start(settings.clone(), plan.clone(), &counts, sink_counts.clone())?;
         counts.push(sink_counts);
-        register_counts(registry, &counts, server.shared.access.clone())?;
+
+        let shared = &server.shared;
+        let memories = [shared.body_memory.clone(), shared.response_memory.clone()];
+        register_counts(registry, &counts, shared.access.clone())?;
         metrics::register(registry, &plan)?;
-        register_body_memory(
-            registry,
-            [
-                server.shared.body_memory.clone(),
-                server.shared.response_memory.clone(),
-            ],
-        )?;
-        register_request_memory(registry, server.shared.client.request_budget.clone())?;
+        register_body_memory(registry, memories)?;
+        register_request_memory(registry, shared.client.request_budget.clone())?;
         installer.spawn(config, ended)?;
 
         let started_at = Timestamp::now();
@@ -249,24 +236,22 @@ impl Gateway {
     pub fn policy_counts(&self, only: Option<&Name>) -> BTreeMap<String, PolicyCounts> {
         let plan = self.plan.load();
         let mut all = BTreeMap::new();
-        for (name, stats) in plan
-            .stats()
-            .filter(|(name, _)| only.is_none_or(|only| only == *name))
-        {
+        for (name, stats) in plan.stats() {
+            if only.is_some_and(|only| only != name) {
+                continue;
+            }
             let [admitted, refused, would_refuse] = stats.sums();
             let reasons = stats
                 .reasons()
                 .map(|(reason, count)| (reason.as_str().to_owned(), count))
                 .collect();
-            all.insert(
-                name.to_string(),
-                PolicyCounts {
-                    admitted,
-                    refused,
-                    would_refuse,
-                    reasons,
-                },
-            );
+            let counts = PolicyCounts {
+                admitted,
+                refused,
+                would_refuse,
+                reasons,
+            };
+            all.insert(name.to_string(), counts);
         }
         all
     }
@@ -328,6 +313,22 @@ impl Gateway {
     }
 }
 
+/// Returns the Plan of an empty config, with the settings that all later Plans inherit.
+fn initial_plan(settings: &Settings, catalog: Catalog, sources: Arc<Sources>) -> Plan {
+    let mut context = CompileContext::new(sources, settings.options.zone.clone());
+    context.connector = Arc::new(settings.options.connector());
+    let tickets = Tickets::new(settings.options.tls_tickets);
+    let tcp_listeners = settings.listen_tcp.iter().map(|(name, _)| name.to_string());
+    let tls_listener = settings.listen_tls.map(|_| PROXY_TLS.to_owned());
+
+    let mut plan = Plan::with_context(catalog, tickets, context);
+    plan.listeners = Some(Arc::new(tcp_listeners.chain(tls_listener).collect()));
+    plan.route_counts = Arc::new(RouteCounts::new(settings.worker_count()));
+    plan.limits = Arc::new(settings.limits.clone());
+    plan.is_trial = settings.is_trial;
+    plan
+}
+
 /// Starts each policy type, and puts the state that the types have created into the Plan.
 fn start_policy_types(
     plan: &Arc<ArcSwap<Plan>>,
@@ -337,16 +338,17 @@ fn start_policy_types(
 ) -> Result<(), Error> {
     let mut started = Plan::clone(&plan.load());
     let mut state = StateMap::default();
+
     // A weak reference avoids a cycle, because the state in the Plan may store it.
     let current = Arc::downgrade(plan);
     let policies = InstalledPolicies::new(move |visit| {
         if let Some(plan) = current.upgrade() {
-            plan.load()
-                .policies
-                .iter()
-                .for_each(|(name, policy)| visit(name, policy.for_groups(&[]).stats()));
+            for (name, policy) in &plan.load().policies {
+                visit(name, policy.for_groups(&[]).stats());
+            }
         }
     });
+
     let mut node = StartContext {
         limits: &settings.limits,
         workers: settings.worker_count(),
@@ -358,10 +360,10 @@ fn start_policy_types(
         policies,
         state: &mut state,
     };
-    started
-        .catalog
-        .iter()
-        .try_for_each(|kind| (kind.start)(&mut node))?;
+    for policy_type in started.catalog.iter() {
+        (policy_type.start)(&mut node)?;
+    }
+
     started.compile_context.tokens = node.token_source;
     started.policy_state = Arc::new(state);
     plan.store(Arc::new(started));
@@ -381,11 +383,13 @@ fn register_counts(
     registry.add(MetricType::COUNTER, DROPPED, &[], move || {
         vec![counter(&[], access_log.dropped())]
     })?;
+
     let exchanges: Vec<_> = counts
         .iter()
         .map(|counts| counts.exchanges.clone())
         .collect();
     registry.add_families(move || families(&exchanges))?;
+
     let client: Vec<_> = counts.iter().map(|counts| counts.client.clone()).collect();
     registry.add_families(move || upstream::client::metrics::families(&client))
 }
@@ -467,9 +471,9 @@ impl Installer {
             .build()
             .map_err(Error::Worker)?;
         let mut changes = self.sources.changes();
-
         // Sources may have answered since the last refresh.
         changes.mark_changed();
+
         let installing = async move {
             loop {
                 let delay = self.sources.next_outdated_in();
@@ -480,11 +484,14 @@ impl Installer {
                         self.install(&newest);
                     }
                     Ok(()) = changes.changed() => self.refresh(),
-                    () = tokio::time::sleep(delay.unwrap_or_default()), if delay.is_some() => self.refresh(),
+                    () = tokio::time::sleep(delay.unwrap_or_default()), if delay.is_some() => {
+                        self.refresh();
+                    }
                     _ = ended.changed() => return,
                 }
             }
         };
+
         let thread = std::thread::Builder::new()
             .name(INSTALL_THREAD.into())
             .stack_size(STACK_BYTES);
@@ -502,9 +509,9 @@ impl Installer {
         let names = drained
             .chain(before.leases.upstreams())
             .chain(after.leases.upstreams());
-        names
-            .filter_map(|name| new.upstream(name))
-            .for_each(|upstream| upstream.enforce_drains());
+        for upstream in names.filter_map(|name| new.upstream(name)) {
+            upstream.enforce_drains();
+        }
         self.plan.store(Arc::new(new));
     }
 
@@ -516,6 +523,7 @@ impl Installer {
         if outdated.is_empty() {
             return;
         }
+
         let Ok(new) = panics::catch(|| old.refreshed(&outdated)) else {
             return;
         };
@@ -543,12 +551,11 @@ impl Installer {
                 panic
                     .label("revision", &revision)
                     .report(Operation::Install);
-                (
-                    format!("compiling revision {revision} has panicked at {location}"),
-                    Some(location),
-                )
+                let error = format!("compiling revision {revision} has panicked at {location}");
+                (error, Some(location))
             }
         };
+
         self.failures.inc();
         self.failed_revision.set(config.revision.0);
         tracing::error!(

@@ -73,7 +73,8 @@ impl Server {
     pub(crate) fn start(
         settings: Arc<Settings>,
         plan: Arc<arc_swap::ArcSwap<crate::plan::Plan>>,
-        (counts, sink_counts): (&[WorkerCounts], WorkerCounts),
+        counts: &[WorkerCounts],
+        sink_counts: WorkerCounts,
     ) -> Result<Self, Error> {
         let (addresses, listeners) = listeners::bind(&settings, counts.len())?;
         let shared_listeners = if settings.handovers.is_some() {

@@ -57,12 +57,11 @@ async fn find_down(
 
     let checking = stream::iter(checks).map(|(name, default)| async move {
         let compile = || {
-            plan.compile_upstream(name, &specs.get(name)?.spec, None)
-                .ok()
+            let spec = &specs.get(name)?.spec;
+            plan.compile_upstream(name, spec, None).ok()
         };
-        availability::is_down(client, compile, default)
-            .await
-            .then_some(name)
+        let is_down = availability::is_down(client, compile, default).await;
+        is_down.then_some(name)
     });
     let mut results = checking.buffer_unordered(CONCURRENCY);
     while let Some(down) = results.next().await {

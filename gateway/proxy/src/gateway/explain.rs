@@ -38,7 +38,7 @@ use traffic::Variant;
 
 use crate::{
     plan::{Matched, Plan, explain::ParsedRequest},
-    proxy::authorize::{Refused, run_policies},
+    proxy::authorize::run_policies,
     settings::Settings,
 };
 
@@ -56,40 +56,8 @@ pub(super) fn explain(
     role: Role,
 ) -> Explanation {
     let mut explanation = plan.explain_for(request, role);
-    if let Ok(mut parsed) = ParsedRequest::read(request, &plan.limits)
-        && explanation.tcp_route.is_none()
-        && explanation.refused.is_none()
-        && let Ok((matched, path)) =
-            plan.find(&parsed.head(), &parsed.path, &mut Reading::default())
-        && !plan.catalog.has_path(&path)
-    {
-        let path = path.into_owned();
-        if !settings.limits.underscores_in_headers {
-            let dropped = plan.drop_punctuated(matched, &parsed.method, &mut parsed.headers);
-            explanation.dropped_headers = dropped.iter().map(ToString::to_string).collect();
-        }
-
-        let route = matched.route;
-        let is_redirected =
-            route.https_redirect && parsed.arrival.scheme(&parsed.headers) == Scheme::Http;
-        let canary = route.canary().filter(|_| !is_redirected);
-        if !explanation.policies.is_empty() || canary.is_some() {
-            let checks = PolicyDryRun {
-                plan,
-                settings,
-                body: &request.body,
-                ends_at: Instant::now() + WAIT_MAX,
-            };
-            let side = Handle::current().block_on(checks.run(
-                &parsed,
-                &path,
-                matched,
-                &mut explanation.policies,
-            ));
-            if let Some(canary) = canary {
-                explanation.action = Some(canary.describe(plan, side, &route.action.describe()));
-            }
-        }
+    if explanation.tcp_route.is_none() && explanation.refused.is_none() {
+        explain_policies(plan, settings, request, &mut explanation);
     }
 
     if !role.may_see_values() {
@@ -102,6 +70,51 @@ pub(super) fn explain(
         }
     }
     explanation
+}
+
+/// Adds the dropped headers, the decisions of the policies, and the choice of a canary.
+fn explain_policies(
+    plan: &Plan,
+    settings: &Settings,
+    request: &ExplainRequest,
+    explanation: &mut Explanation,
+) {
+    let Ok(mut parsed) = ParsedRequest::read(request, &plan.limits) else {
+        return;
+    };
+    let Ok((matched, path)) = plan.find(&parsed.head(), &parsed.path, &mut Reading::default())
+    else {
+        return;
+    };
+    if plan.catalog.has_path(&path) {
+        return;
+    }
+
+    let path = path.into_owned();
+    if !settings.limits.underscores_in_headers {
+        let dropped = plan.drop_punctuated(matched, &parsed.method, &mut parsed.headers);
+        explanation.dropped_headers = dropped.iter().map(ToString::to_string).collect();
+    }
+
+    let route = matched.route;
+    let is_redirected =
+        route.https_redirect && parsed.arrival.scheme(&parsed.headers) == Scheme::Http;
+    let canary = if is_redirected { None } else { route.canary() };
+    if explanation.policies.is_empty() && canary.is_none() {
+        return;
+    }
+
+    let dry_run = PolicyDryRun {
+        plan,
+        settings,
+        body: &request.body,
+        ends_at: Instant::now() + WAIT_MAX,
+    };
+    let running = dry_run.run(&parsed, &path, matched, &mut explanation.policies);
+    let side = Handle::current().block_on(running);
+    if let Some(canary) = canary {
+        explanation.action = Some(canary.describe(plan, side, &route.action.describe()));
+    }
 }
 
 /// Runs the policies of one request.
@@ -155,13 +168,11 @@ impl PolicyDryRun<'_> {
         policies: &mut [ExplainedPolicy],
     ) -> Variant {
         let mut headers = request.headers.clone();
-        headers::clean_request(
-            &mut headers,
-            Trust {
-                addresses: true,
-                identity: false,
-            },
-        );
+        let trust = Trust {
+            addresses: true,
+            identity: false,
+        };
+        headers::clean_request(&mut headers, trust);
 
         let proxies = self.settings.options.trusted_proxies.iter().cloned();
         let proxies: Vec<Cidr> = proxies.chain("127.0.0.0/8".parse().ok()).collect();
@@ -170,6 +181,7 @@ impl PolicyDryRun<'_> {
         let mut body =
             (!self.body.is_empty()).then(|| Upload::from_bytes(self.body.to_owned().into()));
         let mut hooks = HookQueue::default();
+
         let request = RoutedRequest {
             route: &matched.route.name,
             method: &request.method,
@@ -192,6 +204,16 @@ impl PolicyDryRun<'_> {
             memory: &memory,
         };
         let mut exchange = Exchange::new(environment, request, &mut hooks);
+
+        self.check_all(policies, &mut exchange).await;
+        match matched.route.canary() {
+            Some(canary) => canary.choose_for(self.plan, &exchange),
+            None => Variant::None,
+        }
+    }
+
+    /// Records the decision of each policy, or why the policy did not run.
+    async fn check_all(&self, policies: &mut [ExplainedPolicy], exchange: &mut Exchange<'_>) {
         let mut unchecked: Vec<Name> = Vec::new();
         let mut has_ended = false;
         for policy in policies {
@@ -200,22 +222,21 @@ impl PolicyDryRun<'_> {
                 continue;
             }
             match self.plan.catalog.get(&policy.kind).map(|kind| kind.explain) {
-                Some(Explain::Run) => self.check(policy, &mut exchange).await,
+                Some(Explain::Run) => self.check(policy, exchange).await,
                 Some(Explain::Unable(why)) => policy.why = Some(why.to_owned()),
                 Some(Explain::Skip) | None => continue,
             }
 
-            let is_by_rule = [Reason::RuleDenied, Reason::ScopeMissing].map(Reason::as_str);
             match policy.result {
                 PolicyResult::NotChecked => unchecked.push(policy.name.clone()),
                 PolicyResult::Refuses | PolicyResult::Answers => has_ended = true,
                 _ => {}
             }
+
+            let caller_reasons = [Reason::RuleDenied, Reason::ScopeMissing].map(Reason::as_str);
             if let Some(first) = unchecked.first()
-                && policy
-                    .reason
-                    .as_deref()
-                    .is_some_and(|reason| is_by_rule.contains(&reason))
+                && let Some(reason) = policy.reason.as_deref()
+                && caller_reasons.contains(&reason)
             {
                 let why = policy.why.get_or_insert_default();
                 why.push_str(&format!(
@@ -223,10 +244,6 @@ impl PolicyDryRun<'_> {
                 ));
             }
         }
-
-        matched.route.canary().map_or(Variant::None, |canary| {
-            canary.choose_for(self.plan, &exchange)
-        })
     }
 
     /// Runs one policy, and records its decision.
@@ -244,7 +261,7 @@ impl PolicyDryRun<'_> {
                 Ok(Verdict::Pass | Verdict::Respond(_)) => None,
                 Ok(Verdict::Deny(reason, _)) | Err(Refusal { reason, .. }) => Some(*reason),
             };
-            // The policy explains the request as it has got it.
+            // The policy explains the request as it was before the policy's own changes.
             before.swap(exchange);
             explained.why = explain_decision(policy, exchange, decided.as_ref().err());
             before.swap(exchange);
@@ -255,15 +272,13 @@ impl PolicyDryRun<'_> {
         let deadlines = Deadlines::default();
         let running = run_policies(&deadlines, iter::once(Some(&policy)), exchange, observe);
         let outcome = tokio::time::timeout_at(self.ends_at, running).await;
+
         match (outcome, objection) {
             (Ok(Ok(None)), None) => {
-                let known = before.caller.as_ref().map(describe);
+                let caller = exchange.caller.as_ref().map(describe);
+                let is_new = caller != before.caller.as_ref().map(describe);
                 explained.result = PolicyResult::Passes;
-                explained.caller = exchange
-                    .caller
-                    .as_ref()
-                    .map(describe)
-                    .filter(|now| known.as_ref() != Some(now));
+                explained.caller = if is_new { caller } else { None };
             }
             (Ok(Ok(None)), Some(reason)) => {
                 explained.result = PolicyResult::WouldRefuse;
@@ -273,29 +288,7 @@ impl PolicyDryRun<'_> {
                 explained.result = PolicyResult::Answers;
                 explained.status = Some(response.status().as_u16());
             }
-            (
-                Ok(Err(Refused {
-                    refusal:
-                        Refusal {
-                            code,
-                            reason,
-                            detail,
-                            form,
-                            ..
-                        },
-                    ..
-                })),
-                _,
-            ) => {
-                explained.result = PolicyResult::Refuses;
-                explained.reason = Some(reason.as_str().to_owned());
-                explained.why.get_or_insert_with(|| detail.to_string());
-                explained.status = Some(
-                    ErrorResponse::refusal(code, reason, detail, form)
-                        .status
-                        .as_u16(),
-                );
-            }
+            (Ok(Err(refused)), _) => record_refusal(explained, refused.refusal),
             (Err(_), _) => {
                 before.swap(exchange);
                 let why = match policy.stage {
@@ -316,6 +309,16 @@ impl PolicyDryRun<'_> {
         };
         GroupedPolicy::build(name, &config.policies.get(name)?.spec, None, compiler).ok()
     }
+}
+
+fn record_refusal(explained: &mut ExplainedPolicy, refusal: Refusal) {
+    explained.result = PolicyResult::Refuses;
+    explained.reason = Some(refusal.reason.as_str().to_owned());
+    explained
+        .why
+        .get_or_insert_with(|| refusal.detail.to_string());
+    let error = ErrorResponse::refusal(refusal.code, refusal.reason, refusal.detail, refusal.form);
+    explained.status = Some(error.status.as_u16());
 }
 
 /// Returns a sentence about a policy's decision, or else the text of its refusal.

@@ -64,6 +64,15 @@ pub enum TrialError {
     Failed(String),
 }
 
+/// The two gateways of a trial.
+#[derive(Clone, Copy)]
+enum Hop {
+    /// Runs the route and its policies.
+    Route,
+    /// Forwards the recorded requests to the real upstreams.
+    Relay,
+}
+
 fn failed(error: impl std::fmt::Display) -> TrialError {
     TrialError::Failed(error.to_string())
 }
@@ -103,24 +112,13 @@ async fn run_untimed(
             .map_err(|error| TrialError::Request(error.to_string()))?;
     }
 
-    let route = {
-        let config = config.clone();
-        let limits = Arc::new(settings.limits.clone());
-        let empty = Plan::new(catalog.clone());
-        let compiling = panics::spawn_blocking(move || {
-            let mut plan = empty
-                .install(&config)
-                .map_err(|error| TrialError::Config(error.to_string()))?;
-            plan.limits = limits;
-            Ok(plan.explain(&explained).route)
-        });
-        compiling.await.map_err(failed)??
-    };
+    let route = find_route(&settings, &catalog, config.clone(), explained).await?;
     let mut config = config_with_only_route(&config, route.as_ref());
     let secrets = SecretValues::new(&config, &catalog, route.as_ref());
+
     let log = Log::default();
     let mut recorders = JoinSet::new();
-    let start_relay = |config: Config| start(&settings, &catalog, config, true);
+    let start_relay = |config: Config| start(&settings, &catalog, config, Hop::Relay);
     let relay = match &route {
         Some(route) => {
             divert_to_recorders(
@@ -135,16 +133,13 @@ async fn run_untimed(
         }
         None => None,
     };
+
     let problems = Problems::default();
-    let gateway = start(
-        &Settings {
-            log: Some(problems.log()),
-            ..settings
-        },
-        &catalog,
-        config,
-        false,
-    )?;
+    let settings = Settings {
+        log: Some(problems.log()),
+        ..settings
+    };
+    let gateway = start(&settings, &catalog, config, Hop::Route)?;
     let response = message::exchange(gateway.address(), message, is_tls)
         .await
         .map_err(failed)?;
@@ -156,7 +151,7 @@ async fn run_untimed(
     // The request has ended now, so its record is complete.
     let failed = failures.list(&ListFailedRequests::default()).pop();
     let (policy, cause, reason) = failed
-        .map(|one| (one.policy, one.cause, one.reason))
+        .map(|record| (record.policy, record.cause, record.reason))
         .unwrap_or_default();
     if let Some(relay) = relay {
         relay.drain(Duration::ZERO).await;
@@ -175,6 +170,25 @@ async fn run_untimed(
     Ok(trial)
 }
 
+/// Compiles the config on another thread, and returns the route that matches the request.
+async fn find_route(
+    settings: &Settings,
+    catalog: &Catalog,
+    config: Config,
+    request: ExplainRequest,
+) -> Result<Option<Name>, TrialError> {
+    let limits = Arc::new(settings.limits.clone());
+    let empty = Plan::new(catalog.clone());
+    let compiling = panics::spawn_blocking(move || {
+        let mut plan = empty
+            .install(&config)
+            .map_err(|error| TrialError::Config(error.to_string()))?;
+        plan.limits = limits;
+        Ok(plan.explain(&request).route)
+    });
+    compiling.await.map_err(failed)?
+}
+
 /// Returns the request as a client sends it, and `true` if its URL begins with `https`.
 fn read(request: &ExplainRequest, limits: &Limits) -> Result<(Request<Full<Bytes>>, bool), String> {
     let ParsedRequest {
@@ -185,7 +199,11 @@ fn read(request: &ExplainRequest, limits: &Limits) -> Result<(Request<Full<Bytes
         arrival,
         ..
     } = ParsedRequest::read(request, limits).map_err(|(_, text)| text)?;
-    let target = query.map_or_else(|| path.clone(), |query| format!("{path}?{query}"));
+    let target = match query {
+        Some(query) => format!("{path}?{query}"),
+        None => path,
+    };
+
     let mut message = Request::new(Full::from(request.body.clone()));
     *message.uri_mut() = target
         .parse()
@@ -199,7 +217,8 @@ fn read(request: &ExplainRequest, limits: &Limits) -> Result<(Request<Full<Bytes
 fn config_with_only_route(config: &Config, route: Option<&Name>) -> Config {
     let entry = route.and_then(|name| Some((name.clone(), config.routes.get(name)?.clone())));
     let mut config = config.clone();
-    (config.routes, config.tcp_routes) = Default::default();
+    config.routes = Objects::default();
+    config.tcp_routes = Objects::default();
     if let Some((name, entry)) = entry {
         config.routes.insert(name, entry);
     }
@@ -212,7 +231,7 @@ fn start(
     settings: &Settings,
     catalog: &Catalog,
     mut config: Config,
-    is_relay: bool,
+    hop: Hop,
 ) -> Result<Gateway, TrialError> {
     // A trial is not real traffic, so its traces and log records are not exported.
     config.sinks = Objects::default();
@@ -221,13 +240,17 @@ fn start(
     let loopback = "127.0.0.0/8"
         .parse()
         .map_err(|_| failed("127.0.0.0/8 is a network"))?;
+
     settings.listen = listen;
     settings.listen_tls = None;
     settings.options.workers = 1;
     settings.listen_tcp.clear();
     settings.options.proxy_protocol = None;
     settings.access_log = None;
-    settings.options.trusted_identity_proxies = if is_relay { vec![loopback] } else { Vec::new() };
+    settings.options.trusted_identity_proxies = match hop {
+        Hop::Route => Vec::new(),
+        Hop::Relay => vec![loopback],
+    };
     settings.options.trusted_proxies = vec![loopback];
     settings.rate_limits = RateLimits::standalone();
     settings.checks = Arc::default();
@@ -238,7 +261,37 @@ fn start(
     let gateway = Gateway::start(settings, catalog.clone(), configs, &super::Registry::new())
         .map_err(failed)?;
     let error = gateway.installed().borrow().error.clone();
-    error.map_or(Ok(gateway), |error| Err(TrialError::Config(error)))
+    match error {
+        Some(error) => Err(TrialError::Config(error)),
+        None => Ok(gateway),
+    }
+}
+
+/// Returns the error for a canned response whose step the route does not have.
+fn unknown_step(route: &Name, steps: &[String], unknown: &str) -> TrialError {
+    let named: Vec<&str> = steps
+        .iter()
+        .map(String::as_str)
+        .filter(|step| !step.is_empty())
+        .collect();
+    let text = match named.as_slice() {
+        [first, ..] if unknown.is_empty() => format!(
+            "the route {route} has steps: write for which one the response is, as {first}=FILE"
+        ),
+        [] => format!("the route {route} has no steps: leave out {unknown:?}"),
+        _ => format!(
+            "the route {route} has no step {unknown:?}: it has {}",
+            named.join(", ")
+        ),
+    };
+    TrialError::Request(text)
+}
+
+/// Returns 128 random bits in hexadecimal.
+fn random_secret() -> Result<String, TrialError> {
+    let mut bytes = [0; 16];
+    aws_lc_rs::rand::fill(&mut bytes).map_err(failed)?;
+    Ok(format!("{:032x}", u128::from_be_bytes(bytes)))
 }
 
 /// Redirects the route's upstream requests to recorders. Returns the relay gateway if the recorders
@@ -256,42 +309,23 @@ async fn divert_to_recorders(
     };
     let mut spec = Route::clone(&entry.spec);
     spec.mirror.clear();
-
     // A trial must give the same result each time, so it uses the stable version.
     spec.canary = None;
+
     let steps: Vec<String> = spec.calls().map(|(step, _)| step.to_owned()).collect();
     if let Some(unknown) = request.responses.keys().find(|step| !steps.contains(step)) {
-        let known: Vec<&str> = steps
-            .iter()
-            .map(String::as_str)
-            .filter(|step| !step.is_empty())
-            .collect();
-        let text = match known.as_slice() {
-            [first, ..] if unknown.is_empty() => {
-                format!(
-                    "the route {route} has steps: write for which one the response is, as \
-                     {first}=FILE"
-                )
-            }
-            [] => format!("the route {route} has no steps: leave out {unknown:?}"),
-            _ => format!(
-                "the route {route} has no step {unknown:?}: it has {}",
-                known.join(", ")
-            ),
-        };
-        return Err(TrialError::Request(text));
+        return Err(unknown_step(route, &steps, unknown));
     }
 
     let is_relayed = steps
         .iter()
         .any(|step| !request.responses.contains_key(step));
-    let mut secret = [0; 16];
-    aws_lc_rs::rand::fill(&mut secret).map_err(failed)?;
-
-    let secret = format!("{:032x}", u128::from_be_bytes(secret));
-    let relay = is_relayed
-        .then(|| start_relay(relay_config(config, &spec, &secret)?))
-        .transpose()?;
+    let secret = random_secret()?;
+    let relay = if is_relayed {
+        Some(start_relay(relay_config(config, &spec, &secret)?)?)
+    } else {
+        None
+    };
 
     // `safe: true` does not count, because a document can claim it for any request.
     let writes = |name: &str| {
@@ -327,13 +361,8 @@ async fn divert_to_recorders(
         *upstream = name;
     }
 
-    config.routes.insert(
-        route.clone(),
-        Entry {
-            spec: Arc::new(spec),
-            ..entry
-        },
-    );
+    let spec = Arc::new(spec);
+    config.routes.insert(route.clone(), Entry { spec, ..entry });
     Ok(relay)
 }
 

@@ -32,12 +32,8 @@ impl Gateway {
         id: &str,
         filter: &TapFilter,
     ) -> impl Future<Output = Result<(), TapError>> + use<> {
-        let opening = self
-            .server
-            .shared
-            .taps
-            .clone()
-            .open(id.to_owned(), filter.clone());
+        let taps = self.server.shared.taps.clone();
+        let opening = taps.open(id.to_owned(), filter.clone());
         async move { opening.await.map(drop) }
     }
 
@@ -51,12 +47,8 @@ impl Gateway {
         id: &str,
         filter: &TapFilter,
     ) -> impl Future<Output = Result<TapBatch, TapError>> + use<> {
-        let opening = self
-            .server
-            .shared
-            .taps
-            .clone()
-            .open(id.to_owned(), filter.clone());
+        let taps = self.server.shared.taps.clone();
+        let opening = taps.open(id.to_owned(), filter.clone());
         let plan = self.plan.load_full();
         let has_headers = filter.headers;
         let read = move |tap: &Tap| {

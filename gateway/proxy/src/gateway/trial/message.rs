@@ -30,6 +30,7 @@ pub(super) async fn exchange(
             .headers_mut()
             .insert(X_FORWARDED_PROTO, HeaderValue::from_static("https"));
     }
+
     let stream = TcpStream::connect(address).await?;
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
         .await
@@ -89,22 +90,23 @@ pub(super) async fn record_response(response: Response<Incoming>) -> io::Result<
 /// Records a message. Credentials are hidden.
 pub(super) fn record(headers: &HeaderMap, body: &Bytes) -> TrialMessage {
     let shown = |(name, value): (&HeaderName, &HeaderValue)| {
-        let value = match credential::is_credential(name.as_str()) {
-            true => HIDDEN.into(),
-            false => String::from_utf8_lossy(value.as_bytes()).into_owned(),
+        let value = if credential::is_credential(name.as_str()) {
+            HIDDEN.into()
+        } else {
+            String::from_utf8_lossy(value.as_bytes()).into_owned()
         };
         (name.to_string(), value)
     };
 
     // A gRPC message can be valid UTF-8, but it begins with a zero byte.
-    let text = std::str::from_utf8(body)
-        .ok()
-        .filter(|text| !text.contains('\0'));
-    let text = text.map(|text| text.chars().take(SHOWN_CHARS_MAX).collect());
+    let text = match std::str::from_utf8(body) {
+        Ok(text) if !text.contains('\0') => text.chars().take(SHOWN_CHARS_MAX).collect(),
+        _ => String::new(),
+    };
     TrialMessage {
         status: None,
         headers: headers.iter().map(shown).collect(),
-        body: text.unwrap_or_default(),
+        body: text,
         body_bytes: body.len() as u64,
     }
 }

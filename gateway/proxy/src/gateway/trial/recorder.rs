@@ -36,7 +36,9 @@ impl Log {
 
     fn end(&self, index: usize, change: impl FnOnce(&mut TrialCall)) {
         let mut calls = self.0.lock();
-        calls.get_mut(index).map(change);
+        if let Some(call) = calls.get_mut(index) {
+            change(call);
+        }
     }
 }
 
@@ -98,13 +100,13 @@ impl Recorder {
             Ok(body) => body,
             Err(problem) => return error(&problem.to_string()).map(Full::new),
         };
-        let is_own = |host: &HeaderValue| host.as_bytes() == address.to_string().as_bytes();
-        if let Some(host) = self
-            .host
-            .clone()
-            .filter(|_| head.headers.get(header::HOST).is_some_and(is_own))
+
+        // A composition takes the recorder for its target, and sends the recorder's address.
+        if let Some(real_host) = &self.host
+            && let Some(host) = head.headers.get(header::HOST)
+            && host.as_bytes() == address.to_string().as_bytes()
         {
-            head.headers.insert(header::HOST, host);
+            head.headers.insert(header::HOST, real_host.clone());
         }
 
         let may_change = self.writes.unwrap_or(!head.method.is_safe());
@@ -126,6 +128,7 @@ impl Recorder {
             received: None,
             duration_ms: 0.0,
         });
+
         let response = match (&self.response, source) {
             (Some(response), _) => Some(canned_response(response)),
             (None, TrialSource::NotSent) => None,
@@ -138,6 +141,7 @@ impl Recorder {
                 ..message::record(response.headers(), response.body())
             });
         });
+
         // The body stays empty, or policies would report a body that the target never sent.
         response.unwrap_or_else(|| error("")).map(Full::new)
     }
@@ -200,6 +204,7 @@ fn error(text: &str) -> Response<Bytes> {
 fn canned_response(spec: &TrialResponse) -> Response<Bytes> {
     let mut response = Response::new(Bytes::copy_from_slice(spec.body.as_bytes()));
     *response.status_mut() = StatusCode::from_u16(spec.status).unwrap_or_default();
+
     let headers = response.headers_mut();
     *headers = header_map::parse(&spec.headers, h1::response::HEADERS_MAX).unwrap_or_default();
     // Drop the framing headers, because the length follows from the canned body.

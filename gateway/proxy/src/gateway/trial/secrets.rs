@@ -15,10 +15,12 @@ pub(super) struct SecretValues(Vec<String>);
 impl SecretValues {
     pub(super) fn new(config: &Config, catalog: &Catalog, route: Option<&Name>) -> Self {
         let mut values = Vec::new();
-        for (kind, name) in
-            Dependencies::new(config, catalog).objects_of(route.map_or("", Name::as_str))
-        {
-            let Some(entry) = config.secrets.get(&name).filter(|_| kind == Kind::Secret) else {
+        let route = route.map_or("", Name::as_str);
+        for (kind, name) in Dependencies::new(config, catalog).objects_of(route) {
+            if kind != Kind::Secret {
+                continue;
+            }
+            let Some(entry) = config.secrets.get(&name) else {
                 continue;
             };
             let value = &entry.spec.value.0;
@@ -50,6 +52,7 @@ impl SecretValues {
             texts.push(&mut message.body);
             texts.extend(message.headers.iter_mut().map(|(_, value)| value));
         }
+
         for text in texts {
             for value in &self.0 {
                 *text = text.replace(value.as_str(), HIDDEN);
