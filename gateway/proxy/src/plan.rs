@@ -144,11 +144,8 @@ impl Plan {
     /// Creates the Plan of an empty config. Plans created from it never look up host names of
     /// targets.
     pub fn new(catalog: Catalog) -> Self {
-        Self::with_context(
-            catalog,
-            Tickets::off(),
-            CompileContext::new(Sources::new().0, None),
-        )
+        let (sources, _unresolved) = Sources::new();
+        Self::with_context(catalog, Tickets::off(), CompileContext::new(sources, None))
     }
 
     /// Creates the Plan of an empty config, with the standard policy types.
@@ -288,9 +285,8 @@ impl Plan {
             Bound::Included(names.end().as_str()),
         ));
         keys.filter_map(|key| {
-            self.keys
-                .last_used_s(key)
-                .map(|at_s| (key.name(), Timestamp::from_secs(at_s)))
+            let last_used = Timestamp::from_secs(self.keys.last_used_s(key)?);
+            Some((key.name(), last_used))
         })
         .collect()
     }
@@ -344,7 +340,9 @@ impl Directory for Plan {
     }
 
     fn record_use(&self, key: &StoredKey, now: Timestamp) {
-        if let Some(known) = self.keys.get(&key.digest).filter(|_| !self.is_trial) {
+        if !self.is_trial
+            && let Some(known) = self.keys.get(&key.digest)
+        {
             known.record_use(now);
         }
     }
@@ -374,9 +372,9 @@ impl Directory for Plan {
 
     #[inline]
     fn remove_private_cookies(&self, headers: &mut HeaderMap) {
-        self.private_cookies
-            .iter()
-            .for_each(|prefix| remove_cookies_with_prefix(headers, prefix));
+        for prefix in &self.private_cookies {
+            remove_cookies_with_prefix(headers, prefix);
+        }
     }
 
     fn rate_secret(&self) -> HashSecret {

@@ -36,9 +36,9 @@ impl<'c> Affected<'c> {
         let mut policies =
             dependent_policies(kinds.catalog, config, ops, &[Kind::Policy, Kind::Schema]);
         policies.extend(of_kind(Kind::Policy));
-
         let groups = of_kind(Kind::Group).filter_map(|name| config.groups.get(name));
         policies.extend(groups.flat_map(|group| group.spec.policies.keys()));
+
         let put: BTreeSet<&Name> = of_kind(Kind::Route).collect();
         let has_requirement = of_kind(Kind::Requirement).next().is_some();
         let has_changed_policy = |route: &Route| {
@@ -46,17 +46,20 @@ impl<'c> Affected<'c> {
                 .all_policies_of(route)
                 .any(|name| policies.contains(name))
         };
-        let routes = if has_requirement || !policies.is_empty() {
-            let all = config.routes.iter();
-            all.filter(|(name, entry)| {
-                has_requirement || put.contains(name) || has_changed_policy(&entry.spec)
-            })
-            .collect()
+        let routes = if has_requirement {
+            config.routes.iter().collect()
+        } else if !policies.is_empty() {
+            config
+                .routes
+                .iter()
+                .filter(|(name, entry)| put.contains(name) || has_changed_policy(&entry.spec))
+                .collect()
         } else {
             put.iter()
                 .filter_map(|name| config.routes.get_key_value(*name))
                 .collect()
         };
+
         let kept = plan
             .iter()
             .flat_map(|plan| &plan.policies)
@@ -88,7 +91,7 @@ impl<'c> Affected<'c> {
     }
 }
 
-/// Returns the policies that refer to a changed object of one of these kinds.
+/// Returns the policies that refer to a changed object whose kind is in `kinds`.
 pub(super) fn dependent_policies<'c>(
     catalog: &Catalog,
     after: &'c Config,
@@ -109,7 +112,7 @@ pub(super) fn dependent_policies<'c>(
             .references(policy)
             .iter()
             .flatten()
-            .any(|named| changed.contains(&(named.kind, &named.name)))
+            .any(|reference| changed.contains(&(reference.kind, &reference.name)))
     };
     after
         .policies

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use model::{
-    Config, Kind, Name, Route, size,
+    Config, Kind, Name, Route, Upstream, size,
     upstream::{Balance, HashKey, Sticky},
 };
 
@@ -21,26 +21,23 @@ pub(super) fn warnings(
 ) -> Vec<String> {
     let config = affected.kinds.config;
     let mut warnings = http_fields_for_tcp(config, changed);
-    if config
-        .upstreams
-        .values()
-        .any(|entry| entry.spec.sticky.is_some())
-    {
+    let mut upstreams = config.upstreams.values();
+    if upstreams.any(|entry| entry.spec.sticky.is_some()) {
         warnings.extend(broken_sessions(config, changed));
     }
 
-    let Some(of_node) = body_bytes_max else {
+    let Some(node_limit) = body_bytes_max else {
         return warnings;
     };
     for (_, name) in changed.iter().filter(|(kind, _)| *kind == Kind::Policy) {
         let limit = affected
             .policy(name)
             .and_then(|policy| policy.declaration().body_bytes_max);
-        if limit.is_some_and(|limit| limit > of_node) {
+        if limit.is_some_and(|limit| limit > node_limit) {
             warnings.push(format!(
                 "policy {name}: the setting body_bytes_max already refuses bodies above {}: raise \
                  it",
-                size::format(of_node)
+                size::format(node_limit)
             ));
         }
     }
@@ -61,49 +58,57 @@ fn http_fields_for_tcp(config: &Config, changed: &Changed<'_>) -> Vec<String> {
                 continue;
             };
 
-            let hashes_requests =
-                matches!(&spec.balance, Balance::Maglev(hashing) if hashing.by != HashKey::Address);
-            let calls_upstream = |route: &Route| route.calls().any(|(_, called)| called == name);
-            for (field, is_set, advice) in [
-                ("sticky", spec.sticky.is_some(), "use maglev by address"),
-                ("balance.maglev.by", hashes_requests, "write address"),
-                (
-                    "limits.requests",
-                    spec.limits.requests > 0,
-                    "use limits.connections",
-                ),
-                (
-                    "timeout.idle",
-                    spec.timeout.idle.is_some(),
-                    "use idle_timeout of the route",
-                ),
-                (
-                    "timeout.response",
-                    spec.timeout.response.is_some(),
-                    "use idle_timeout of the route",
-                ),
-                (
-                    "timeout.request",
-                    !spec.timeout.request.is_zero(),
-                    "use idle_timeout of the route",
-                ),
-                ("hedge", spec.hedge.is_some(), "delete it"),
-                ("token", spec.token.is_some(), "delete it"),
-            ] {
-                if is_set
-                    && !config
-                        .routes
-                        .values()
-                        .any(|entry| calls_upstream(&entry.spec))
-                {
-                    warnings.push(format!(
-                        "TCP route {route}: {field} of upstream {name} is only for HTTP: {advice}"
-                    ));
-                }
+            let fields = http_only_fields(spec);
+            if fields.is_empty() || has_http_route(config, name) {
+                continue;
+            }
+            for (field, advice) in fields {
+                warnings.push(format!(
+                    "TCP route {route}: {field} of upstream {name} is only for HTTP: {advice}"
+                ));
             }
         }
     }
     warnings
+}
+
+fn has_http_route(config: &Config, upstream: &Name) -> bool {
+    config
+        .routes
+        .values()
+        .any(|entry| entry.spec.calls().any(|(_, called)| called == upstream))
+}
+
+/// Returns the fields that an upstream sets and that TCP routes ignore, each with advice.
+fn http_only_fields(spec: &Upstream) -> Vec<(&'static str, &'static str)> {
+    const USE_IDLE_TIMEOUT: &str = "use idle_timeout of the route";
+
+    let mut fields = Vec::new();
+    if spec.sticky.is_some() {
+        fields.push(("sticky", "use maglev by address"));
+    }
+    if matches!(&spec.balance, Balance::Maglev(hashing) if hashing.by != HashKey::Address) {
+        fields.push(("balance.maglev.by", "write address"));
+    }
+    if spec.limits.requests > 0 {
+        fields.push(("limits.requests", "use limits.connections"));
+    }
+    if spec.timeout.idle.is_some() {
+        fields.push(("timeout.idle", USE_IDLE_TIMEOUT));
+    }
+    if spec.timeout.response.is_some() {
+        fields.push(("timeout.response", USE_IDLE_TIMEOUT));
+    }
+    if !spec.timeout.request.is_zero() {
+        fields.push(("timeout.request", USE_IDLE_TIMEOUT));
+    }
+    if spec.hedge.is_some() {
+        fields.push(("hedge", "delete it"));
+    }
+    if spec.token.is_some() {
+        fields.push(("token", "delete it"));
+    }
+    fields
 }
 
 /// Finds splits in which only some upstreams are sticky, and routes that overwrite each other's
@@ -173,12 +178,12 @@ fn split_without_sticky<'r>(config: &Config, route: &'r Route) -> Option<&'r Nam
 
 /// True for routes with different paths and upstreams. Routes with the same paths usually have
 /// different clients, such as testers.
-fn are_separate_services(one: &Route, other: &Route) -> bool {
-    let paths = one.matches_or_any().map(|matching| &matching.path);
-    let has_same_paths = paths.eq(other.matches_or_any().map(|matching| &matching.path));
-    let shares_upstream = one
+fn are_separate_services(first: &Route, second: &Route) -> bool {
+    let paths = first.matches_or_any().map(|matching| &matching.path);
+    let has_same_paths = paths.eq(second.matches_or_any().map(|matching| &matching.path));
+    let shares_upstream = first
         .forwards_to()
-        .any(|name| other.forwards_to().any(|own| own == name));
+        .any(|name| second.forwards_to().any(|own| own == name));
     !has_same_paths && !shares_upstream
 }
 

@@ -11,7 +11,7 @@ use gateway_core::{
     support::violations::Violations,
     tls::{certificate, chain::ChainInfo, client::find_lost_crl, tickets::Tickets},
 };
-use model::{Certificate, Change, Config, Kind, Op, certificate::ClientAuth, objects::Diff};
+use model::{Certificate, Change, Config, Kind, Name, Op, certificate::ClientAuth, objects::Diff};
 use policy::Catalog;
 
 pub(super) use self::mtls::wider_routes;
@@ -25,7 +25,7 @@ pub(super) fn check(
     violations: &mut Violations,
 ) {
     let after = affected.kinds.config;
-    let known = violations.len();
+    let earlier_violations = violations.len();
     // While these are alive, their revocation lists are not parsed again.
     let mut compiled = Vec::new();
     for name in change.put_names(Kind::Certificate) {
@@ -38,7 +38,7 @@ pub(super) fn check(
         }
     }
 
-    if violations.len() > known {
+    if violations.len() > earlier_violations {
         return;
     }
 
@@ -51,18 +51,11 @@ pub(super) fn check(
 fn check_revocation_lists(before: &Config, after: &Config, violations: &mut Violations) {
     for diff in before.certificates.diff(&after.certificates) {
         let name = diff.name();
-        let old = before
-            .certificates
-            .get(name)
-            .and_then(|entry| entry.spec.client.as_ref());
-        let Some(old) = old.filter(|old| !old.crl.is_empty()) else {
+        let Some(old) = client_auth(before, name).filter(|old| !old.crl.is_empty()) else {
             continue;
         };
 
-        let new = after
-            .certificates
-            .get(name)
-            .and_then(|entry| entry.spec.client.as_ref());
+        let new = client_auth(after, name);
         if new.is_some_and(|new| new.crl.is_empty() || new == old) {
             continue;
         }
@@ -90,6 +83,10 @@ fn check_revocation_lists(before: &Config, after: &Config, violations: &mut Viol
     }
 }
 
+fn client_auth<'c>(config: &'c Config, certificate: &Name) -> Option<&'c ClientAuth> {
+    config.certificates.get(certificate)?.spec.client.as_ref()
+}
+
 /// Returns the warnings about the certificates that `ops` change in the config `before`.
 pub fn certificate_warnings(catalog: &Catalog, before: &Config, ops: &[Op]) -> Vec<String> {
     if !changes_own_certificate(ops) {
@@ -112,13 +109,8 @@ pub fn certificate_warnings(catalog: &Catalog, before: &Config, ops: &[Op]) -> V
         let Diff::Put(name, old, new) = diff else {
             continue;
         };
-        if new.spec.default
-            && old.is_none_or(|old| !old.spec.default)
-            && let Some((other, _)) = before
-                .certificates
-                .iter()
-                .find(|(other, entry)| entry.spec.default && !other.belongs_to_controller())
-        {
+        let becomes_default = new.spec.default && old.is_none_or(|old| !old.spec.default);
+        if becomes_default && let Some(other) = find_default(before) {
             warnings.push(format!(
                 "certificate {other} is a default too: clients get the one that expires last"
             ));
@@ -139,13 +131,21 @@ pub fn certificate_warnings(catalog: &Catalog, before: &Config, ops: &[Op]) -> V
     warnings
 }
 
-/// Returns a certificate that serves one of the hosts of `new`, as before a renewal under a new
-/// name.
+/// Returns a default certificate that is not from Kubernetes.
+fn find_default(config: &Config) -> Option<&Name> {
+    config
+        .certificates
+        .iter()
+        .find(|(name, entry)| entry.spec.default && !name.belongs_to_controller())
+        .map(|(name, _)| name)
+}
+
+/// Returns a certificate that shares a host with `new`, as before a renewal under a new name.
 fn find_rival<'c>(config: &'c Config, new: &Certificate) -> Option<&'c Certificate> {
-    let known = hosts::Hosts::new(config);
+    let served = hosts::Hosts::new(config);
     hosts::served_by(new)
         .iter()
-        .find_map(|host| Some(known.by_host.get(host)?.first()?.spec))
+        .find_map(|host| Some(served.by_host.get(host)?.first()?.spec))
 }
 
 /// True if the operations put or delete a certificate that is not from Kubernetes.

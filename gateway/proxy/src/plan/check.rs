@@ -27,6 +27,16 @@ use crate::plan::{
     sinks::Sinks,
 };
 
+/// The kinds of objects whose changes can break a policy that refers to them. For example, a secret
+/// can be too short, a member can have the wrong type, and an upstream can lose HTTP/2.
+const REFERENCED_KINDS: [Kind; 5] = [
+    Kind::Secret,
+    Kind::Policy,
+    Kind::Schema,
+    Kind::RuleSet,
+    Kind::Upstream,
+];
+
 /// Returns all violations that `change` would add to `config` and that only the data plane can
 /// detect: in policies and their overrides by groups, patterns, rewrites, header names and
 /// addresses. The time is proportional to the change, plus one look at each group for each changed
@@ -44,49 +54,25 @@ pub fn check_applied(
     change: &Change,
 ) -> Vec<Violation> {
     let mut violations = Violations::default();
-    // A secret can be too short, a member can have a type that does not fit, and an upstream can
-    // lose HTTP/2.
-    let referenced = [
-        Kind::Secret,
-        Kind::Policy,
-        Kind::Schema,
-        Kind::RuleSet,
-        Kind::Upstream,
-    ];
-    let mut policies = dependent_policies(catalog, after, &change.ops, &referenced);
+    let mut policies = dependent_policies(catalog, after, &change.ops, &REFERENCED_KINDS);
     let mut has_changed_sinks = false;
     for op in &change.ops {
         let Op::Put { kind, name, .. } = op else {
             continue;
         };
         if let Some(unreadable) = after.unreadable.get(&(*kind, name.clone())) {
-            violations.add(
-                format!("{}.{name}", kind.plural()),
-                unreadable.error.clone(),
-            );
+            let path = format!("{}.{name}", kind.plural());
+            violations.add(path, unreadable.error.clone());
             continue;
         }
+
         for policy_type in catalog.iter() {
             (policy_type.check_object)(*kind, name, after, &mut violations)
         }
         match kind {
             Kind::Upstream => check_upstream(after, name, &mut violations),
             Kind::Policy => policies.extend([name]),
-            Kind::Group => {
-                for policy in after
-                    .groups
-                    .get(name)
-                    .into_iter()
-                    .flat_map(|entry| entry.spec.policies.keys())
-                {
-                    if after.policies.contains_key(policy) {
-                        policies.insert(policy);
-                    } else {
-                        let path = format!("groups.{name}.policies.{policy}");
-                        violations.add(path, format!("there is no policy {policy}"));
-                    }
-                }
-            }
+            Kind::Group => policies.extend(check_group(after, name, &mut violations)),
             Kind::Route => check_route(catalog, config, after, name, &mut violations),
             Kind::Registry => check_registry(after, name, &mut violations),
             Kind::TcpRoute => {
@@ -94,15 +80,7 @@ pub fn check_applied(
                     violations.extend(install::missing_upstreams(name, &entry.spec, after));
                 }
             }
-            Kind::Schema => {
-                let set = after
-                    .schemas
-                    .get(name)
-                    .map(|entry| packed::unpack(&entry.spec));
-                if let Some(Err(reason)) = set {
-                    violations.add(format!("schemas.{name}"), reason.to_string());
-                }
-            }
+            Kind::Schema => check_schema(after, name, &mut violations),
             // Checked below, with the routes that they concern.
             Kind::Requirement | Kind::Certificate => {}
             Kind::Sink | Kind::Secret => has_changed_sinks = true,
@@ -153,11 +131,8 @@ fn review_policies(
     ops: &[Op],
 ) -> Vec<Violation> {
     let mut refusals = catalog.review(after, ops).refusals;
-    if !refusals.is_empty()
-        && ops
-            .iter()
-            .all(|op| before.only_revokes_access(op, catalog, Timestamp::EPOCH))
-    {
+    let only_revokes = |op: &Op| before.only_revokes_access(op, catalog, Timestamp::EPOCH);
+    if !refusals.is_empty() && ops.iter().all(only_revokes) {
         let stored = catalog.review(before, ops).refusals;
         refusals.retain(|refusal| !stored.contains(refusal));
     }
@@ -181,12 +156,37 @@ fn check_route(
     }
 }
 
+/// Checks that the policies which a group overrides exist. Returns the existing policies.
+fn check_group<'c>(after: &'c Config, name: &Name, violations: &mut Violations) -> Vec<&'c Name> {
+    let Some(entry) = after.groups.get(name) else {
+        return Vec::new();
+    };
+
+    let mut overridden = Vec::new();
+    for policy in entry.spec.policies.keys() {
+        if after.policies.contains_key(policy) {
+            overridden.push(policy);
+        } else {
+            let path = format!("groups.{name}.policies.{policy}");
+            violations.add(path, format!("there is no policy {policy}"));
+        }
+    }
+    overridden
+}
+
+fn check_schema(after: &Config, name: &Name, violations: &mut Violations) {
+    if let Some(entry) = after.schemas.get(name)
+        && let Err(error) = packed::unpack(&entry.spec)
+    {
+        violations.add(format!("schemas.{name}"), error.to_string());
+    }
+}
+
 fn check_registry(after: &Config, name: &Name, violations: &mut Violations) {
-    let ca = after
-        .registries
-        .get(name)
-        .and_then(|entry| entry.spec.ca.as_deref());
-    if let Some(Err(error)) = ca.map(tls::roots::read_trusted) {
+    if let Some(entry) = after.registries.get(name)
+        && let Some(ca) = entry.spec.ca.as_deref()
+        && let Err(error) = tls::roots::read_trusted(ca)
+    {
         violations.add(format!("registries.{name}.ca"), error.to_string());
     }
 }
@@ -229,6 +229,7 @@ fn check_users_of_secrets(
     if put.is_empty() {
         return;
     }
+
     for (name, entry) in &after.upstreams {
         if install::names_any(&entry.spec.secret_references(), &put) {
             check_upstream(after, name, violations);
@@ -254,10 +255,8 @@ fn check_policy(catalog: &Catalog, after: &Config, name: &Name, violations: &mut
         Err(more) => return violations.extend(more),
     };
     for upstream in &base.declaration().http2_upstreams {
-        if after
-            .upstreams
-            .get(upstream)
-            .is_some_and(|entry| entry.spec.protocol != Protocol::Http2)
+        if let Some(called) = after.upstreams.get(upstream)
+            && called.spec.protocol != Protocol::Http2
         {
             let message =
                 format!("must be http2, because the policy {name} calls this upstream with HTTP/2");
@@ -265,8 +264,8 @@ fn check_policy(catalog: &Catalog, after: &Config, name: &Name, violations: &mut
         }
     }
 
-    for (group, spec) in &after.groups {
-        if let Some(fields) = spec.spec.policies.get(name)
+    for (group, group_entry) in &after.groups {
+        if let Some(fields) = group_entry.spec.policies.get(name)
             && let Err(more) = build_override(name, &entry.spec, group, fields, compiler)
         {
             violations.extend(more);
@@ -289,6 +288,7 @@ fn check_routes_of_policies(
     if put.is_empty() && requirements.is_empty() {
         return;
     }
+
     required::check(
         &PolicyKinds {
             catalog,
@@ -308,7 +308,9 @@ fn check_routes_of_policies(
             entry.spec.policies.iter().any(is_retyped)
         } else {
             after.all_policies_of(&entry.spec).any(is_retyped)
-                || requirements.iter().any(|one| one.concerns(&entry.spec))
+                || requirements
+                    .iter()
+                    .any(|requirement| requirement.concerns(&entry.spec))
         };
         if is_affected && let Err(more) = install::compile_route(catalog, name, entry, after) {
             violations.extend(more);

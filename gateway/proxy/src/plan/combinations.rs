@@ -53,21 +53,27 @@ pub(super) fn closed_routes(
 
 impl Affected<'_> {
     fn check_route(&self, name: &Name, route: &Route, violations: &mut Violations) {
+        self.check_authenticators(name, route, violations);
+        self.check_response_headers(name, route, violations);
+    }
+
+    /// Returns the policies of a route that run in this stage, in their order.
+    fn policies_in_stage(&self, route: &Route, stage: Stage) -> Vec<Name> {
         let policies = self.kinds.config.policies_of(route);
-        let names = self.kinds.sort(policies.names());
-        let in_stage = |stage| -> Vec<&Name> {
-            names
-                .iter()
-                .filter(|name| self.kinds.get(name).is_some_and(|kind| kind.stage == stage))
-                .collect()
-        };
-        let authenticating = in_stage(Stage::Authenticate);
-        let at_edge = in_stage(Stage::Edge);
-        for (at, first) in authenticating.iter().enumerate() {
-            for second in authenticating[at + 1..]
-                .iter()
-                .filter(|second| policies.can_meet(first, second))
-            {
+        let mut names = self.kinds.sort(policies.names()).into_vec();
+        names.retain(|name| self.kinds.get(name).is_some_and(|kind| kind.stage == stage));
+        names
+    }
+
+    /// Refuses pairs of authentication policies that no request can pass.
+    fn check_authenticators(&self, name: &Name, route: &Route, violations: &mut Violations) {
+        let policies = self.kinds.config.policies_of(route);
+        let authenticating = self.policies_in_stage(route, Stage::Authenticate);
+        for (index, first) in authenticating.iter().enumerate() {
+            for second in &authenticating[index + 1..] {
+                if !policies.can_meet(first, second) {
+                    continue;
+                }
                 if let Some(problem) = self.compete_for_credential(first, second) {
                     let first = policies.describe(first);
                     let second = policies.describe(second);
@@ -79,61 +85,65 @@ impl Affected<'_> {
                 }
             }
         }
+    }
+
+    /// Refuses response headers of the route that a policy overwrites.
+    fn check_response_headers(&self, name: &Name, route: &Route, violations: &mut Violations) {
+        // These policies change a response last.
+        let policies = self.kinds.config.policies_of(route);
+        let mut at_edge = self.policies_in_stage(route, Stage::Edge);
+        at_edge.retain(|policy| policies.always_runs(policy));
 
         let changes = &route.response.headers;
         for (field, headers) in [("set", &changes.set), ("add", &changes.add)] {
             for header in headers.keys() {
-                // These policies change a response last.
-                for policy in at_edge.iter().filter(|policy| policies.always_runs(policy)) {
-                    let written = self.declaration(policy).response_headers;
-                    if written
-                        .iter()
-                        .any(|own| own.as_str().eq_ignore_ascii_case(header))
-                    {
-                        let message = format!(
-                            "has no effect, because policy {} writes this header",
-                            policies.describe(policy)
-                        );
-                        violations.add(
-                            format!("routes.{name}.response.headers.{field}.{header}"),
-                            message,
-                        );
-                    }
+                for policy in at_edge.iter().filter(|policy| self.writes(policy, header)) {
+                    let policy = policies.describe(policy);
+                    violations.add(
+                        format!("routes.{name}.response.headers.{field}.{header}"),
+                        format!("has no effect, because policy {policy} writes this header"),
+                    );
                 }
             }
         }
     }
 
+    /// True if the policy writes this response header.
+    fn writes(&self, policy: &Name, header: &str) -> bool {
+        let written = self.declaration(policy).response_headers;
+        written
+            .iter()
+            .any(|name| name.as_str().eq_ignore_ascii_case(header))
+    }
+
     /// Says why no request can pass both policies. `first` runs before `second`.
     fn compete_for_credential(&self, first: &Name, second: &Name) -> Option<String> {
-        let one = self.declaration(first);
-        let other = self.declaration(second);
-        let source = other
-            .credentials
-            .first()
-            .filter(|_| other.requires_credential)?;
-        let is_covered = other
+        let earlier = self.declaration(first);
+        let later = self.declaration(second);
+        if !later.requires_credential {
+            return None;
+        }
+
+        let source = later.credentials.first()?;
+        let is_covered = later
             .credentials
             .iter()
-            .all(|source| one.credentials.contains(source));
+            .all(|source| earlier.credentials.contains(source));
         let issuer = |name: &Name| {
-            self.kinds
-                .catalog
-                .credentials(name, &self.kinds.config.policies.get(name)?.spec)?
-                .issuer
+            let spec = &self.kinds.config.policies.get(name)?.spec;
+            self.kinds.catalog.credentials(name, spec)?.issuer
         };
         if is_covered
-            && one.requires_credential
-            && issuer(first)
-                .zip(issuer(second))
-                .is_some_and(|(a, b)| a != b)
+            && earlier.requires_credential
+            && let Some(first_issuer) = issuer(first)
+            && issuer(second).is_some_and(|second_issuer| second_issuer != first_issuer)
         {
             return Some(format!(
                 "both need their token in {source}, but from different issuers"
             ));
         }
 
-        if is_covered && one.hides_credential {
+        if is_covered && earlier.hides_credential {
             return Some(format!(
                 "{first} removes the credential in {source} that {second} needs, unless it has \
                  `hide: false`"
@@ -141,11 +151,11 @@ impl Affected<'_> {
         }
 
         let is_other_scheme = matches!(
-            (&one.credentials[..], &other.credentials[..]),
+            (&earlier.credentials[..], &later.credentials[..]),
             ([CredentialSource::Basic], [CredentialSource::Bearer])
                 | ([CredentialSource::Bearer], [CredentialSource::Basic])
         );
-        (is_other_scheme && one.requires_credential)
+        (is_other_scheme && earlier.requires_credential)
             .then(|| "both need the header `Authorization`, but with different schemes".to_owned())
     }
 

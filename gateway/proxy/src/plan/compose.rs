@@ -98,11 +98,11 @@ impl Composition {
     ) -> Option<Self> {
         let before = violations.len();
         if spec.steps.len() > StepSet::STEPS_MAX {
-            let have = spec.steps.len();
-            let most = StepSet::STEPS_MAX;
+            let count = spec.steps.len();
+            let max = StepSet::STEPS_MAX;
             violations.add(
                 format!("{path}.steps"),
-                format!("has {have} items, but at most {most} are allowed"),
+                format!("has {count} items, but at most {max} are allowed"),
             );
             return None;
         }
@@ -111,25 +111,19 @@ impl Composition {
         let names = Names::new(spec, &variables);
         let mut reader = Reader::new(&names, &variables, spec, kinds, violations);
         let mut steps = Vec::with_capacity(spec.steps.len());
-        let mut facts = Vec::new();
-        for (at, (name, step)) in spec.steps.iter().enumerate() {
-            reader.begin(Some(at));
-            steps.extend(PlannedStep::compile(
-                name,
-                step,
-                &format!("{path}.steps.{name}"),
-                &mut reader,
-            ));
+        let mut constraints = Vec::new();
+        for (index, (name, step)) in spec.steps.iter().enumerate() {
+            let step_path = format!("{path}.steps.{name}");
+            reader.begin(Some(index));
+            steps.extend(PlannedStep::compile(name, step, &step_path, &mut reader));
 
-            let after = spec
-                .steps
-                .keys()
-                .enumerate()
-                .filter(|(_, other)| step.after.contains(other));
-            let needs = after.fold(reader.needs, |needs, (other, _)| {
-                needs.with(StepSet::of(other))
-            });
-            facts.push(StepConstraints {
+            let mut needs = reader.needs;
+            for (other_index, other_name) in spec.steps.keys().enumerate() {
+                if step.after.contains(other_name) {
+                    needs.insert(other_index);
+                }
+            }
+            constraints.push(StepConstraints {
                 needs,
                 writes: !step.is_safe(),
                 optional: step.optional,
@@ -142,25 +136,20 @@ impl Composition {
             .as_ref()
             .map(|respond| Respond::compile(respond, &format!("{path}.respond"), &mut reader));
         let uses = reader.uses;
-        let waits = order(spec, &facts, path, violations);
-        let credentials = |name: &HeaderName| model::credential::is_credential(name.as_str());
-        let sent: Vec<HeaderName> = steps
+        let waits = order(spec, &constraints, path, violations);
+
+        let (credentials, mut vary): (Vec<HeaderName>, Vec<HeaderName>) = steps
             .iter()
             .flat_map(|step| step.send.iter().cloned())
-            .collect();
-        let mut vary: Vec<_> = sent
-            .iter()
-            .filter(|name| !credentials(name))
-            .cloned()
-            .collect();
-        vary.sort_unstable_by(|one, other| one.as_str().cmp(other.as_str()));
+            .partition(|name| model::credential::is_credential(name.as_str()));
+        vary.sort_unstable_by(|a, b| a.as_str().cmp(b.as_str()));
         vary.dedup();
-
-        let of_sent = if sent.iter().any(credentials) {
-            Dependence::Caller
-        } else {
+        let header_dependence = if credentials.is_empty() {
             Dependence::None
+        } else {
+            Dependence::Caller
         };
+
         let counts = Arc::new(Counts::new(steps.len()));
         let compiled = Self {
             steps: steps.into(),
@@ -170,7 +159,7 @@ impl Composition {
             client_body: uses.client_body,
             variables: variables.names,
             sources: names.sources.into(),
-            dependence: Dependence::from_names(&uses.request).max(of_sent),
+            dependence: Dependence::from_names(&uses.request).max(header_dependence),
             reads: uses.request.into(),
             vary: vary.into(),
             counts,
@@ -181,12 +170,9 @@ impl Composition {
 
     /// Reuses the counters of an earlier version that has the same steps.
     pub(crate) fn keep_counts(&mut self, old: &Self) {
-        if self
-            .steps
-            .iter()
-            .map(|step| &step.name)
-            .eq(old.steps.iter().map(|step| &step.name))
-        {
+        let names = self.steps.iter().map(|step| &step.name);
+        let old_names = old.steps.iter().map(|step| &step.name);
+        if names.eq(old_names) {
             self.counts = old.counts.clone();
         }
     }
@@ -210,17 +196,18 @@ impl Respond {
                 program.map(RespondStatus::Expression).unwrap_or_default()
             }
         };
-        let header = |(name, text): (&String, &String)| {
-            reader.header(path, name, &model::TextOrSecret::Text(text.clone()))
-        };
-        let headers = spec.headers.iter().filter_map(header).collect();
+
+        let mut headers = Vec::new();
+        for (name, text) in &spec.headers {
+            headers.extend(reader.header(path, name, &model::TextOrSecret::Text(text.clone())));
+        }
         let body = spec
             .body
             .as_ref()
             .and_then(|text| reader.program(&format!("{path}.body"), text));
         Self {
             status,
-            headers,
+            headers: headers.into(),
             body,
         }
     }
@@ -229,12 +216,12 @@ impl Respond {
 /// Returns the execution order of the steps. Adds a violation if no valid order exists.
 fn order(
     spec: &Compose,
-    facts: &[StepConstraints],
+    constraints: &[StepConstraints],
     path: &str,
     violations: &mut Violations,
 ) -> Option<Vec<StepSet>> {
     let names: Vec<&str> = spec.steps.keys().map(String::as_str).collect();
-    match graph::order(facts) {
+    match graph::order(constraints) {
         Ok(waits) => Some(waits),
         Err(OrderError::Cycle(steps)) => {
             let cycle: Vec<&str> = steps

@@ -32,11 +32,10 @@ pub(super) struct Hosts<'c> {
 impl<'c> Hosts<'c> {
     pub(super) fn new(config: &'c Config) -> Self {
         let mut by_host = BTreeMap::<String, Vec<_>>::new();
-        for (name, entry) in config
-            .certificates
-            .iter()
-            .filter(|(name, _)| !name.belongs_to_controller())
-        {
+        for (name, entry) in &config.certificates {
+            if name.belongs_to_controller() {
+                continue;
+            }
             let spec = &*entry.spec;
             let mode = spec.client.as_ref().map(|client| client.mode);
             let authorities = spec
@@ -59,20 +58,25 @@ impl<'c> Hosts<'c> {
 
     /// Returns the certificates among which a handshake for this host chooses.
     pub(super) fn candidates(&self, host: &str) -> &[Rc<HostCertificate<'c>>] {
-        let wildcard = || self.by_host.get(&format!("*.{}", host.split_once('.')?.1));
-        let found = self
-            .by_host
-            .get(host)
-            .or_else(wildcard)
-            .or_else(|| self.by_host.get(DEFAULT_HOST));
-        found.map(Vec::as_slice).unwrap_or_default()
+        if let Some(exact) = self.by_host.get(host) {
+            return exact;
+        }
+        if let Some((_, parent)) = host.split_once('.')
+            && let Some(wildcard) = self.by_host.get(&format!("*.{parent}"))
+        {
+            return wildcard;
+        }
+        self.by_host
+            .get(DEFAULT_HOST)
+            .map(Vec::as_slice)
+            .unwrap_or_default()
     }
 
     /// Returns a certificate of this host that requires a client certificate.
     pub(super) fn requiring(&self, host: &str) -> Option<&Rc<HostCertificate<'c>>> {
         self.candidates(host)
             .iter()
-            .find(|one| one.mode == Some(ClientMode::Required))
+            .find(|certificate| certificate.mode == Some(ClientMode::Required))
     }
 
     /// Returns the hosts of a route. A wildcard adds the hosts of certificates below it, and the
@@ -80,8 +84,8 @@ impl<'c> Hosts<'c> {
     pub(super) fn of_route<'a>(&'a self, route: &'a Route) -> BTreeSet<&'a str> {
         let mut hosts: BTreeSet<&str> = route.hosts.iter().map(String::as_str).collect();
         if hosts.is_empty() || hosts.iter().any(|host| host.starts_with('*')) {
-            let known = self.by_host.keys().map(String::as_str);
-            hosts.extend(known.filter(|host| route.hosts.is_empty() || names_host(route, host)));
+            let served = self.by_host.keys().map(String::as_str);
+            hosts.extend(served.filter(|host| route.hosts.is_empty() || names_host(route, host)));
             hosts.insert(DEFAULT_HOST);
         }
         hosts

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use gateway_core::tls::client::authorities;
-use model::{Config, Name, Op, Route, Violation, objects::Diff};
+use model::{Certificate, Config, Name, Op, Route, Violation, objects::Diff};
 use policy::{Stage, credential_source::CredentialSource};
 
 use super::{
@@ -14,12 +14,12 @@ use crate::plan::{affected::Affected, route::PolicyKinds};
 
 /// The problems that a change adds. Older problems block no change, such as a renewal.
 #[derive(Default)]
-pub(super) struct Findings {
+pub(super) struct Problems {
     pub(super) refusals: Vec<Violation>,
     pub(super) warnings: Vec<String>,
 }
 
-impl Findings {
+impl Problems {
     fn add(&mut self, is_refused: bool, path: String, message: String) {
         if is_refused {
             self.refusals.push(Violation { path, message });
@@ -37,11 +37,11 @@ struct Side<'a, 'c> {
 }
 
 /// Compares the config `before` with the result of `ops`.
-pub(super) fn review(before: &Config, affected: &Affected<'_>, ops: &[Op]) -> Findings {
-    let mut findings = Findings::default();
+pub(super) fn review(before: &Config, affected: &Affected<'_>, ops: &[Op]) -> Problems {
+    let mut problems = Problems::default();
     let changes_certificate = changes_own_certificate(ops);
     if !changes_certificate && (affected.routes.is_empty() || !has_mtls(affected.kinds.config)) {
-        return findings;
+        return problems;
     }
 
     let old_policies = Affected::new(
@@ -58,8 +58,8 @@ pub(super) fn review(before: &Config, affected: &Affected<'_>, ops: &[Op]) -> Fi
 
     let mut routes: Vec<&Name> = affected.routes.iter().map(|(name, _)| *name).collect();
     if changes_certificate {
-        find_conflicts(&old, &new, is_rotation, &mut findings);
-        find_losses(&old, &new, &mut findings);
+        find_conflicts(&old, &new, is_rotation, &mut problems);
+        find_losses(&old, &new, &mut problems);
         if has_mtls(new.config) {
             routes = new.config.routes.keys().collect();
         }
@@ -74,13 +74,13 @@ pub(super) fn review(before: &Config, affected: &Affected<'_>, ops: &[Op]) -> Fi
                  the route's hosts, or give both certificates the same CAs",
                 trusted[0].name, trusted[1].name
             );
-            findings.add(!is_rotation, format!("routes.{route}.hosts"), message);
+            problems.add(!is_rotation, format!("routes.{route}.hosts"), message);
         }
         if changes_certificate && old.describe_wider_route(route).is_none() {
-            findings.warnings.extend(new.describe_wider_route(route));
+            problems.warnings.extend(new.describe_wider_route(route));
         }
     }
-    findings
+    problems
 }
 
 /// Returns a warning for each affected route that relies on the mTLS of a host, but takes more
@@ -112,20 +112,15 @@ fn rotates_ca(before: &Config, after: &Config) -> bool {
         let Diff::Put(_, Some(old), new) = diff else {
             return false;
         };
-        let old = old
-            .spec
-            .client
-            .as_ref()
-            .map(authorities)
-            .unwrap_or_default();
-        let new = new
-            .spec
-            .client
-            .as_ref()
-            .map(authorities)
-            .unwrap_or_default();
+        let old = client_authorities(&old.spec);
+        let new = client_authorities(&new.spec);
         old != new && !old.is_disjoint(&new)
     })
+}
+
+/// Returns the client CAs of a certificate in DER format.
+fn client_authorities(spec: &Certificate) -> BTreeSet<Vec<u8>> {
+    spec.client.as_ref().map(authorities).unwrap_or_default()
 }
 
 /// Finds certificates of one host whose settings differ. Clients can choose among them.
@@ -133,27 +128,24 @@ fn find_conflicts(
     old: &Side<'_, '_>,
     new: &Side<'_, '_>,
     is_rotation: bool,
-    findings: &mut Findings,
+    problems: &mut Problems,
 ) {
     let mut reported = BTreeSet::new();
     for (host, candidates) in &new.hosts.by_host {
-        let earlier = |name: &Name| {
-            old.hosts
-                .by_host
-                .get(host)?
-                .iter()
-                .find(|one| one.name == name)
-        };
-        for one in candidates {
-            if earlier(one.name).is_some_and(|earlier| differing_field(earlier, one).is_none()) {
+        let earlier = old.hosts.by_host.get(host);
+        for certificate in candidates {
+            let is_unchanged = earlier.into_iter().flatten().any(|earlier| {
+                earlier.name == certificate.name && differing_field(earlier, certificate).is_none()
+            });
+            if is_unchanged {
                 continue;
             }
 
             for other in candidates {
-                let Some(field) = differing_field(one, other) else {
+                let Some(field) = differing_field(certificate, other) else {
                     continue;
                 };
-                if !reported.insert([one.name, other.name]) {
+                if !reported.insert([certificate.name, other.name]) {
                     continue;
                 }
 
@@ -163,33 +155,30 @@ fn find_conflicts(
                      clients can get either. Give both the same {field}, or other hosts, or \
                      delete one first. To renew {1}: gwctl certificate set {1} --chain FILE --key \
                      FILE",
-                    one.name, other.name
+                    certificate.name, other.name
                 );
-                findings.add(
-                    is_refused,
-                    format!("certificates.{}.{field}", one.name),
-                    message,
-                );
+                let path = format!("certificates.{}.{field}", certificate.name);
+                problems.add(is_refused, path, message);
             }
         }
     }
 }
 
 /// Returns the most important setting in which two certificates differ.
-fn differing_field(one: &HostCertificate<'_>, other: &HostCertificate<'_>) -> Option<&'static str> {
-    let forwards = |it: &HostCertificate<'_>| {
-        it.spec
-            .client
-            .as_ref()
-            .map(|client| client.forward_certificate)
+fn differing_field(
+    first: &HostCertificate<'_>,
+    second: &HostCertificate<'_>,
+) -> Option<&'static str> {
+    let forwards = |certificate: &HostCertificate<'_>| {
+        Some(certificate.spec.client.as_ref()?.forward_certificate)
     };
-    if one.mode != other.mode {
+    if first.mode != second.mode {
         Some("client")
-    } else if one.authorities != other.authorities {
+    } else if first.authorities != second.authorities {
         Some("client.ca")
-    } else if forwards(one) != forwards(other) {
+    } else if forwards(first) != forwards(second) {
         Some("client.forward_certificate")
-    } else if one.spec.min_version != other.spec.min_version {
+    } else if first.spec.min_version != second.spec.min_version {
         Some("min_version")
     } else {
         None
@@ -198,19 +187,12 @@ fn differing_field(one: &HostCertificate<'_>, other: &HostCertificate<'_>) -> Op
 
 /// Finds the hosts that no longer require a client certificate of their CAs. The loss is refused if
 /// it is a side effect, and opens a route.
-fn find_losses(old: &Side<'_, '_>, new: &Side<'_, '_>, findings: &mut Findings) {
-    let mut hosts: BTreeSet<&String> = old
-        .hosts
-        .by_host
-        .keys()
-        .chain(new.hosts.by_host.keys())
-        .collect();
-    hosts.extend(
-        new.config
-            .routes
-            .values()
-            .flat_map(|route| &route.spec.hosts),
-    );
+fn find_losses(old: &Side<'_, '_>, new: &Side<'_, '_>, problems: &mut Problems) {
+    let mut hosts: BTreeSet<&String> = old.hosts.by_host.keys().collect();
+    hosts.extend(new.hosts.by_host.keys());
+    for route in new.config.routes.values() {
+        hosts.extend(&route.spec.hosts);
+    }
 
     for host in hosts {
         let Some(former) = old.hosts.requiring(host) else {
@@ -220,7 +202,7 @@ fn find_losses(old: &Side<'_, '_>, new: &Side<'_, '_>, findings: &mut Findings) 
         if let Some(next) = new.hosts.requiring(host) {
             if next.name != name && !next.authorities.is_subset(&former.authorities) {
                 let next = next.name;
-                findings.warnings.push(format!(
+                problems.warnings.push(format!(
                     "host {host} now trusts client.ca of certificate {next}, not of {name}"
                 ));
             }
@@ -234,7 +216,7 @@ fn find_losses(old: &Side<'_, '_>, new: &Side<'_, '_>, findings: &mut Findings) 
             names_host(&route.spec, host) || (route.spec.hosts.is_empty() && !successors.is_empty())
         });
         let Some((route, _)) = opened.filter(|_| !is_explicit) else {
-            findings.warnings.push(format!(
+            problems.warnings.push(format!(
                 "host {host} loses mTLS: it no longer requires a client certificate"
             ));
             continue;
@@ -254,7 +236,8 @@ fn find_losses(old: &Side<'_, '_>, new: &Side<'_, '_>, findings: &mut Findings) 
              {cause}. To end mTLS, change the certificate that serves the host: gwctl certificate \
              set NAME --remove client"
         );
-        findings.add(true, format!("certificates.{name}.client"), message);
+        let path = format!("certificates.{name}.client");
+        problems.refusals.push(Violation { path, message });
     }
 }
 
@@ -281,28 +264,26 @@ impl<'a, 'c> Side<'a, 'c> {
         let Some(entry) = self.config.routes.get(route) else {
             return Vec::new();
         };
-        let mut policies = self
+        let checks_certificates = self
             .authenticators(&entry.spec)
             .into_iter()
-            .filter_map(|name| self.policies.policy(name));
-        if !policies.any(|policy| {
-            policy
-                .declaration()
-                .credentials
-                .contains(&CredentialSource::Certificate)
-        }) {
+            .filter_map(|name| self.policies.policy(name))
+            .any(|policy| {
+                let credentials = &policy.declaration().credentials;
+                credentials.contains(&CredentialSource::Certificate)
+            });
+        if !checks_certificates {
             return Vec::new();
         }
 
         let mut trusted: Vec<&HostCertificate<'c>> = Vec::new();
         for host in self.hosts.of_route(&entry.spec) {
-            for one in self.hosts.candidates(host) {
-                if one.mode.is_some()
-                    && trusted
-                        .iter()
-                        .all(|known| known.authorities != one.authorities)
-                {
-                    trusted.push(one);
+            for certificate in self.hosts.candidates(host) {
+                let is_new = trusted
+                    .iter()
+                    .all(|earlier| earlier.authorities != certificate.authorities);
+                if certificate.mode.is_some() && is_new {
+                    trusted.push(certificate);
                 }
             }
         }
@@ -325,13 +306,9 @@ impl<'a, 'c> Side<'a, 'c> {
         let mut protected = hosts
             .into_iter()
             .filter(|host| self.hosts.requiring(host).is_some());
+        let routes = &self.config.routes;
         let host = protected.find(|host| {
-            lists(route, host)
-                || !self
-                    .config
-                    .routes
-                    .values()
-                    .any(|other| lists(&other.spec, host))
+            lists(route, host) || !routes.values().any(|other| lists(&other.spec, host))
         })?;
         Some(format!(
             "host {host} requires a client certificate, but its route {name} also takes host \

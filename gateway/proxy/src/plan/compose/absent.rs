@@ -17,7 +17,7 @@ pub(super) struct Absences<'c> {
     /// The step that contains the expressions, or `None` for the response.
     reader: Option<&'c Step>,
     /// The steps that this step's condition has checked to be present.
-    known: StepSet,
+    present: StepSet,
 }
 
 /// Which part of a step's result is absent.
@@ -39,7 +39,7 @@ impl<'c> Absences<'c> {
             spec,
             sources,
             reader,
-            known: StepSet::EMPTY,
+            present: StepSet::EMPTY,
         }
     }
 
@@ -51,7 +51,7 @@ impl<'c> Absences<'c> {
         for step in self.steps(condition).iter() {
             let effect = self.effect(condition, step, Part::All);
             if effect.asks || (effect.fails && !has_alternatives) {
-                self.known.insert(step);
+                self.present.insert(step);
             }
         }
     }
@@ -60,11 +60,11 @@ impl<'c> Absences<'c> {
     pub(super) fn check(&self, program: &Program, must_not_be_null: bool) -> Vec<String> {
         let is_wrong = |effect: AbsenceEffect| effect.fails || (must_not_be_null && effect.is_null);
         let mut messages = Vec::new();
-        for at in self.steps(program).iter() {
-            let Some((name, step)) = self.spec.steps.iter().nth(at) else {
+        for index in self.steps(program).iter() {
+            let Some((name, step)) = self.spec.steps.iter().nth(index) else {
                 continue;
             };
-            if step.each.is_some() && self.reads_response(program, at) {
+            if step.each.is_some() && self.reads_response(program, index) {
                 messages.push(format!(
                     "steps.{name} has no status and no headers, because {name} sends several \
                      requests"
@@ -77,10 +77,10 @@ impl<'c> Absences<'c> {
                 continue;
             }
             if self.may_be_absent(step, program)
-                && !self.known.contains(at)
-                && is_wrong(self.effect(program, at, Part::All))
+                && !self.present.contains(index)
+                && is_wrong(self.effect(program, index, Part::All))
             {
-                messages.push(if self.effect(program, at, Part::Response).fails {
+                messages.push(if self.effect(program, index, Part::Response).fails {
                     format!(
                         "needs the response of {name}, which may be missing: ask \
                          has(steps.{name}.status) first, as has(steps.{name}.status) && \
@@ -92,7 +92,7 @@ impl<'c> Absences<'c> {
                          {name} != null first, or give {name} a default"
                     )
                 });
-            } else if is_wrong(self.effect(program, at, Part::Elements)) {
+            } else if is_wrong(self.effect(program, index, Part::Elements)) {
                 messages.push(format!(
                     "needs all elements of {name}, but those whose request has failed are null: \
                      write ELEMENT.?MEMBER.orValue(…), or {name}.filter(e, e != null)"
@@ -104,14 +104,15 @@ impl<'c> Absences<'c> {
 
     /// Returns the steps that an expression references.
     fn steps(&self, program: &Program) -> StepSet {
-        program.names().iter().fold(StepSet::EMPTY, |steps, name| {
-            match source(self.sources, name) {
-                Source::Step(step) | Source::StepStatus(step) | Source::StepHeaders(step) => {
-                    steps.with(StepSet::of(step))
-                }
-                _ => steps,
+        let mut steps = StepSet::EMPTY;
+        for name in program.names() {
+            if let Source::Step(step) | Source::StepStatus(step) | Source::StepHeaders(step) =
+                source(self.sources, name)
+            {
+                steps.insert(step);
             }
-        })
+        }
+        steps
     }
 
     fn reads_response(&self, program: &Program, step: usize) -> bool {
@@ -132,8 +133,8 @@ impl<'c> Absences<'c> {
     }
 
     /// Returns what happens to an expression if this part of a step is absent.
-    fn effect(&self, program: &Program, at: usize, part: Part) -> AbsenceEffect {
-        let Some(step) = self.spec.steps.values().nth(at) else {
+    fn effect(&self, program: &Program, index: usize, part: Part) -> AbsenceEffect {
+        let Some(step) = self.spec.steps.values().nth(index) else {
             return AbsenceEffect::default();
         };
         let has_default = step
@@ -143,11 +144,11 @@ impl<'c> Absences<'c> {
         let has_null_elements =
             step.optional && step.each.as_ref().is_some_and(|each| each.add.is_none());
         program.absence_effect(&|name| match (source(self.sources, name), part) {
-            (Source::Step(step), Part::All) if step == at && !has_default => Some(Absence::Null),
-            (Source::Step(step), Part::Elements) if step == at && has_null_elements => {
+            (Source::Step(step), Part::All) if step == index && !has_default => Some(Absence::Null),
+            (Source::Step(step), Part::Elements) if step == index && has_null_elements => {
                 Some(Absence::NullElements)
             }
-            (source, Part::All | Part::Response) if is_response(source, at) => {
+            (source, Part::All | Part::Response) if is_response(source, index) => {
                 Some(Absence::Missing)
             }
             _ => None,
@@ -157,5 +158,5 @@ impl<'c> Absences<'c> {
 
 /// True for the status and the headers of this step.
 fn is_response(source: Source, step: usize) -> bool {
-    matches!(source, Source::StepStatus(at) | Source::StepHeaders(at) if at == step)
+    matches!(source, Source::StepStatus(index) | Source::StepHeaders(index) if index == step)
 }

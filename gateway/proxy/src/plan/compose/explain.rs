@@ -28,13 +28,12 @@ impl Composition {
                 hide(text)
             }
         };
+
         let mut explained = Vec::with_capacity(self.steps.len());
         let mut done = StepSet::EMPTY;
-        while let Some(at) =
-            (0..self.steps.len()).find(|at| !done.contains(*at) && self.waits[*at].is_subset(done))
-        {
-            done.insert(at);
-            let step = &self.steps[at];
+        while let Some(index) = self.next_ready(done) {
+            done.insert(index);
+            let step = &self.steps[index];
             let Some(spec) = spec.steps.get(&*step.name) else {
                 continue;
             };
@@ -56,9 +55,9 @@ impl Composition {
                 name: step.name.to_string(),
                 request: format!("{} {path}{mark}{}", spec.method, query.join("&")),
                 upstream: step.upstream.clone(),
-                waits_for: self.waits[at]
+                waits_for: self.waits[index]
                     .iter()
-                    .map(|at| self.steps[at].name.to_string())
+                    .map(|index| self.steps[index].name.to_string())
                     .collect(),
                 requests_max: spec.each.as_ref().map_or(1, |each| each.max_calls),
                 optional: step.optional,
@@ -67,5 +66,11 @@ impl Composition {
             });
         }
         explained
+    }
+
+    /// Returns the first step that can start after the steps in `done`.
+    fn next_ready(&self, done: StepSet) -> Option<usize> {
+        (0..self.steps.len())
+            .find(|step| !done.contains(*step) && self.waits[*step].is_subset(done))
     }
 }

@@ -12,12 +12,12 @@ impl StepSet {
     pub(crate) const STEPS_MAX: usize = u32::BITS as usize;
 
     /// Creates the set of one step, which must be less than [`STEPS_MAX`](Self::STEPS_MAX).
-    pub(crate) const fn of(step: usize) -> Self {
+    pub(crate) const fn single(step: usize) -> Self {
         Self(1 << step)
     }
 
     pub(crate) const fn contains(self, step: usize) -> bool {
-        self.0 & Self::of(step).0 != 0
+        self.0 & Self::single(step).0 != 0
     }
 
     /// True if this set is a subset of `other`.
@@ -26,7 +26,7 @@ impl StepSet {
     }
 
     pub(crate) fn insert(&mut self, step: usize) {
-        *self = self.with(Self::of(step));
+        *self = self.with(Self::single(step));
     }
 
     /// Returns the union of both sets.
@@ -76,43 +76,43 @@ pub(crate) enum OrderError {
 /// this step.
 pub(crate) fn order(steps: &[StepConstraints]) -> Result<Vec<StepSet>, OrderError> {
     let ancestors = ancestors(steps)?;
-    let writing = || (0..steps.len()).filter(|step| steps[*step].writes);
-    for (first, second) in writing().flat_map(|first| writing().map(move |second| (first, second)))
-    {
-        if first < second
-            && !ancestors[first].contains(second)
-            && !ancestors[second].contains(first)
-        {
-            return Err(OrderError::Writes(first, second));
+    let writers: Vec<usize> = (0..steps.len())
+        .filter(|step| steps[*step].writes)
+        .collect();
+    for (position, &first) in writers.iter().enumerate() {
+        for &second in &writers[position + 1..] {
+            if !ancestors[first].contains(second) && !ancestors[second].contains(first) {
+                return Err(OrderError::Writes(first, second));
+            }
         }
     }
 
     // This adds no cycle: the writing steps have an order, and a writing step waits only for
     // reading steps that don't need it.
-    let order = steps.iter().enumerate().map(|(step, facts)| {
-        let must_read_first = |other: &usize| {
-            !steps[*other].writes && !steps[*other].optional && !ancestors[*other].contains(step)
-        };
-        let readers = (0..steps.len())
-            .filter(|_| facts.writes)
-            .filter(must_read_first);
-        readers.fold(facts.needs, |waits, reader| waits.with(StepSet::of(reader)))
-    });
-    Ok(order.collect())
+    let mut waits: Vec<StepSet> = steps.iter().map(|step| step.needs).collect();
+    for writer in writers {
+        for (index, step) in steps.iter().enumerate() {
+            if !step.writes && !step.optional && !ancestors[index].contains(writer) {
+                waits[writer].insert(index);
+            }
+        }
+    }
+    Ok(waits)
 }
 
 /// Returns the transitive dependencies of each step.
 fn ancestors(steps: &[StepConstraints]) -> Result<Vec<StepSet>, OrderError> {
-    let mut ancestors: Vec<StepSet> = steps.iter().map(|facts| facts.needs).collect();
+    let mut ancestors: Vec<StepSet> = steps.iter().map(|step| step.needs).collect();
     // Each round reaches ancestors at least one step further away.
     for _ in 0..steps.len() {
         for step in 0..steps.len() {
-            let farther = ancestors[step]
-                .iter()
-                .fold(StepSet::EMPTY, |all, near| all.with(ancestors[near]));
-            ancestors[step] = ancestors[step].with(farther);
+            let reached = ancestors[step];
+            for ancestor in reached.iter() {
+                ancestors[step] = ancestors[step].with(ancestors[ancestor]);
+            }
         }
     }
+
     match (0..steps.len()).find(|step| ancestors[*step].contains(*step)) {
         Some(step) => Err(OrderError::Cycle(cycle(steps, step))),
         None => Ok(ancestors),
@@ -123,7 +123,7 @@ fn ancestors(steps: &[StepConstraints]) -> Result<Vec<StepSet>, OrderError> {
 fn cycle(steps: &[StepConstraints], first: usize) -> Vec<usize> {
     // Paths from the first step, shortest ones first.
     let mut paths = std::collections::VecDeque::from([vec![first]]);
-    let mut seen = StepSet::of(first);
+    let mut seen = StepSet::single(first);
     while let Some(path) = paths.pop_front() {
         let needs = path
             .last()
@@ -150,7 +150,7 @@ mod tests {
     fn step(needs: &[usize], writes: bool, optional: bool) -> StepConstraints {
         let needs = needs
             .iter()
-            .fold(StepSet::EMPTY, |all, step| all.with(StepSet::of(*step)));
+            .fold(StepSet::EMPTY, |all, step| all.with(StepSet::single(*step)));
         StepConstraints {
             needs,
             writes,
@@ -201,7 +201,7 @@ mod tests {
         fn every_order_lets_all_steps_run_and_only_one_write(
             random in proptest::collection::vec((any::<u32>(), any::<u32>(), any::<bool>(), any::<bool>()), 1..=32),
         ) {
-            let earlier = |step: usize| StepSet::of(step).0 - 1;
+            let earlier = |step: usize| StepSet::single(step).0 - 1;
             let facts: Vec<_> = random
                 .iter()
                 .enumerate()
@@ -219,7 +219,9 @@ mod tests {
                 let ready: Vec<_> = ready.collect();
                 prop_assert!(!ready.is_empty(), "stuck after {done:?}");
                 prop_assert!(ready.iter().filter(|step| facts[**step].writes).count() <= 1);
-                ready.into_iter().for_each(|step| done.insert(step));
+                for step in ready {
+                    done.insert(step);
+                }
                 rounds += 1;
             }
             prop_assert!(rounds <= facts.len());

@@ -102,7 +102,7 @@ impl Variables {
     pub(super) fn new(route: &Route) -> Self {
         let template = |matching: &Match| match &matching.path {
             Some(PathMatch::Template(text)) => template::variables(text)
-                .map(|found| found.name.into())
+                .map(|variable| variable.name.into())
                 .collect(),
             _ => BTreeSet::new(),
         };

@@ -49,18 +49,15 @@ impl<'r, 'k> Reader<'r, 'k> {
         kinds: &'r PolicyKinds<'k>,
         violations: &'r mut Violations,
     ) -> Self {
-        let needs = StepSet::EMPTY;
-        let uses = Uses::default();
-        let absences = Absences::new(spec, &names.sources, None);
         Self {
             names,
             variables,
             spec,
             extended: None,
-            absences,
+            absences: Absences::new(spec, &names.sources, None),
             kinds,
-            needs,
-            uses,
+            needs: StepSet::EMPTY,
+            uses: Uses::default(),
             violations,
         }
     }
@@ -104,9 +101,8 @@ impl<'r, 'k> Reader<'r, 'k> {
     /// of the step can rely on it.
     pub(super) fn condition(&mut self, path: &str, text: &str) -> Option<Program> {
         let program = self.compile(path, text)?;
-        if program
-            .as_constant()
-            .is_some_and(|value| value.as_bool().is_none())
+        if let Some(value) = program.as_constant()
+            && value.as_bool().is_none()
         {
             self.add(
                 path.to_owned(),
@@ -121,18 +117,18 @@ impl<'r, 'k> Reader<'r, 'k> {
     pub(super) fn template(&mut self, path: &str, text: &str) -> Option<Template> {
         let template = self.compile_template(path, text)?;
         let must_not_be_null = template.as_program().is_none();
-        template
-            .programs()
-            .for_each(|program| self.check_absent(path, program, must_not_be_null));
+        for program in template.programs() {
+            self.check_absent(path, program, must_not_be_null);
+        }
         Some(template)
     }
 
     /// Compiles a string template whose values must not be null.
     pub(super) fn template_not_null(&mut self, path: &str, text: &str) -> Option<Template> {
         let template = self.compile_template(path, text)?;
-        template
-            .programs()
-            .for_each(|program| self.check_absent(path, program, true));
+        for program in template.programs() {
+            self.check_absent(path, program, true);
+        }
         Some(template)
     }
 
@@ -153,12 +149,8 @@ impl<'r, 'k> Reader<'r, 'k> {
             }
             TextOrSecret::Secret(secret) => {
                 let stored = &self.kinds.config.secrets;
-                HeaderText::Fixed(secrets::header_value(
-                    secret,
-                    stored,
-                    &path,
-                    self.violations,
-                )?)
+                let value = secrets::header_value(secret, stored, &path, self.violations)?;
+                HeaderText::Fixed(value)
             }
         };
         Some((name, text))
@@ -171,14 +163,12 @@ impl<'r, 'k> Reader<'r, 'k> {
 
     /// Returns the policies of a step in the order in which they run.
     pub(super) fn policies(&mut self, path: &str, names: &[model::Name]) -> Box<[model::Name]> {
-        for (at, name) in names.iter().enumerate() {
+        for (index, name) in names.iter().enumerate() {
             // An unknown type is reported as a violation of the policy.
-            if let Some(kind) = self
-                .kinds
-                .get(name)
-                .filter(|kind| !kind.is_for_steps)
-                .map(|kind| kind.name)
+            if let Some(policy_type) = self.kinds.get(name)
+                && !policy_type.is_for_steps
             {
+                let kind = policy_type.name;
                 let allowed = self.kinds.catalog.iter().filter(|kind| kind.is_for_steps);
                 let allowed: Vec<&str> = allowed.map(|kind| kind.name).collect();
                 let message = format!(
@@ -186,9 +176,10 @@ impl<'r, 'k> Reader<'r, 'k> {
                      policies of the route",
                     allowed.join(", ")
                 );
-                self.add(format!("{path}[{at}]"), message);
+                self.add(format!("{path}[{index}]"), message);
             }
         }
+
         self.kinds.check_list(names, path, self.violations);
         self.kinds.sort(names.iter().collect())
     }
@@ -212,9 +203,13 @@ impl<'r, 'k> Reader<'r, 'k> {
         path: &str,
         compiled: Result<T, Vec<expression::Problem>>,
     ) -> Option<T> {
-        compiled
-            .map_err(|problems| self.violations.add_problems(path, &problems))
-            .ok()
+        match compiled {
+            Ok(compiled) => Some(compiled),
+            Err(problems) => {
+                self.violations.add_problems(path, &problems);
+                None
+            }
+        }
     }
 
     fn check_absent(&mut self, path: &str, program: &Program, must_not_be_null: bool) {
@@ -228,9 +223,9 @@ impl<'r, 'k> Reader<'r, 'k> {
         for name in names {
             match source(&self.names.sources, name) {
                 Source::Variable(variable) => {
-                    if let Some(at) = self.variables.match_without(variable) {
+                    if let Some(index) = self.variables.match_without(variable) {
                         let message = format!(
-                            "{name:?} is not a variable of match[{at}]: write {{{name}}} in its \
+                            "{name:?} is not a variable of match[{index}]: write {{{name}}} in its \
                              path template, or use another route for it",
                             name = name.as_str()
                         );
