@@ -3,7 +3,7 @@
 //!
 //! A separate thread sends the DNS queries, and the node's clients of registries publish their
 //! answers; workers never wait for them. Compiling an upstream subscribes it to its sources, and
-//! the upstream is compiled again when one of them has another answer.
+//! the upstream is compiled again when the answer of such a source changes.
 
 mod answers;
 mod failure;
@@ -123,17 +123,16 @@ pub struct WatchedSource {
     /// For a service: true once its registry has answered.
     is_published: AtomicBool,
     /// For a service: why the last answer had no instance.
-    no_instance: Mutex<Option<(NoInstance, String)>>,
+    no_instance: Mutex<Option<ServiceError>>,
     /// For a DNS name: when it is resolved again.
     pub(crate) schedule: Arc<Schedule>,
     status: Mutex<LookupStatus>,
 }
 
 impl WatchedSource {
-    /// Returns the current result and its version.
-    pub(crate) fn resolution(&self) -> (Resolution, u64) {
-        let resolution = self.resolution.lock();
-        (resolution.clone(), self.version.load(Acquire))
+    /// Returns the current result.
+    pub(crate) fn resolution(&self) -> Resolution {
+        self.resolution.lock().clone()
     }
 
     /// Returns the version of the current result.
@@ -158,20 +157,14 @@ impl Sources {
     /// Returns an empty table, and the receiver of the DNS names that must be resolved.
     pub fn new() -> (Arc<Self>, mpsc::UnboundedReceiver<Weak<WatchedSource>>) {
         let (unresolved, receiver) = mpsc::unbounded_channel();
-        let service_added = watch::Sender::new(());
-        let changed = watch::Sender::new(());
-        let known = Mutex::default();
-        let outdated = Mutex::default();
-        (
-            Arc::new(Self {
-                known,
-                outdated,
-                unresolved,
-                service_added,
-                changed,
-            }),
-            receiver,
-        )
+        let sources = Self {
+            known: Mutex::default(),
+            outdated: Mutex::default(),
+            unresolved,
+            service_added: watch::Sender::new(()),
+            changed: watch::Sender::new(()),
+        };
+        (Arc::new(sources), receiver)
     }
 
     /// Returns the entry for a source. Its answer is kept up to date while the entry is referenced.
@@ -193,9 +186,12 @@ impl Sources {
             status: Mutex::default(),
         });
         known.insert(source, Arc::downgrade(&watched));
+
         match watched.source {
-            // Fails only if the lookup thread has ended. The name then stays unresolved.
-            Source::Dns(_) => drop(self.unresolved.send(Arc::downgrade(&watched))),
+            Source::Dns(_) => {
+                // Fails only if the lookup thread has ended. The name then stays unresolved.
+                let _ = self.unresolved.send(Arc::downgrade(&watched));
+            }
             Source::Service(_) => self.service_added.send_replace(()),
         }
         watched
@@ -208,11 +204,8 @@ impl Sources {
     /// Returns the entries that are in use, and removes the others.
     fn entries(&self) -> Vec<Arc<WatchedSource>> {
         self.remove_unused();
-        self.known
-            .lock()
-            .values()
-            .filter_map(Weak::upgrade)
-            .collect()
+        let known = self.known.lock();
+        known.values().filter_map(Weak::upgrade).collect()
     }
 
     /// Notified when a source has another answer, or an upstream is outdated for another reason.
@@ -241,15 +234,16 @@ impl Sources {
         *resolution = new;
         watched.version.fetch_add(1, AcqRel);
         drop(resolution);
+
         watched.is_unstored.store(true, Release);
-        self.mark_outdated(watched.users.lock().keys().cloned());
+        let users = watched.users.lock();
+        self.mark_outdated(users.keys().cloned());
     }
 
     /// Removes the sources that no upstream uses any more.
     fn remove_unused(&self) {
-        self.known
-            .lock()
-            .retain(|_, watched| watched.strong_count() > 0);
+        let mut known = self.known.lock();
+        known.retain(|_, watched| watched.strong_count() > 0);
     }
 }
 
@@ -340,8 +334,8 @@ pub(crate) mod tests {
         assert!(changed(Resolution::Resolved(
             [address("10.0.0.1"), address("10.0.0.2")].into()
         )));
-        assert!(
-            matches!(watched.resolution(), (Resolution::Resolved(addresses), 3) if addresses.len() == 2)
-        );
+        let resolution = watched.resolution();
+        assert!(matches!(resolution, Resolution::Resolved(addresses) if addresses.len() == 2));
+        assert_eq!(watched.version(), 3);
     }
 }

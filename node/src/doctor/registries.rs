@@ -58,10 +58,10 @@ fn check_ports(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
         .filter_map(|(upstream, target)| {
             let name = &upstream.name;
             let label = target.label();
-            let (_, why) = upstream
+            let error = upstream
                 .no_instance(&label)
-                .filter(|(cause, _)| *cause == NoInstance::WrongPort)?;
-            let what = format!("the target {label} of upstream {name} selects no port: {why}");
+                .filter(|error| error.cause == NoInstance::WrongPort)?;
+            let what = format!("the target {label} of upstream {name} selects no port: {error}");
             let clients = "requests get 503 while the upstream has no other target, and holds none";
             let next =
                 format!("correct the target's `port`, or the Service: gwctl upstream get {name}");

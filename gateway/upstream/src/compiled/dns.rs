@@ -58,7 +58,7 @@ impl CompiledUpstream {
         let Some(name) = self.dns_name(endpoint) else {
             return false;
         };
-        let (Resolution::Resolved(addresses), _) = name.resolution() else {
+        let Resolution::Resolved(addresses) = name.resolution() else {
             return false;
         };
         !addresses

@@ -247,7 +247,7 @@ impl<'c> Collector<'c> {
 
     fn subscribe(&mut self, target: &Target, source: Source) -> (Subscription, Resolution) {
         let subscription = self.context.sources.subscribe(source, self.upstream);
-        let (resolution, _) = subscription.entry.resolution();
+        let resolution = subscription.entry.resolution();
         self.has_pending_source |= resolution == Resolution::Pending && target.weight > 0;
         (subscription, resolution)
     }

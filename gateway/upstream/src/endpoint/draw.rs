@@ -134,7 +134,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn random_choices_are_close_to_the_weights(weights in proptest::collection::vec(0_u32..100, 1..8)) {
+        fn random_choices_are_close_to_the_weights(
+            weights in proptest::collection::vec(0_u32..100, 1..8),
+        ) {
             prop_assume!(weights.iter().any(|weight| *weight > 0));
             let total: u64 = weights.iter().copied().map(u64::from).sum();
             let counts = counts(&weights, 20_000, |draw, _| draw.at_random());

@@ -206,15 +206,19 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(12))]
 
         #[test]
-        fn shares_follow_the_weights_in_any_order(weights in proptest::collection::vec(0_u32..20, 1..12)) {
+        fn shares_follow_the_weights_in_any_order(
+            weights in proptest::collection::vec(0_u32..20, 1..12),
+        ) {
             prop_assume!(weights.iter().any(|weight| *weight > 0));
             let some = endpoints(&weights);
             let table_of_some = table(&some);
             let total: u32 = weights.iter().sum();
             for (at, weight) in weights.iter().enumerate() {
-                let count = table_of_some.entries.iter().filter(|index| usize::from(**index) == at).count();
+                let entries = table_of_some.entries.iter();
+                let count = entries.filter(|index| usize::from(**index) == at).count();
                 let want = SIZE as f64 * f64::from(*weight) / f64::from(total);
-                prop_assert!((count as f64 - want).abs() <= SIZE as f64 / 100.0, "{count} of {want}");
+                let deviation = (count as f64 - want).abs();
+                prop_assert!(deviation <= SIZE as f64 / 100.0, "{count} of {want}");
             }
             let reversed: Vec<_> = some.iter().rev().cloned().collect();
             prop_assert_eq!(labels(&table_of_some, &some), labels(&table(&reversed), &reversed));

@@ -174,9 +174,12 @@ mod tests {
             let checkers_before = checkers(&nodes, target, count);
             prop_assert_eq!(checkers_before.len(), nodes.len().min(count as usize));
             for removed in &nodes {
-                let remaining: Vec<u64> = nodes.iter().copied().filter(|one| one != removed).collect();
+                let mut remaining = nodes.clone();
+                remaining.retain(|node| node != removed);
                 let new_checkers = checkers(&remaining, target, count);
-                prop_assert!(checkers_before.iter().all(|one| one == removed || new_checkers.contains(one)));
+                for checker in &checkers_before {
+                    prop_assert!(checker == removed || new_checkers.contains(checker));
+                }
             }
         }
     }
@@ -186,9 +189,9 @@ mod tests {
         let nodes = [1, 2, 3, 4];
         let mut counts = [0; 4];
         for target in 0..4_000_u64 {
-            checkers(&nodes, target.wrapping_mul(0xD134_2543_DE82_EF95), 2)
-                .iter()
-                .for_each(|one| counts[usize::try_from(*one).unwrap() - 1] += 1);
+            for node in checkers(&nodes, target.wrapping_mul(0xD134_2543_DE82_EF95), 2) {
+                counts[usize::try_from(node).unwrap() - 1] += 1;
+            }
         }
         assert!(
             counts.iter().all(|count| (1_800..2_200).contains(count)),

@@ -14,7 +14,7 @@ use crate::{
         state::TargetState,
     },
     retry::FailureKind,
-    sources::{LookupFailure, NoInstance, Source, WatchedSource},
+    sources::{LookupFailure, NoInstance, ServiceError, Source, WatchedSource},
 };
 
 /// A target with this many failures in a row fails, even if it is not ejected.
@@ -110,11 +110,11 @@ impl CompiledUpstream {
     /// Returns the DNS names of targets that can't be resolved.
     pub fn failing_names(&self) -> Vec<FailingName> {
         let failing = self.names.iter().filter_map(|name| {
-            let (failure, has_addresses) = name.entry.failure()?;
+            let failure = name.entry.failure()?;
             Some(FailingName {
                 name: name.entry.name().to_owned(),
                 failure,
-                has_addresses,
+                has_addresses: name.entry.has_addresses(),
             })
         });
         failing.collect()
@@ -130,19 +130,21 @@ impl CompiledUpstream {
     }
 
     /// Returns why the registry provides no instance for the target with this label.
-    pub fn no_instance(&self, target: &str) -> Option<(NoInstance, String)> {
+    pub fn no_instance(&self, target: &str) -> Option<ServiceError> {
         self.service(target)?.no_instance()
     }
 
     /// Describes why a service or `registered` has no targets, or only held ones.
     pub(crate) fn why_empty(&self, target: &str) -> String {
-        match self.service(target).map(WatchedSource::no_instance) {
-            None => "no host has a current lease".to_owned(),
-            Some(None) => "the service has no instance".to_owned(),
-            Some(Some((NoInstance::Failure, why))) => {
-                format!("the service was empty, then the registry failed: {why}")
+        let Some(service) = self.service(target) else {
+            return "no host has a current lease".to_owned();
+        };
+        match service.no_instance() {
+            None => "the service has no instance".to_owned(),
+            Some(error) if error.cause == NoInstance::Failure => {
+                format!("the service was empty, then the registry failed: {error}")
             }
-            Some(Some((_, why))) => why,
+            Some(error) => error.reason,
         }
     }
 }

@@ -25,40 +25,55 @@ const TRAILERS: HeaderValue = HeaderValue::from_static("trailers");
 const GRPC_PATH: &str = "/grpc.health.v1.Health/Check";
 /// The maximum size of a body of a gRPC response that is read.
 const GRPC_BYTES_MAX: usize = 4_096;
+/// The size of the flag and the length before each gRPC message.
+const GRPC_PREFIX_BYTES: usize = 5;
+
+/// The protobuf tag of `HealthCheckRequest.service`: field 1, with a length.
+const SERVICE_TAG: u8 = 0x0A;
+/// The protobuf tag of `HealthCheckResponse.status`: field 1, a varint.
+const STATUS_TAG: u8 = 0x08;
+/// The bit of a varint's byte that announces another byte.
+const VARINT_CONTINUES: u8 = 0x80;
+
+// The values of `HealthCheckResponse.status`.
+const UNKNOWN: u8 = 0;
+const SERVING: u8 = 1;
+const NOT_SERVING: u8 = 2;
+const SERVICE_UNKNOWN: u8 = 3;
 
 /// Why a health check has failed.
 pub(super) type CheckFailure = Cow<'static, str>;
 
 /// Checks the target. Returns `None` if the result is inconclusive.
 pub(super) async fn run(to: Destination<'_>, active: &Active) -> Option<Result<(), CheckFailure>> {
-    let checking = async {
-        if let Some(check) = &active.http {
-            let mut request = http_request(check);
-            add_headers(request.headers_mut(), to, &check.host);
-            check_response(to, request, async |response| {
-                check_status(check, response.status().as_u16())
-            })
-            .await
-        } else if let Some(check) = &active.grpc {
-            let mut request = grpc_request(check);
-            add_headers(request.headers_mut(), to, "");
-            check_response(to, request, check_grpc_response).await
-        } else {
-            check_connection(to).await
-        }
-    };
-    let result = match tokio::time::timeout(active.time_limit(), checking).await {
-        Ok(Ok(())) => Some(Ok(())),
-        Ok(Err(failure)) => failure.map(Err),
+    let failure = match tokio::time::timeout(active.time_limit(), check(to, active)).await {
+        Ok(Ok(())) => return Some(Ok(())),
+        Ok(Err(failure)) => failure?,
         Err(_) => {
             let timeout = model::duration::format(active.time_limit());
-            Some(Err(format!("there was no response within {timeout}").into()))
+            format!("there was no response within {timeout}").into()
         }
     };
-    if matches!(result, Some(Err(_))) {
-        to.upstream.suspect_address(to.target);
+    to.upstream.suspect_address(to.target);
+    Some(Err(failure))
+}
+
+/// Runs the configured kind of check. The error is `None` if the target is not responsible for it.
+async fn check(to: Destination<'_>, active: &Active) -> Result<(), Option<CheckFailure>> {
+    if let Some(check) = &active.http {
+        let mut request = http_request(check);
+        add_headers(request.headers_mut(), to, &check.host);
+        check_response(to, request, async |response| {
+            check_status(check, response.status().as_u16())
+        })
+        .await
+    } else if let Some(check) = &active.grpc {
+        let mut request = grpc_request(check);
+        add_headers(request.headers_mut(), to, "");
+        check_response(to, request, check_grpc_response).await
+    } else {
+        check_connection(to).await
     }
-    result
 }
 
 /// True if a target responds to `GET /`, but not like a load balancer without backends. `host` is
@@ -67,24 +82,24 @@ pub(super) async fn responds(to: Destination<'_>, host: &str) -> bool {
     let mut request = http_request(&HttpCheck::default());
     add_headers(request.headers_mut(), to, host);
     // As for the requests of clients, the host of the upstream wins.
-    if let Some(of_upstream) = &to.upstream.headers {
-        of_upstream.add_to(request.headers_mut(), &to.target.authority);
+    if let Some(upstream_headers) = &to.upstream.headers {
+        upstream_headers.add_to(request.headers_mut(), &to.target.authority);
     }
 
     let caller = Caller::gateway(&to.client.own_connection);
     match attempt(to, &caller, Timeouts::default(), request, true).await {
         Ok(answer) => !matches!(answer.response.status().as_u16(), 502..=504),
         // A gRPC server may reset a request that is no call.
-        Err(failed) if failed.why == FailureKind::Reset => {
+        Err(failed) if failed.kind == FailureKind::Reset => {
             to.upstream.spec.protocol == Protocol::Http2
         }
-        Err(failed) => !failed.why.is_target_fault(),
+        Err(failed) => !failed.kind.is_target_fault(),
     }
 }
 
 /// Returns the reason of a failed attempt, or `None` if the target is not responsible for it.
-fn target_failure(why: FailureKind) -> Option<CheckFailure> {
-    why.is_target_fault().then(|| why.description().into())
+fn target_failure(kind: FailureKind) -> Option<CheckFailure> {
+    kind.is_target_fault().then(|| kind.description().into())
 }
 
 async fn check_response(
@@ -94,7 +109,7 @@ async fn check_response(
 ) -> Result<(), Option<CheckFailure>> {
     let caller = Caller::gateway(&to.client.own_connection);
     let attempted = attempt(to, &caller, Timeouts::default(), request, true).await;
-    let answer = attempted.map_err(|failed| target_failure(failed.why))?;
+    let answer = attempted.map_err(|failed| target_failure(failed.kind))?;
     let evaluated = evaluate(answer.response).await;
     // Each check uses a new connection, because it must also find out whether the target accepts
     // one.
@@ -104,12 +119,9 @@ async fn check_response(
 
 async fn check_connection(to: Destination<'_>) -> Result<(), Option<CheckFailure>> {
     let pool = to.pool();
-    let reservation =
-        to.upstream
-            .transport
-            .reservation(&HeaderMap::new(), &to.client.own_connection, None);
-    let connecting = connect(to, &pool, reservation, None, Offer::All);
-    connecting
+    let transport = &to.upstream.transport;
+    let reservation = transport.reservation(&HeaderMap::new(), &to.client.own_connection, None);
+    connect(to, &pool, reservation, None, Offer::All)
         .await
         .map(drop)
         .map_err(|reason| target_failure(FailureKind::from_reason(reason)))
@@ -120,8 +132,8 @@ fn add_headers(headers: &mut HeaderMap, to: Destination<'_>, host: &str) {
     let value = |text: &str| HeaderValue::from_str(text).unwrap_or(HeaderValue::from_static(""));
     headers.insert(header::HOST, value(&to.target.authority));
     headers.insert(header::USER_AGENT, USER_AGENT);
-    if let Some(of_upstream) = &to.upstream.headers {
-        of_upstream.add_to(headers, &to.target.authority);
+    if let Some(upstream_headers) = &to.upstream.headers {
+        upstream_headers.add_to(headers, &to.target.authority);
     }
     if !host.is_empty() {
         headers.insert(header::HOST, value(host));
@@ -138,7 +150,7 @@ fn http_request(check: &HttpCheck) -> Box<Request<RequestBody>> {
 }
 
 fn check_status(check: &HttpCheck, status: u16) -> Result<(), CheckFailure> {
-    let good = if check.statuses.is_empty() {
+    let is_expected = if check.statuses.is_empty() {
         (200..300).contains(&status)
     } else {
         check
@@ -146,7 +158,7 @@ fn check_status(check: &HttpCheck, status: u16) -> Result<(), CheckFailure> {
             .iter()
             .any(|pattern| pattern.statuses().contains(&status))
     };
-    if good {
+    if is_expected {
         Ok(())
     } else {
         Err(format!("the response has status {status}").into())
@@ -158,9 +170,12 @@ fn check_status(check: &HttpCheck, status: u16) -> Result<(), CheckFailure> {
 fn grpc_request(check: &GrpcCheck) -> Box<Request<RequestBody>> {
     let service = check.service.as_bytes();
     let mut message = BytesMut::new();
-    if let (false, Ok(length)) = (service.is_empty(), u8::try_from(service.len())) {
-        message.put_u8(0x0A);
-        if length >= 0x80 {
+    if !service.is_empty()
+        && let Ok(length) = u8::try_from(service.len())
+    {
+        message.put_u8(SERVICE_TAG);
+        if length >= VARINT_CONTINUES {
+            // The low seven bits with the continuation bit, and then the eighth bit.
             message.put_slice(&[length, 1]);
         } else {
             message.put_u8(length);
@@ -182,13 +197,15 @@ fn grpc_request(check: &GrpcCheck) -> Box<Request<RequestBody>> {
     request
 }
 
-async fn check_grpc_response(answer: Response<RawBody>) -> Result<(), CheckFailure> {
-    if answer.status() != http::StatusCode::OK {
-        return Err(format!("the response has status {}", answer.status().as_u16()).into());
+async fn check_grpc_response(response: Response<RawBody>) -> Result<(), CheckFailure> {
+    if response.status() != http::StatusCode::OK {
+        return Err(format!("the response has status {}", response.status().as_u16()).into());
     }
-    let (head, body) = answer.into_parts();
+
+    let (head, body) = response.into_parts();
     let body = Limited::new(body, GRPC_BYTES_MAX).collect().await;
     let body = body.map_err(|_| CheckFailure::from("the response is incomplete"))?;
+
     let trailers = body.trailers().cloned().unwrap_or_default();
     let status = trailers
         .get("grpc-status")
@@ -198,21 +215,21 @@ async fn check_grpc_response(answer: Response<RawBody>) -> Result<(), CheckFailu
         Some(status) => return Err(format!("the response has grpc-status {status}").into()),
         None => return Err("the response has no grpc-status".into()),
     }
+
     match serving_status(&body.to_bytes()) {
-        Some(1) => Ok(()),
-        Some(2) => Err("the service reports that it is not serving".into()),
-        Some(3) => Err("the target does not know the service".into()),
+        Some(SERVING) => Ok(()),
+        Some(NOT_SERVING) => Err("the service reports that it is not serving".into()),
+        Some(SERVICE_UNKNOWN) => Err("the target does not know the service".into()),
         _ => Err("the response does not report whether the service is serving".into()),
     }
 }
 
-/// Reads the status of a `HealthCheckResponse`: field 1, a number. 1 means SERVING. A missing field
-/// means 0.
+/// Reads the status of a `HealthCheckResponse`. Protobuf omits a field with the default value.
 fn serving_status(body: &Bytes) -> Option<u8> {
-    let message = body.get(5..)?;
+    let message = body.get(GRPC_PREFIX_BYTES..)?;
     match message {
-        [] => Some(0),
-        [0x08, status, ..] if *status < 0x80 => Some(*status),
+        [] => Some(UNKNOWN),
+        [STATUS_TAG, status, ..] if *status < VARINT_CONTINUES => Some(*status),
         _ => None,
     }
 }

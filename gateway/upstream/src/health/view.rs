@@ -19,7 +19,7 @@ use model::{
 use super::check_history::result_ttl;
 use crate::{
     compiled::CompiledUpstream,
-    endpoint::{Endpoint, health::is_ejected, source_name, state::TargetState},
+    endpoint::{Discovery, Endpoint, health::is_ejected, source_name, state::TargetState},
 };
 
 /// One address of a target, or a DNS name or a service without an answer.
@@ -30,6 +30,37 @@ struct Row<'u> {
     endpoint: Option<&'u Endpoint>,
 }
 
+/// Whether a row gets requests, or why it does not.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum RowState {
+    InUse,
+    Drained,
+    NotReady,
+    Terminating,
+    Unresolved,
+    Unhealthy,
+    Ejected,
+}
+
+impl RowState {
+    /// Returns the name in the admin API.
+    fn as_str(self) -> &'static str {
+        match self {
+            Self::InUse => "in_use",
+            Self::Drained => "drained",
+            Self::NotReady => "not_ready",
+            Self::Terminating => "terminating",
+            Self::Unresolved => "unresolved",
+            Self::Unhealthy => "unhealthy",
+            Self::Ejected => "ejected",
+        }
+    }
+
+    fn is_in_use(self) -> bool {
+        self == Self::InUse
+    }
+}
+
 /// Describes the targets of these upstreams. `only` limits the result to an address or a DNS name.
 pub fn targets_health<'u>(
     upstreams: impl Iterator<Item = &'u Arc<CompiledUpstream>>,
@@ -37,30 +68,34 @@ pub fn targets_health<'u>(
 ) -> TargetHealthReport {
     timer::refresh();
     let only = only.map(canonical_address);
+
+    let mut rows = Vec::new();
     let mut empty = Vec::new();
-    let rows = upstreams.flat_map(|upstream| list_rows(upstream, &mut empty));
-    let rows = rows.filter(|row| only.as_deref().is_none_or(|address| row.matches(address)));
+    for upstream in upstreams {
+        for row in list_rows(upstream, &mut empty) {
+            if only.as_deref().is_none_or(|address| row.matches(address)) {
+                // Each state is read once, because it may change during the sort.
+                rows.push((row.state(), row));
+            }
+        }
+    }
+    if only.is_some() {
+        empty.clear();
+    }
+    empty.truncate(LISTED_TARGETS_MAX);
 
-    // Each state is read once, because it may change during the sort.
-    let mut rows: Vec<_> = rows.map(|row| (row.state(), row)).collect();
-    let targets = rows.len();
-    let out = rows.iter().filter(|(state, _)| *state != "in_use").count();
-    rows.sort_by(|(state, row), (other_state, other)| {
-        (*state == "in_use", row.key()).cmp(&(*other_state == "in_use", other.key()))
+    // Rows with a problem come first, so that the limit does not hide them.
+    rows.sort_by(|(left_state, left), (right_state, right)| {
+        (left_state.is_in_use(), left.key()).cmp(&(right_state.is_in_use(), right.key()))
     });
-
+    let out = rows.iter().filter(|(state, _)| !state.is_in_use()).count();
     let items = rows
         .iter()
         .take(LISTED_TARGETS_MAX)
-        .map(|(state, row)| row.describe(state))
+        .map(|(state, row)| row.describe(*state))
         .collect();
-    empty.truncate(if only.is_some() {
-        0
-    } else {
-        LISTED_TARGETS_MAX
-    });
     TargetHealthReport {
-        targets,
+        targets: rows.len(),
         out,
         items,
         empty,
@@ -71,31 +106,27 @@ pub fn targets_health<'u>(
 /// Returns a row for each address, and for each DNS name or service without an answer. Adds the
 /// other sources without an address to `empty`.
 fn list_rows<'u>(upstream: &'u CompiledUpstream, empty: &mut Vec<EmptySource>) -> Vec<Row<'u>> {
-    let endpoints = || {
-        upstream
-            .endpoints
-            .all()
-            .iter()
-            .chain(upstream.drained.all())
-    };
-    let resolved: HashSet<&str> = endpoints().map(Endpoint::target).collect();
-    let mut rows: Vec<_> = endpoints()
-        .map(|one| Row {
+    let mut rows = Vec::new();
+    let mut resolved: HashSet<&str> = HashSet::new();
+    let balanced = upstream.endpoints.all();
+    for endpoint in balanced.iter().chain(upstream.drained.all()) {
+        resolved.insert(endpoint.target());
+        rows.push(Row {
             upstream,
-            target: one.target().into(),
-            endpoint: Some(one),
-        })
-        .collect();
-    for spec in upstream
-        .spec
-        .targets
-        .iter()
-        .filter(|one| !resolved.contains(&*one.label()))
-    {
+            target: endpoint.target().into(),
+            endpoint: Some(endpoint),
+        });
+    }
+
+    for spec in &upstream.spec.targets {
         let target = spec.label();
+        if resolved.contains(&*target) {
+            continue;
+        }
+
         let lacks_answer = upstream
             .service(&target)
-            .is_some_and(|one| !one.resolution().0.is_known());
+            .is_some_and(|service| !service.resolution().is_known());
         if spec.address.is_some() || lacks_answer {
             rows.push(Row {
                 upstream,
@@ -115,13 +146,19 @@ fn list_rows<'u>(upstream: &'u CompiledUpstream, empty: &mut Vec<EmptySource>) -
 }
 
 impl<'u> Row<'u> {
-    /// Returns the name of the upstream, and the label of the endpoint or else the DNS name.
+    /// Returns the key by which rows are sorted.
     fn key(&self) -> (&str, &str) {
-        (
-            self.upstream.name.as_str(),
-            self.endpoint
-                .map_or(&*self.target, |endpoint| &*endpoint.label),
-        )
+        (self.upstream.name.as_str(), self.label())
+    }
+
+    /// Returns the label of the endpoint, or else the target as in the config.
+    fn label(&self) -> &str {
+        self.endpoint
+            .map_or(&*self.target, |endpoint| &*endpoint.label)
+    }
+
+    fn discovery(&self) -> Option<&'u Discovery> {
+        self.endpoint?.discovery.as_deref()
     }
 
     fn address(&self) -> Option<SocketAddr> {
@@ -143,13 +180,11 @@ impl<'u> Row<'u> {
     }
 
     fn has_departed(&self) -> bool {
-        self.endpoint.is_some_and(|own| {
-            self.upstream
-                .drained
-                .departed
-                .iter()
-                .any(|one| one.label == own.label)
-        })
+        let Some(endpoint) = self.endpoint else {
+            return false;
+        };
+        let departed = &self.upstream.drained.departed;
+        departed.iter().any(|old| old.label == endpoint.label)
     }
 
     fn spec(&self) -> Option<&'u Target> {
@@ -167,97 +202,127 @@ impl<'u> Row<'u> {
         }
     }
 
-    fn state(&self) -> &'static str {
-        match self.endpoint {
-            _ if self.drain().is_some() || self.has_departed() => "drained",
-            Some(endpoint) if endpoint.readiness() == Readiness::NotReady => "not_ready",
-            Some(endpoint) if endpoint.readiness() == Readiness::Terminating => "terminating",
-            _ if self.weight() == 0 => "drained",
-            None => "unresolved",
-            Some(endpoint) if endpoint.state.unhealthy.load(Relaxed) => "unhealthy",
-            Some(endpoint) if is_ejected(&endpoint.state) => "ejected",
-            Some(_) => "in_use",
+    fn state(&self) -> RowState {
+        if self.drain().is_some() || self.has_departed() {
+            return RowState::Drained;
+        }
+        let Some(endpoint) = self.endpoint else {
+            return match self.weight() {
+                0 => RowState::Drained,
+                _ => RowState::Unresolved,
+            };
+        };
+
+        match endpoint.readiness() {
+            Readiness::NotReady => RowState::NotReady,
+            Readiness::Terminating => RowState::Terminating,
+            Readiness::Ready if endpoint.weight == 0 => RowState::Drained,
+            Readiness::Ready if endpoint.state.unhealthy.load(Relaxed) => RowState::Unhealthy,
+            Readiness::Ready if is_ejected(&endpoint.state) => RowState::Ejected,
+            Readiness::Ready => RowState::InUse,
         }
     }
 
     fn source(&self) -> &'static str {
-        match (
-            self.endpoint
-                .and_then(|endpoint| endpoint.discovery.as_ref()),
-            self.spec(),
-        ) {
-            (Some(discovery), _) => discovery.source,
-            (None, Some(target)) if target.address.is_none() => source_name(target),
-            _ if self.target.parse::<SocketAddr>().is_ok() => "config",
-            _ => "dns",
+        if let Some(discovery) = self.discovery() {
+            return discovery.source;
+        }
+        if let Some(target) = self.spec()
+            && target.address.is_none()
+        {
+            return source_name(target);
+        }
+        if self.target.parse::<SocketAddr>().is_ok() {
+            "config"
+        } else {
+            "dns"
         }
     }
 
-    fn describe(&self, state: &str) -> TargetHealth {
+    fn zone(&self) -> Option<String> {
+        match self.discovery() {
+            Some(discovery) => discovery.zone.clone(),
+            None => self.spec()?.zone.clone(),
+        }
+    }
+
+    /// Returns the endpoint if it gets health checks.
+    fn checked_endpoint(&self) -> Option<&'u Endpoint> {
+        let endpoint = self.endpoint?;
+        let spec = &self.upstream.spec;
+        let has_share = endpoint.weight > 0 || spec.sticky.is_some();
+        let is_balanced =
+            has_share && endpoint.readiness() == Readiness::Ready && self.drain().is_none();
+        (is_balanced && spec.health.active.is_some()).then_some(endpoint)
+    }
+
+    /// Explains the state. Returns `None` if there is nothing to add to its name.
+    fn explain(&self, state: RowState) -> Option<String> {
+        match state {
+            RowState::Drained if self.drain().is_none() => Some(self.explain_drained().to_owned()),
+            RowState::Drained | RowState::NotReady | RowState::Terminating => None,
+            RowState::Unresolved => Some(self.explain_unresolved()),
+            RowState::Unhealthy | RowState::Ejected => {
+                let problem = self.endpoint?.state.problem.load_full()?;
+                Some(problem.to_string())
+            }
+            RowState::InUse if self.endpoint.is_some_and(Endpoint::is_held) => {
+                let reason = self.upstream.why_empty(&self.target);
+                Some(format!("it is held: {reason}"))
+            }
+            RowState::InUse => {
+                let failure = last_failure(&self.endpoint?.state)?;
+                Some(format!("last failure: {failure}"))
+            }
+        }
+    }
+
+    /// Explains why a row without a drain counts as drained.
+    fn explain_drained(&self) -> &'static str {
+        if self.has_departed() {
+            "it has left the upstream"
+        } else if self.upstream.spec.sticky.is_some() {
+            "its weight is 0, but sticky sessions still use it"
+        } else {
+            "its weight is 0"
+        }
+    }
+
+    fn explain_unresolved(&self) -> String {
+        if self.source() == "dns" {
+            return "the DNS has returned no address".to_owned();
+        }
+        match self.upstream.no_instance(&self.target) {
+            Some(error) => format!("the registry has failed: {error}"),
+            None => "the registry has not answered".to_owned(),
+        }
+    }
+
+    fn describe(&self, state: RowState) -> TargetHealth {
         let health = self.endpoint.map(|endpoint| &*endpoint.state);
-        let drain = self.drain();
-        let why = match state {
-            "drained" if drain.is_none() && self.has_departed() => {
-                Some("it has left the upstream".to_owned())
+        let back_in_ms = match health {
+            Some(health) if state == RowState::Ejected => {
+                let until_ms = health.ejected_until_ms.load(Relaxed);
+                Some(until_ms.saturating_sub(timer::now().as_millis()))
             }
-            "drained" if drain.is_none() && self.upstream.spec.sticky.is_some() => {
-                Some("its weight is 0, but sticky sessions still use it".to_owned())
-            }
-            "drained" if drain.is_none() => Some("its weight is 0".to_owned()),
-            "unresolved" if self.source() == "dns" => {
-                Some("the DNS has returned no address".to_owned())
-            }
-            "unresolved" => Some(match self.upstream.no_instance(&self.target) {
-                Some((_, why)) => format!("the registry has failed: {why}"),
-                None => "the registry has not answered".to_owned(),
-            }),
-            "in_use" if self.endpoint.is_some_and(Endpoint::is_held) => Some(format!(
-                "it is held: {}",
-                self.upstream.why_empty(&self.target)
-            )),
-            "unhealthy" | "ejected" => health
-                .and_then(|one| one.problem.load_full())
-                .map(|why| why.to_string()),
-            "in_use" => health
-                .and_then(last_failure)
-                .map(|why| format!("last failure: {why}")),
             _ => None,
         };
-        let ejected = health.filter(|_| state == "ejected");
-        let is_ready = self
-            .endpoint
-            .is_some_and(|endpoint| endpoint.readiness() == Readiness::Ready);
-        let is_balanced = is_ready
-            && drain.is_none()
-            && (self.weight() > 0 || self.upstream.spec.sticky.is_some());
-        let checked = self
-            .endpoint
-            .filter(|_| is_balanced && self.upstream.spec.health.active.is_some());
-        let zone = match self
-            .endpoint
-            .and_then(|endpoint| endpoint.discovery.as_ref())
-        {
-            Some(discovery) => discovery.zone.clone(),
-            None => self.spec().and_then(|target| target.zone.clone()),
-        };
+        let checked = self.checked_endpoint();
+
         TargetHealth {
             upstream: self.upstream.name.clone(),
-            target: self.key().1.to_owned(),
+            target: self.label().to_owned(),
             address: self.address().map(|address| address.to_string()),
-            zone,
+            zone: self.zone(),
             source: self.source().to_owned(),
             weight: self.weight(),
-            state: state.to_owned(),
+            state: state.as_str().to_owned(),
             summary: String::new(),
-            why,
-            drain: drain.cloned(),
-            open_requests: health.map_or(0, |one| one.open_requests.count()),
-            back_in_ms: ejected.map(|one| {
-                one.ejected_until_ms
-                    .load(Relaxed)
-                    .saturating_sub(timer::now().as_millis())
-            }),
-            failures: health.map_or(0, |one| one.failures.load(Relaxed)),
+            why: self.explain(state),
+            drain: self.drain().cloned(),
+            open_requests: health.map_or(0, |health| health.open_requests.count()),
+            back_in_ms,
+            failures: health.map_or(0, |health| health.failures.load(Relaxed)),
             checked: checked.is_some(),
             found: checked
                 .map(|endpoint| check_results(self.upstream, endpoint))
@@ -276,10 +341,10 @@ fn last_failure(target: &TargetState) -> Option<Arc<String>> {
     let has_failed = target.failures.load(Relaxed) > 0
         || (target.ejections.load(Relaxed) > 0
             && failed_ms > outcomes.request_succeeded_ms.load(Relaxed));
-    target
-        .problem
-        .load_full()
-        .filter(|_| has_failed && failed_ms >= outcomes.check_passed_ms.load(Relaxed))
+    if !has_failed || failed_ms < outcomes.check_passed_ms.load(Relaxed) {
+        return None;
+    }
+    target.problem.load_full()
 }
 
 /// Returns the results of health checks that are still valid. The node 0 stands for this node.
@@ -287,17 +352,20 @@ fn check_results(upstream: &CompiledUpstream, endpoint: &Endpoint) -> Vec<Target
     let Some(active) = &upstream.spec.health.active else {
         return Vec::new();
     };
+    let Some(results) = endpoint.state.check_results.load_full() else {
+        return Vec::new();
+    };
+
     let result_ttl_ms = timer::millis(result_ttl(active));
     let now = timer::now();
-    let results = endpoint.state.check_results.load();
-    let results = results.iter().flat_map(|results| results.iter());
-    let found = results.map(|result| TargetCheckResult {
-        node_id: NodeId(result.by),
-        healthy: result.is_healthy,
-        age_ms: timer::millis(now.since(result.at)),
-    });
-    found
-        .filter(|found| found.age_ms <= result_ttl_ms)
+    results
+        .iter()
+        .map(|result| TargetCheckResult {
+            node_id: NodeId(result.by),
+            healthy: result.is_healthy,
+            age_ms: timer::millis(now.since(result.at)),
+        })
+        .filter(|result| result.age_ms <= result_ttl_ms)
         .collect()
 }
 

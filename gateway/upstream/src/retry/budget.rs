@@ -157,13 +157,19 @@ mod tests {
             let config = BudgetConfig { percent, min_per_s };
             let mut requests = 0;
             let mut now = 1;
-            let mut is_taken = 0;
+            let mut retries = 0_u64;
             for (more, passed, tries) in steps {
-                (requests, now) = (requests + more, now + passed);
-                is_taken += (0..tries).filter(|_| budget.take(&config, requests, now)).count() as u64;
+                requests += more;
+                now += passed;
+                for _ in 0..tries {
+                    if budget.take(&config, requests, now) {
+                        retries += 1;
+                    }
+                }
             }
-            let most = requests * u64::from(percent) * 10 + u64::from(min_per_s) * (TOKEN_TTL_MS + now);
-            prop_assert!(is_taken * RETRY_PRICE <= most, "{is_taken} of {most}");
+            let by_time = u64::from(min_per_s) * (TOKEN_TTL_MS + now);
+            let most = requests * u64::from(percent) * 10 + by_time;
+            prop_assert!(retries * RETRY_PRICE <= most, "{retries} of {most}");
         }
     }
 }

@@ -12,18 +12,24 @@ impl Sources {
     pub fn resolutions(&self) -> SourceAnswers {
         self.entries()
             .iter()
-            .map(|entry| (entry.source.clone(), entry.resolution().0))
+            .map(|entry| (entry.source.clone(), entry.resolution()))
             .collect()
     }
 
     /// Returns the answers that have changed since the last call.
     pub fn take_unstored(&self) -> SourceAnswers {
-        let changed = self
-            .entries()
-            .into_iter()
-            .filter(|entry| entry.is_unstored.swap(false, AcqRel));
-        let answers = changed.map(|entry| (entry.source.clone(), entry.resolution().0));
-        answers.filter(|(_, answer)| answer.is_known()).collect()
+        let mut answers = Vec::new();
+        for entry in self.entries() {
+            let has_changed = entry.is_unstored.swap(false, AcqRel);
+            if !has_changed {
+                continue;
+            }
+            let answer = entry.resolution();
+            if answer.is_known() {
+                answers.push((entry.source.clone(), answer));
+            }
+        }
+        answers
     }
 
     /// Gives these answers to the sources that are in use and have none. The next successful query
@@ -35,7 +41,7 @@ impl Sources {
                 (Source::Service(_), Resolution::Listed(_)) => true,
                 _ => false,
             };
-            if let Some(entry) = self.find(source).filter(|_| is_valid) {
+            if is_valid && let Some(entry) = self.find(source) {
                 self.update(&entry, |old| (!old.is_known()).then(|| answer.clone()));
             }
         }
@@ -70,7 +76,7 @@ mod tests {
             (host("a"), addresses(1)),
         ]);
         sources.store(&watched, Resolution::Failed);
-        assert_eq!(watched.resolution().0, addresses(1));
+        assert_eq!(watched.resolution(), addresses(1));
         sources.store(&watched, addresses(2));
         sources.adopt(&vec![
             (host("a"), addresses(3)),

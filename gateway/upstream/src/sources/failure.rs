@@ -40,14 +40,18 @@ impl WatchedSource {
         result
     }
 
-    /// Returns why the last lookup has failed, and whether earlier addresses are still in use.
-    pub(crate) fn failure(&self) -> Option<(LookupFailure, bool)> {
-        let has_addresses = matches!(self.resolution().0, Resolution::Resolved(_));
+    /// True if the name has addresses, perhaps from an earlier lookup.
+    pub(crate) fn has_addresses(&self) -> bool {
+        matches!(self.resolution(), Resolution::Resolved(_))
+    }
+
+    /// Returns why the last lookup has failed, or a failure if the current lookup takes too long.
+    pub(crate) fn failure(&self) -> Option<LookupFailure> {
         let status = self.status.lock();
-        let is_late = status
-            .running_since
-            .is_some_and(|since| since.elapsed() > ANSWER_MAX);
-        let late = is_late.then(|| LookupFailure::Server("no answer".to_owned()));
-        Some((status.failure.clone().or(late)?, has_addresses))
+        if let Some(failure) = &status.failure {
+            return Some(failure.clone());
+        }
+        let is_late = status.running_since?.elapsed() > ANSWER_MAX;
+        is_late.then(|| LookupFailure::Server("no answer".to_owned()))
     }
 }

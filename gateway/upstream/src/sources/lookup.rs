@@ -39,15 +39,20 @@ pub struct DnsMetrics {
 }
 
 impl DnsMetrics {
-    /// Registers the metrics. Fails if the registry already has them.
+    /// Registers the metrics.
+    ///
+    /// # Errors
+    /// The registry already has them.
     pub fn new(registry: &Registry) -> Result<Self, prometheus::Error> {
-        let failures = "DNS queries for names of targets that failed.";
         let metrics = Self {
             lookups: IntCounter::new(
                 "phalanx_dns_lookups_total",
                 "DNS queries for names of targets.",
             )?,
-            failures: IntCounter::new("phalanx_dns_failures_total", failures)?,
+            failures: IntCounter::new(
+                "phalanx_dns_failures_total",
+                "DNS queries for names of targets that failed.",
+            )?,
             failing: IntGauge::new(
                 "phalanx_dns_failing",
                 "Names of targets whose last DNS query failed.",
@@ -62,6 +67,9 @@ impl DnsMetrics {
 
 /// Starts the thread. It uses these DNS servers, or the system's servers if the list is empty. It
 /// ends when the sender of `ended` is dropped.
+///
+/// # Errors
+/// The operating system can't create the thread or its runtime.
 pub fn start(
     sources: Arc<Sources>,
     receiver: mpsc::UnboundedReceiver<Weak<WatchedSource>>,
@@ -101,7 +109,7 @@ async fn run(
     metrics: DnsMetrics,
 ) {
     let resolver = Resolver::preferring_ipv4(servers);
-    let resolving = Rc::new(LookupContext {
+    let context = Rc::new(LookupContext {
         sources,
         resolver,
         query_slots: Semaphore::new(QUERIES_MAX),
@@ -111,7 +119,7 @@ async fn run(
     loop {
         tokio::select! {
             new = receiver.recv() => match new {
-                Some(new) => watched.push(keep_resolved(resolving.clone(), new)),
+                Some(new) => watched.push(keep_resolved(context.clone(), new)),
                 None => return,
             },
             Some(()) = watched.next() => {}
@@ -120,7 +128,7 @@ async fn run(
 }
 
 /// Resolves the name regularly until no upstream uses it.
-async fn keep_resolved(resolving: Rc<LookupContext>, watched: Weak<WatchedSource>) {
+async fn keep_resolved(context: Rc<LookupContext>, watched: Weak<WatchedSource>) {
     let mut failures: u32 = 0;
     let mut urgent_queries: u32 = 0;
     while let Some(name) = watched.upgrade() {
@@ -131,73 +139,59 @@ async fn keep_resolved(resolving: Rc<LookupContext>, watched: Weak<WatchedSource
             urgent_queries = QUERIES_AFTER_FAILURE;
         }
 
-        let resolved = panics::catch_future(resolve(&resolving, &name, &mut failures)).await;
+        let resolved = panics::catch_future(resolve(&context, &name, &mut failures)).await;
         urgent_queries = if name.version() == version {
             urgent_queries.saturating_sub(1)
         } else {
             0
         };
 
-        let delay = resolved.unwrap_or(BACKOFF.max);
+        let delay = if urgent_queries > 0 {
+            Duration::ZERO
+        } else {
+            resolved.unwrap_or(BACKOFF.max)
+        };
         // Holding the name during the backoff would keep it in use.
         drop(name);
-        schedule
-            .wait(
-                began,
-                if urgent_queries > 0 {
-                    Duration::ZERO
-                } else {
-                    delay
-                },
-            )
-            .await;
+        schedule.wait(began, delay).await;
     }
 
-    resolving.sources.remove_unused();
+    context.sources.remove_unused();
     if failures > 0 {
-        resolving.metrics.failing.dec();
+        context.metrics.failing.dec();
     }
 }
 
-/// Resolves the name once. Returns the maximum time until the next query.
-async fn resolve(
-    resolving: &LookupContext,
-    watched: &WatchedSource,
-    failures: &mut u32,
-) -> Duration {
-    let Ok(_slot) = resolving.query_slots.acquire().await else {
+/// Resolves the name once, and updates the number of consecutive `failures`. Returns the maximum
+/// time until the next query.
+async fn resolve(context: &LookupContext, watched: &WatchedSource, failures: &mut u32) -> Duration {
+    let Ok(_slot) = context.query_slots.acquire().await else {
         return BACKOFF.max;
     };
-    let (before, _) = watched.resolution();
-    let Source::Dns(question) = &watched.source else {
+    let before = watched.resolution();
+    let Source::Dns(dns_query) = &watched.source else {
         return BACKOFF.max;
     };
 
-    let name = question.name();
-    resolving.metrics.lookups.inc();
-    match watched
-        .observe(Box::pin(query::resolve(
-            &resolving.resolver,
-            question,
-            &before,
-        )))
-        .await
-    {
-        Ok(found) => {
+    let name = dns_query.name();
+    context.metrics.lookups.inc();
+    let lookup = Box::pin(query::resolve(&context.resolver, dns_query, &before));
+    match watched.observe(lookup).await {
+        Ok(answer) => {
             if *failures > 0 {
-                resolving.metrics.failing.dec();
+                context.metrics.failing.dec();
                 tracing::info!(%name, "a target's name can be resolved again");
             }
             *failures = 0;
-            resolving
+            context
                 .sources
-                .store(watched, Resolution::Resolved(found.addresses));
-            found.ttl
+                .store(watched, Resolution::Resolved(answer.addresses));
+            answer.ttl
         }
         Err(error) => {
-            resolving.metrics.failures.inc();
+            context.metrics.failures.inc();
             if *failures == 0 {
-                resolving.metrics.failing.inc();
+                context.metrics.failing.inc();
                 let keeps_addresses = matches!(before, Resolution::Resolved(_));
                 tracing::warn!(
                     %name,
@@ -207,7 +201,7 @@ async fn resolve(
                 );
             }
 
-            resolving.sources.store(watched, Resolution::Failed);
+            context.sources.store(watched, Resolution::Failed);
             let delay = BACKOFF.delay(*failures);
             *failures = failures.saturating_add(1);
             delay

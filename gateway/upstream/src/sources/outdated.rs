@@ -18,8 +18,12 @@ pub(crate) struct Subscription {
 impl Drop for Subscription {
     fn drop(&mut self) {
         let mut users = self.entry.users.lock();
-        if let Some(count) = users.remove(&self.upstream).filter(|count| *count > 1) {
-            users.insert(self.upstream.clone(), count - 1);
+        let Some(count) = users.get_mut(&self.upstream) else {
+            return;
+        };
+        *count -= 1;
+        if *count == 0 {
+            users.remove(&self.upstream);
         }
     }
 }
@@ -37,9 +41,8 @@ impl Sources {
 
     /// Marks these upstreams as outdated, and notifies the receivers of [`Self::changes`].
     pub(crate) fn mark_outdated(&self, upstreams: impl IntoIterator<Item = Name>) {
-        self.outdated
-            .lock()
-            .extend(upstreams.into_iter().map(|upstream| (0, upstream)));
+        let due_now = upstreams.into_iter().map(|upstream| (0, upstream));
+        self.outdated.lock().extend(due_now);
         self.changed.send_replace(());
     }
 
@@ -50,10 +53,9 @@ impl Sources {
 
     /// Returns the time until the next upstream is outdated, or `None` if none is marked.
     pub fn next_outdated_in(&self) -> Option<Duration> {
-        let at_ms = self.outdated.lock().first()?.0;
-        Some(Duration::from_millis(
-            at_ms.saturating_sub(Timestamp::now().as_millis()),
-        ))
+        let (at_ms, _) = *self.outdated.lock().first()?;
+        let remaining_ms = at_ms.saturating_sub(Timestamp::now().as_millis());
+        Some(Duration::from_millis(remaining_ms))
     }
 
     /// Returns the upstreams that have become outdated since the last call.

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use resolver::{
     HostAddresses, LookupFailure, Resolver,
-    proto::rr::{RData, RecordType, rdata::SRV},
+    proto::rr::{RData, RecordType},
 };
 
 use super::{DnsQuery, Resolution, ResolvedAddress, SrvRecord};
@@ -30,15 +30,7 @@ pub(super) async fn resolve(
     before: &Resolution,
 ) -> Result<Answer, LookupFailure> {
     let (addresses, ttl) = match query {
-        DnsQuery::Host(name) => {
-            let HostAddresses { ips, ttl } = resolver.lookup_ips(name).await?;
-            (
-                ips.into_iter()
-                    .map(|ip| ResolvedAddress { ip, record: None })
-                    .collect::<BTreeSet<_>>(),
-                ttl,
-            )
-        }
+        DnsQuery::Host(name) => resolve_host(resolver, name).await?,
         DnsQuery::Service(name) => resolve_service(resolver, name, before).await?,
     };
     if addresses.is_empty() {
@@ -50,41 +42,43 @@ pub(super) async fn resolve(
     })
 }
 
+/// Returns the addresses of a host, and their TTL.
+async fn resolve_host(
+    resolver: &Resolver,
+    name: &str,
+) -> Result<(BTreeSet<ResolvedAddress>, Duration), LookupFailure> {
+    let HostAddresses { ips, ttl } = resolver.lookup_ips(name).await?;
+    let addresses = ips
+        .into_iter()
+        .map(|ip| ResolvedAddress { ip, record: None })
+        .collect();
+    Ok((addresses, ttl))
+}
+
+/// Returns the addresses of all hosts of a service, and the shortest TTL of all records.
 async fn resolve_service(
     resolver: &Resolver,
     name: &str,
     before: &Resolution,
 ) -> Result<(BTreeSet<ResolvedAddress>, Duration), LookupFailure> {
     let answers = resolver.lookup_records(name, RecordType::SRV).await?;
-    let mut ttl = Duration::from_secs(
-        answers
-            .iter()
-            .map(|answer| answer.ttl)
-            .min()
-            .unwrap_or(0)
-            .into(),
-    );
-    let mut addresses = BTreeSet::new();
-    let mut failure = None;
+    let shortest_ttl = answers.iter().map(|answer| answer.ttl).min();
+    let mut ttl = Duration::from_secs(shortest_ttl.unwrap_or(0).into());
     let services = answers.iter().filter_map(|answer| match &answer.data {
         // The root domain as the target means that the service is not available here (RFC 2782).
         RData::SRV(service) if !service.target.is_root() => Some(service),
         _ => None,
     });
-    for SRV {
-        priority,
-        weight,
-        port,
-        target,
-        ..
-    } in services.take(HOSTS_MAX)
-    {
-        let host = target.to_ascii();
+
+    let mut addresses = BTreeSet::new();
+    let mut failure = None;
+    for service in services.take(HOSTS_MAX) {
+        let host = service.target.to_ascii();
         let record = SrvRecord {
             host: host.as_str().into(),
-            port: *port,
-            priority: *priority,
-            weight: *weight,
+            port: service.port,
+            priority: service.priority,
+            weight: service.weight,
         };
         match resolver.lookup_ips(&host).await {
             Ok(HostAddresses { ips, ttl: host_ttl }) => {
@@ -101,10 +95,10 @@ async fn resolve_service(
                     %error,
                     "can't resolve a host of a service"
                 );
-                if let Resolution::Resolved(known) = before {
+                if let Resolution::Resolved(previous) = before {
                     let is_same =
                         |address: &&ResolvedAddress| address.record.as_ref() == Some(&record);
-                    addresses.extend(known.iter().filter(is_same).cloned());
+                    addresses.extend(previous.iter().filter(is_same).cloned());
                 }
                 failure = Some(error);
             }

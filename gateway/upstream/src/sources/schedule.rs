@@ -36,7 +36,12 @@ pub(crate) struct Schedule {
 impl Schedule {
     /// Requests a query as soon as possible. Only the first call after a query wakes the thread.
     pub(crate) fn report_failure(&self) {
-        if !self.has_failure.load(Relaxed) && !self.has_failure.swap(true, Relaxed) {
+        // Read before writing, to avoid invalidating the cache line on other cores.
+        if self.has_failure.load(Relaxed) {
+            return;
+        }
+        let was_reported = self.has_failure.swap(true, Relaxed);
+        if !was_reported {
             self.wake.notify_one();
         }
     }
@@ -48,12 +53,11 @@ impl Schedule {
 
     /// Limits the time between two queries to `interval`.
     pub(crate) fn limit_interval(&self, interval: Duration) -> IntervalLimit {
-        if self
-            .interval_max()
-            .is_some_and(|current| interval < current)
-        {
+        let current = self.interval_max();
+        if current.is_some_and(|current| interval < current) {
             self.wake.notify_one();
         }
+
         let mut limits = self.limits.lock();
         let limit = limits
             .get(&interval)
@@ -63,6 +67,7 @@ impl Schedule {
         limit
     }
 
+    /// Returns the shortest limit that is still in use, and removes the unused limits.
     fn interval_max(&self) -> Option<Duration> {
         let mut limits = self.limits.lock();
         limits.retain(|_, limit| limit.strong_count() > 0);

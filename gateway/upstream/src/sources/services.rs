@@ -44,6 +44,12 @@ impl ServiceError {
     pub fn new(cause: NoInstance, reason: String) -> Self {
         Self { cause, reason }
     }
+
+    /// Returns a copy whose reason is short and has no control characters.
+    fn sanitized(&self) -> Self {
+        let reason = shorten(&self.reason, REASON_CHARS_MAX).replace(char::is_control, " ");
+        Self::new(self.cause, reason)
+    }
 }
 
 /// Why a registry provides no instance.
@@ -94,11 +100,12 @@ impl Listing {
     /// towards the hold, because the instances may have left at its start. An outage of the
     /// registry does not count, because the node has used the instances meanwhile.
     fn vanish(&self) -> Self {
-        let ready = self
+        let instances: Arc<[Instance]> = self
             .instances
             .iter()
-            .filter(|instance| instance.readiness == Readiness::Ready);
-        let instances: Arc<[Instance]> = ready.cloned().collect();
+            .filter(|instance| instance.readiness == Readiness::Ready)
+            .cloned()
+            .collect();
         let start_ms = (!instances.is_empty()).then(|| {
             Timestamp::now()
                 .as_millis()
@@ -114,7 +121,7 @@ impl Listing {
 
 impl WatchedSource {
     /// Returns why the last answer for this service had no instance.
-    pub(crate) fn no_instance(&self) -> Option<(NoInstance, String)> {
+    pub(crate) fn no_instance(&self) -> Option<ServiceError> {
         self.no_instance.lock().clone()
     }
 }
@@ -131,8 +138,7 @@ pub struct UsedService {
 impl Sources {
     /// Returns the services that upstreams use.
     pub fn services(&self) -> Vec<UsedService> {
-        let services = self
-            .entries()
+        self.entries()
             .into_iter()
             .filter_map(|entry| match &entry.source {
                 Source::Service(service) => Some(UsedService {
@@ -140,8 +146,8 @@ impl Sources {
                     is_answered: entry.is_published.load(Relaxed),
                 }),
                 Source::Dns(_) => None,
-            });
-        services.collect()
+            })
+            .collect()
     }
 
     /// Notified when an upstream begins to use a service. Services that are no longer used vanish
@@ -154,14 +160,14 @@ impl Sources {
     pub fn host_addresses(&self, service: &ServiceQuery) -> HashMap<String, IpAddr> {
         let answer = self
             .find(&Source::Service(service.clone()))
-            .map(|entry| entry.resolution().0);
+            .map(|entry| entry.resolution());
         let Some(Resolution::Listed(listing)) = answer else {
             return HashMap::new();
         };
         listing
             .instances
             .iter()
-            .filter_map(|one| Some((one.host.clone()?, one.address.ip())))
+            .filter_map(|instance| Some((instance.host.clone()?, instance.address.ip())))
             .collect()
     }
 
@@ -170,13 +176,12 @@ impl Sources {
         let Some(entry) = self.find(&Source::Service(service.clone())) else {
             return;
         };
-        let clean = |why: &str| shorten(why, REASON_CHARS_MAX).replace(char::is_control, " ");
-        *entry.no_instance.lock() = answer
-            .as_ref()
-            .err()
-            .map(|error| (error.cause, clean(&error.reason)));
-        if matches!(&answer, Err(error) if error.cause == NoInstance::Failure) {
-            return self.store(&entry, Resolution::Failed);
+
+        let error = answer.as_ref().err();
+        *entry.no_instance.lock() = error.map(ServiceError::sanitized);
+        if error.is_some_and(|error| error.cause == NoInstance::Failure) {
+            self.store(&entry, Resolution::Failed);
+            return;
         }
 
         let new = Listing::new(answer.unwrap_or_default());
