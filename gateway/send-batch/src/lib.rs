@@ -35,17 +35,17 @@ pub struct Batch<S> {
     ring: Option<IoUring>,
     /// The data of all sends.
     bytes: Vec<u8>,
-    sends: Vec<Send<S>>,
+    sends: Vec<PendingSend<S>>,
 }
 
-struct Send<S> {
+struct PendingSend<S> {
     socket: S,
     /// The part of [`Batch::bytes`] that was not sent.
     unsent: Range<usize>,
     error: Option<io::Error>,
 }
 
-impl<S: AsRawFd> Send<S> {
+impl<S: AsRawFd> PendingSend<S> {
     /// Sends the unsent bytes with a system call of their own.
     fn run_alone(&mut self, bytes: &[u8]) {
         let data = &bytes[self.unsent.clone()];
@@ -59,9 +59,11 @@ impl<S: AsRawFd> Send<S> {
                 FLAGS,
             )
         };
-        self.record(usize::try_from(sent).map_err(|_| io::Error::last_os_error()));
+        let result = usize::try_from(sent).map_err(|_| io::Error::last_os_error());
+        self.record(result);
     }
 
+    /// Records the result of the send. A full socket is no error: its bytes stay unsent.
     fn record(&mut self, result: io::Result<usize>) {
         match result {
             Ok(sent) => self.unsent.start += sent,
@@ -113,7 +115,7 @@ impl<S: AsRawFd> Batch<S> {
         for slice in data.iter() {
             self.bytes.extend_from_slice(slice);
         }
-        self.sends.push(Send {
+        self.sends.push(PendingSend {
             socket,
             unsent: start..self.bytes.len(),
             error: None,
@@ -129,21 +131,25 @@ impl<S: AsRawFd> Batch<S> {
     pub fn submit(&mut self, mut report: impl FnMut(S, io::Result<&[u8]>)) -> io::Result<()> {
         // If `run` unwinds, the kernel may still read the bytes, so they must not be freed.
         let bytes = mem::ManuallyDrop::new(mem::take(&mut self.bytes));
-        let ring = self
-            .ring
-            .take()
-            .map(|ring| run(ring, &bytes, &mut self.sends))
-            .transpose();
+        let ring = match self.ring.take() {
+            Some(ring) => run(ring, &bytes, &mut self.sends).map(Some),
+            None => Ok(None),
+        };
+
         let has_ring = matches!(ring, Ok(Some(_)));
         for mut send in self.sends.drain(..) {
             // A ring may have completed some sends before it failed.
             if !has_ring && !send.unsent.is_empty() && send.error.is_none() {
                 send.run_alone(&bytes);
             }
-            report(send.socket, send.error.map_or(Ok(&bytes[send.unsent]), Err));
+            let unsent = match send.error {
+                Some(error) => Err(error),
+                None => Ok(&bytes[send.unsent]),
+            };
+            report(send.socket, unsent);
         }
 
-        // The same holds after an error.
+        // After an error of the ring, the kernel may also still read the bytes, so they are leaked.
         self.ring = ring?;
         self.bytes = mem::ManuallyDrop::into_inner(bytes);
         self.bytes.clear();
@@ -153,7 +159,11 @@ impl<S: AsRawFd> Batch<S> {
 
 /// Submits the sends, stores their results, and gives the ring back. After an error or a panic, the
 /// caller must leak `bytes`.
-fn run<S: AsRawFd>(mut ring: IoUring, bytes: &[u8], sends: &mut [Send<S>]) -> io::Result<IoUring> {
+fn run<S: AsRawFd>(
+    mut ring: IoUring,
+    bytes: &[u8],
+    sends: &mut [PendingSend<S>],
+) -> io::Result<IoUring> {
     for (index, send) in (0..).zip(&*sends) {
         let data = &bytes[send.unsent.clone()];
         let length = u32::try_from(data.len()).map_err(io::Error::other)?;
@@ -173,14 +183,16 @@ fn run<S: AsRawFd>(mut ring: IoUring, bytes: &[u8], sends: &mut [Send<S>]) -> io
         let entered = ring.submit_and_wait(pending);
         for completion in ring.completion() {
             pending -= 1;
-            let send =
-                &mut sends[usize::try_from(completion.user_data()).map_err(io::Error::other)?];
-            let result = completion.result();
-            send.record(usize::try_from(result).map_err(|_| io::Error::from_raw_os_error(-result)));
+            let index = usize::try_from(completion.user_data()).map_err(io::Error::other)?;
+            // The kernel returns the number of bytes, or a negated error number.
+            let code = completion.result();
+            let result = usize::try_from(code).map_err(|_| io::Error::from_raw_os_error(-code));
+            sends[index].record(result);
         }
-        match entered {
-            Err(error) if error.kind() != io::ErrorKind::Interrupted => return Err(error),
-            _ => {}
+        if let Err(error) = entered
+            && error.kind() != io::ErrorKind::Interrupted
+        {
+            return Err(error);
         }
     }
     Ok(ring)

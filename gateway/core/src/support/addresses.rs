@@ -44,28 +44,29 @@ impl ConnectionsByAddress {
     /// limit.
     pub fn acquire(self: &Arc<Self>, address: IpAddr) -> Option<ConnectionSlot> {
         let address = network(address);
-        let mut shard = self.shard(address);
+        let mut shard = self.lock_shard(address);
         let count = shard.entry(address).or_insert(0);
         if *count >= self.max {
             return None;
         }
         *count += 1;
         drop(shard);
+
         Some(ConnectionSlot {
             addresses: self.clone(),
             address,
         })
     }
 
-    fn shard(&self, address: IpAddr) -> MutexGuard<'_, HashMap<IpAddr, usize>> {
-        let at = usize::try_from(self.hasher.hash_one(address) % SHARDS as u64).unwrap_or(0);
-        self.shards[at].lock()
+    fn lock_shard(&self, address: IpAddr) -> MutexGuard<'_, HashMap<IpAddr, usize>> {
+        let index = usize::try_from(self.hasher.hash_one(address) % SHARDS as u64).unwrap_or(0);
+        self.shards[index].lock()
     }
 }
 
 impl Drop for ConnectionSlot {
     fn drop(&mut self) {
-        let mut shard = self.addresses.shard(self.address);
+        let mut shard = self.addresses.lock_shard(self.address);
         if let Entry::Occupied(mut entry) = shard.entry(self.address) {
             *entry.get_mut() -= 1;
             if *entry.get() == 0 {

@@ -45,9 +45,14 @@ impl Budget {
     }
 
     /// Reserves memory until the computation ends.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this exceeds the limit of the computation, or the shared budget.
     pub fn reserve(&self, bytes: usize) -> Result<(), Shortage> {
         self.check_limit(bytes)?;
-        if self.reserved.borrow_mut().grow(bytes) {
+        let has_grown = self.reserved.borrow_mut().grow(bytes);
+        if has_grown {
             Ok(())
         } else {
             Err(self.fail(Shortage::Memory))
@@ -56,6 +61,10 @@ impl Budget {
 
     /// Reserves memory for one stage of the computation, until the result is dropped. The stage
     /// itself must reserve nothing.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`reserve`](Self::reserve).
     pub fn reserve_for_stage(&self, bytes: usize) -> Result<Permit, Shortage> {
         self.check_limit(bytes)?;
         self.memory

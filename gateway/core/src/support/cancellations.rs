@@ -27,7 +27,9 @@ const BUSY_FACTOR: u64 = 5;
 /// An address's count decays by one per this many milliseconds.
 const DECAY_INTERVAL_MS: u64 = 10;
 
+/// The number of rows of the count-min sketch.
 const ROWS: u64 = 2;
+/// The number of cells in each row.
 const CELLS: u64 = 1 << 14;
 
 /// The number of requests that the client may still cancel on a connection. The allowance grows
@@ -44,11 +46,12 @@ pub struct Allowance {
 impl Allowance {
     /// Sets the allowance of a new connection. `max` is the maximum allowance.
     pub fn reset(&self, max: u64, is_busy: bool, now: CoarseInstant) {
-        self.left.set(max.div_ceil(if is_busy {
+        let divisor = if is_busy {
             BUSY_INITIAL_DIVISOR
         } else {
             INITIAL_DIVISOR
-        }));
+        };
+        self.left.set(max.div_ceil(divisor));
         self.max.set(max);
         self.as_of_ms.set(now.as_millis());
         self.may_be_cancelled.set(is_busy);
@@ -62,9 +65,11 @@ impl Allowance {
     /// Counts a cancelled request. Returns `false` if the allowance was already used up.
     pub fn spend(&self, now: CoarseInstant) -> bool {
         self.may_be_cancelled.set(true);
+
         let earned = now.as_millis().saturating_sub(self.as_of_ms.get()) / REFILL_INTERVAL_MS;
         self.as_of_ms
             .set(self.as_of_ms.get() + earned * REFILL_INTERVAL_MS);
+
         let left = self.max.get().min(self.left.get().saturating_add(earned));
         self.left.set(left.saturating_sub(1));
         left > 0
@@ -89,6 +94,7 @@ pub struct CancellationsByAddress {
     /// in units of [`DECAY_INTERVAL_MS`].
     cells: Box<[AtomicU64]>,
     hasher: RandomState,
+    /// An address is busy if its count exceeds this number.
     busy: u64,
 }
 
@@ -107,20 +113,25 @@ impl CancellationsByAddress {
     pub fn add(&self, address: IpAddr, count: u64, now: CoarseInstant) -> bool {
         // Only 32 bits of the time fit into a cell. They wrap around after 497 days.
         let now = (now.as_millis() / DECAY_INTERVAL_MS) & u64::from(u32::MAX);
-        let after = |cell: u64| {
-            let passed = now.saturating_sub(cell >> 32);
-            // The count is capped near the limit, so that an address recovers soon after an attack.
-            let left = (cell & u64::from(u32::MAX)).saturating_sub(passed);
-            (left + count).min(self.busy + 1)
-        };
         let hash = self.hasher.hash_one(network(address));
-        let least = (0..ROWS).map(|row| {
-            let at = row * CELLS + (hash >> (row * 32)) % CELLS;
-            let cell = &self.cells[usize::try_from(at).unwrap_or(0)];
-            let next = |cell| Some(now << 32 | after(cell));
-            cell.fetch_update(AcqRel, Relaxed, next).map_or(0, after)
-        });
-        least.min().unwrap_or(0) > self.busy
+
+        let mut lowest = u64::MAX;
+        for row in 0..ROWS {
+            let index = row * CELLS + (hash >> (row * 32)) % CELLS;
+            let cell = &self.cells[usize::try_from(index).unwrap_or(0)];
+            let update = |old| Some(now << 32 | self.next_count(old, count, now));
+            let (Ok(old) | Err(old)) = cell.fetch_update(AcqRel, Relaxed, update);
+            lowest = lowest.min(self.next_count(old, count, now));
+        }
+        lowest > self.busy
+    }
+
+    /// Returns the count of a cell after its decay until `now`, plus `added`.
+    fn next_count(&self, cell: u64, added: u64, now: u64) -> u64 {
+        let decay = now.saturating_sub(cell >> 32);
+        let count = (cell & u64::from(u32::MAX)).saturating_sub(decay);
+        // The count is capped near the limit, so that an address recovers soon after an attack.
+        (count + added).min(self.busy + 1)
     }
 }
 

@@ -11,6 +11,7 @@ use super::limits::Limit;
 pub(crate) struct ClientLag {
     /// The time at which the gateway began to wait for the client, or 0 if it does not wait.
     since_ms: Cell<u64>,
+    /// The lag before the current wait.
     behind_ms: Cell<u64>,
 }
 
@@ -25,46 +26,41 @@ impl ClientLag {
     /// Records bytes that the client has sent or read. `rate_min` is the lowest allowed rate in
     /// bytes per second. If it is 0, any progress resets the lag.
     pub(crate) fn record_bytes(&self, now_ms: u64, bytes: usize, rate_min: u64) {
-        let since = self.since_ms.get();
-        let behind = self.behind_ms.get();
-        if since == 0 && behind == 0 {
+        if self.since_ms.get() == 0 && self.behind_ms.get() == 0 {
             return;
         }
-        self.since_ms.set(0);
 
-        let waited = if since == 0 {
-            0
-        } else {
-            now_ms.saturating_sub(since)
-        };
+        let lag_ms = self.lag_ms(now_ms);
         let earned_ms = (bytes as u64)
             .saturating_mul(1_000)
             .checked_div(rate_min)
             .unwrap_or(u64::MAX);
-        self.behind_ms
-            .set(behind.saturating_add(waited).saturating_sub(earned_ms));
+        self.behind_ms.set(lag_ms.saturating_sub(earned_ms));
+        self.since_ms.set(0);
     }
 
     /// Returns the limit that the client has exceeded, if it is behind by more than `stall_ms`.
     pub(crate) fn exceeded_limit(&self, now_ms: u64, stall_ms: u64) -> Option<Limit> {
-        let (waiting, behind) = self.behind_ms(now_ms);
-        let limit = if waiting > stall_ms {
-            Limit::StallTimeout
+        if self.waiting_ms(now_ms) > stall_ms {
+            Some(Limit::StallTimeout)
+        } else if self.lag_ms(now_ms) > stall_ms {
+            Some(Limit::ClientRate)
         } else {
-            Limit::ClientRate
-        };
-        (behind > stall_ms).then_some(limit)
+            None
+        }
     }
 
-    /// Returns the length of the current wait and the client's total lag, both in milliseconds.
-    fn behind_ms(&self, now_ms: u64) -> (u64, u64) {
-        let since = self.since_ms.get();
-        let waiting = if since == 0 {
-            0
-        } else {
-            now_ms.saturating_sub(since)
-        };
-        (waiting, self.behind_ms.get().saturating_add(waiting))
+    /// Returns the length of the current wait, or 0 if the gateway does not wait.
+    fn waiting_ms(&self, now_ms: u64) -> u64 {
+        match self.since_ms.get() {
+            0 => 0,
+            since_ms => now_ms.saturating_sub(since_ms),
+        }
+    }
+
+    /// Returns the client's total lag, including the current wait.
+    fn lag_ms(&self, now_ms: u64) -> u64 {
+        self.behind_ms.get().saturating_add(self.waiting_ms(now_ms))
     }
 }
 
@@ -80,7 +76,7 @@ mod tests {
             lag.start_waiting(now_ms);
             now_ms += ms;
             lag.record_bytes(now_ms, bytes, 100);
-            lag.behind_ms(now_ms)
+            (lag.waiting_ms(now_ms), lag.lag_ms(now_ms))
         };
         for seconds in 1..=50 {
             assert_eq!(wait(1_000, 1), (0, seconds * 990));
@@ -97,8 +93,11 @@ mod tests {
     fn without_a_rate_any_progress_resets_the_delay() {
         let lag = ClientLag::default();
         lag.start_waiting(1);
-        assert_eq!(lag.behind_ms(50_001), (50_000, 50_000));
+        assert_eq!(
+            (lag.waiting_ms(50_001), lag.lag_ms(50_001)),
+            (50_000, 50_000)
+        );
         lag.record_bytes(50_001, 1, 0);
-        assert_eq!(lag.behind_ms(50_001), (0, 0));
+        assert_eq!((lag.waiting_ms(50_001), lag.lag_ms(50_001)), (0, 0));
     }
 }

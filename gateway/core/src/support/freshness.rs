@@ -21,9 +21,9 @@ impl Moment {
     /// Returns the current time.
     pub fn now() -> Self {
         let time = clock_gettime(ClockId::Boottime);
-        let s = u64::try_from(time.tv_sec).unwrap_or_default();
-        let ns = u64::try_from(time.tv_nsec).unwrap_or_default();
-        Self(s * 1_000 + ns / 1_000_000)
+        let seconds = u64::try_from(time.tv_sec).unwrap_or_default();
+        let nanos = u64::try_from(time.tv_nsec).unwrap_or_default();
+        Self(seconds * 1_000 + nanos / 1_000_000)
     }
 }
 

@@ -39,8 +39,10 @@ pub async fn run_for<T: Send + 'static>(
     compute: impl FnOnce(&Waiter) -> T + Send + 'static,
 ) -> Option<T> {
     let permit = HELPER_SLOT.with(Arc::clone).acquire_owned().await.ok()?;
+    // Dropping this future drops `waiting`, which the computation sees through `waiter`.
     let waiting = Arc::new(());
     let waiter = Waiter(Arc::downgrade(&waiting));
+
     let computing = panics::spawn_blocking(move || {
         let output = compute(&waiter);
         drop(permit);

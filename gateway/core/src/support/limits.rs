@@ -52,7 +52,8 @@ model::declare_settings! {
         pub http2: Http2Limits = group(),
         /// Memory for the policy `compress`, for all workers together. Above it, responses are not
         /// compressed
-        pub compression_bytes_max: usize = setting(Memory, size(), "256MiB").named("compression_memory"),
+        pub compression_bytes_max: usize =
+            setting(Memory, size(), "256MiB").named("compression_memory"),
         /// Memory for bodies that must be read whole, by policies such as `validate` and
         /// `transform` and by [compositions](compose.md), and for the values that are built from
         /// them, for all workers together. Responses that
@@ -90,21 +91,25 @@ model::declare_settings! {
     pub struct Http2Limits {
         /// Requests at a time on an HTTP/2 connection, 1 to 10,000. Clients may repeat requests
         /// that exceed this
-        pub streams_max: u32 = setting(Tls, number_in(1..=10_000), "128").named("http2_streams_max"),
+        pub streams_max: u32 =
+            setting(Tls, number_in(1..=10_000), "128").named("http2_streams_max"),
         /// Requests that a client may cancel right after sending them, on one connection, 1 to
         /// 1,000,000. Then the connection takes no new requests. New connections may cancel
         /// [fewer](tls.md#cancelled-requests-rapid-reset)
-        pub resets_max: u32 = setting(Tls, number_in(1..=1_000_000), "200").named("http2_resets_max"),
+        pub resets_max: u32 =
+            setting(Tls, number_in(1..=1_000_000), "200").named("http2_resets_max"),
         /// Flow control window of an HTTP/2 request: bytes of its body that a client may send
         /// before the gateway has forwarded them, 16KiB to 16MiB. Higher values make uploads over
         /// long distances faster
         pub stream_window_bytes: u32 =
             setting(Tls, size_in(16 * KIB..=16 * MIB), "256KiB").named("http2_stream_window"),
         /// The largest HTTP/2 frame that a client may send, 16KiB to 1MiB
-        pub frame_bytes_max: u32 = setting(Tls, size_in(16 * KIB..=MIB), "16KiB").named("http2_frame_max"),
+        pub frame_bytes_max: u32 =
+            setting(Tls, size_in(16 * KIB..=MIB), "16KiB").named("http2_frame_max"),
         /// Send a PING to an HTTP/2 client after this time of silence, 1s to 1h
         /// [default: `0s`: never]
-        pub ping_interval: Option<Duration> = setting(Tls, timeout_or_never(), "0s").named("http2_ping_interval"),
+        pub ping_interval: Option<Duration> =
+            setting(Tls, timeout_or_never(), "0s").named("http2_ping_interval"),
         /// Time for the answer to a PING, 1s to 1h. Then the connection is closed
         pub ping_timeout: Duration = setting(Tls, timeout(), "20s").named("http2_ping_timeout"),
     }
@@ -115,7 +120,13 @@ fn timeout() -> Parser<Duration> {
 }
 
 fn timeout_or_never() -> Parser<Option<Duration>> {
-    duration().and_then(|time| (!time.is_zero()).then(|| check_timeout(time)).transpose())
+    duration().and_then(|time| {
+        if time.is_zero() {
+            Ok(None)
+        } else {
+            check_timeout(time).map(Some)
+        }
+    })
 }
 
 fn check_timeout(time: Duration) -> Result<Duration, String> {

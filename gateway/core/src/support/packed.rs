@@ -12,7 +12,11 @@ const LEVEL: i32 = 15;
 #[derive(Debug, thiserror::Error)]
 pub enum PackError {
     /// The files have this many bytes, which exceeds the limit.
-    #[error("the files have {} MiB, but may have at most {} MiB", .0 >> 20, UNPACKED_BYTES_MAX >> 20)]
+    #[error(
+        "the files have {} MiB, but may have at most {} MiB",
+        .0 >> 20,
+        UNPACKED_BYTES_MAX >> 20
+    )]
     TooLarge(usize),
     /// Serialization has failed.
     #[error(transparent)]

@@ -62,23 +62,34 @@ impl Account {
         }
     }
 
-    /// Reserves the memory of a new request whose head has this size.
+    /// Reserves the memory of a new request whose head has this size. The only request of a
+    /// connection needs no permit.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the budget, or the share of the client's network, is used up.
     pub fn admit(&self, head_bytes: usize) -> Result<Option<Permit>, OverBudget> {
         self.reserve(&self.budget.memory, REQUEST_BYTES + head_bytes)
     }
 
     /// Reserves the descriptor of an HTTP/1.1 connection to a target.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`admit`](Self::admit).
     pub fn reserve_descriptor(&self) -> Result<Option<Permit>, OverBudget> {
         self.reserve(&self.budget.descriptors, 1)
     }
 
-    /// New requests are refused earlier than buffers, so that the open requests can go on.
     fn reserve(&self, budget: &Arc<Budget>, amount: usize) -> Result<Option<Permit>, OverBudget> {
         if self.is_alone {
             return Ok(None);
         }
+
+        // New requests are refused earlier than buffers, so that the open requests can go on.
+        let threshold = budget.max() / 2;
         let mut permit = budget.empty_permit(self.client);
-        if permit.grow_fairly(amount, budget.max() / 2) {
+        if permit.grow_fairly(amount, threshold) {
             Ok(Some(permit))
         } else {
             Err(OverBudget)
@@ -103,25 +114,25 @@ impl BufferCharge {
 
     /// Raises the charge to cover a buffer of this size.
     pub(crate) fn cover(&mut self, bytes: usize) -> Result<(), OverBudget> {
-        let Account {
-            budget,
-            client,
-            is_alone,
-        } = &self.account;
-        let free = if *is_alone {
+        let account = &self.account;
+        let free = if account.is_alone {
             CONNECTION_BUFFER_BYTES
         } else {
             SMALL_BUFFER_BYTES
         };
-        let missing = bytes.saturating_sub(free + self.permit.as_ref().map_or(0, Permit::amount));
+        let charged = self.permit.as_ref().map_or(0, Permit::amount);
+        let missing = bytes.saturating_sub(free + charged);
         if missing == 0 {
             return Ok(());
         }
 
+        let memory = &account.budget.memory;
+        // Higher than the threshold for new requests, so that the open requests can go on.
+        let threshold = memory.max() / 8 * 5;
         let permit = self
             .permit
-            .get_or_insert_with(|| budget.memory.empty_permit(*client));
-        if permit.grow_fairly(missing, budget.memory.max() / 8 * 5) {
+            .get_or_insert_with(|| memory.empty_permit(account.client));
+        if permit.grow_fairly(missing, threshold) {
             Ok(())
         } else {
             Err(OverBudget)

@@ -58,6 +58,7 @@ pub fn check_io_uring() -> io::Result<()> {
 /// Batches the writes of this thread's sockets, until the future is dropped. It must be a task of
 /// its own. If io_uring fails, it logs the error and continues without io_uring.
 pub async fn batch_writes(has_io_uring: bool) {
+    /// Submits the last writes, and ends the batching, when the future is dropped.
     struct Batching;
 
     impl Drop for Batching {
@@ -69,11 +70,14 @@ pub async fn batch_writes(has_io_uring: bool) {
 
     let batch = if has_io_uring {
         Batch::with_io_uring()
+            .inspect_err(report_failure)
+            .unwrap_or_default()
     } else {
-        Ok(Batch::default())
+        Batch::default()
     };
-    BATCH.set(Some(batch.inspect_err(report_failure).unwrap_or_default()));
+    BATCH.set(Some(batch));
     let _batching = Batching;
+
     poll_fn(|cx| {
         submit();
         SUBMITTER.set(Some(cx.waker().clone()));
@@ -82,9 +86,11 @@ pub async fn batch_writes(has_io_uring: bool) {
     .await
 }
 
+/// Sends all writes in the batch of this thread.
 fn submit() {
-    BATCH.with_borrow_mut(|slot| {
-        if let Some(Err(error)) = slot.as_mut().map(|batch| batch.submit(Shared::finish_send)) {
+    BATCH.with_borrow_mut(|batch| {
+        let Some(batch) = batch else { return };
+        if let Err(error) = batch.submit(Shared::finish_send) {
             report_failure(&error);
         }
     });
@@ -113,6 +119,7 @@ struct Shared {
     last_write: RefCell<LastWrite>,
 }
 
+/// The state of the latest write of a socket.
 #[derive(Debug)]
 enum LastWrite {
     /// The kernel has all data.
@@ -137,7 +144,7 @@ impl Shared {
     /// Takes the result of a batched write.
     fn finish_send(self: Rc<Self>, unsent: io::Result<&[u8]>) {
         let is_dropped = Rc::strong_count(&self) == 1;
-        self.last_write.replace(match unsent {
+        let state = match unsent {
             Ok(rest) if rest.is_empty() || is_dropped => LastWrite::Sent,
             Ok(rest) => {
                 let task = tokio::task::spawn_local(self.clone().send_backlog(rest.to_vec()));
@@ -147,23 +154,32 @@ impl Shared {
                 }
             }
             Err(error) => LastWrite::Failed(error.kind()),
-        });
+        };
+        self.last_write.replace(state);
     }
 
+    /// Sends the rest of a batched write, and then wakes the next write.
     async fn send_backlog(self: Rc<Self>, backlog: Vec<u8>) {
         let mut rest = &backlog[..];
-        let result = poll_fn(|cx| {
-            while !rest.is_empty() {
-                match ready!(Pin::new(&mut *self.stream.borrow_mut()).poll_write(cx, rest)) {
-                    Ok(count) => rest = &rest[count..],
-                    Err(error) => return Poll::Ready(LastWrite::Failed(error.kind())),
-                }
-            }
-            Poll::Ready(LastWrite::Sent)
-        });
-        if let LastWrite::Backlog { next_write, .. } = self.last_write.replace(result.await) {
+        let state = match poll_fn(|cx| self.poll_write_all(&mut rest, cx)).await {
+            Ok(()) => LastWrite::Sent,
+            Err(error) => LastWrite::Failed(error.kind()),
+        };
+
+        let previous = self.last_write.replace(state);
+        if let LastWrite::Backlog { next_write, .. } = previous {
             next_write.wake();
         }
+    }
+
+    /// Writes until `rest` is empty.
+    fn poll_write_all(&self, rest: &mut &[u8], cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let mut stream = self.stream.borrow_mut();
+        while !rest.is_empty() {
+            let count = ready!(Pin::new(&mut *stream).poll_write(cx, rest))?;
+            *rest = &rest[count..];
+        }
+        Poll::Ready(Ok(()))
     }
 }
 
@@ -204,6 +220,7 @@ impl Socket {
             Some(batch.is_full())
         });
         let Some(is_full) = is_full else { return false };
+
         self.shared.last_write.replace(LastWrite::Batched);
         if is_full {
             submit();
@@ -225,47 +242,44 @@ impl Socket {
     ) -> Poll<io::Result<usize>> {
         ready!(self.poll_sent(cx))?;
         let stream = &*self.shared.stream.borrow();
-        loop {
+        let flags = SendFlags::MORE | SendFlags::NOSIGNAL;
+        let written = loop {
             ready!(stream.poll_write_ready(cx))?;
-            let flags = SendFlags::MORE | SendFlags::NOSIGNAL;
             match stream.try_io(Interest::WRITABLE, || Ok(send(stream, bytes, flags)?)) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                written => {
-                    if matches!(written, Ok(count) if count == bytes.len()) {
-                        // This fails if the peer has closed the connection, which does no harm.
-                        let _ = SockRef::from(stream).shutdown(Shutdown::Write);
-                    }
-                    return Poll::Ready(written);
-                }
+                result => break result?,
             }
+        };
+
+        if written == bytes.len() {
+            // This fails if the peer has closed the connection, which does no harm.
+            let _ = SockRef::from(stream).shutdown(Shutdown::Write);
         }
+        Poll::Ready(Ok(written))
     }
 
     /// True if neither data nor the end of the stream has arrived. Needs no system call in this
     /// case.
     pub(crate) fn is_quiet(&self) -> bool {
-        self.shared
-            .stream
-            .borrow()
-            .try_read(&mut [0])
-            .is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
+        let read = self.shared.stream.borrow().try_read(&mut [0]);
+        read.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
     }
 
     /// True if the peer has closed its sending side, even if data before the end is unread. Needs
     /// no system call.
     pub(crate) fn is_closed_by_peer(&self) -> bool {
+        let stream = self.shared.stream.borrow();
         // Urgent data is not watched, so only the end of the stream satisfies this interest.
-        self.shared
-            .stream
-            .borrow()
-            .try_io(Interest::PRIORITY, || Ok(()))
-            .is_ok()
+        stream.try_io(Interest::PRIORITY, || Ok(())).is_ok()
     }
 
     /// True if the connection has failed, for example by a reset.
     pub(crate) fn has_failed(&self) -> bool {
-        matches!(*self.shared.last_write.borrow(), LastWrite::Failed(_))
-            || !matches!(self.shared.stream.borrow().take_error(), Ok(None))
+        if matches!(*self.shared.last_write.borrow(), LastWrite::Failed(_)) {
+            return true;
+        }
+        let pending_error = self.shared.stream.borrow().take_error();
+        !matches!(pending_error, Ok(None))
     }
 
     /// Makes closing send a TCP reset.
@@ -318,14 +332,18 @@ impl AsyncWrite for Socket {
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         ready!(self.poll_sent(cx))?;
+
         // A task that only writes must also yield from time to time.
         let budget = ready!(coop::poll_proceed(cx));
         let length = slices.iter().map(|slice| slice.len()).sum();
         self.unanswered_bytes = self.unanswered_bytes.saturating_add(length);
-        if length > 0 && self.unanswered_bytes <= BATCHED_BYTES_MAX && self.add_to_batch(slices) {
+        let is_small = length > 0 && self.unanswered_bytes <= BATCHED_BYTES_MAX;
+        let is_batched = is_small && self.add_to_batch(slices);
+        if is_batched {
             budget.made_progress();
             return Poll::Ready(Ok(length));
         }
+        // The direct write uses the budget itself.
         drop(budget);
 
         let stream = &mut *self.shared.stream.borrow_mut();

@@ -88,12 +88,11 @@ impl Deadlines {
     pub fn tick(&self) {
         let now = now();
         let mut waiting = self.waiting.borrow_mut();
-        for (_, waiting) in waiting
-            .iter_mut()
-            .filter(|(_, waiting)| waiting.expires_at <= now)
-        {
-            waiting.expires_at = CoarseInstant::NEVER;
-            waiting.waker.wake_by_ref();
+        for (_, entry) in &mut *waiting {
+            if entry.expires_at <= now {
+                entry.expires_at = CoarseInstant::NEVER;
+                entry.waker.wake_by_ref();
+            }
         }
     }
 
@@ -130,14 +129,12 @@ impl Deadlines {
         expires_at: Option<CoarseInstant>,
         future: F,
     ) -> Until<'_, F> {
-        Until {
-            future,
-            deadline: expires_at.map(|expires_at| Deadline {
-                deadlines: self,
-                expires_at,
-                slot: None,
-            }),
-        }
+        let deadline = expires_at.map(|expires_at| Deadline {
+            deadlines: self,
+            expires_at,
+            slot: None,
+        });
+        Until { future, deadline }
     }
 }
 
@@ -155,18 +152,10 @@ impl<F: Future + Unpin> Future for Until<'_, F> {
         if let Poll::Ready(output) = Pin::new(&mut self.future).poll(cx) {
             return Poll::Ready(Some(output));
         }
-        if let Some(Deadline {
-            deadlines,
-            expires_at,
-            slot,
-        }) = &mut self.deadline
-        {
-            if *expires_at <= now() {
-                return Poll::Ready(None);
-            }
-            deadlines.set(slot, *expires_at, cx.waker());
+        match &mut self.deadline {
+            Some(deadline) => deadline.poll_expired(cx).map(|()| None),
+            None => Poll::Pending,
         }
-        Poll::Pending
     }
 }
 
@@ -174,6 +163,18 @@ struct Deadline<'a> {
     deadlines: &'a Deadlines,
     expires_at: CoarseInstant,
     slot: Option<usize>,
+}
+
+impl Deadline<'_> {
+    #[inline]
+    fn poll_expired(&mut self, cx: &Context<'_>) -> Poll<()> {
+        if self.expires_at <= now() {
+            return Poll::Ready(());
+        }
+        self.deadlines
+            .set(&mut self.slot, self.expires_at, cx.waker());
+        Poll::Pending
+    }
 }
 
 impl Drop for Deadline<'_> {

@@ -24,9 +24,9 @@ impl Violations {
 
     /// Adds the errors in the expression or template at `path`.
     pub fn add_problems(&mut self, path: &str, problems: &[Problem]) {
-        problems
-            .iter()
-            .for_each(|problem| self.add(path.to_owned(), problem.to_string()));
+        for problem in problems {
+            self.add(path, problem.to_string());
+        }
     }
 
     /// Adds several violations.
@@ -54,22 +54,35 @@ impl Violations {
         texts: &[String],
         mut parse: impl FnMut(&str) -> Result<T, E>,
     ) -> Vec<T> {
-        let parse_one = |(index, text): (usize, &String)| {
-            parse(text)
-                .map_err(|error| self.add(format!("{path}[{index}]"), error.to_string()))
-                .ok()
-        };
-        texts.iter().enumerate().filter_map(parse_one).collect()
+        let mut values = Vec::new();
+        for (index, text) in texts.iter().enumerate() {
+            match parse(text) {
+                Ok(value) => values.push(value),
+                Err(error) => self.add(format!("{path}[{index}]"), error.to_string()),
+            }
+        }
+        values
     }
 
-    /// Returns the violations as an error, if there are any.
+    /// Ends a check.
+    ///
+    /// # Errors
+    ///
+    /// Returns the violations, if there are any.
     pub fn into_result(self) -> Result<(), Vec<Violation>> {
         self.require(Some(()))
     }
 
-    /// Returns a compiled value, unless it is missing or there are violations.
+    /// Returns a compiled value.
+    ///
+    /// # Errors
+    ///
+    /// Returns the violations if there are any, or if the value is missing.
     pub fn require<T>(self, compiled: Option<T>) -> Result<T, Vec<Violation>> {
-        compiled.filter(|_| self.count == 0).ok_or(self.kept)
+        match compiled {
+            Some(value) if self.is_empty() => Ok(value),
+            _ => Err(self.kept),
+        }
     }
 
     /// Returns the violations that were kept.
