@@ -100,9 +100,9 @@ impl Log {
         let now = Timestamp::now();
         self.append(|buffer| {
             if self.json {
-                line.json(now, buffer)
+                line.write_json(now, buffer)
             } else {
-                line.text(now, buffer)
+                line.write_text(now, buffer)
             }
         });
     }

@@ -33,9 +33,9 @@ pub struct Failures(Mutex<FailureStore>);
 impl Failures {
     /// Returns the newest requests that match the filter, without the id of the node.
     pub fn list(&self, filter: &ListFailedRequests) -> Vec<FailedRequest> {
-        let mut found = self.0.lock().find(filter);
-        found.sort_by_key(|failure| Reverse(failure.at_ms));
-        found
+        let mut failures = self.0.lock().find(filter);
+        failures.sort_by_key(|failure| Reverse(failure.at_ms));
+        failures
             .iter()
             .take(filter.items_max())
             .map(|failure| failure.describe())

@@ -43,6 +43,7 @@ const BOUNDS: [Duration; 14] = [
 /// name.
 pub const OTHERS: &str = "(others)";
 const CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
+
 /// A counter that only one thread changes, and that all threads can read.
 #[derive(Debug, Default)]
 pub struct Count(AtomicU64);
@@ -87,7 +88,7 @@ impl Default for Refusals {
 #[derive(Debug, Default)]
 #[repr(align(64))]
 pub struct Metrics {
-    requests: [Count; 5],
+    requests: [Count; CLASSES.len()],
     buckets: [Count; BOUNDS.len() + 1],
     duration_us: Count,
     refusals: Refusals,
@@ -157,81 +158,88 @@ pub(crate) fn class(status: http::StatusCode) -> usize {
     usize::from(status.as_u16() / 100).clamp(1, CLASSES.len()) - 1
 }
 
-type Read = fn(&Metrics) -> &Count;
+/// A counter without labels.
+struct PlainCounter {
+    name: &'static str,
+    help: &'static str,
+    read: fn(&Metrics) -> &Count,
+}
 
-const COUNTERS: [(&str, &str, Read); 11] = [
-    (
-        "phalanx_framing_refusals_total",
-        "Client connections closed because a message had invalid framing.",
-        |m| &m.framing_refusals,
-    ),
-    (
-        "phalanx_connections_total",
-        "Accepted client connections.",
-        |m| &m.connections_total,
-    ),
-    (
-        "phalanx_connections_refused_total",
-        "Client connections closed at once because `connections_max` was reached.",
-        |m| &m.connections_refused,
-    ),
-    (
-        "phalanx_tunnels_total",
-        "Upgraded client connections, such as WebSockets.",
-        |m| &m.tunnels,
-    ),
-    (
-        "phalanx_proxy_header_failures_total",
-        "Connections of trusted proxies closed because of a missing or invalid PROXY header.",
-        |m| &m.proxy_header_failures,
-    ),
-    (
-        "phalanx_tls_handshakes_total",
-        "Successful TLS handshakes with clients.",
-        |m| &m.tls_handshakes,
-    ),
-    (
-        "phalanx_tls_resumptions_total",
-        "TLS handshakes that resumed a session.",
-        |m| &m.tls_resumptions,
-    ),
-    (
-        "phalanx_tls_handshake_failures_total",
-        "Failed TLS handshakes with clients. Timeouts are in \
-         `phalanx_client_limits_total`, with the limit `handshake_timeout`.",
-        |m| &m.tls_handshake_failures,
-    ),
-    (
-        "phalanx_tls_no_certificate_total",
-        "TLS handshakes that failed because no certificate matches the host name.",
-        |m| &m.tls_no_certificate,
-    ),
-    (
-        "phalanx_http2_connections_total",
-        "Client connections that used HTTP/2.",
-        |m| &m.http2_connections_total,
-    ),
-    (
-        "phalanx_http2_floods_total",
-        "HTTP/2 connections ended because of a flood: rapid resets, CONTINUATION frames or empty \
-         frames.",
-        |m| &m.http2_floods,
-    ),
+const COUNTERS: [PlainCounter; 11] = [
+    PlainCounter {
+        name: "phalanx_framing_refusals_total",
+        help: "Client connections closed because a message had invalid framing.",
+        read: |worker| &worker.framing_refusals,
+    },
+    PlainCounter {
+        name: "phalanx_connections_total",
+        help: "Accepted client connections.",
+        read: |worker| &worker.connections_total,
+    },
+    PlainCounter {
+        name: "phalanx_connections_refused_total",
+        help: "Client connections closed at once because `connections_max` was reached.",
+        read: |worker| &worker.connections_refused,
+    },
+    PlainCounter {
+        name: "phalanx_tunnels_total",
+        help: "Upgraded client connections, such as WebSockets.",
+        read: |worker| &worker.tunnels,
+    },
+    PlainCounter {
+        name: "phalanx_proxy_header_failures_total",
+        help: "Connections of trusted proxies closed because of a missing or invalid PROXY header.",
+        read: |worker| &worker.proxy_header_failures,
+    },
+    PlainCounter {
+        name: "phalanx_tls_handshakes_total",
+        help: "Successful TLS handshakes with clients.",
+        read: |worker| &worker.tls_handshakes,
+    },
+    PlainCounter {
+        name: "phalanx_tls_resumptions_total",
+        help: "TLS handshakes that resumed a session.",
+        read: |worker| &worker.tls_resumptions,
+    },
+    PlainCounter {
+        name: "phalanx_tls_handshake_failures_total",
+        help: "Failed TLS handshakes with clients. Timeouts are in \
+               `phalanx_client_limits_total`, with the limit `handshake_timeout`.",
+        read: |worker| &worker.tls_handshake_failures,
+    },
+    PlainCounter {
+        name: "phalanx_tls_no_certificate_total",
+        help: "TLS handshakes that failed because no certificate matches the host name.",
+        read: |worker| &worker.tls_no_certificate,
+    },
+    PlainCounter {
+        name: "phalanx_http2_connections_total",
+        help: "Client connections that used HTTP/2.",
+        read: |worker| &worker.http2_connections_total,
+    },
+    PlainCounter {
+        name: "phalanx_http2_floods_total",
+        help: "HTTP/2 connections ended because of a flood: rapid resets, CONTINUATION frames or \
+               empty frames.",
+        read: |worker| &worker.http2_floods,
+    },
 ];
 
 /// Creates a histogram. `counts` returns the count of each bucket; the last bucket holds the values
 /// above all bounds. `sum` is the sum of all values.
 pub fn histogram(bounds: &[Duration], counts: impl Fn(usize) -> u64, sum: Duration) -> Metric {
-    let mut histogram = Histogram::default();
+    let mut buckets = Vec::with_capacity(bounds.len());
     let mut count = 0;
-    let buckets = bounds.iter().enumerate().map(|(at, bound)| {
-        count += counts(at);
+    for (index, bound) in bounds.iter().enumerate() {
+        count += counts(index);
         let mut bucket = Bucket::default();
         bucket.set_cumulative_count(count);
         bucket.set_upper_bound(bound.as_micros() as f64 / 1e6);
-        bucket
-    });
-    histogram.set_bucket(buckets.collect());
+        buckets.push(bucket);
+    }
+
+    let mut histogram = Histogram::default();
+    histogram.set_bucket(buckets);
     histogram.set_sample_count(count + counts(bounds.len()));
     histogram.set_sample_sum(sum.as_micros() as f64 / 1e6);
 
@@ -244,15 +252,36 @@ pub fn histogram(bounds: &[Duration], counts: impl Fn(usize) -> u64, sum: Durati
 pub fn families(all: &[Arc<Metrics>]) -> Vec<Family> {
     let mut connections = Family::gauge("phalanx_connections", &[], "Open client connections.");
     connections.add(&[], Count::sum(all, |worker| &worker.connections));
+
+    let mut families = vec![
+        connections,
+        request_family(all),
+        refusal_family(all),
+        limit_family(all),
+        panic_family(),
+        duration_family(all),
+    ];
+    for counter in COUNTERS {
+        let total = Count::sum(all, counter.read);
+        families.push(Family::total(counter.name, counter.help, total));
+    }
+    families.extend(tcp::families(all));
+    families
+}
+
+fn request_family(all: &[Arc<Metrics>]) -> Family {
     let mut requests = Family::counter(
         "phalanx_requests_total",
         &["class"],
         "Responses, by status class (`2xx`).",
     );
-    for (at, class) in CLASSES.into_iter().enumerate() {
-        requests.add(&[class], Count::sum(all, |worker| &worker.requests[at]));
+    for (index, class) in CLASSES.into_iter().enumerate() {
+        requests.add(&[class], Count::sum(all, |worker| &worker.requests[index]));
     }
+    requests
+}
 
+fn refusal_family(all: &[Arc<Metrics>]) -> Family {
     let mut refusals = Family::counter(
         "phalanx_refusals_total",
         &["reason", "code"],
@@ -263,19 +292,22 @@ pub fn families(all: &[Arc<Metrics>]) -> Vec<Family> {
         let count = Count::sum(all, |worker| &worker.refusals.0[reason.index()]);
         refusals.add(&[reason.as_str(), reason.code()], count);
     }
+    refusals
+}
 
+fn limit_family(all: &[Arc<Metrics>]) -> Family {
     let mut limits = Family::counter(
         "phalanx_client_limits_total",
         &["limit"],
         "Clients that exceeded a limit of this node, by the name of its setting.",
     );
     for (limit, name) in Limit::ALL {
-        limits.add(
-            &[name],
-            Count::sum(all, |worker| &worker.limits[limit as usize]),
-        );
+        limits.add(&[name], Count::sum(all, |worker| worker.limit_count(limit)));
     }
+    limits
+}
 
+fn panic_family() -> Family {
     let mut panics = Family::counter(
         "phalanx_panics_total",
         &["operation"],
@@ -285,28 +317,19 @@ pub fn families(all: &[Arc<Metrics>]) -> Vec<Family> {
     for kind in Operation::ALL {
         panics.add(&[kind.as_str()], kind.panic_count());
     }
+    panics
+}
 
+fn duration_family(all: &[Arc<Metrics>]) -> Family {
     let mut duration = Family::histogram(
         "phalanx_request_duration_seconds",
         &[],
         "Histogram of the time from the request head to the end of the response body.",
     );
-    let counts = |at: usize| Count::sum(all, |worker| &worker.buckets[at]);
-    duration.push(
-        &[],
-        histogram(
-            &BOUNDS,
-            counts,
-            Duration::from_micros(Count::sum(all, |worker| &worker.duration_us)),
-        ),
-    );
-
-    let mut families = vec![connections, requests, refusals, limits, panics, duration];
-    families.extend(
-        COUNTERS.map(|(name, help, read)| Family::total(name, help, Count::sum(all, read))),
-    );
-    families.extend(tcp::families(all));
-    families
+    let counts = |index: usize| Count::sum(all, |worker| &worker.buckets[index]);
+    let sum = Duration::from_micros(Count::sum(all, |worker| &worker.duration_us));
+    duration.push(&[], histogram(&BOUNDS, counts, sum));
+    duration
 }
 
 /// Converts pairs of a name and a value to labels.

@@ -37,6 +37,12 @@ impl Content {
             SinkType::Syslog => Self::SyslogMessages,
         }
     }
+
+    fn from_discriminant(discriminant: u8) -> Option<Self> {
+        [Self::Spans, Self::LogRecords, Self::SyslogMessages]
+            .into_iter()
+            .find(|content| *content as u8 == discriminant)
+    }
 }
 
 /// Spans or log lines in the form in which they are sent.
@@ -56,17 +62,17 @@ pub struct Chunk {
 impl Chunk {
     /// Copies the bytes, charged to `memory`. Returns `None` if the budget is exhausted.
     pub fn new(content: Content, count: u64, bytes: &[u8], memory: &Arc<Memory>) -> Option<Self> {
-        let mut memory = memory.reserve(None);
-        let at_ms = Timestamp::now().as_millis();
-        memory
-            .grow(bytes.len() + CHUNK_OVERHEAD_BYTES)
-            .then(|| Self {
-                content,
-                count,
-                at_ms,
-                bytes: bytes.into(),
-                _memory: Some(memory),
-            })
+        let mut permit = memory.reserve(None);
+        if !permit.grow(bytes.len() + CHUNK_OVERHEAD_BYTES) {
+            return None;
+        }
+        Some(Self {
+            content,
+            count,
+            at_ms: Timestamp::now().as_millis(),
+            bytes: bytes.into(),
+            _memory: Some(permit),
+        })
     }
 
     /// Creates a chunk that no budget limits. Its data is from the time `at`.
@@ -94,10 +100,10 @@ impl Chunk {
     /// Decodes a spool record. Returns `None` for an unknown content type from a newer version.
     pub fn from_record(record: &[u8]) -> Option<Self> {
         let (content, rest) = record.split_first()?;
-        let mut all = [Content::Spans, Content::LogRecords, Content::SyslogMessages].into_iter();
-        let content = all.find(|known| *known as u8 == *content)?;
         let (count, rest) = rest.split_first_chunk::<8>()?;
         let (at_ms, bytes) = rest.split_first_chunk::<8>()?;
+
+        let content = Content::from_discriminant(*content)?;
         let count = u64::from_le_bytes(*count);
         let at = Timestamp::from_millis(u64::from_le_bytes(*at_ms));
         Some(Self::without_budget(content, count, at, bytes.to_vec()))
@@ -161,17 +167,20 @@ impl Queue {
     /// Records why a request has failed, or `None` for a success. Returns true if the previous
     /// request had the opposite result.
     pub fn record_request(&self, failure: Option<&str>) -> bool {
-        self.failures.fetch_add(failure.is_some().into(), Relaxed);
+        if failure.is_some() {
+            self.failures.fetch_add(1, Relaxed);
+        }
+
         let mut last = self.failure.lock();
-        std::mem::replace(&mut *last, failure.map(str::to_owned)).is_some() != failure.is_some()
+        let has_changed = last.is_some() != failure.is_some();
+        *last = failure.map(str::to_owned);
+        has_changed
     }
 
     /// Records the time of the chunks being sent, which are the oldest undelivered data.
     pub fn set_oldest(&self, chunks: &[Chunk]) {
-        self.oldest_ms.store(
-            chunks.iter().map(|chunk| chunk.at_ms).min().unwrap_or(0),
-            Relaxed,
-        );
+        let oldest_ms = chunks.iter().map(|chunk| chunk.at_ms).min();
+        self.oldest_ms.store(oldest_ms.unwrap_or(0), Relaxed);
     }
 
     /// Records the time of the oldest audit record that could not be delivered, if there is one.
@@ -188,9 +197,9 @@ impl Queue {
     /// Returns the state of the sink with this name, to which the queue belongs.
     pub fn state(&self, name: &Name) -> SinkState {
         let now_ms = Timestamp::now().as_millis();
-        let age = |at_ms: &AtomicU64| {
-            let at_ms = Some(at_ms.load(Relaxed)).filter(|at_ms| *at_ms > 0)?;
-            Some(Duration::from_millis(now_ms.saturating_sub(at_ms)))
+        let age = |time: &AtomicU64| match time.load(Relaxed) {
+            0 => None,
+            at_ms => Some(Duration::from_millis(now_ms.saturating_sub(at_ms))),
         };
         SinkState {
             name: name.clone(),

@@ -62,11 +62,10 @@ impl Details {
             let mut joined = String::new();
             for value in headers.get_all(name) {
                 let value = String::from_utf8_lossy(value.as_bytes());
-                let separator = if joined.is_empty() { "" } else { ", " };
-                joined.extend([
-                    separator,
-                    &*redact::header(name, &value, hidden.contains(name)),
-                ]);
+                if !joined.is_empty() {
+                    joined.push_str(", ");
+                }
+                joined.push_str(&redact::header(name, &value, hidden.contains(name)));
             }
             joined.truncate(joined.floor_char_boundary(HEADER_BYTES_MAX));
             self.headers.push((name.clone(), joined));
@@ -79,10 +78,8 @@ impl ExchangeRecord {
     #[inline]
     pub fn respond(&mut self, headers: &HeaderMap, fields: &mut PolicyFields) {
         self.take_policy_fields(fields);
-        if let Some(capture) = self
-            .details
-            .as_mut()
-            .and_then(|details| details.capture.as_mut())
+        if let Some(details) = &mut self.details
+            && let Some(capture) = &mut details.capture
         {
             capture.read_response_head(headers);
         }
@@ -91,10 +88,8 @@ impl ExchangeRecord {
     /// Records a part of the response body.
     #[inline]
     pub fn send(&self, part: &[u8]) {
-        if let Some(capture) = self
-            .details
-            .as_ref()
-            .and_then(|details| details.capture.as_ref())
+        if let Some(details) = &self.details
+            && let Some(capture) = &details.capture
         {
             capture.copy_response_body(part);
         }
@@ -119,16 +114,13 @@ impl ExchangeRecord {
             timer::refresh()
         };
         self.trail.add_attempt(target, false, began);
+
         if !is_first
-            && let Some(trace) = self
-                .details
-                .as_ref()
-                .and_then(|details| details.trace.as_ref())
+            && let Some(details) = &self.details
+            && let Some(trace) = &details.trace
         {
-            trace.replace_parent(
-                trace.span_of_attempt(self.trail.retries() as usize),
-                headers,
-            );
+            let span = trace.span_of_attempt(self.trail.retries() as usize);
+            trace.replace_parent(span, headers);
         }
     }
 

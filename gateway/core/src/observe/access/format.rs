@@ -23,27 +23,29 @@ impl Line<'_> {
         to: &mut Vec<u8>,
     ) {
         let start = to.len();
-        self.each(
+        self.for_each_field(
             fields,
             #[inline(always)]
-            |name, item| member(name, item, text_bytes_max, to),
+            |name, item| write_member(name, item, text_bytes_max, to),
         );
+        self.write_json_headers(headers, text_bytes_max, to);
+        end_object(start, to);
+    }
 
-        let mut count = 0;
-        for (name, value) in self.headers(headers) {
-            to.extend_from_slice(if count == 0 {
-                &b",\"headers\":{"[..]
-            } else {
-                b","
-            });
+    /// Writes the member `headers`, if the request has any of the `wanted` headers.
+    fn write_json_headers(&self, wanted: &[HeaderName], text_bytes_max: usize, to: &mut Vec<u8>) {
+        let mut headers = self.headers(wanted).peekable();
+        if headers.peek().is_none() {
+            return;
+        }
+
+        to.extend_from_slice(b",\"headers\":");
+        let start = to.len();
+        for (name, value) in headers {
+            to.push(b',');
             write_json_string(name, to);
             to.push(b':');
             write_json_string(truncate(value, text_bytes_max), to);
-            count += 1;
-        }
-
-        if count > 0 {
-            to.push(b'}');
         }
         end_object(start, to);
     }
@@ -55,63 +57,67 @@ impl Line<'_> {
             Path, Policy, Reason, RequestId, Retries, Route, Status, Target, TargetMs, TraceId,
             Upstream,
         };
-        plain(Item::Time(self.time()), to);
+
+        write_plain(Item::Time(self.time()), to);
         for field in [Client, Method, Host, Path, Status] {
             to.push(b' ');
-            plain(self.get(field).unwrap_or(Item::Text("")), to);
+            write_plain(self.get(field).unwrap_or(Item::Text("")), to);
         }
+
         for (name, field) in [("in", BytesIn), ("out", BytesOut), ("ms", DurationMs)] {
-            self.write_pair(name, field, to);
+            self.write_field(name, field, to);
         }
         for field in [Reason, Policy, Route, Consumer, Auth, Upstream, Target] {
-            self.write_pair(field.name(), field, to);
+            self.write_field(field.name(), field, to);
         }
-        self.details
-            .policy_fields
-            .texts()
-            .for_each(|(name, item)| pair(name, item, to));
+        for (name, item) in self.details.policy_fields.texts() {
+            write_pair(name, item, to);
+        }
         for field in [TargetMs, Retries, Hedges] {
-            self.write_pair(field.name(), field, to);
+            self.write_field(field.name(), field, to);
         }
-
-        // Writing to a Vec never fails.
         if self.trail.hedges() > 0 {
+            // Writing to a Vec never fails.
             let _ = write!(to, " hedge_won={}", self.trail.hedge_won);
         }
-        self.write_pair(Cost.name(), Cost, to);
-        self.details
-            .policy_fields
-            .numbers()
-            .for_each(|(name, item)| pair(name, item, to));
-        for (at, step) in self.trail.steps.iter().enumerate() {
-            let status = step.status.map(|status| status.to_string());
-            let result = step.reason.or(status.as_deref()).unwrap_or(step.outcome);
-            let before = if at == 0 { " steps=" } else { "," };
-            let _ = write!(to, "{before}{}:{result}:{}ms", step.step, step.ms);
+        self.write_field(Cost.name(), Cost, to);
+        for (name, item) in self.details.policy_fields.numbers() {
+            write_pair(name, item, to);
         }
-        self.write_pair(TraceId.name(), TraceId, to);
-        self.write_pair("id", RequestId, to);
+        self.write_steps(to);
+        self.write_field(TraceId.name(), TraceId, to);
+        self.write_field("id", RequestId, to);
     }
 
-    fn write_pair(&self, name: &str, field: Field, to: &mut Vec<u8>) {
+    /// Writes the steps of a composition as `steps=NAME:RESULT:TIME,…`.
+    fn write_steps(&self, to: &mut Vec<u8>) {
+        for (index, step) in self.trail.steps.iter().enumerate() {
+            let status = step.status.map(|status| status.to_string());
+            let result = step.reason.or(status.as_deref()).unwrap_or(step.outcome);
+            let separator = if index == 0 { " steps=" } else { "," };
+            let _ = write!(to, "{separator}{}:{result}:{}ms", step.step, step.ms);
+        }
+    }
+
+    fn write_field(&self, name: &str, field: Field, to: &mut Vec<u8>) {
         if let Some(item) = self.get(field) {
-            pair(name, item, to);
+            write_pair(name, item, to);
         }
     }
 }
 
 /// Writes a comma and a member of a JSON object. Truncates a string at `text_bytes_max`.
 #[inline(always)]
-pub(super) fn member(name: &str, item: Item<'_>, text_bytes_max: usize, to: &mut Vec<u8>) {
+pub(super) fn write_member(name: &str, item: Item<'_>, text_bytes_max: usize, to: &mut Vec<u8>) {
     to.extend_from_slice(b",\"");
     to.extend_from_slice(name.as_bytes());
     to.extend_from_slice(b"\":");
     match item {
         Item::Text(text) => write_json_string(truncate(text, text_bytes_max), to),
-        Item::Number(_) | Item::Millis(_) | Item::True | Item::Steps(_) => plain(item, to),
+        Item::Number(_) | Item::Millis(_) | Item::True | Item::Steps(_) => write_plain(item, to),
         Item::Address(_) | Item::Time(_) | Item::Trace(_) => {
             to.push(b'"');
-            plain(item, to);
+            write_plain(item, to);
             to.push(b'"');
         }
     }
@@ -128,33 +134,33 @@ pub(super) fn end_object(start: usize, to: &mut Vec<u8>) {
 }
 
 /// Writes a space and `NAME=VALUE`.
-pub(super) fn pair(name: &str, item: Item<'_>, to: &mut Vec<u8>) {
+pub(super) fn write_pair(name: &str, item: Item<'_>, to: &mut Vec<u8>) {
     to.push(b' ');
     to.extend_from_slice(name.as_bytes());
     to.push(b'=');
-    plain(item, to);
+    write_plain(item, to);
 }
 
 /// Writes a value without quotes.
 #[inline]
-pub(super) fn plain(item: Item<'_>, to: &mut Vec<u8>) {
+pub(super) fn write_plain(item: Item<'_>, to: &mut Vec<u8>) {
     match item {
-        Item::Text(text) => word(text, to),
-        Item::Number(value) => number(value, to),
-        Item::Millis(duration) => millis(duration, to),
+        Item::Text(text) => write_word(text, to),
+        Item::Number(value) => write_number(value, to),
+        Item::Millis(duration) => write_millis(duration, to),
         Item::True => to.extend_from_slice(b"true"),
-        Item::Address(ip) => address(ip, to),
-        Item::Time(time) => timestamp(time, to),
+        Item::Address(ip) => write_address(ip, to),
+        Item::Time(time) => write_timestamp(time, to),
         Item::Trace(id) => to.extend_from_slice(&trace::hex::<32>(id)),
-        Item::Steps(steps) => json(&steps, to),
+        Item::Steps(steps) => write_json(&steps, to),
     }
 }
 
 /// Writes a value as JSON.
-pub(super) fn json(value: &impl serde::Serialize, to: &mut Vec<u8>) {
+pub(super) fn write_json(value: &impl serde::Serialize, to: &mut Vec<u8>) {
     // This never fails for strings and numbers.
     for character in serde_json::to_string(value).unwrap_or_default().chars() {
-        ascii(character, to);
+        write_ascii(character, to);
     }
 }
 
@@ -167,12 +173,12 @@ fn write_json_string(text: &str, to: &mut Vec<u8>) {
         to.extend_from_slice(text.as_bytes());
         to.push(b'"');
     } else {
-        json(&text, to);
+        write_json(&text, to);
     }
 }
 
 /// Writes a character of JSON as printable ASCII. Some readers end a line at U+0085 or U+2028.
-fn ascii(character: char, to: &mut Vec<u8>) {
+fn write_ascii(character: char, to: &mut Vec<u8>) {
     match u8::try_from(character) {
         Ok(byte @ b' '..=b'~') => to.push(byte),
         _ => {
@@ -185,7 +191,7 @@ fn ascii(character: char, to: &mut Vec<u8>) {
 
 /// Writes a string as one word, or `-` if it is empty. Escapes the bytes with which a client could
 /// inject a line, word or field.
-fn word(text: &str, to: &mut Vec<u8>) {
+fn write_word(text: &str, to: &mut Vec<u8>) {
     const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'=').add(b'"');
     if text.is_empty() {
         to.push(b'-');
@@ -195,7 +201,7 @@ fn word(text: &str, to: &mut Vec<u8>) {
     }
 }
 
-fn number(value: u64, to: &mut Vec<u8>) {
+fn write_number(value: u64, to: &mut Vec<u8>) {
     to.extend_from_slice(itoa::Buffer::new().format(value).as_bytes());
 }
 
@@ -210,8 +216,8 @@ fn digits<const N: usize>(mut value: u64) -> [u8; N] {
 }
 
 /// Writes a duration in milliseconds, with one to three decimals.
-fn millis(duration: Duration, to: &mut Vec<u8>) {
-    number(crate::support::timer::millis(duration), to);
+fn write_millis(duration: Duration, to: &mut Vec<u8>) {
+    write_number(crate::support::timer::millis(duration), to);
     to.push(b'.');
     let decimals = digits::<3>(duration.subsec_micros().into());
     let last = decimals
@@ -221,35 +227,34 @@ fn millis(duration: Duration, to: &mut Vec<u8>) {
     to.extend_from_slice(&decimals[..=last]);
 }
 
-fn address(ip: IpAddr, to: &mut Vec<u8>) {
+fn write_address(ip: IpAddr, to: &mut Vec<u8>) {
     match ip {
         // This is several times faster than `Display`.
         IpAddr::V4(ip) => {
             for part in ip.octets() {
-                number(part.into(), to);
+                write_number(part.into(), to);
                 to.push(b'.');
             }
             to.pop();
         }
-        IpAddr::V6(ip) => drop(write!(to, "{ip}")),
+        IpAddr::V6(ip) => {
+            let _ = write!(to, "{ip}");
+        }
     }
 }
 
 /// Writes a time as in RFC 3339, in UTC, with milliseconds.
-fn timestamp(time: Timestamp, to: &mut Vec<u8>) {
+fn write_timestamp(time: Timestamp, to: &mut Vec<u8>) {
     let seconds = time.as_secs();
     let (year, month, day) = date(seconds / 86_400);
+
     let mut text = *b"0000-00-00T00:00:00.000Z";
     text[..4].copy_from_slice(&digits::<4>(year));
-    for (at, part) in [
-        (5, month),
-        (8, day),
-        (11, seconds / 3_600 % 24),
-        (14, seconds / 60 % 60),
-        (17, seconds % 60),
-    ] {
-        text[at..at + 2].copy_from_slice(&digits::<2>(part));
-    }
+    text[5..7].copy_from_slice(&digits::<2>(month));
+    text[8..10].copy_from_slice(&digits::<2>(day));
+    text[11..13].copy_from_slice(&digits::<2>(seconds / 3_600 % 24));
+    text[14..16].copy_from_slice(&digits::<2>(seconds / 60 % 60));
+    text[17..19].copy_from_slice(&digits::<2>(seconds % 60));
     text[20..23].copy_from_slice(&digits::<3>(time.as_millis()));
     to.extend_from_slice(&text);
 }
@@ -259,20 +264,21 @@ fn timestamp(time: Timestamp, to: &mut Vec<u8>) {
 fn date(days: u64) -> (u64, u64, u64) {
     const DAYS_TO_EPOCH: u64 = 719_468; // from the 1st of March of the year 0
     const DAYS_PER_ERA: u64 = 146_097;
+
     let days = days + DAYS_TO_EPOCH;
     let era = days / DAYS_PER_ERA;
-    let day = days % DAYS_PER_ERA;
-    let leap_days = day / 1_460 - day / 36_524 + day / (DAYS_PER_ERA - 1);
-    let year = (day - leap_days) / 365;
-    let day = day - (year * 365 + year / 4 - year / 100);
+    let day_of_era = days % DAYS_PER_ERA;
+    let leap_days = day_of_era / 1_460 - day_of_era / 36_524 + day_of_era / (DAYS_PER_ERA - 1);
+    let year_of_era = (day_of_era - leap_days) / 365;
+    let day_of_year = day_of_era - (year_of_era * 365 + year_of_era / 4 - year_of_era / 100);
+    let year = era * 400 + year_of_era;
 
     // Counted from March, every five months have 153 days.
-    let month = (5 * day + 2) / 153;
-    let day = day - (153 * month + 2) / 5 + 1;
-    let (month, later) = if month < 10 {
-        (month + 3, 0)
+    let months_since_march = (5 * day_of_year + 2) / 153;
+    let day = day_of_year - (153 * months_since_march + 2) / 5 + 1;
+    if months_since_march < 10 {
+        (year, months_since_march + 3, day)
     } else {
-        (month - 9, 1)
-    };
-    (era * 400 + year + later, month, day)
+        (year + 1, months_since_march - 9, day)
+    }
 }

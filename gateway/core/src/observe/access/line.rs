@@ -46,13 +46,19 @@ macro_rules! fields {
             /// Calls `visit` with the name and value of each of these fields that is set. Unlike a
             /// loop, this lets the compiler specialize the code for each field.
             #[inline]
-            pub(super) fn each(&self, fields: Fields<'_>, mut visit: impl FnMut(&'static str, Item<'e>)) {
+            pub(super) fn for_each_field(
+                &self,
+                fields: Fields<'_>,
+                mut visit: impl FnMut(&'static str, Item<'e>),
+            ) {
                 $(
+                    // The fields of policies come before the steps.
                     if matches!(Field::$field, Field::Steps) {
                         let added = &self.details.policy_fields;
-                        let added = added.texts().chain(added.numbers());
-                        for (name, item) in added.filter(|(name, _)| !fields.omitted.contains(name)) {
-                            visit(name, item);
+                        for (name, item) in added.texts().chain(added.numbers()) {
+                            if !fields.omitted.contains(&name) {
+                                visit(name, item);
+                            }
                         }
                     }
                     if fields.has(Field::$field) && let Some(item) = self.get(Field::$field) {
@@ -211,17 +217,15 @@ impl<'e> Line<'e> {
             Field::Route => trail.route().map(Item::Text),
             Field::Consumer => trail.get(&trail.consumer).map(Item::Text),
             Field::Auth => details.auth.as_deref().map(Item::Text),
-            Field::Upstream => trail
-                .attempts
-                .first()
-                .and(trail.get(&trail.upstream))
-                .map(Item::Text),
+            Field::Upstream if trail.attempts.is_empty() => None,
+            Field::Upstream => trail.get(&trail.upstream).map(Item::Text),
             Field::Target => Some(Item::Text(trail.text(&trail.last_attempt()?.target))),
             Field::TargetMs => Some(Item::Millis(trail.last_attempt()?.time())),
             Field::Retries => Some(Item::Number(trail.retries().into())),
-            Field::Hedges => Some(trail.hedges() as u64)
-                .filter(|hedges| *hedges > 0)
-                .map(Item::Number),
+            Field::Hedges => match trail.hedges() {
+                0 => None,
+                hedges => Some(Item::Number(hedges as u64)),
+            },
             Field::HedgeWon => trail.hedge_won.then_some(Item::True),
             Field::Cost => outcome.cost.map(Item::Number),
             Field::Steps => (!trail.steps.is_empty()).then_some(Item::Steps(&trail.steps)),
@@ -246,12 +250,11 @@ impl<'e> Line<'e> {
         &self,
         wanted: &[HeaderName],
     ) -> impl Iterator<Item = (&'e str, &'e str)> {
-        let headers = self
-            .details
+        self.details
             .headers
             .iter()
-            .filter(move |(name, _)| wanted.contains(name));
-        headers.map(|(name, value)| (name.as_str(), value.as_str()))
+            .filter(move |(name, _)| wanted.contains(name))
+            .map(|(name, value)| (name.as_str(), value.as_str()))
     }
 }
 

@@ -5,7 +5,7 @@ mod steps;
 
 use std::time::{Duration, Instant};
 
-use http::{HeaderName, StatusCode};
+use http::HeaderName;
 use model::event::Event;
 use serde_json::Value;
 use traffic::otlp::{self, Attributes, LogRecord, Span, SpanKind};
@@ -41,7 +41,7 @@ pub(super) fn write_spans(line: &Line<'_>, trace: &Trace, to: &mut Vec<u8>) -> u
     write_request(line, trace, &now, to);
     let mut count = 1;
     for (number, (first, deciding)) in line.trail.rounds().enumerate() {
-        write_attempt(line, (number, first.began, deciding), trace, &now, to);
+        write_attempt(line, number, first.began, deciding, trace, &now, to);
         count += 1;
     }
     count + steps::write_spans(line, trace, &now, to)
@@ -54,6 +54,7 @@ struct Now {
 }
 
 impl Now {
+    /// Returns the Unix time in nanoseconds, this long before the end of the request.
     fn ago(&self, passed: Duration) -> u64 {
         self.unix_ns
             .saturating_sub(u64::try_from(passed.as_nanos()).unwrap_or(u64::MAX))
@@ -89,24 +90,20 @@ fn method_names(method: Option<&str>) -> (&str, &str) {
 
 /// Adds `server.address` and `server.port` for `HOST` or `HOST:PORT`.
 fn add_server(attributes: &mut Attributes<'_>, authority: &str) {
-    let split = authority
-        .rsplit_once(':')
-        .and_then(|(host, port)| Some((host, port.parse::<u16>().ok()?)));
-    attributes.text(
-        "server.address",
-        split
-            .map_or(authority, |(host, _)| host)
-            .trim_matches(['[', ']']),
-    );
-    if let Some((_, port)) = split {
+    if let Some((host, port)) = authority.rsplit_once(':')
+        && let Ok(port) = port.parse::<u16>()
+    {
+        attributes.text("server.address", host.trim_matches(['[', ']']));
         attributes.whole("server.port", port.into());
+    } else {
+        attributes.text("server.address", authority.trim_matches(['[', ']']));
     }
 }
 
 /// Adds a value as a string, formatted as in a log line.
 fn add_plain(attributes: &mut Attributes<'_>, key: &str, item: Item<'_>) {
     let mut text = Vec::with_capacity(40);
-    format::plain(item, &mut text);
+    format::write_plain(item, &mut text);
     attributes.optional(key, std::str::from_utf8(&text).ok());
 }
 
@@ -127,6 +124,7 @@ fn write_request(line: &Line<'_>, trace: &Trace, now: &Now, to: &mut Vec<u8>) {
         link: trace.link.map(|link| (link.trace, link.span)),
         is_error: line.is_error(),
     };
+
     span.write(to, |attributes| {
         attributes.text("http.request.method", method);
         attributes.optional("url.scheme", line.trail.scheme());
@@ -163,7 +161,9 @@ fn write_request(line: &Line<'_>, trace: &Trace, now: &Now, to: &mut Vec<u8>) {
 /// Attempts count from 0.
 fn write_attempt(
     line: &Line<'_>,
-    (number, began, attempt): (usize, Instant, &Attempt),
+    number: usize,
+    began: Instant,
+    attempt: &Attempt,
     trace: &Trace,
     now: &Now,
     to: &mut Vec<u8>,
@@ -172,11 +172,11 @@ fn write_attempt(
     let ending = line.outcome.reason.unwrap_or(Reason::ClientGone);
     let outcome = attempt.outcome.unwrap_or(Err(ending));
     let error = match &outcome {
-        Ok(status) => Some(status)
-            .filter(|status| status.as_u16() >= 500)
-            .map(StatusCode::as_str),
+        Ok(status) if status.as_u16() >= 500 => Some(status.as_str()),
+        Ok(_) => None,
         Err(reason) => Some(reason.as_str()),
     };
+
     let span = Span {
         span_id: trace.span_of_attempt(number),
         parent: Some(trace.request),
@@ -185,6 +185,7 @@ fn write_attempt(
         is_error: error.is_some(),
         ..now.span(trace, began, attempt.ended)
     };
+
     span.write(to, |attributes| {
         attributes.text("http.request.method", method);
         add_server(attributes, line.trail.text(&attempt.target));
@@ -206,44 +207,47 @@ pub(super) fn write_line(
     headers: &[HeaderName],
     to: &mut Vec<u8>,
 ) {
-    let word = |field| {
-        line.text(field)
-            .filter(|_| fields.has(field))
-            .unwrap_or("-")
+    let word = |field| match line.text(field) {
+        Some(text) if fields.has(field) => text,
+        _ => "-",
     };
     let status = if fields.has(Field::Status) {
         line.outcome.status.as_str()
     } else {
         "-"
     };
-    let trace = line
-        .details
-        .trace
-        .as_ref()
-        .filter(|_| fields.has(Field::TraceId));
+    let span = match &line.details.trace {
+        Some(trace) if fields.has(Field::TraceId) => Some((trace.id, trace.request)),
+        _ => None,
+    };
+
     let record = LogRecord {
         time_ns: line.time().as_micros().saturating_mul(1_000),
         is_error: line.is_error(),
         body: &[word(Field::Method), word(Field::Path), status],
-        span: trace.map(|trace| (trace.id, trace.request)),
+        span,
         event: "",
     };
+
     record.write(to, |attributes| {
         // The record itself has the time and the trace.
-        line.each(
-            fields.without(Field::Timestamp).without(Field::TraceId),
-            |name, item| match item {
-                Item::Text(text) => attributes.text(name, text),
-                Item::Number(number) => attributes.whole(name, number),
-                Item::Millis(duration) => attributes.double(name, millis(duration)),
-                Item::True => attributes.boolean(name, true),
-                other => add_plain(attributes, name, other),
-            },
-        );
+        let fields = fields.without(Field::Timestamp).without(Field::TraceId);
+        line.for_each_field(fields, |name, item| add_item(attributes, name, item));
         for (name, value) in line.headers(headers) {
             attributes.text(&["headers.", name].concat(), value);
         }
     });
+}
+
+/// Adds the value of a field, with the type of attribute that fits best.
+fn add_item(attributes: &mut Attributes<'_>, name: &str, item: Item<'_>) {
+    match item {
+        Item::Text(text) => attributes.text(name, text),
+        Item::Number(number) => attributes.whole(name, number),
+        Item::Millis(duration) => attributes.double(name, millis(duration)),
+        Item::True => attributes.boolean(name, true),
+        _ => add_plain(attributes, name, item),
+    }
 }
 
 /// Appends a record of the audit log, with its fields as attributes.
@@ -257,10 +261,12 @@ pub(super) fn write_event(event: &Event, to: &mut Vec<u8>) {
     let fields = serde_json::to_value(event).unwrap_or_default();
     record.write(to, |attributes| {
         for (name, value) in fields.as_object().into_iter().flatten() {
-            match (value, value.as_u64()) {
-                (Value::String(text), _) => attributes.text(name, text),
-                (_, Some(number)) => attributes.whole(name, number),
-                (other, None) => attributes.text(name, &other.to_string()),
+            if let Value::String(text) = value {
+                attributes.text(name, text);
+            } else if let Some(number) = value.as_u64() {
+                attributes.whole(name, number);
+            } else {
+                attributes.text(name, &value.to_string());
             }
         }
     });

@@ -64,15 +64,14 @@ impl PolicyFields {
     #[inline]
     pub fn take_from(&mut self, newer: &mut Self) {
         if !newer.0.is_empty() {
-            newer
-                .0
-                .drain(..)
-                .for_each(|(name, value)| self.set(name, value));
+            for (name, value) in newer.0.drain(..) {
+                self.set(name, value);
+            }
         }
     }
 
     fn set(&mut self, name: &'static str, value: LogValue) {
-        match self.0.iter_mut().find(|(known, _)| *known == name) {
+        match self.0.iter_mut().find(|(field, _)| *field == name) {
             Some((_, old)) => *old = value,
             None => self.0.push((name, value)),
         }

@@ -20,6 +20,7 @@ use crate::support::violations::Violations;
 
 /// Results are cached for status codes below this number.
 const STATUS_END: usize = 600;
+/// Marks a status whose result is not cached yet.
 const UNKNOWN: u8 = 2;
 
 /// Which requests of a route appear in the access log.
@@ -62,14 +63,17 @@ impl Condition {
         policy_fields: &[LogField],
         cost_max: u64,
     ) -> Result<Self, Vec<Problem>> {
-        let fields = Field::ALL
-            .iter()
-            .filter(|field| !matches!(field, Field::Timestamp | Field::Steps));
-        let scope = fields.fold(Scope::new(), |scope, field| scope.value(field.name()));
-        let scope = policy_fields
-            .iter()
-            .fold(scope, |scope, field| scope.value(field.name()));
+        let mut scope = Scope::new();
+        for field in Field::ALL {
+            if !matches!(field, Field::Timestamp | Field::Steps) {
+                scope = scope.value(field.name());
+            }
+        }
+        for field in policy_fields {
+            scope = scope.value(field.name());
+        }
         let program = Program::compile(text, &scope)?;
+
         let is_by_status = program
             .names()
             .iter()
@@ -91,33 +95,39 @@ impl Condition {
         path: &str,
         violations: &mut Violations,
     ) -> Option<Self> {
-        Self::new(text, policy_fields, COST_ON_WORKER)
-            .map_err(|problems| violations.add_problems(path, &problems))
-            .ok()
+        match Self::new(text, policy_fields, COST_ON_WORKER) {
+            Ok(condition) => Some(condition),
+            Err(problems) => {
+                violations.add_problems(path, &problems);
+                None
+            }
+        }
     }
 
     /// True if a line meets the condition. An evaluation error counts as false.
     pub(crate) fn takes(&self, line: &Line<'_>) -> bool {
-        let known = self
-            .by_status
-            .get(usize::from(line.outcome.status.as_u16()));
-        match known.map(|known| known.load(Relaxed)) {
-            Some(UNKNOWN) | None => {
-                let facts = LineFacts {
-                    line,
-                    policy_fields: &self.policy_fields,
-                };
-                let result = self
-                    .program
-                    .run_condition(&facts, self.cost_max)
-                    .unwrap_or(false);
-                if let Some(known) = known {
-                    known.store(result.into(), Relaxed);
-                }
-                result
+        let status = usize::from(line.outcome.status.as_u16());
+        let Some(cached) = self.by_status.get(status) else {
+            return self.evaluate(line);
+        };
+        match cached.load(Relaxed) {
+            UNKNOWN => {
+                let is_met = self.evaluate(line);
+                cached.store(is_met.into(), Relaxed);
+                is_met
             }
-            Some(result) => result == 1,
+            result => result == 1,
         }
+    }
+
+    fn evaluate(&self, line: &Line<'_>) -> bool {
+        let facts = LineFacts {
+            line,
+            policy_fields: &self.policy_fields,
+        };
+        self.program
+            .run_condition(&facts, self.cost_max)
+            .unwrap_or(false)
     }
 }
 
@@ -140,37 +150,51 @@ struct LineFacts<'a, 'e> {
     policy_fields: &'a [LogField],
 }
 
+impl LineFacts<'_, '_> {
+    fn proxy_field(&self, field: Field) -> Option<Value> {
+        match (self.line.get(field), field) {
+            (Some(item), _) => to_value(item),
+            (None, Field::TargetMs) => to_value(Item::Millis(Duration::ZERO)),
+            (None, Field::Hedges | Field::Cost) => to_value(Item::Number(0)),
+            (None, Field::HedgeWon) => Some(false.into()),
+            (None, _) => Some("".into()),
+        }
+    }
+
+    fn policy_field(&self, name: &str) -> Option<Value> {
+        let field = *self
+            .policy_fields
+            .iter()
+            .find(|field| field.name() == name)?;
+        let default = match field {
+            LogField::Text(_) => Item::Text(""),
+            LogField::Number(_) => Item::Number(0),
+        };
+        let item = self.line.details.policy_fields.get(field);
+        to_value(item.unwrap_or(default))
+    }
+}
+
 impl Facts for LineFacts<'_, '_> {
     fn value(&self, name: &Name) -> Option<Value> {
-        let (item, default) = match Field::from_name(name.as_str()) {
-            Some(field @ Field::TargetMs) => {
-                (self.line.get(field), Some(Item::Millis(Duration::ZERO)))
-            }
-            Some(field @ (Field::Hedges | Field::Cost)) => {
-                (self.line.get(field), Some(Item::Number(0)))
-            }
-            Some(field @ Field::HedgeWon) => return Some(self.line.get(field).is_some().into()),
-            Some(field) => (self.line.get(field), None),
-            None => {
-                let field = *self
-                    .policy_fields
-                    .iter()
-                    .find(|field| field.name() == name.as_str())?;
-                let zero = matches!(field, LogField::Number(_)).then_some(Item::Number(0));
-                (self.line.details.policy_fields.get(field), zero)
-            }
-        };
-        Some(match item.or(default) {
-            Some(Item::Text(text)) => text.into(),
-            Some(Item::Number(number)) => i64::try_from(number).ok()?.into(),
-            Some(Item::Millis(duration)) => millis(duration).into(),
-            Some(Item::True) => true.into(),
-            Some(Item::Address(ip)) => ip.to_string().into(),
-            Some(Item::Trace(id)) => hex::encode(id).into(),
-            Some(Item::Time(_) | Item::Steps(_)) => return None,
-            None => "".into(),
-        })
+        match Field::from_name(name.as_str()) {
+            Some(field) => self.proxy_field(field),
+            None => self.policy_field(name.as_str()),
+        }
     }
+}
+
+/// Converts the value of a field, or returns `None` if expressions can't represent it.
+fn to_value(item: Item<'_>) -> Option<Value> {
+    Some(match item {
+        Item::Text(text) => text.into(),
+        Item::Number(number) => i64::try_from(number).ok()?.into(),
+        Item::Millis(duration) => millis(duration).into(),
+        Item::True => true.into(),
+        Item::Address(ip) => ip.to_string().into(),
+        Item::Trace(id) => hex::encode(id).into(),
+        Item::Time(_) | Item::Steps(_) => return None,
+    })
 }
 
 #[cfg(test)]

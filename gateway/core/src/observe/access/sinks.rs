@@ -45,34 +45,30 @@ pub struct LineRule {
 impl SinkRules {
     /// Appends the spans of a request if the sink wants them. Returns their number.
     pub fn write_spans(&self, line: &Line<'_>, to: &mut Vec<u8>) -> usize {
-        match self.traces.as_ref().zip(line.details.trace.as_ref()) {
-            Some((rule, trace)) if trace.is_sampled(rule.percent) || rule.always.takes(line) => {
-                otlp::write_spans(line, trace, to)
-            }
-            _ => 0,
+        if let Some(rule) = &self.traces
+            && let Some(trace) = &line.details.trace
+            && (trace.is_sampled(rule.percent) || rule.always.takes(line))
+        {
+            otlp::write_spans(line, trace, to)
+        } else {
+            0
         }
     }
 
     /// Appends the log line of a request of this node if the sink wants it. Returns 1 in that case,
     /// and 0 otherwise.
     pub fn write_line(&self, node: &str, line: &Line<'_>, to: &mut Vec<u8>) -> usize {
-        let Some(LineRule {
-            when,
-            fields,
-            omitted,
-            headers,
-        }) = &self.logs
-        else {
+        let Some(rule) = &self.logs else {
             return 0;
         };
-        if when.as_ref().is_some_and(|when| !when.takes(line)) {
+        if rule.when.as_ref().is_some_and(|when| !when.takes(line)) {
             return 0;
         }
+
+        let fields = rule.fields.omitting(&rule.omitted);
         match self.kind {
-            SinkType::Otlp => otlp::write_line(line, fields.omitting(omitted), headers, to),
-            SinkType::Syslog => {
-                syslog::write_line(node, line, fields.omitting(omitted), headers, to)
-            }
+            SinkType::Otlp => otlp::write_line(line, fields, &rule.headers, to),
+            SinkType::Syslog => syslog::write_line(node, line, fields, &rule.headers, to),
             SinkType::Webhook => return 0,
         }
         1

@@ -101,21 +101,22 @@ impl ExchangeRecord {
             .iter()
             .filter(|request| request.step == step)
             .count();
+
         let has_span = count < SPANS_MAX;
         let span = trace.span_of_step(step, has_span.then_some(count));
         trace.replace_parent(span, headers);
-        has_span.then(|| {
-            let method = method.clone();
-            let began = Instant::now();
-            requests.push(StepRequest {
-                span,
-                step,
-                method,
-                began,
-                end: None,
-            });
-            requests.len() - 1
-        })
+        if !has_span {
+            return None;
+        }
+
+        requests.push(StepRequest {
+            span,
+            step,
+            method: method.clone(),
+            began: Instant::now(),
+            end: None,
+        });
+        Some(requests.len() - 1)
     }
 
     /// Ends the span of a request of a step. `sent` is the trail of that request.
@@ -126,7 +127,8 @@ impl ExchangeRecord {
         outcome: Result<u16, &'static str>,
     ) {
         let Some(details) = &self.details else { return };
-        if let Some(request) = details.step_requests.borrow_mut().get_mut(number) {
+        let mut requests = details.step_requests.borrow_mut();
+        if let Some(request) = requests.get_mut(number) {
             let target = sent
                 .last_attempt()
                 .map(|attempt| sent.text(&attempt.target).into());

@@ -30,22 +30,15 @@ pub(super) fn write_line(
     headers: &[HeaderName],
     to: &mut Vec<u8>,
 ) {
-    let mut message = Message::begin(
-        if line.is_error() { ERROR } else { INFO },
-        line.time(),
-        node,
-        "access",
-        to,
-    );
+    let priority = if line.is_error() { ERROR } else { INFO };
+    let mut message = Message::begin(priority, line.time(), node, "access", to);
     line.write_json(fields, headers, usize::MAX, message.to);
+
+    let fewer_fields = fields.without(Field::Steps);
     for text_bytes_max in SHORT_TEXT_BYTES {
-        if message.clear_if_too_long() {
-            line.write_json(
-                fields.without(Field::Steps),
-                headers,
-                text_bytes_max,
-                message.to,
-            );
+        if message.is_too_long() {
+            message.clear();
+            line.write_json(fewer_fields, headers, text_bytes_max, message.to);
         }
     }
     message.end();
@@ -53,18 +46,14 @@ pub(super) fn write_line(
 
 /// Appends the message for an audit record. If it is too long, fewer objects are listed.
 pub(super) fn write_event(node: &str, event: &Event, to: &mut Vec<u8>) {
-    let mut message = Message::begin(
-        NOTICE,
-        Timestamp::from_millis(event.at_ms),
-        node,
-        "audit",
-        to,
-    );
+    let time = Timestamp::from_millis(event.at_ms);
+    let mut message = Message::begin(NOTICE, time, node, "audit", to);
     let mut event = event.clone();
-    format::json(&event, message.to);
-    while !event.objects.is_empty() && message.clear_if_too_long() {
+    format::write_json(&event, message.to);
+    while !event.objects.is_empty() && message.is_too_long() {
+        message.clear();
         event.objects.truncate(event.objects.len() / 2);
-        format::json(&event, message.to);
+        format::write_json(&event, message.to);
     }
     message.end();
 }
@@ -83,18 +72,16 @@ impl<'b> Message<'b> {
         to.extend_from_slice(&[b' '; LENGTH_BYTES]);
         let start = to.len();
         to.extend_from_slice(priority.as_bytes());
-        format::plain(Item::Time(time), to);
+        format::write_plain(Item::Time(time), to);
         to.push(b' ');
 
-        let host = to.len();
-        to.extend(
-            node.bytes()
-                .filter(u8::is_ascii_graphic)
-                .take(HOST_BYTES_MAX),
-        );
-        if to.len() == host {
+        let host_start = to.len();
+        let host = node.bytes().filter(u8::is_ascii_graphic);
+        to.extend(host.take(HOST_BYTES_MAX));
+        if to.len() == host_start {
             to.push(b'-');
         }
+
         for part in [" phalanx - ", kind, " - "] {
             to.extend_from_slice(part.as_bytes());
         }
@@ -105,13 +92,13 @@ impl<'b> Message<'b> {
         }
     }
 
-    /// Removes the content and returns true if the message is too long.
-    fn clear_if_too_long(&mut self) -> bool {
-        let is_too_long = self.to.len() - self.start > BYTES_MAX;
-        if is_too_long {
-            self.to.truncate(self.content);
-        }
-        is_too_long
+    fn is_too_long(&self) -> bool {
+        self.to.len() - self.start > BYTES_MAX
+    }
+
+    /// Removes the content, and keeps the header.
+    fn clear(&mut self) {
+        self.to.truncate(self.content);
     }
 
     /// Writes the length before the message.

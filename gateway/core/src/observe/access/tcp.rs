@@ -37,7 +37,7 @@ pub struct TcpLine<'p> {
 
 impl TcpLine<'_> {
     /// Writes the line as a JSON object.
-    pub(super) fn json(&self, now: Timestamp, to: &mut Vec<u8>) {
+    pub(super) fn write_json(&self, now: Timestamp, to: &mut Vec<u8>) {
         let start = to.len();
         let first = [
             ("timestamp", Some(Item::Time(now))),
@@ -46,29 +46,26 @@ impl TcpLine<'_> {
             ("sni", self.sni.map(Item::Text)),
             ("end", Some(Item::Text(self.end))),
         ];
-        for (name, item) in
-            first
-                .into_iter()
-                .chain(self.fields(["bytes_in", "bytes_out", "duration_ms"]))
-        {
+        let rest = self.fields("bytes_in", "bytes_out", "duration_ms");
+        for (name, item) in first.into_iter().chain(rest) {
             if let Some(item) = item {
-                format::member(name, item, usize::MAX, to);
+                format::write_member(name, item, usize::MAX, to);
             }
         }
         format::end_object(start, to);
     }
 
     /// Writes the line as text.
-    pub(super) fn text(&self, now: Timestamp, to: &mut Vec<u8>) {
-        format::plain(Item::Time(now), to);
+    pub(super) fn write_text(&self, now: Timestamp, to: &mut Vec<u8>) {
+        format::write_plain(Item::Time(now), to);
         let words = ["TCP", self.listener, self.sni.unwrap_or_default(), self.end].map(Item::Text);
         for word in std::iter::once(Item::Address(self.client)).chain(words) {
             to.push(b' ');
-            format::plain(word, to);
+            format::write_plain(word, to);
         }
-        for (name, item) in self.fields(["in", "out", "ms"]) {
+        for (name, item) in self.fields("in", "out", "ms") {
             if let Some(item) = item {
-                format::pair(name, item, to);
+                format::write_pair(name, item, to);
             }
         }
     }
@@ -76,8 +73,11 @@ impl TcpLine<'_> {
     /// Returns the named fields of both formats. Three of the names depend on the format.
     fn fields(
         &self,
-        [bytes_in, bytes_out, took]: [&'static str; 3],
+        bytes_in: &'static str,
+        bytes_out: &'static str,
+        took: &'static str,
     ) -> [(&'static str, Option<Item<'_>>); 8] {
+        let retries = self.attempts.saturating_sub(1);
         [
             (bytes_in, Some(Item::Number(self.bytes_in))),
             (bytes_out, Some(Item::Number(self.bytes_out))),
@@ -86,10 +86,7 @@ impl TcpLine<'_> {
             ("upstream", self.upstream.map(Item::Text)),
             ("target", self.target.map(Item::Text)),
             ("target_ms", self.target_took.map(Item::Millis)),
-            (
-                "retries",
-                Some(Item::Number(self.attempts.saturating_sub(1).into())),
-            ),
+            ("retries", Some(Item::Number(retries.into()))),
         ]
     }
 }
@@ -116,7 +113,7 @@ mod tests {
         };
         let mut text = Vec::new();
         let mut json = Vec::new();
-        line.text(Timestamp::EPOCH, &mut text);
+        line.write_text(Timestamp::EPOCH, &mut text);
         assert_eq!(
             String::from_utf8(text).unwrap(),
             "1970-01-01T00:00:00.000Z 192.0.2.1 TCP postgres - closed in=7 out=8 ms=1.5 \
@@ -128,7 +125,7 @@ mod tests {
             route: None,
             ..line
         }
-        .json(Timestamp::EPOCH, &mut json);
+        .write_json(Timestamp::EPOCH, &mut json);
 
         let read: serde_json::Value = serde_json::from_slice(&json).unwrap();
         assert_eq!(

@@ -35,12 +35,17 @@ impl LogFile {
             path,
             file: ArcSwapOption::empty(),
         });
+
         let opening = file.clone();
         let (done, result) = mpsc::channel();
-        let thread = std::thread::Builder::new().name("access-log-open".into());
-        thread
-            .spawn(move || drop(done.send(opening.reopen())))
+        std::thread::Builder::new()
+            .name("access-log-open".into())
+            .spawn(move || {
+                // After the timeout, nobody receives the result.
+                let _ = done.send(opening.reopen());
+            })
             .map_err(Error::Worker)?;
+
         match result.recv_timeout(OPEN_TIMEOUT) {
             Ok(opened) => opened?,
             Err(_) => {
@@ -55,15 +60,19 @@ impl LogFile {
     }
 
     /// Opens the file at the same path again. Later lines go there, and no line is split or lost.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file can't be opened. Lines then still go to the previous file.
     pub fn reopen(&self) -> Result<(), Error> {
         let file = OpenOptions::new()
             .create(true)
             .append(true)
-            .open(&self.path);
-        let file = file.map_err(|error| Error::AccessLog {
-            path: self.path.clone(),
-            error,
-        })?;
+            .open(&self.path)
+            .map_err(|error| Error::AccessLog {
+                path: self.path.clone(),
+                error,
+            })?;
         self.file.store(Some(Arc::new(file)));
         Ok(())
     }
@@ -78,11 +87,16 @@ impl LogFile {
 }
 
 /// Starts the writer thread. Also returns the log file, if the destination is a file.
+///
+/// # Errors
+///
+/// Fails if the file can't be opened, or if a thread can't be started.
 pub fn start(log: &AccessLog) -> Result<(LogWriter, Option<Arc<LogFile>>), Error> {
     let file = match &log.to {
         Destination::File(path) => Some(LogFile::open(path.clone())?),
         Destination::Stdout | Destination::Stderr => None,
     };
+
     let written = file.clone();
     let is_stdout = log.to == Destination::Stdout;
     let write = move |bytes: &[u8]| match &written {

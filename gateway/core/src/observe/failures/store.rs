@@ -60,46 +60,49 @@ impl Failure {
         size_of::<Self>() + OVERHEAD_BYTES + self.trail.heap_bytes()
     }
 
-    /// Returns the route, the consumer and the reason, as traffic statistics name them.
-    fn names(&self) -> [&str; 3] {
-        let trail = &self.trail;
-        let [route, consumer] =
-            [&trail.route, &trail.consumer].map(|span| trail.get(span).unwrap_or(NONE));
-        [
-            route,
-            consumer,
-            self.outcome.reason.map_or(TARGET_ERROR, Reason::as_str),
-        ]
+    /// Returns the route, as traffic statistics name it.
+    fn route(&self) -> &str {
+        self.trail.get(&self.trail.route).unwrap_or(NONE)
+    }
+
+    /// Returns the consumer, as traffic statistics name it.
+    fn consumer(&self) -> &str {
+        self.trail.get(&self.trail.consumer).unwrap_or(NONE)
+    }
+
+    /// Returns the reason, as traffic statistics name it.
+    fn reason(&self) -> &str {
+        self.outcome.reason.map_or(TARGET_ERROR, Reason::as_str)
     }
 
     /// True if the request's group matches the filter.
     fn is_selected(&self, filter: &ListFailedRequests) -> bool {
-        let mut names = [&filter.route, &filter.consumer, &filter.reason]
-            .into_iter()
-            .zip(self.names());
-        names.all(|(wanted, name)| wanted.as_deref().is_none_or(|wanted| wanted == name))
-            && filter
-                .status
-                .as_deref()
-                .is_none_or(|wanted| self.has_status(wanted))
+        let matches = |wanted: Option<&str>, name: &str| wanted.is_none_or(|wanted| wanted == name);
+        let has_names = matches(filter.route.as_deref(), self.route())
+            && matches(filter.consumer.as_deref(), self.consumer())
+            && matches(filter.reason.as_deref(), self.reason());
+        let status = filter.status.as_deref();
+        has_names && status.is_none_or(|pattern| self.has_status(pattern))
     }
 
+    /// True if the status matches a pattern. A failed gRPC call counts as `4xx` or `5xx`.
     fn has_status(&self, pattern: &str) -> bool {
         let status = self.outcome.status.as_u16();
         let grpc_status = self.trail.grpc_status;
         match StatusPattern::parse(pattern) {
             Some(StatusPattern::Class(class)) if grpc_status != 0 => {
-                let is_error = Record {
+                let record = Record {
                     status,
                     grpc_status,
                     fault: self.outcome.fault(),
                     is_past_deadline: self.trail.is_past_deadline,
                     ..Record::default()
-                }
-                .is_error();
-                class == if is_error { 5 } else { 4 }
+                };
+                let grpc_class = if record.is_error() { 5 } else { 4 };
+                class == grpc_class
             }
-            pattern => pattern.is_some_and(|pattern| pattern.statuses().contains(&status)),
+            Some(pattern) => pattern.statuses().contains(&status),
+            None => false,
         }
     }
 
@@ -108,10 +111,14 @@ impl Failure {
         let Self { trail, outcome, .. } = self;
         let text = |span| trail.get(span).map(str::to_owned);
         let path = trail.text(&trail.path);
-        let url = match trail.scheme().zip(trail.get(&trail.host)) {
-            Some((scheme, host)) => Some(format!("{scheme}://{host}{path}")),
-            None => text(&trail.path),
+        let url = if let Some(scheme) = trail.scheme()
+            && let Some(host) = trail.get(&trail.host)
+        {
+            Some(format!("{scheme}://{host}{path}"))
+        } else {
+            text(&trail.path)
         };
+
         FailedRequest {
             request_id: trail.text(&trail.id).to_owned(),
             other_ids: trail.other_ids().map(str::to_owned).collect(),
@@ -142,16 +149,6 @@ impl Failure {
     /// Returns the attempts at targets, or the steps of a composition that have begun.
     fn describe_attempts(&self) -> Vec<RequestAttempt> {
         let trail = &self.trail;
-        let timed = |upstream: &str, began: Instant, ended: Option<Instant>| RequestAttempt {
-            upstream: upstream.to_owned(),
-            start_ms: millis(
-                self.outcome
-                    .duration
-                    .saturating_sub(self.ended.duration_since(began)),
-            ),
-            duration_ms: millis(ended.unwrap_or(self.ended).duration_since(began)),
-            ..RequestAttempt::default()
-        };
         let attempts = trail.attempts.iter().map(|attempt| RequestAttempt {
             target: Some(trail.text(&attempt.target).to_owned()),
             status: attempt.outcome.and_then(Result::ok).map(u16::from),
@@ -159,7 +156,7 @@ impl Failure {
                 .outcome
                 .and_then(Result::err)
                 .map(|reason| reason.as_str().to_owned()),
-            ..timed(trail.text(&trail.upstream), attempt.began, attempt.ended)
+            ..self.timed_attempt(trail.text(&trail.upstream), attempt.began, attempt.ended)
         });
         let steps = trail.steps.iter().filter_map(|step| {
             let times = step.trace.as_ref()?;
@@ -167,10 +164,27 @@ impl Failure {
                 step: Some(step.step.to_string()),
                 status: step.status,
                 reason: step.reason.map(str::to_owned),
-                ..timed(step.upstream.as_str(), times.began, times.ended)
+                ..self.timed_attempt(step.upstream.as_str(), times.began, times.ended)
             })
         });
         attempts.chain(steps).take(ATTEMPTS_MAX).collect()
+    }
+
+    /// Returns an attempt with only its upstream and its times. An attempt without an end lasts
+    /// until the end of the request.
+    fn timed_attempt(
+        &self,
+        upstream: &str,
+        began: Instant,
+        ended: Option<Instant>,
+    ) -> RequestAttempt {
+        let until_request_end = self.ended.duration_since(began);
+        RequestAttempt {
+            upstream: upstream.to_owned(),
+            start_ms: millis(self.outcome.duration.saturating_sub(until_request_end)),
+            duration_ms: millis(ended.unwrap_or(self.ended).duration_since(began)),
+            ..RequestAttempt::default()
+        }
     }
 }
 
@@ -190,6 +204,14 @@ struct Group {
     bytes: usize,
 }
 
+/// The order of eviction: the largest group first, and then the group with the oldest request.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct EvictionRank {
+    bytes: usize,
+    oldest: Reverse<Instant>,
+    key: u64,
+}
+
 impl Group {
     /// Removes the oldest request, and returns its size.
     fn pop(&mut self) -> usize {
@@ -201,16 +223,22 @@ impl Group {
         bytes
     }
 
-    /// Returns the rank for eviction: by size, and then by age. `None` if the group is empty.
-    fn rank(&self, key: u64) -> Option<(usize, Reverse<Instant>, u64)> {
-        Some((self.bytes, Reverse(self.failures.front()?.ended), key))
+    /// Returns `None` if the group is empty.
+    fn rank(&self, key: u64) -> Option<EvictionRank> {
+        Some(EvictionRank {
+            bytes: self.bytes,
+            oldest: Reverse(self.failures.front()?.ended),
+            key,
+        })
     }
 }
 
 impl FailureStore {
     pub(super) fn add(&mut self, failure: Arc<Failure>) {
         let key = self.hasher.hash_one((
-            failure.names(),
+            failure.route(),
+            failure.consumer(),
+            failure.reason(),
             failure.outcome.status,
             failure.trail.grpc_status,
         ));
@@ -220,17 +248,17 @@ impl FailureStore {
         group.failures.push_back(failure);
         group.bytes += bytes;
         self.bytes += bytes;
+
         if self.bytes > MEMORY_BYTES {
             self.evict(now);
         }
     }
 
+    /// Removes all stale requests, and then more requests until [`EVICTED_BYTES`] are free.
     fn evict(&mut self, now: Instant) {
         for group in self.groups.values_mut() {
-            while group
-                .failures
-                .front()
-                .is_some_and(|oldest| oldest.ended + STALE_AFTER < now)
+            while let Some(oldest) = group.failures.front()
+                && oldest.ended + STALE_AFTER < now
             {
                 self.bytes -= group.pop();
             }
@@ -242,33 +270,33 @@ impl FailureStore {
             .filter_map(|(key, group)| group.rank(*key))
             .collect();
         while self.bytes > MEMORY_BYTES - EVICTED_BYTES
-            && let Some((.., key)) = ranks.pop()
+            && let Some(EvictionRank { key, .. }) = ranks.pop()
             && let Some(group) = self.groups.get_mut(&key)
         {
             self.bytes -= group.pop();
             ranks.extend(group.rank(key));
         }
-        self.groups.retain(|_, group| {
+
+        self.groups.retain(|_, group| !group.failures.is_empty());
+        for group in self.groups.values_mut() {
             group.failures.shrink_to(2 * group.failures.len());
-            !group.failures.is_empty()
-        });
+        }
     }
 
     /// Returns the newest requests of each group that match the filter.
     pub(super) fn find(&self, filter: &ListFailedRequests) -> Vec<Arc<Failure>> {
-        let mut found = Vec::new();
+        let mut selected = Vec::new();
         for Group { failures, .. } in self.groups.values() {
-            if failures
-                .front()
-                .is_some_and(|failure| failure.is_selected(filter))
+            if let Some(oldest) = failures.front()
+                && oldest.is_selected(filter)
             {
                 let matching = failures
                     .iter()
                     .rev()
                     .filter(|failure| filter.id.as_ref().is_none_or(|id| failure.trail.has_id(id)));
-                found.extend(matching.take(filter.items_max()).cloned());
+                selected.extend(matching.take(filter.items_max()).cloned());
             }
         }
-        found
+        selected
     }
 }

@@ -57,15 +57,12 @@ impl Family {
 
     /// Adds a value of a counter or gauge. `label_values` has the order of the labels.
     pub fn add(&mut self, label_values: &[&str], value: u64) {
-        let is_gauge = self.kind == MetricType::GAUGE;
-        self.push(
-            label_values,
-            if is_gauge {
-                gauge(&[], value as f64)
-            } else {
-                counter(&[], value)
-            },
-        );
+        let metric = if self.kind == MetricType::GAUGE {
+            gauge(&[], value as f64)
+        } else {
+            counter(&[], value)
+        };
+        self.push(label_values, metric);
     }
 
     /// Like [`add`](Self::add), for a fraction or a histogram.
@@ -82,9 +79,9 @@ impl Family {
 
     /// Adds the responses of a route or upstream to this counter, and their times to `durations`.
     pub fn add_responses(&mut self, durations: &mut Self, name: &str, responses: &Responses) {
-        responses
-            .by_class()
-            .for_each(|(class, count)| self.add(&[name, class], count));
+        for (class, count) in responses.by_class() {
+            self.add(&[name, class], count);
+        }
         durations.push(&[name], responses.durations());
     }
 

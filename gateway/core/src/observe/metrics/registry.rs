@@ -63,10 +63,16 @@ impl Registry {
         &self,
         read: impl Fn() -> Vec<Family> + Send + Sync + 'static,
     ) -> Result<(), prometheus::Error> {
-        let descs = read()
-            .into_iter()
-            .map(|one| Desc::new(one.name.into(), one.help.into(), one.labels, HashMap::new()));
-        let descs = descs.collect::<Result<_, _>>()?;
+        let mut descs = Vec::new();
+        for family in read() {
+            let desc = Desc::new(
+                family.name.into(),
+                family.help.into(),
+                family.labels,
+                HashMap::new(),
+            )?;
+            descs.push(desc);
+        }
         self.register(Box::new(ReadOnScrape {
             descs,
             read: Box::new(read),

@@ -68,10 +68,8 @@ impl Drop for CountedResponse<'_> {
     fn drop(&mut self) {
         if let Some(counts) = self.counts {
             // The clock was read just before, while forwarding the response.
-            counts.add(
-                self.status,
-                timer::last().saturating_duration_since(self.began),
-            );
+            let duration = timer::last().saturating_duration_since(self.began);
+            counts.add(self.status, duration);
         }
     }
 }
@@ -103,11 +101,8 @@ impl Responses {
 
     /// Returns the histogram of the durations.
     pub fn durations(&self) -> Metric {
-        histogram(
-            &BOUNDS,
-            |at| self.0[BUCKETS + at],
-            Duration::from_micros(self.0[DURATION_US]),
-        )
+        let sum = Duration::from_micros(self.0[DURATION_US]);
+        histogram(&BOUNDS, |bucket| self.0[BUCKETS + bucket], sum)
     }
 }
 

@@ -99,10 +99,8 @@ pub(super) fn families(all: &[Arc<Metrics>]) -> [Family; 4] {
     let help = "Ended connections to TCP routes, by how they ended.";
     let mut ends = Family::counter("phalanx_tcp_connections_closed_total", &["end"], help);
     for end in End::VARIANTS {
-        ends.add(
-            &[end.as_str()],
-            Count::sum(all, |worker| &worker.tcp.ends[*end as usize]),
-        );
+        let count = Count::sum(all, |worker| &worker.tcp.ends[*end as usize]);
+        ends.add(&[end.as_str()], count);
     }
 
     let help = "Bytes from clients (`in`) and from targets (`out`) on connections to TCP routes.";
@@ -112,14 +110,9 @@ pub(super) fn families(all: &[Arc<Metrics>]) -> [Family; 4] {
 
     let help = "Histogram of the duration of connections to TCP routes.";
     let mut duration = Family::histogram("phalanx_tcp_duration_seconds", &[], help);
-    let counts = |at: usize| Count::sum(all, |worker| &worker.tcp.buckets[at]);
-    duration.push(
-        &[],
-        histogram(
-            &BOUNDS,
-            counts,
-            Duration::from_micros(Count::sum(all, |worker| &worker.tcp.duration_us)),
-        ),
-    );
+    let counts = |index: usize| Count::sum(all, |worker| &worker.tcp.buckets[index]);
+    let sum = Duration::from_micros(Count::sum(all, |worker| &worker.tcp.duration_us));
+    duration.push(&[], histogram(&BOUNDS, counts, sum));
+
     [open, ends, bytes, duration]
 }

@@ -208,14 +208,14 @@ proptest! {
         let month = months.iter().position(|month| *month == &want[8..11]).unwrap() + 1;
         let want = format!("{}-{month:02}-{}T{}.012Z", &want[12..16], &want[5..7], &want[17..25]);
         let mut text = Vec::new();
-        timestamp(Timestamp::from_micros(seconds * 1_000_000 + 12_999), &mut text);
+        write_timestamp(Timestamp::from_micros(seconds * 1_000_000 + 12_999), &mut text);
         prop_assert_eq!(String::from_utf8(text).unwrap(), want);
     }
 
     #[test]
     fn durations_keep_their_microseconds(us in 0..10_000_000_u64) {
         let mut text = Vec::new();
-        millis(Duration::from_micros(us), &mut text);
+        write_millis(Duration::from_micros(us), &mut text);
         prop_assert_eq!(String::from_utf8(text).unwrap(), json!(us as f64 / 1e3).to_string());
     }
 }

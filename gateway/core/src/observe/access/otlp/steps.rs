@@ -12,26 +12,28 @@ use crate::observe::{
 pub(super) fn write_spans(line: &Line<'_>, trace: &Trace, now: &Now, to: &mut Vec<u8>) -> usize {
     let requests = line.details.step_requests.borrow();
     let mut count = requests.len();
-    for (at, step) in line.trail.steps.iter().enumerate() {
+    for (index, step) in line.trail.steps.iter().enumerate() {
         if let Some(traced) = &step.trace {
-            write_step((at, step, traced), trace, now, to);
+            write_step(index, step, traced, trace, now, to);
             count += 1;
         }
     }
-    requests
-        .iter()
-        .for_each(|request| write_request(request, line, trace, now, to));
+    for request in &*requests {
+        write_request(request, line, trace, now, to);
+    }
     count
 }
 
 fn write_step(
-    (at, step, traced): (usize, &StepLine, &StepTrace),
+    index: usize,
+    step: &StepLine,
+    traced: &StepTrace,
     trace: &Trace,
     now: &Now,
     to: &mut Vec<u8>,
 ) {
     let span = Span {
-        span_id: trace.span_of_step(at, None),
+        span_id: trace.span_of_step(index, None),
         parent: Some(trace.request),
         name: &["step", &*step.step],
         kind: SpanKind::Internal,
