@@ -66,11 +66,8 @@ pub(crate) async fn count_on_node(
 pub(crate) async fn get_deliveries(call: Call<GetDeliveries>) -> Result<DeliveryReport, Failure> {
     let policy = call.parameters.policy;
     let config = call.cluster.config();
-    if config
-        .policies
-        .get(&policy)
-        .is_none_or(|entry| entry.spec.kind != WebhookSignature::NAME)
-    {
+    let entry = config.policies.get(&policy);
+    if entry.is_none_or(|entry| entry.spec.kind != WebhookSignature::NAME) {
         let detail = format!(
             "there is no policy {policy} of the type {}",
             WebhookSignature::NAME

@@ -61,28 +61,18 @@ impl PolicyType for WebhookSignature {
     type Spec = Spec;
 
     fn build(spec: Spec, context: BuildContext<'_>) -> BuildResult {
-        let error = |field: &str, message| {
-            vec![Violation {
-                path: field.to_owned(),
-                message,
-            }]
-        };
         let header = spec.header.as_deref().unwrap_or("x-hub-signature-256");
         let Ok(header) = header.parse() else {
-            return Err(error(
-                "header",
-                format!("{header:?} is not the name of a header"),
-            ));
+            let message = format!("{header:?} is not the name of a header");
+            return Err(invalid_field("header", message));
         };
-        let Some(secret) = context
-            .config
-            .and_then(|config| config.secrets.get(&spec.secret))
-        else {
-            return Err(error(
-                "secret",
-                format!("there is no secret {}", spec.secret),
-            ));
+
+        let secrets = context.config.map(|config| &config.secrets);
+        let Some(secret) = secrets.and_then(|secrets| secrets.get(&spec.secret)) else {
+            let message = format!("there is no secret {}", spec.secret);
+            return Err(invalid_field("secret", message));
         };
+
         Ok(Arc::new(Self {
             key: hmac::Key::new(hmac::HMAC_SHA256, secret.spec.value.0.as_bytes()),
             header,
@@ -103,15 +93,20 @@ impl PolicyType for WebhookSignature {
     }
 
     fn connect(state: &StateMap, _: &Arc<dyn Cluster>, control: &mut ControlPlane) {
-        control.responders.add(
-            &state.get::<Deliveries>().unwrap_or_default(),
-            admin::count_on_node,
-        );
+        let deliveries = state.get::<Deliveries>().unwrap_or_default();
+        control.responders.add(&deliveries, admin::count_on_node);
     }
 
     fn endpoints() -> Vec<Endpoint> {
         vec![Endpoint::new(admin::get_deliveries)]
     }
+}
+
+fn invalid_field(field: &str, message: String) -> Vec<Violation> {
+    vec![Violation {
+        path: field.to_owned(),
+        message,
+    }]
 }
 
 impl Policy for WebhookSignature {
@@ -122,10 +117,12 @@ impl Policy for WebhookSignature {
         if let Some(wait) = exchange.load_body(BodyUse::Raw)? {
             return Ok(wait);
         }
+
         let body = exchange.raw_body().unwrap_or_default();
         if !self.is_valid(&signature, &body) {
             return Err(self.refuse(exchange, "invalid"));
         }
+
         self.counters.accepted.inc();
         exchange.hooks.log_fields.set_text(SIGNATURE, "valid");
         Ok(Verdict::Pass)

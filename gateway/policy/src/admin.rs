@@ -27,7 +27,7 @@ pub struct Call<O: Operation> {
     pub body: O::Body,
     /// The cluster of the node that has received the request.
     pub cluster: Arc<dyn Cluster>,
-    /// Who has sent the request.
+    /// The sender of the request.
     pub caller: Box<dyn AdminCaller>,
 }
 
@@ -99,22 +99,21 @@ impl Endpoint {
         let start: Box<Start> = Box::new(move |cluster, caller, parameters, body| {
             let parameters = api::read_parameters(parameters)?;
             let body = O::Body::read(body)?;
-            let encode = |result: F::Output| {
-                serde_json::to_vec(&result?)
-                    .map_err(|error| Failure::new(Code::Internal, error.to_string()))
-            };
-            Ok(handler(Call {
+            let response = handler(Call {
                 parameters,
                 body,
                 cluster,
                 caller,
-            })
-            .map(encode)
-            .boxed())
+            });
+            Ok(response.map(encode_response::<O::Response>).boxed())
         });
         Self {
             signature: Signature::new::<O>(),
             start,
         }
     }
+}
+
+fn encode_response<T: Serialize>(result: Result<T, Failure>) -> Result<Vec<u8>, Failure> {
+    serde_json::to_vec(&result?).map_err(|error| Failure::new(Code::Internal, error.to_string()))
 }

@@ -81,6 +81,46 @@ pub struct Registration {
 }
 
 impl Registration {
+    fn new<T: PolicyType>() -> Self {
+        Self {
+            name: T::NAME,
+            stage: T::STAGE,
+            shadow: T::SHADOW,
+            example: T::EXAMPLE,
+            overridable: T::OVERRIDABLE,
+            is_for_steps: T::IS_FOR_STEPS,
+            one_per_route: T::ONE_PER_ROUTE,
+            reads_received_request: T::READS_RECEIVED_REQUEST,
+            paths: T::PATHS,
+            private_cookies: T::PRIVATE_COOKIES,
+            explain: T::EXPLAIN,
+            routes: |name, policy, config| match parse_spec::<T>(name, policy) {
+                Ok(spec) => T::routes(name, &spec, config),
+                Err(_) => Vec::new(),
+            },
+            build: spec::build::<T>,
+            review: |policy, review| {
+                if let Ok(spec) = spec::parse::<T>("", policy) {
+                    T::review(&spec, review);
+                }
+            },
+            check_object: T::check_object,
+            start: T::start,
+            connect: T::connect,
+            endpoints: T::endpoints,
+            schema: spec::schema::<T>,
+            object_schema: OnceLock::new(),
+            references: |policy| {
+                let spec = spec::parse::<T>("", policy).ok()?;
+                Some(T::references(&spec))
+            },
+            credentials: |name, policy| {
+                let spec = parse_spec::<T>(name, policy).ok()?;
+                Some(T::credentials(name, &spec))
+            },
+        }
+    }
+
     fn object_schema(&self) -> &ObjectSchema {
         self.object_schema
             .get_or_init(|| ObjectSchema::new(self.schema).into())
@@ -108,65 +148,37 @@ impl Catalog {
 
         for field in T::LOG_FIELDS {
             let name = field.name();
-            let is_valid =
-                !name.is_empty() && name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'_'));
-            let is_taken = Field::from_name(name).is_some()
-                || name == "headers"
-                || self.log_fields.iter().any(|known| known.name() == name);
             assert!(
-                is_valid && !is_taken,
+                self.can_add_log_field(name),
                 "the policy type {} can't add the log field {name:?}",
                 T::NAME
             );
             Arc::make_mut(&mut self.log_fields).push(*field);
         }
 
-        let registration = Registration {
-            name: T::NAME,
-            stage: T::STAGE,
-            shadow: T::SHADOW,
-            example: T::EXAMPLE,
-            overridable: T::OVERRIDABLE,
-            is_for_steps: T::IS_FOR_STEPS,
-            one_per_route: T::ONE_PER_ROUTE,
-            reads_received_request: T::READS_RECEIVED_REQUEST,
-            paths: T::PATHS,
-            private_cookies: T::PRIVATE_COOKIES,
-            explain: T::EXPLAIN,
-            routes: |name, policy, config| {
-                parse_spec::<T>(name, policy)
-                    .map_or_else(|_| Vec::new(), |spec| T::routes(name, &spec, config))
-            },
-            build: spec::build::<T>,
-            review: |policy, review| {
-                if let Ok(spec) = spec::parse::<T>("", policy) {
-                    T::review(&spec, review);
-                }
-            },
-            check_object: T::check_object,
-            start: T::start,
-            connect: T::connect,
-            endpoints: T::endpoints,
-            schema: spec::schema::<T>,
-            references: |policy| Some(T::references(&spec::parse::<T>("", policy).ok()?)),
-            object_schema: OnceLock::new(),
-            credentials: |name, policy| {
-                Some(T::credentials(name, &parse_spec::<T>(name, policy).ok()?))
-            },
-        };
         let position = self
             .types
             .partition_point(|earlier| earlier.stage <= T::STAGE);
-        Arc::make_mut(&mut self.types).insert(position, registration);
+        Arc::make_mut(&mut self.types).insert(position, Registration::new::<T>());
         self
+    }
+
+    /// True if the name is valid, and neither the gateway nor another type uses it.
+    fn can_add_log_field(&self, name: &str) -> bool {
+        let is_valid =
+            !name.is_empty() && name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'_'));
+        let is_taken = Field::from_name(name).is_some()
+            || name == "headers"
+            || self.log_fields.iter().any(|field| field.name() == name);
+        is_valid && !is_taken
     }
 
     /// Returns the name, example and schema of each type, for the schema of a config.
     pub fn schemas(&self) -> Vec<schema::PolicyType> {
-        let describe = |one: &Registration| schema::PolicyType {
-            name: one.name,
-            example: one.example,
-            schema: one.schema,
+        let describe = |kind: &Registration| schema::PolicyType {
+            name: kind.name,
+            example: kind.example,
+            schema: kind.schema,
         };
         self.iter().map(describe).collect()
     }
@@ -174,15 +186,15 @@ impl Catalog {
     /// Collects the control plane parts of all types. `state` comes from the running data plane.
     pub fn connect(&self, state: &StateMap, cluster: &Arc<dyn Cluster>) -> ControlPlane {
         let mut control = ControlPlane::default();
-        for one in self.iter() {
-            (one.connect)(state, cluster, &mut control);
+        for kind in self.iter() {
+            (kind.connect)(state, cluster, &mut control);
         }
         control
     }
 
     /// Returns the operations that the types add to the admin API.
     pub fn endpoints(&self) -> impl Iterator<Item = Endpoint> {
-        self.iter().flat_map(|one| (one.endpoints)())
+        self.iter().flat_map(|kind| (kind.endpoints)())
     }
 
     /// Returns the fields that the types add to log lines.
@@ -201,13 +213,13 @@ impl Catalog {
         path.starts_with("/.")
             && self
                 .iter()
-                .flat_map(|one| one.paths)
-                .any(|own| path.starts_with(own))
+                .flat_map(|kind| kind.paths)
+                .any(|prefix| path.starts_with(prefix))
     }
 
     /// Returns the type with this name.
     pub fn get(&self, name: &str) -> Option<&Registration> {
-        self.iter().find(|one| one.name == name)
+        self.iter().find(|kind| kind.name == name)
     }
 }
 
@@ -215,9 +227,9 @@ impl PolicyCatalog for Catalog {
     fn references(&self, policy: &model::Policy) -> Option<Vec<Reference>> {
         let kind = self.get(&policy.kind)?;
         let mut references = (kind.references)(policy)?;
-        for reference in
-            model::expressions::secret_references(kind.object_schema(), &policy.body.clone().into())
-        {
+
+        let fields = policy.body.clone().into();
+        for reference in model::expressions::secret_references(kind.object_schema(), &fields) {
             if !references.contains(&reference) {
                 references.push(reference);
             }

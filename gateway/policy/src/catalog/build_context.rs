@@ -51,9 +51,10 @@ impl BuildContext<'_> {
     /// Returns the state that [`PolicyType::start`](crate::PolicyType::start) has created. Checks
     /// and explanations get a new default value, so they leave no trace in the running data plane.
     pub fn state<T: Default + Send + Sync + 'static>(self) -> Arc<T> {
-        self.node_state()
-            .filter(|_| self.purpose != Purpose::Explain)
-            .unwrap_or_default()
+        if self.purpose == Purpose::Explain {
+            return Arc::default();
+        }
+        self.node_state().unwrap_or_default()
     }
 
     /// Like [`state`](Self::state), but explanations also get the state of the running data plane.

@@ -51,11 +51,11 @@ impl CompiledPolicy {
 
         // A cache reads the dependence only of later policies.
         let is_before_cache = kind.is_some_and(|kind| kind.stage < Stage::Cache);
+        let has_unseen_dependence = is_before_cache && declaration.dependence != Dependence::None;
         Self {
             name: context.name.clone(),
             inner,
-            is_compared: !declaration.is_complete
-                || (is_before_cache && declaration.dependence != Dependence::None),
+            is_compared: !declaration.is_complete || has_unseen_dependence,
             declaration,
             stats: context.stats.clone(),
             is_shadow: context.is_shadow,
@@ -110,6 +110,9 @@ impl CompiledPolicy {
 
     /// Lets this policy decide in place of the running one, as `any-of` does with its members. This
     /// policy's counters get the decision, and the running policy's shadow mode applies to it.
+    ///
+    /// # Errors
+    /// The policy refuses the request.
     pub fn delegate(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         exchange.counting = Counting::Delegate(self.name.clone(), self.stats.clone());
         self.inner.request(exchange)
@@ -117,6 +120,9 @@ impl CompiledPolicy {
 
     /// Counts a result of [`Policy::request`], or of a closure that continues it, and applies
     /// shadow mode. A verdict that waits is returned unchanged.
+    ///
+    /// # Errors
+    /// The refusal in `decided`, unless shadow mode lets the request pass.
     pub fn conclude(
         &self,
         decided: Result<Verdict, Refusal>,
@@ -129,12 +135,14 @@ impl CompiledPolicy {
             Ok(Verdict::Pass | Verdict::Respond(_)) => None,
             Ok(Verdict::Deny(reason, _)) | Err(Refusal { reason, .. }) => Some(*reason),
         };
+
         let counting = std::mem::take(&mut exchange.counting);
         let (decider, stats) = match &counting {
             Counting::Own if self.is_counted => (&self.name, &self.stats),
             Counting::Delegate(name, stats) => (name, stats),
             Counting::Own | Counting::Exempt => return decided,
         };
+
         let Some(reason) = refused else {
             stats.admit();
             return decided;
@@ -143,6 +151,7 @@ impl CompiledPolicy {
         if self.counts_reasons {
             stats.count_reason(reason);
         }
+
         if self.is_shadow {
             self.pass_refused(exchange, decider, reason, decided.as_ref().err());
             return Ok(Verdict::Pass);
@@ -166,20 +175,18 @@ impl CompiledPolicy {
         let reason = reason.as_str();
         let detail = refusal.map(|refusal| &*refusal.detail);
         tracing::debug!(target: DIAGNOSTIC, %policy, reason, detail, "a request would be refused");
+
         exchange.hooks.notes.remove::<RefusalCause>();
         exchange.remove_headers(&self.declaration.identity_headers);
-        if exchange
+
+        let revoked = exchange
             .caller
-            .take_if(|caller| caller.found_by.as_ref() == Some(decider))
-            .is_some()
-        {
+            .take_if(|caller| caller.found_by.as_ref() == Some(decider));
+        if revoked.is_some() {
             exchange.headers.remove(CONSUMER_HEADER);
             // The policy may have removed the credential, but the request is not anonymous.
-            exchange
-                .hooks
-                .notes
-                .get_or_insert_default::<PersonalChanges>()
-                .is_identified = true;
+            let changes: &mut PersonalChanges = exchange.hooks.notes.get_or_insert_default();
+            changes.is_identified = true;
         }
     }
 }

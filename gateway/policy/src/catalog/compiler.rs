@@ -50,27 +50,28 @@ impl<'a> Compiler<'a> {
 
     /// Returns a policy of the config, or `None` if it is missing or not valid.
     pub fn policy(self, name: &Name) -> Option<Arc<CompiledPolicy>> {
-        match self.compiled {
-            Some(compiled) => compiled.get(name).map(|policy| policy.base.clone()),
-            None => {
-                let spec = &self.config?.policies.get(name)?.spec;
-                Self {
-                    previous_stats: None,
-                    group: None,
-                    ..self
-                }
-                .build(name, spec)
-                .ok()
-            }
+        if let Some(compiled) = self.compiled {
+            return compiled.get(name).map(|policy| policy.base.clone());
         }
+
+        let spec = &self.config?.policies.get(name)?.spec;
+        let compiler = Self {
+            previous_stats: None,
+            group: None,
+            ..self
+        };
+        compiler.build(name, spec).ok()
     }
 
-    /// Compiles a policy of any type, or returns the errors in its config.
+    /// Compiles a policy of any type.
+    ///
+    /// # Errors
+    /// The type is unknown, or the policy's config has errors.
     pub fn build(self, name: &Name, policy: &model::Policy) -> CompileResult {
         let kind = self.catalog.get(&policy.kind);
         if kind.is_none() && !model::removed::is_policy_type(&policy.kind) {
-            let known: Vec<&str> = self.catalog.iter().map(|kind| kind.name).collect();
-            let message = document::unknown_word(&policy.kind, &known);
+            let type_names: Vec<&str> = self.catalog.iter().map(|kind| kind.name).collect();
+            let message = document::unknown_word(&policy.kind, &type_names);
             return Err(vec![Violation {
                 path: format!("policies.{name}.type"),
                 message,

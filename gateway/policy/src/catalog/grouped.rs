@@ -20,53 +20,71 @@ const EXCLUSIVE_FIELDS: [(&str, &str); 2] = [("limit", "limits"), ("limits", "li
 #[derive(Debug)]
 pub struct GroupedPolicy {
     pub(super) base: Arc<CompiledPolicy>,
-    /// The variants, each with its version.
-    by_group: BTreeMap<Name, (Arc<CompiledPolicy>, u64)>,
+    by_group: BTreeMap<Name, Variant>,
     /// A digest of the config, and of the objects that it references.
     version: u64,
     /// When the policy runs.
     pub stage: Stage,
 }
 
+/// A policy with the overrides of one group.
+#[derive(Debug)]
+struct Variant {
+    policy: Arc<CompiledPolicy>,
+    /// Like [`GroupedPolicy::version`], but it also covers the overrides.
+    version: u64,
+}
+
 impl GroupedPolicy {
     /// Compiles the policy and its variants for groups. Keeps the previous version's statistics.
+    ///
+    /// # Errors
+    /// The errors of the policy, or else of the first variant that has any.
     pub fn build(
         name: &Name,
         policy: &model::Policy,
         before: Option<&Self>,
         compiler: Compiler<'_>,
     ) -> Result<Self, Vec<Violation>> {
-        let previous_stats = before.map(|before| before.base.stats());
-        let base = Compiler {
-            previous_stats,
+        let base_compiler = Compiler {
+            previous_stats: before.map(|before| before.base.stats()),
             ..compiler
-        }
-        .build(name, policy)?;
+        };
+        let base = base_compiler.build(name, policy)?;
+
+        // A version also changes with each object that the policy references.
         let references = compiler.catalog.references(policy).unwrap_or_default();
-        let changed = references
+        let revisions: Vec<_> = references
             .iter()
-            .map(|one| Some(compiler.config?.get(one.kind, &one.name)?.changed));
-        let changed: Vec<_> = changed.collect();
+            .map(|reference| {
+                let entry = compiler.config?.get(reference.kind, &reference.name)?;
+                Some(entry.changed)
+            })
+            .collect();
         let version = |overrides: Option<&Map<String, Value>>| {
-            changed_body::version(
-                &serde_json::to_vec(&(policy, &changed, overrides)).unwrap_or_default(),
-            )
+            let inputs = serde_json::to_vec(&(policy, &revisions, overrides)).unwrap_or_default();
+            changed_body::version(&inputs)
+        };
+
+        let variant_compiler = Compiler {
+            previous_stats: Some(base.stats()),
+            ..compiler
         };
         let mut by_group = BTreeMap::new();
         for (group, entry) in compiler.config.iter().flat_map(|config| &config.groups) {
             if let Some(fields) = entry.spec.policies.get(name) {
-                let compiler = Compiler {
-                    previous_stats: Some(base.stats()),
-                    ..compiler
+                let variant = Variant {
+                    policy: build_override(name, policy, group, fields, variant_compiler)?,
+                    version: version(Some(fields)),
                 };
-                let variant = build_override(name, policy, group, fields, compiler)?;
-                by_group.insert(group.clone(), (variant, version(Some(fields))));
+                by_group.insert(group.clone(), variant);
             }
         }
 
         // The group, and so the variant, is known only after authentication.
+        let runs_early = base.declaration().is_early_limit && by_group.is_empty();
         let stage = match compiler.catalog.get(&policy.kind) {
-            Some(kind) if !base.declaration().is_early_limit || !by_group.is_empty() => kind.stage,
+            Some(kind) if !runs_early => kind.stage,
             _ => Stage::EarlyLimit,
         };
         Ok(Self {
@@ -83,10 +101,10 @@ impl GroupedPolicy {
             return &self.base;
         }
         self.variant(groups)
-            .map_or(&self.base, |(variant, _)| variant)
+            .map_or(&self.base, |variant| &variant.policy)
     }
 
-    fn variant(&self, groups: &[Name]) -> Option<&(Arc<CompiledPolicy>, u64)> {
+    fn variant(&self, groups: &[Name]) -> Option<&Variant> {
         groups.iter().find_map(|group| self.by_group.get(group))
     }
 
@@ -95,7 +113,7 @@ impl GroupedPolicy {
     pub fn effect(&self, groups: &[Name]) -> Option<Effect> {
         let version = self
             .variant(groups)
-            .map_or(self.version, |(_, version)| *version);
+            .map_or(self.version, |variant| variant.version);
         Some(Effect {
             version,
             dependence: self.base.declaration().assumed_dependence()?,
@@ -114,17 +132,18 @@ impl GroupedPolicy {
 
     /// True if the policy may set this fact about the caller.
     pub fn may_give(&self, fact: CallerFact) -> bool {
-        let authenticates =
-            self.stage == Stage::Authenticate || self.declaration().requires_caller();
-        self.declaration()
-            .gives
-            .as_ref()
-            .map_or(authenticates, |facts| facts.contains(&fact))
+        let declaration = self.declaration();
+        match &declaration.gives {
+            Some(facts) => facts.contains(&fact),
+            None => self.stage == Stage::Authenticate || declaration.requires_caller(),
+        }
     }
 }
 
-/// Compiles the variant of a policy for a group that overrides these fields. Errors in the fields
-/// are reported at their path in the group.
+/// Compiles the variant of a policy for a group that overrides these fields.
+///
+/// # Errors
+/// A field is invalid, or groups can't override it. The errors have their path in the group.
 pub fn build_override(
     name: &Name,
     policy: &model::Policy,
@@ -137,53 +156,48 @@ pub fn build_override(
         .catalog
         .get(&policy.kind)
         .map_or(&[][..], |kind| kind.overridable);
-    let rejected = fields
+    let rejected: Vec<Violation> = fields
         .keys()
-        .filter(|field| !overridable.contains(&field.as_str()));
-    let rejected: Vec<Violation> = rejected
+        .filter(|field| !overridable.contains(&field.as_str()))
         .map(|field| Violation {
             path: format!("{path}.{field}"),
-            message: match overridable {
-                [] => format!(
-                    "a policy of type {} has no fields that groups can override",
-                    policy.kind
-                ),
-                allowed => format!("groups can only override {}", allowed.join(", ")),
-            },
+            message: not_overridable_message(&policy.kind, overridable),
         })
         .collect();
     if !rejected.is_empty() {
         return Err(rejected);
     }
 
-    let policy = with_overrides(policy, fields);
-    Compiler {
+    let compiler = Compiler {
         group: Some(group),
         ..compiler
+    };
+    let mut result = compiler.build(name, &with_overrides(policy, fields));
+    if let Err(violations) = &mut result {
+        let policy_path = format!("policies.{name}");
+        for violation in violations {
+            if let Some(field_path) = violation.path.strip_prefix(&policy_path) {
+                violation.path = format!("{path}{field_path}");
+            }
+        }
     }
-    .build(name, &policy)
-    .map_err(|violations| {
-        let at = format!("policies.{name}");
-        let moved =
-            violations
-                .into_iter()
-                .map(|violation| match violation.path.strip_prefix(&at) {
-                    Some(rest) => Violation {
-                        path: format!("{path}{rest}"),
-                        ..violation
-                    },
-                    None => violation,
-                });
-        moved.collect()
-    })
+    result
+}
+
+fn not_overridable_message(policy_type: &str, overridable: &[&str]) -> String {
+    if overridable.is_empty() {
+        format!("a policy of type {policy_type} has no fields that groups can override")
+    } else {
+        format!("groups can only override {}", overridable.join(", "))
+    }
 }
 
 /// Returns the config of a policy for a group that overrides these fields.
 pub(super) fn with_overrides(policy: &model::Policy, fields: &Map<String, Value>) -> model::Policy {
     let mut policy = policy.clone();
-    for (one, other) in EXCLUSIVE_FIELDS {
-        if fields.contains_key(one) && !fields.contains_key(other) {
-            policy.body.remove(other);
+    for (field, excluded) in EXCLUSIVE_FIELDS {
+        if fields.contains_key(field) && !fields.contains_key(excluded) {
+            policy.body.remove(excluded);
         }
     }
     policy.body.extend(fields.clone());

@@ -72,7 +72,7 @@ pub trait PolicyType: 'static {
     /// stands for the whole policy.
     fn build(spec: Self::Spec, context: BuildContext<'_>) -> BuildResult;
 
-    /// Refuses, or warns about, fields that would not do what they say. This runs only for the
+    /// Refuses, or warns about, fields that would not work as intended. This runs only for the
     /// policies and overrides that a change puts, so a new rule here never stops a stored config
     /// from being served. `spec` may have errors that [`build`](Self::build) reports.
     fn review(_spec: &Self::Spec, _review: &mut Review) {}
@@ -120,7 +120,10 @@ pub trait PolicyType: 'static {
 
 /// The config of a policy. Implemented for all types with `Deserialize` and `JsonSchema`.
 pub trait PolicySpec: Sized {
-    /// Parses the fields of the policy at `path`. Unknown fields are errors.
+    /// Parses the fields of the policy at `path`.
+    ///
+    /// # Errors
+    /// A field is unknown, missing or invalid.
     fn parse(path: &str, fields: &Map<String, Value>) -> Result<Self, Vec<Violation>>;
 
     /// Returns the JSON schema of the fields.
@@ -200,24 +203,25 @@ pub enum Explain {
 }
 
 /// Parses a part of a config that can have several forms, after its form is known.
+///
+/// # Errors
+/// The value is no valid `T`. The message lists all violations.
 pub fn parse_part<T: DeserializeOwned, E: serde::de::Error>(value: &Value) -> Result<T, E> {
     document::read_as("", value).map_err(|violations| {
-        E::custom(
-            violations
-                .iter()
-                .map(Violation::to_string)
-                .collect::<Vec<_>>()
-                .join("; "),
-        )
+        let messages: Vec<String> = violations.iter().map(Violation::to_string).collect();
+        E::custom(messages.join("; "))
     })
 }
 
 /// Parses an optional field that must not be `null`, for `deserialize_with`. Use it for a list that
 /// allows more if it is absent: YAML reads a list without items as `null`.
+///
+/// # Errors
+/// The value is `null`, or no valid `T`.
 pub fn not_null<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
-    from: D,
+    deserializer: D,
 ) -> Result<Option<T>, D::Error> {
-    T::deserialize(from).map(Some)
+    T::deserialize(deserializer).map(Some)
 }
 
 /// A config field with one value, or with a list of values. `MAX` is the maximum length of the
@@ -241,16 +245,16 @@ impl<T: JsonSchema, const MAX: usize> JsonSchema for OneOrList<T, MAX> {
     }
 
     fn json_schema(generator: &mut SchemaGenerator) -> Schema {
-        let one = generator.subschema_for::<T>();
-        json_schema!({"anyOf": [one, {"type": "array", "items": one, "maxItems": MAX}]})
+        let item = generator.subschema_for::<T>();
+        json_schema!({"anyOf": [item, {"type": "array", "items": item, "maxItems": MAX}]})
     }
 }
 
 impl<'de, T: DeserializeOwned, const MAX: usize> Deserialize<'de> for OneOrList<T, MAX> {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        let values = match Value::deserialize(from)? {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let values = match Value::deserialize(deserializer)? {
             Value::Array(values) => values,
-            one => vec![one],
+            item => vec![item],
         };
         values
             .iter()

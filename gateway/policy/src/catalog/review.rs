@@ -1,8 +1,11 @@
-//! Finds fields of policies that compile, but don't do what they say.
+//! Finds fields of policies that compile, but would not work as intended.
 
 use model::{Config, Group, Kind, Name, Op, Violation};
 
-use crate::{Catalog, catalog::grouped::with_overrides};
+use crate::{
+    Catalog,
+    catalog::{grouped::with_overrides, spec::with_parent},
+};
 
 /// The result of [`PolicyType::review`](crate::PolicyType::review).
 #[derive(Debug, Default)]
@@ -58,18 +61,9 @@ impl Review {
     }
 
     /// Adds the review of the object at `parent`.
-    fn append(&mut self, parent: &str, other: Self) {
-        let with_parent = |Violation { path, message }: Violation| {
-            let dot = if path.is_empty() { "" } else { "." };
-            Violation {
-                path: format!("{parent}{dot}{path}"),
-                message,
-            }
-        };
-        self.refusals
-            .extend(other.refusals.into_iter().map(with_parent));
-        self.warnings
-            .extend(other.warnings.into_iter().map(with_parent));
+    fn append(&mut self, parent: &str, child: Self) {
+        self.refusals.extend(with_parent(parent, child.refusals));
+        self.warnings.extend(with_parent(parent, child.warnings));
     }
 }
 

@@ -1,4 +1,4 @@
-//! Routes that a policy adds to those of the config.
+//! Routes that a policy adds to the configured routes.
 
 use model::Route;
 

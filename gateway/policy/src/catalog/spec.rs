@@ -3,13 +3,16 @@
 
 use model::{Name, ObjectSchema, Violation, document};
 use schemars::{Schema, SchemaGenerator};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::{BuildContext, BuildResult, PolicySpec, PolicyType, Shadow};
 
 const SHADOW: &str = "shadow";
 
 /// Parses the config of a policy of the type `T`.
+///
+/// # Errors
+/// A field is unknown, missing or invalid. The paths begin with `policies.NAME`.
 pub fn parse_spec<T: PolicyType>(
     name: &Name,
     policy: &model::Policy,
@@ -22,17 +25,32 @@ pub(super) fn parse<T: PolicyType>(
     path: &str,
     policy: &model::Policy,
 ) -> Result<T::Spec, Vec<Violation>> {
+    if T::SHADOW == Shadow::Absent {
+        return <T::Spec as PolicySpec>::parse(path, &policy.body);
+    }
+
     let mut fields = policy.body.clone();
-    let shadow = if T::SHADOW == Shadow::Absent {
-        None
-    } else {
-        fields.remove(SHADOW)
-    };
-    let mut violations = match shadow {
-        Some(value) => document::read_as::<bool>(&format!("{path}.{SHADOW}"), &value)
+    let shadow = fields.remove(SHADOW);
+    let mut violations = check_shadow(path, shadow.as_ref(), T::SHADOW);
+    match <T::Spec as PolicySpec>::parse(path, &fields) {
+        Ok(spec) if violations.is_empty() => return Ok(spec),
+        Ok(_) => {}
+        Err(errors) => violations.extend(errors),
+    }
+
+    for violation in &mut violations {
+        suggest_shadow(path, violation);
+    }
+    Err(violations)
+}
+
+/// Returns the errors in the field `shadow` of the policy at `path`.
+fn check_shadow(path: &str, value: Option<&Value>, rule: Shadow) -> Vec<Violation> {
+    match value {
+        Some(value) => document::read_as::<bool>(&format!("{path}.{SHADOW}"), value)
             .err()
             .unwrap_or_default(),
-        None if T::SHADOW == Shadow::Required => {
+        None if rule == Shadow::Required => {
             let message =
                 "needs the field `shadow`: true only counts requests, and false refuses them";
             vec![Violation {
@@ -41,17 +59,7 @@ pub(super) fn parse<T: PolicyType>(
             }]
         }
         None => Vec::new(),
-    };
-    match <T::Spec as PolicySpec>::parse(path, &fields) {
-        Ok(spec) if violations.is_empty() => return Ok(spec),
-        parsed => violations.extend(parsed.err().unwrap_or_default()),
     }
-    if T::SHADOW != Shadow::Absent {
-        violations
-            .iter_mut()
-            .for_each(|violation| suggest_shadow(path, violation));
-    }
-    Err(violations)
 }
 
 /// Adds the hint for a misspelled `shadow`, which the type's own parser does not know.
@@ -73,13 +81,14 @@ fn parse_within_limits<T: PolicyType>(
     policy: &model::Policy,
     schema: &ObjectSchema,
 ) -> Result<T::Spec, Vec<Violation>> {
-    let mut outside = schema.check(&format!("policies.{name}"), &policy.body.clone().into());
+    let mut limit_errors = schema.check(&format!("policies.{name}"), &policy.body.clone().into());
     match parse_spec::<T>(name, policy) {
-        Ok(spec) if outside.is_empty() => Ok(spec),
-        parsed => {
-            let unparsed = parsed.err().unwrap_or_default();
-            outside.retain(|one| unparsed.iter().all(|other| other.path != one.path));
-            Err([unparsed, outside].concat())
+        Ok(spec) if limit_errors.is_empty() => Ok(spec),
+        Ok(_) => Err(limit_errors),
+        Err(parse_errors) => {
+            // A field that can't be parsed is reported only once.
+            limit_errors.retain(|limit| parse_errors.iter().all(|error| error.path != limit.path));
+            Err([parse_errors, limit_errors].concat())
         }
     }
 }
@@ -90,18 +99,18 @@ pub(super) fn build<T: PolicyType>(
     schema: &ObjectSchema,
     context: BuildContext<'_>,
 ) -> BuildResult {
-    let with_policy = |Violation { path, message }: Violation| {
+    let spec = parse_within_limits::<T>(context.name, policy, schema)?;
+    T::build(spec, context)
+        .map_err(|violations| with_parent(&format!("policies.{}", context.name), violations))
+}
+
+/// Puts `parent` before each path. An empty path stands for the parent itself.
+pub(super) fn with_parent(parent: &str, mut violations: Vec<Violation>) -> Vec<Violation> {
+    for Violation { path, .. } in &mut violations {
         let dot = if path.is_empty() { "" } else { "." };
-        Violation {
-            path: format!("policies.{}{dot}{path}", context.name),
-            message,
-        }
-    };
-    let built = T::build(
-        parse_within_limits::<T>(context.name, policy, schema)?,
-        context,
-    );
-    built.map_err(|violations| violations.into_iter().map(with_policy).collect())
+        *path = format!("{parent}{dot}{path}");
+    }
+    violations
 }
 
 /// Returns the JSON schema of the type's own fields and of `shadow`.
@@ -114,15 +123,14 @@ pub(super) fn schema<T: PolicyType>(generator: &mut SchemaGenerator) -> Schema {
         Shadow::Absent => return schema,
         Shadow::Optional => field["default"] = false.into(),
         Shadow::Required => {
-            if let Some(required) = object
-                .entry("required")
-                .or_insert_with(|| json!([]))
-                .as_array_mut()
-            {
+            let required = object.entry("required").or_insert_with(|| json!([]));
+            if let Some(required) = required.as_array_mut() {
                 required.push(SHADOW.into());
             }
         }
     }
-    object.entry("properties").or_insert_with(|| json!({}))[SHADOW] = field;
+
+    let properties = object.entry("properties").or_insert_with(|| json!({}));
+    properties[SHADOW] = field;
     schema
 }
