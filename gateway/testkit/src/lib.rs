@@ -45,7 +45,31 @@ pub struct Kit {
 }
 
 /// The compiled JSON schema of the config document.
-struct Schema(Schemas, SchemaIndex);
+struct Schema {
+    schemas: Schemas,
+    root: SchemaIndex,
+}
+
+impl Schema {
+    fn compile(catalog: &Catalog) -> Self {
+        let document = model::schema::document(&catalog.schemas());
+        let mut compiler = boon::Compiler::new();
+        compiler.add_resource("config.json", document).unwrap();
+
+        let mut schemas = Schemas::new();
+        let root = compiler.compile("config.json", &mut schemas).unwrap();
+        Self { schemas, root }
+    }
+
+    /// Panics if the policy with this JSON violates the schema.
+    fn assert_accepts(&self, doc: &str) {
+        let policy: Value = serde_json::from_str(doc).unwrap();
+        let document = json!({"version": 1, "policies": {"p": policy}});
+        if let Err(error) = self.schemas.validate(&document, self.root) {
+            panic!("{doc}: {error}");
+        }
+    }
+}
 
 impl std::fmt::Debug for Schema {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -97,32 +121,19 @@ impl Kit {
 
     /// Like [`policy`](Self::policy), for a policy that references objects of this [`config`], such
     /// as a secret.
+    ///
+    /// # Errors
+    /// The errors in the config of the policy.
     pub fn policy_in(&self, config: &Config, doc: &str) -> CompileResult {
         self.build(Compiler::check(self.catalog(), config), doc)
     }
 
     fn build(&self, compiler: Compiler<'_>, doc: &str) -> CompileResult {
-        let policy = compiler.build(
-            &Name::new("p").unwrap(),
-            &serde_json::from_str(doc).unwrap(),
-        )?;
-        let document =
-            json!({"version": 1, "policies": {"p": serde_json::from_str::<Value>(doc).unwrap()}});
-        let Schema(schemas, index) = self.schema.get_or_init(|| {
-            let mut compiler = boon::Compiler::new();
-            let mut schemas = Schemas::new();
-            compiler
-                .add_resource(
-                    "config.json",
-                    model::schema::document(&self.catalog().schemas()),
-                )
-                .unwrap();
-            let index = compiler.compile("config.json", &mut schemas).unwrap();
-            Schema(schemas, index)
-        });
-        schemas
-            .validate(&document, *index)
-            .unwrap_or_else(|error| panic!("{doc}: {error}"));
+        let name = Name::new("p").unwrap();
+        let policy = compiler.build(&name, &serde_json::from_str(doc).unwrap())?;
+
+        let schema = self.schema.get_or_init(|| Schema::compile(self.catalog()));
+        schema.assert_accepts(doc);
         Ok(policy)
     }
 }
@@ -174,6 +185,9 @@ impl Outbound for Unreachable {
 }
 
 /// Runs the policy on `GET /`, after `prepare`.
+///
+/// # Errors
+/// The policy refuses the request.
 pub fn run(
     policy: &CompiledPolicy,
     prepare: impl FnOnce(&mut Exchange<'_>),
@@ -183,6 +197,9 @@ pub fn run(
 }
 
 /// Runs the policy in this Plan. `inspect` gets the exchange afterwards.
+///
+/// # Errors
+/// The policy refuses the request.
 pub fn run_in(
     plan: &Plan,
     policy: &CompiledPolicy,
@@ -196,6 +213,12 @@ pub fn run_in(
 
 /// Runs the policy in this process and Plan. It may wait: on a busy machine, the firewall passes
 /// even small requests to a helper thread.
+///
+/// # Errors
+/// The policy refuses the request.
+///
+/// # Panics
+/// If the policy answers the request itself, or asks for the body.
 pub fn run_under(
     world: &World,
     plan: &Plan,
@@ -210,7 +233,8 @@ pub fn run_under(
             let runtime = tokio::runtime::Builder::new_current_thread()
                 .build()
                 .unwrap();
-            verdict = policy.conclude(runtime.block_on(wait)(exchange), exchange);
+            let resume = runtime.block_on(wait);
+            verdict = policy.conclude(resume(exchange), exchange);
         }
         inspect(exchange);
         verdict
@@ -259,6 +283,7 @@ pub fn respond_to(
             (error.response(&ID), error.problem())
         }
     };
+
     let facts = ResponseFacts {
         problem,
         id: &ID,
@@ -275,7 +300,10 @@ pub fn respond_to(
     response
 }
 
-/// Adds the headers and runs the hooks, none of which may need the body in memory.
+/// Adds the headers and runs the hooks.
+///
+/// # Panics
+/// If a hook needs the body in memory.
 pub fn apply_hooks(
     hooks: &mut HookQueue,
     response: &mut Response<ResponseBody>,
@@ -287,6 +315,7 @@ pub fn apply_hooks(
     }
 }
 
+/// Returns the first verdict of the policy, without waiting.
 fn decide(
     world: &World,
     plan: &Plan,
@@ -306,9 +335,10 @@ fn decide(
 fn with_exchange<T>(world: &World, plan: &Plan, call: impl FnOnce(&mut Exchange<'_>) -> T) -> T {
     let mut headers = HeaderMap::new();
     let mut hooks = HookQueue::default();
-    let alone = RateLimits::standalone();
+    let new_rates = RateLimits::standalone();
     let route = Name::new("all").unwrap();
     let mut body = None;
+
     let request = RoutedRequest {
         route: &route,
         method: &GET,
@@ -327,9 +357,10 @@ fn with_exchange<T>(world: &World, plan: &Plan, call: impl FnOnce(&mut Exchange<
         directory: plan,
         outbound: &Unreachable,
         freshness: &world.freshness,
-        rates: world.rates.as_ref().unwrap_or(&alone),
+        rates: world.rates.as_ref().unwrap_or(&new_rates),
         memory: &MEMORY,
     };
+
     let mut exchange = Exchange::new(environment, request, &mut hooks);
     exchange.now = Timestamp::from_secs(1_000);
     call(&mut exchange)
