@@ -58,6 +58,9 @@ pub trait Cluster: Send + Sync {
 
     /// Sends an encoded question to a member, which may be this node. Use `ask` or `ask_all`
     /// instead.
+    ///
+    /// # Errors
+    /// Fails if the member does not answer in time, or if its responder fails.
     async fn send(
         &self,
         node: NodeId,
@@ -92,11 +95,9 @@ impl dyn Cluster {
         question: &Q,
         timeout: Duration,
     ) -> Result<Q::Answer, BoxError> {
-        Ok(serde_json::from_slice(
-            &self
-                .send(node, questions::encode(question)?, timeout)
-                .await?,
-        )?)
+        let encoded = questions::encode(question)?;
+        let answer = self.send(node, encoded, timeout).await?;
+        Ok(serde_json::from_slice(&answer)?)
     }
 
     /// Asks all members, including this node, and waits up to [`ANSWER_TIMEOUT`].

@@ -49,7 +49,7 @@ pub struct Declaration {
     /// The facts among `needs` without which a rule lets all requests pass. If the policy
     /// [controls access](crate::Stage::controls_access), `apply` refuses a route that lacks one.
     pub denies_by: Vec<CallerFact>,
-    /// The variables that the policy's expressions read. Those of `caller` count as `needs`. The
+    /// The variables that the policy's expressions read. Members of `caller` count as `needs`. The
     /// request headers among them are not dropped for an underscore in their name.
     pub variables: Vec<expression::Name>,
     /// True if the policy makes requests that need HTTP/2 to the targets of its route or step.

@@ -15,12 +15,13 @@ pub use decision::Decision;
 pub use request::{FactSet, Params, RequestCopy, RequestView};
 
 static HEAD: LazyLock<Scope> = LazyLock::new(|| {
-    let values = FACTS
-        .iter()
-        .filter(|(_, fact)| matches!(fact, Fact::Caller(_) | Fact::Now));
-    values
-        .map(|(name, _)| *name)
-        .fold(Scope::new().request(), Scope::value)
+    let mut scope = Scope::new().request();
+    for (name, fact) in FACTS {
+        if matches!(fact, Fact::Caller(_) | Fact::Now) {
+            scope = scope.value(name);
+        }
+    }
+    scope
 });
 static REQUEST: LazyLock<Scope> = LazyLock::new(|| HEAD.clone().value("body"));
 static BODY: LazyLock<Scope> = LazyLock::new(|| HEAD.clone().value("body").value("raw_body"));
@@ -56,14 +57,15 @@ pub fn header(headers: &HeaderMap, name: &str) -> Option<Value> {
     }
 
     let first = lines.next()?;
-    Some(match lines.next() {
-        None => first.into(),
-        Some(second) => lines
-            .fold(format!("{first}, {second}"), |all, line| {
-                all + ", " + &*line
-            })
-            .into(),
-    })
+    let Some(second) = lines.next() else {
+        return Some(first.into());
+    };
+    let mut joined = format!("{first}, {second}");
+    for line in lines {
+        joined.push_str(", ");
+        joined.push_str(&line);
+    }
+    Some(joined.into())
 }
 
 /// A request, and possibly its response, as expressions see them.

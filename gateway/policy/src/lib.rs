@@ -65,7 +65,7 @@
 //! | `policy` | [`Policy`], a compiled policy |
 //! | `credentials` | [`credential_source`] and [`authenticator`] |
 //! | [`facts`] | the values for expressions |
-//! | `request` | [`Exchange`], [`BodyUse`], [`Hooks`], [`notes`], [`CostReport`], [`remaining_chain`] and [`outbound`] |
+//! | `request` | [`Exchange`], [`Hooks`], [`notes`], [`remaining_chain`] and [`outbound`] |
 //! | `declaration` | [`Declaration`]: what a policy reads, adds and removes |
 //! | `identity` | [`caller`] and [`directory`] |
 //! | [`stats`], `state` | counters of a policy; [`StateMap`] |

@@ -14,6 +14,10 @@ use crate::{Declaration, Exchange, Verdict, authenticator::Authenticator};
 pub trait Policy: Send + Sync + std::fmt::Debug {
     /// Decides about a request before it is forwarded: passes it on, possibly changed, answers it,
     /// or refuses it. To change the response, the policy registers a hook in [`Exchange::hooks`].
+    ///
+    /// # Errors
+    /// The policy refuses the request. The client gets the [`Refusal`] as an error response, and no
+    /// later policy runs, unless this policy is in shadow mode.
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal>;
 
     /// Declares what the policy reads, adds and removes. The result must always be the same.

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use crate::StateMap;
 
 /// The statistics of a policy. The chain counts the decisions about requests. A policy itself
-/// counts only what it decides later, such as about a response.
+/// counts only its later decisions, such as about a response.
 #[derive(Debug, Default)]
 pub struct PolicyStats {
     // Separate cache lines, so that threads rarely write to the same one.
@@ -37,7 +37,7 @@ impl PolicyStats {
         self.stripe().admitted.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Counts a refused message, or one that passes only because the policy is in shadow mode.
+    /// Counts a refused message, or a message that passes only because of shadow mode.
     pub fn refuse(&self, is_shadow: bool) {
         let Stripe {
             refused,
@@ -62,8 +62,8 @@ impl PolicyStats {
             .reasons
             .get()
             .into_iter()
-            .flat_map(|counts| counts.iter());
-        let counts = counts.map(|count| count.load(Ordering::Relaxed));
+            .flat_map(|counts| counts.iter())
+            .map(|count| count.load(Ordering::Relaxed));
         Reason::all().zip(counts).filter(|(_, count)| *count > 0)
     }
 
@@ -84,15 +84,18 @@ impl PolicyStats {
     /// Returns the number of requests that were admitted, refused, and admitted because of shadow
     /// mode.
     pub fn sums(&self) -> [u64; 3] {
+        [
+            self.sum(|stripe| &stripe.admitted),
+            self.sum(|stripe| &stripe.refused),
+            self.sum(|stripe| &stripe.would_refuse),
+        ]
+    }
+
+    fn sum(&self, counter: fn(&Stripe) -> &AtomicU64) -> u64 {
         self.stripes
             .iter()
-            .fold([0; 3], |[admitted, refused, would_refuse], stripe| {
-                [
-                    admitted.wrapping_add(stripe.admitted.load(Ordering::Relaxed)),
-                    refused.wrapping_add(stripe.refused.load(Ordering::Relaxed)),
-                    would_refuse.wrapping_add(stripe.would_refuse.load(Ordering::Relaxed)),
-                ]
-            })
+            .map(|stripe| counter(stripe).load(Ordering::Relaxed))
+            .fold(0, u64::wrapping_add)
     }
 
     fn stripe(&self) -> &Stripe {

@@ -56,10 +56,12 @@ impl InstalledPolicies {
     /// Returns the policies that have an [extension](PolicyStats::extension) of this type, and its
     /// value.
     pub fn with<T: Send + Sync + 'static>(&self) -> Vec<(Name, Arc<T>)> {
-        let mut found = Vec::new();
+        let mut extensions = Vec::new();
         (self.0)(&mut |name, stats| {
-            found.extend(stats.find_extension().map(|value| (name.clone(), value)))
+            if let Some(value) = stats.find_extension() {
+                extensions.push((name.clone(), value));
+            }
         });
-        found
+        extensions
     }
 }

@@ -105,6 +105,9 @@ impl Responders {
     }
 
     /// Answers a question of this node in the same way as a question of another member.
+    ///
+    /// # Errors
+    /// Fails if the question has no responder, or if its responder fails.
     pub async fn ask<Q: Question>(&self, question: &Q) -> Result<Q::Answer, BoxError> {
         let pending = self.respond(&encode(question)?)?;
         Ok(serde_json::from_slice(&pending.await?)?)
@@ -112,6 +115,9 @@ impl Responders {
 }
 
 /// Encodes a question for the wire.
+///
+/// # Errors
+/// Fails if the question has no JSON form, such as a map whose keys are not strings.
 pub fn encode<Q: Question>(question: &Q) -> serde_json::Result<Vec<u8>> {
     serde_json::to_vec(&BTreeMap::from([(Q::NAME, question)]))
 }

@@ -1,4 +1,4 @@
-//! The parts of a request that carry credentials, and the removal of what only looks like one.
+//! The parts of a request that carry credentials, and the removal of lookalike headers and cookies.
 
 use base::{cookie, percent};
 use gateway_core::message::headers;
@@ -10,10 +10,10 @@ pub use crate::declaration::source::{CredentialSource, Subprotocol};
 
 /// Removes the other spellings of these headers, and all trailers with these names.
 pub fn remove_header_lookalikes(exchange: &mut Exchange<'_>, names: &[HeaderName]) {
-    let others: Vec<HeaderName> = headers::other_spellings(exchange.headers, names)
+    let lookalikes: Vec<HeaderName> = headers::other_spellings(exchange.headers, names)
         .cloned()
         .collect();
-    for name in others {
+    for name in lookalikes {
         exchange.headers.remove(name);
     }
     if let Some(body) = exchange.body {
@@ -24,12 +24,12 @@ pub fn remove_header_lookalikes(exchange: &mut Exchange<'_>, names: &[HeaderName
 /// Removes the other spellings of these cookies.
 pub fn remove_cookie_lookalikes(headers: &mut HeaderMap, names: &[&str]) {
     remove_cookies(headers, |pair| {
-        names.iter().all(|name| cookie::value(pair, name).is_none())
-            && names.iter().any(|name| resembles_cookie(pair, name))
+        let is_exact = names.iter().any(|name| cookie::value(pair, name).is_some());
+        !is_exact && names.iter().any(|name| resembles_cookie(pair, name))
     });
 }
 
-/// True if some servers mistake this cookie for the cookie `name`. ASP.NET ignores case. PHP reads
+/// True if some servers read this cookie as the cookie `name`. ASP.NET ignores case. PHP reads
 /// `.` as `_`, and `a[]` as `a`. Older servers also decode the name.
 fn resembles_cookie(pair: &[u8], name: &str) -> bool {
     let sent = pair
@@ -37,11 +37,16 @@ fn resembles_cookie(pair: &[u8], name: &str) -> bool {
         .next()
         .unwrap_or_default()
         .trim_ascii_end();
-    sent.len() >= name.len()
-        && std::str::from_utf8(sent).is_ok_and(|sent| {
-            let sent = String::from_utf8_lossy(&percent::decode_form(sent)).to_ascii_lowercase();
-            headers::is_same_for_some(sent, name.to_ascii_lowercase())
-        })
+    // Decoding never makes a name longer.
+    if sent.len() < name.len() {
+        return false;
+    }
+    let Ok(sent) = std::str::from_utf8(sent) else {
+        return false;
+    };
+
+    let decoded = String::from_utf8_lossy(&percent::decode_form(sent)).to_ascii_lowercase();
+    headers::is_same_for_some(decoded, name.to_ascii_lowercase())
 }
 
 /// Removes the cookies for whose `name=value` the function returns `true`.
@@ -49,14 +54,15 @@ pub fn remove_cookies(headers: &mut HeaderMap, is_removed: impl Fn(&[u8]) -> boo
     if !cookie::pairs(headers).any(&is_removed) {
         return;
     }
-    let left: Vec<&[u8]> = cookie::pairs(headers)
+
+    let remaining: Vec<&[u8]> = cookie::pairs(headers)
         .filter(|pair| !pair.is_empty() && !is_removed(pair))
         .collect();
-    let left = HeaderValue::try_from(left.join(&b"; "[..]))
-        .ok()
-        .filter(|left| !left.is_empty());
+    let line = remaining.join(&b"; "[..]);
     headers.remove(header::COOKIE);
-    if let Some(left) = left {
-        headers.insert(header::COOKIE, left);
+    if !line.is_empty()
+        && let Ok(line) = HeaderValue::try_from(line)
+    {
+        headers.insert(header::COOKIE, line);
     }
 }

@@ -45,72 +45,76 @@ impl<'r> Decision<'r> {
     }
 
     /// Evaluates a condition. `facts` has the values that are not part of the request's head.
+    ///
+    /// # Errors
+    /// The result differs between the readings of the request. The inner error is a failure of the
+    /// expression itself.
     pub fn condition(&mut self, facts: &dyn Facts, cost_max: u64) -> UnambiguousResult<bool> {
         self.agree(facts, cost_max, |program, facts, cost_max| {
             program.run_condition(facts, cost_max)
         })
     }
 
+    /// Runs the expression in each reading, and returns the result if all readings agree.
     fn agree<T: PartialEq>(
         &mut self,
         facts: &dyn Facts,
         cost_max: u64,
         run: impl Fn(&Program, &dyn Facts, u64) -> Result<T, Failure>,
     ) -> UnambiguousResult<T> {
-        let first = run(
-            self.program,
-            &ReadingFacts {
-                decision: self,
-                facts,
-            },
-            cost_max,
-        );
+        let first = run(self.program, &self.reading_facts(facts), cost_max);
         check_members(&first)?;
-        if first
-            .as_ref()
-            .is_err_and(|failure| failure.reason() == expression::Reason::Cost)
-        {
+        if has_failed_with(&first, expression::Reason::Cost) {
             return Ok(first);
         }
+
         while self.reading.advance()? {
-            let share = cost_max / (self.reading.count() as u64).div_ceil(FULL_COST_READINGS);
-            let other = run(
-                self.program,
-                &ReadingFacts {
-                    decision: self,
-                    facts,
-                },
-                share,
-            );
-            check_members(&other)?;
-            if other.ok().as_ref() != first.as_ref().ok() {
+            let cost_share = cost_max / (self.reading.count() as u64).div_ceil(FULL_COST_READINGS);
+            let result = run(self.program, &self.reading_facts(facts), cost_share);
+            check_members(&result)?;
+            if result.as_ref().ok() != first.as_ref().ok() {
                 return Err(self.reading.ambiguous());
             }
         }
         Ok(first)
     }
 
+    /// Returns the facts in the current reading.
+    fn reading_facts<'d>(&'d self, facts: &'d dyn Facts) -> ReadingFacts<'d, 'r> {
+        ReadingFacts {
+            decision: self,
+            facts,
+        }
+    }
+
     /// Returns the string literals that look like path fragments, such as `'/admin'`, `':drop'` and
     /// `'.php'`. For a regular expression, only the literal prefix after `^` counts.
     fn path_literals(&self) -> SmallVec<[&str; 8]> {
-        let texts = self.program.text().split(['\'', '"']).map(|text| {
-            let is_special = |letter: char| r"\.[(|*+?{$".contains(letter);
-            text.strip_prefix('^')
-                .and_then(|regex| regex.split(is_special).next())
-                .unwrap_or(text)
-        });
-        texts
+        self.program
+            .text()
+            .split(['\'', '"'])
+            .map(literal_prefix)
             .filter(|text| text.contains('/') || text.starts_with([':', '.']))
             .collect()
     }
 }
 
+/// Returns the literal beginning of a regular expression with `^`, and any other text unchanged.
+fn literal_prefix(text: &str) -> &str {
+    let Some(regex) = text.strip_prefix('^') else {
+        return text;
+    };
+    let is_special = |letter: char| r"\.[(|*+?{$".contains(letter);
+    regex.split(is_special).next().unwrap_or(regex)
+}
+
+fn has_failed_with<T>(result: &Result<T, Failure>, reason: expression::Reason) -> bool {
+    matches!(result, Err(failure) if failure.reason() == reason)
+}
+
 /// Fails if a run has used an ambiguous member of the body.
 fn check_members<T>(result: &Result<T, Failure>) -> Result<(), Ambiguous> {
-    if result
-        .as_ref()
-        .is_err_and(|failure| failure.reason() == expression::Reason::Ambiguous)
-    {
+    if has_failed_with(result, expression::Reason::Ambiguous) {
         return Err(Ambiguous::in_body(
             "a member of the body is there twice, or in another case",
         ));
@@ -121,6 +125,9 @@ fn check_members<T>(result: &Result<T, Failure>) -> Result<(), Ambiguous> {
 impl Exchange<'_> {
     /// Evaluates a condition for the request, as if it had this method and no override. If it
     /// uses the body, call [`load_body`](Self::load_body) first.
+    ///
+    /// # Errors
+    /// See [`Decision::condition`].
     pub fn condition(&self, program: &Program, method: &str) -> UnambiguousResult<bool> {
         let reading = Reading::new(self.body.is_some()).with_one_method();
         let mut decision = Decision {
@@ -134,7 +141,12 @@ impl Exchange<'_> {
     }
 
     /// Evaluates an expression that determines how the request is counted, and converts its value.
-    /// All spellings of a path are treated as the same path.
+    /// All spellings of a path are treated as the same path. Returns `None` if the expression or
+    /// the conversion fails.
+    ///
+    /// # Errors
+    /// The value differs between the readings of the request, or the body is ambiguous or too
+    /// expensive to evaluate.
     pub fn measure<T: PartialEq>(
         &self,
         program: &Program,
@@ -159,6 +171,7 @@ impl Exchange<'_> {
         agreed?.map_err(|_| Ambiguous::in_body("the body has too many parts to be counted"))
     }
 
+    /// Returns the cost limit, which grows with the body if the expression uses the body.
     fn cost_max(&self, program: &Program) -> u64 {
         let size = self.body.as_ref().map_or(0, |body| body.beginning().len());
         if size == 0 || BodyUse::of(program.names()) == BodyUse::None {
@@ -177,10 +190,11 @@ impl Exchange<'_> {
 
 /// True for a failure that a client can cause at will with its body, to escape a limit.
 fn is_caused_by_body(failure: &Failure, program: &Program) -> bool {
-    matches!(
+    let is_forcible = matches!(
         failure.reason(),
         expression::Reason::Ambiguous | expression::Reason::Cost
-    ) && BodyUse::of(program.names()) != BodyUse::None
+    );
+    is_forcible && BodyUse::of(program.names()) != BodyUse::None
 }
 
 /// The head of a request, and its body if that is loaded.

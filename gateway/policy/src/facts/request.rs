@@ -13,6 +13,12 @@ use http::{
 use super::{Fact, fact};
 use crate::{Exchange, caller::Caller};
 
+/// The cost of searching one byte of a query or of cookies, in bytes of a plain string. Parsing
+/// many short pairs is slower than scanning a string of the same length.
+const PAIR_BYTE_COST: usize = 8;
+/// The cost of searching one header, in the same unit.
+const HEADER_COST: usize = 32;
+
 /// The parts of a request that expressions can read.
 #[derive(Debug, Clone, Copy)]
 pub struct RequestView<'r> {
@@ -36,7 +42,7 @@ pub struct RequestView<'r> {
     pub address: Option<IpAddr>,
     /// The id of the request.
     pub id: Option<&'r HeaderValue>,
-    /// Who sends the request.
+    /// The caller, once a policy has identified it.
     pub caller: Option<&'r Caller<'r>>,
     /// The present time.
     pub now: Timestamp,
@@ -51,6 +57,20 @@ pub enum Params<'r> {
     Values(&'r [(Box<str>, String)]),
 }
 
+impl Params<'_> {
+    /// Copies the names and the encoded values. `path` is the path of the request.
+    fn to_values(self, path: &str) -> Vec<(Box<str>, String)> {
+        match self {
+            Self::Pattern(pattern) => pattern
+                .variables(path)
+                .into_iter()
+                .map(|(name, value)| (name.into(), value.to_owned()))
+                .collect(),
+            Self::Values(values) => values.to_vec(),
+        }
+    }
+}
+
 impl RequestView<'_> {
     /// Returns a fact about the request.
     pub fn value(&self, fact: Fact) -> Option<Value> {
@@ -61,11 +81,10 @@ impl RequestView<'_> {
             Fact::Port => Some(i64::from(self.port()).into()),
             Fact::Authority => Some(self.authority().to_ascii_lowercase().into()),
             Fact::Path => Some(self.path.into()),
-            Fact::QueryString => Some(
-                self.secrets
-                    .visible_query(self.query.unwrap_or_default())
-                    .into(),
-            ),
+            Fact::QueryString => {
+                let query = self.query.unwrap_or_default();
+                Some(self.secrets.visible_query(query).into())
+            }
             Fact::Address => Some(self.address?.to_string().into()),
             Fact::Id => Some(self.id?.to_str().ok()?.into()),
             Fact::Caller(fact) => self.caller?.fact(fact),
@@ -112,14 +131,15 @@ impl RequestView<'_> {
         fact: Fact,
         key: &str,
     ) -> Result<Option<Value>, Failure> {
-        let query = self
-            .query
-            .filter(|_| fact == Fact::Query)
-            .map(|query| self.secrets.visible_query(query));
+        let query = match self.query {
+            Some(query) if fact == Fact::Query => Some(self.secrets.visible_query(query)),
+            _ => None,
+        };
         let headers = match fact {
             Fact::Headers | Fact::Cookies => self.secrets.visible_headers(self.headers),
             _ => Cow::Borrowed(self.headers),
         };
+
         let bytes = match fact {
             Fact::Query => reading.parameter(query.as_deref(), key),
             Fact::Headers if key.bytes().any(|byte| byte.is_ascii_uppercase()) => {
@@ -132,18 +152,23 @@ impl RequestView<'_> {
                 .and_then(|encoded| reading.variable(key, encoded)),
             _ => None,
         };
-        let hidden = || match fact {
-            Fact::Query => self.caller?.hidden.parameter(key),
-            Fact::Headers => self.caller?.hidden.header(key).map(Into::into),
-            _ => None,
-        };
-        let Some(bytes) = bytes.or_else(hidden) else {
+        let Some(bytes) = bytes.or_else(|| self.hidden_entry(fact, key)) else {
             return Ok(None);
         };
 
         let text =
             str::from_utf8(&bytes).map_err(|_| Failure::invalid("the value is not UTF-8"))?;
         Ok(Some(text.into()))
+    }
+
+    /// Returns a credential that a policy has removed from the query or the headers.
+    fn hidden_entry(&self, fact: Fact, key: &str) -> Option<Cow<'_, [u8]>> {
+        let hidden = &self.caller?.hidden;
+        match fact {
+            Fact::Query => hidden.parameter(key),
+            Fact::Headers => hidden.header(key).map(Cow::Borrowed),
+            _ => None,
+        }
     }
 
     /// Returns the encoded value of a variable of the path.
@@ -160,14 +185,16 @@ impl RequestView<'_> {
     /// Estimates the cost of [`entry`](Self::entry), as the length of a string to scan.
     pub fn search_size(&self, fact: Fact) -> usize {
         match fact {
-            // Parsing many short parameters is slower than scanning a string of the same length.
-            Fact::Query => self.query.map_or(0, str::len).saturating_mul(8),
-            Fact::Headers => self.headers.len().saturating_mul(32),
+            Fact::Query => self
+                .query
+                .map_or(0, str::len)
+                .saturating_mul(PAIR_BYTE_COST),
+            Fact::Headers => self.headers.len().saturating_mul(HEADER_COST),
             Fact::Cookies => self
                 .headers
                 .get_all(COOKIE)
                 .iter()
-                .map(|line| line.len() * 8)
+                .map(|line| line.len() * PAIR_BYTE_COST)
                 .sum(),
             Fact::Params => self.path.len(),
             _ => 0,
@@ -233,51 +260,50 @@ pub struct RequestCopy {
 impl RequestCopy {
     /// Copies these facts about a request, and its method. The copy has no stored secrets.
     pub fn new(request: &RequestView<'_>, facts: FactSet) -> Self {
-        let text = |is_read, text: &str| if is_read { text.into() } else { Box::default() };
-        let params = match request.params {
-            _ if !facts.params => Vec::new(),
-            Params::Pattern(pattern) => pattern
-                .variables(request.path)
-                .into_iter()
-                .map(|(name, value)| (name.into(), value.to_owned()))
-                .collect(),
-            Params::Values(values) => values.to_vec(),
-        };
-        let headers = if facts.headers {
-            request
-                .secrets
-                .visible_headers(request.headers)
-                .into_owned()
-        } else if facts.authority {
-            request
-                .headers
-                .get(HOST)
-                .map(|host| (HOST, host.clone()))
-                .into_iter()
-                .collect()
-        } else {
-            HeaderMap::new()
-        };
-        Self {
+        let mut copy = Self {
             method: request.method.clone(),
             scheme: request.scheme,
-            host: text(facts.host, request.host),
-            path: text(facts.path, request.path),
-            query: request
-                .query
-                .filter(|_| facts.query)
-                .map(|query| request.secrets.visible_query(query).into()),
-            headers,
-            params,
+            host: Box::default(),
+            path: Box::default(),
+            query: None,
+            headers: HeaderMap::new(),
+            params: Vec::new(),
             address: request.address,
-            id: request.id.filter(|_| facts.id).cloned(),
-            // The caller has the hidden headers and parameters.
-            caller: request
-                .caller
-                .filter(|_| facts.caller || facts.headers || facts.query)
-                .map(Caller::detached),
+            id: None,
+            caller: None,
             now: request.now,
+        };
+
+        let secrets = request.secrets;
+        if facts.host {
+            copy.host = request.host.into();
         }
+        if facts.path {
+            copy.path = request.path.into();
+        }
+        if facts.query
+            && let Some(query) = request.query
+        {
+            copy.query = Some(secrets.visible_query(query).into());
+        }
+        if facts.params {
+            copy.params = request.params.to_values(request.path);
+        }
+        if facts.headers {
+            copy.headers = secrets.visible_headers(request.headers).into_owned();
+        } else if facts.authority
+            && let Some(host) = request.headers.get(HOST)
+        {
+            copy.headers = HeaderMap::from_iter([(HOST, host.clone())]);
+        }
+        if facts.id {
+            copy.id = request.id.cloned();
+        }
+        // The caller has the hidden headers and parameters.
+        if facts.caller || facts.headers || facts.query {
+            copy.caller = request.caller.map(Caller::detached);
+        }
+        copy
     }
 
     /// Returns the request for expressions.

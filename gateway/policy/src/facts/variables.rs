@@ -76,12 +76,13 @@ pub(super) const FACTS: [(&str, Fact); 25] = [
 
 /// Returns the fact for a variable. Scopes omit some variables, so the index is only a hint.
 pub(super) fn fact(name: &Name) -> Option<Fact> {
-    let is_named = |(text, _): &&(&str, Fact)| *text == name.as_str();
-    let found = FACTS
-        .get(name.index())
-        .filter(is_named)
-        .or_else(|| FACTS.iter().find(is_named));
-    found.map(|(_, fact)| *fact)
+    if let Some((text, fact)) = FACTS.get(name.index())
+        && *text == name.as_str()
+    {
+        return Some(*fact);
+    }
+    let (_, fact) = FACTS.iter().find(|(text, _)| *text == name.as_str())?;
+    Some(*fact)
 }
 
 /// Returns the facts for the variables in [`request_scope`](super::request_scope), in their order.

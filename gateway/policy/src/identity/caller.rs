@@ -14,6 +14,12 @@ pub use super::{
     revocations::{TokenGroup, token_group},
 };
 
+/// The claims that a provider may mark as unverified, each with the claim that has the mark.
+const VERIFIABLE_CLAIMS: [(&str, &str); 2] = [
+    ("email", "email_verified"),
+    ("phone_number", "phone_number_verified"),
+];
+
 /// The identity behind a request. Authentication policies set it; limits, logs and later policies
 /// read it.
 #[derive(Debug, Clone, Default)]
@@ -82,12 +88,17 @@ impl<'a> Caller<'a> {
         if consumer.disabled {
             return Err(Reason::ConsumerDisabled);
         }
-        if self.consumer.as_ref().is_some_and(|known| known != name) {
+        if self
+            .consumer
+            .as_ref()
+            .is_some_and(|earlier| earlier != name)
+        {
             return Err(Reason::ConsumerDiffers);
         }
+
         self.consumer = Some(name.clone());
-        let known = std::mem::replace(&mut self.groups, Cow::Borrowed(&consumer.groups));
-        self.add_groups(known.iter());
+        let earlier_groups = std::mem::replace(&mut self.groups, Cow::Borrowed(&consumer.groups));
+        self.add_groups(earlier_groups.iter());
         Ok(())
     }
 
@@ -123,14 +134,10 @@ impl<'a> Caller<'a> {
             CallerFact::Issuer => self.claim("iss"),
             CallerFact::Subject => self.claim("sub"),
             CallerFact::Client => self.token.as_ref()?.client(),
-            CallerFact::Scopes => Some(
-                self.token
-                    .as_ref()?
-                    .scopes
-                    .iter()
-                    .map(|scope| &**scope)
-                    .collect(),
-            ),
+            CallerFact::Scopes => {
+                let scopes = &self.token.as_ref()?.scopes;
+                Some(scopes.iter().map(|scope| &**scope).collect())
+            }
             CallerFact::Claims => Some(self.token.as_ref()?.claims.clone()),
         }
     }
@@ -176,10 +183,7 @@ impl AccessToken {
 /// Removes the email address and the phone number if the provider marks them as unverified (OpenID
 /// Connect Core, section 5.1). At many providers, a user can enter the address of somebody else.
 pub fn without_unverified(mut claims: Value) -> Value {
-    for (claim, flag) in [
-        ("email", "email_verified"),
-        ("phone_number", "phone_number_verified"),
-    ] {
+    for (claim, flag) in VERIFIABLE_CLAIMS {
         let Some(flag) = claims.member(flag) else {
             continue;
         };
@@ -201,14 +205,16 @@ fn scopes(claims: &Value) -> Box<[Box<str>]> {
     let Some(value) = claims.member("scope").or_else(|| claims.member("scp")) else {
         return Box::default();
     };
-    match (value.as_text(), value.elements()) {
-        (Some(text), _) => text.split_ascii_whitespace().map(Box::from).collect(),
-        (_, Some(elements)) => elements
-            .iter()
-            .filter_map(|one| Some(one.as_text()?.into()))
-            .collect(),
-        _ => Box::default(),
+    if let Some(text) = value.as_text() {
+        return text.split_ascii_whitespace().map(Box::from).collect();
     }
+    let Some(elements) = value.elements() else {
+        return Box::default();
+    };
+    elements
+        .iter()
+        .filter_map(|scope| Some(scope.as_text()?.into()))
+        .collect()
 }
 
 #[cfg(test)]

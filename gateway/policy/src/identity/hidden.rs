@@ -31,8 +31,10 @@ impl HiddenCredentials {
 
     /// Adds a pair such as `a=1`.
     pub fn add_parameter(&mut self, pair: &str) {
-        self.query
-            .extend([if self.query.is_empty() { "" } else { "&" }, pair]);
+        if !self.query.is_empty() {
+            self.query.push('&');
+        }
+        self.query.push_str(pair);
     }
 
     /// Drops the headers that a later policy removes or replaces.
@@ -42,9 +44,9 @@ impl HiddenCredentials {
 
     /// Returns the value of a hidden header. Cookies are no such header.
     pub fn header(&self, name: &str) -> Option<&[u8]> {
-        let mut lines = self.headers.iter().filter(|(own, _)| own != COOKIE);
-        lines
-            .find(|(own, _)| own.as_str().eq_ignore_ascii_case(name))
+        self.headers
+            .iter()
+            .find(|(hidden, _)| hidden != COOKIE && hidden.as_str().eq_ignore_ascii_case(name))
             .map(|(_, value)| value.as_bytes())
     }
 
@@ -68,14 +70,7 @@ impl HiddenCredentials {
         for (name, value) in &self.headers {
             let value = match restored.get(name) {
                 None => Some(value.clone()),
-                Some(_) if name == COOKIE => {
-                    let lines = restored
-                        .get_all(COOKIE)
-                        .iter()
-                        .chain([value])
-                        .map(HeaderValue::as_bytes);
-                    HeaderValue::try_from(lines.collect::<Vec<_>>().join(&b"; "[..])).ok()
-                }
+                Some(_) if name == COOKIE => join_cookies(&restored, value),
                 // A policy has set another value.
                 Some(_) => None,
             };
@@ -89,10 +84,23 @@ impl HiddenCredentials {
 
     /// Returns the query of a request together with the hidden parameters.
     pub fn restore_query<'q>(&'q self, query: Option<&'q str>) -> Option<Cow<'q, str>> {
+        if self.query.is_empty() {
+            return query.map(Cow::Borrowed);
+        }
         match query {
-            _ if self.query.is_empty() => query.map(Cow::Borrowed),
             Some(query) => Some(format!("{query}&{}", self.query).into()),
             None => Some(self.query.as_str().into()),
         }
     }
+}
+
+/// Returns one `Cookie` line with all cookies of a request and the `added` cookie.
+fn join_cookies(headers: &HeaderMap, added: &HeaderValue) -> Option<HeaderValue> {
+    let lines: Vec<&[u8]> = headers
+        .get_all(COOKIE)
+        .iter()
+        .chain([added])
+        .map(HeaderValue::as_bytes)
+        .collect();
+    HeaderValue::try_from(lines.join(&b"; "[..])).ok()
 }

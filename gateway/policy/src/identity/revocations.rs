@@ -24,15 +24,19 @@ pub(super) fn groups(claims: &Value, issuer: &str) -> Box<[TokenGroup]> {
     let client = text("client_id")
         .or_else(|| text("azp"))
         .or_else(|| text("appid"));
-    let of_claims = [
-        // Microsoft Entra calls the token id `uti`.
-        text("jti")
-            .or_else(|| text("uti"))
-            .map(RevokedTokens::Token),
+    // Microsoft Entra calls the token id `uti`.
+    let id = text("jti").or_else(|| text("uti"));
+
+    let selectors = [
+        Some(RevokedTokens::All),
+        id.map(RevokedTokens::Token),
         text("sid").map(RevokedTokens::Session),
         text("sub").map(RevokedTokens::Subject),
         client.map(RevokedTokens::Client),
     ];
-    let all = std::iter::once(RevokedTokens::All).chain(of_claims.into_iter().flatten());
-    all.map(|tokens| token_group(&issuer, &tokens)).collect()
+    selectors
+        .iter()
+        .flatten()
+        .map(|tokens| token_group(&issuer, tokens))
+        .collect()
 }

@@ -10,10 +10,14 @@ pub fn correct_request(headers: &mut HeaderMap, length: usize) {
     remove_charset(headers);
     headers.remove(header::CONTENT_ENCODING);
     headers.remove(header::TRAILER);
-    DIGEST_HEADERS
-        .iter()
-        .for_each(|name| drop(headers.remove(name)));
+    remove_digests(headers);
     headers.insert(header::CONTENT_LENGTH, length.into());
+}
+
+fn remove_digests(headers: &mut HeaderMap) {
+    for name in &DIGEST_HEADERS {
+        headers.remove(name);
+    }
 }
 
 /// Identifies a configured transformation of response bodies. It is included in the ETags that
@@ -60,18 +64,12 @@ impl ChangeVersion {
     /// length.
     pub fn correct_response(self, headers: &mut HeaderMap, length: Option<usize>) {
         remove_charset(headers);
-        for name in [
-            header::CONTENT_LENGTH,
-            header::CONTENT_ENCODING,
-            header::LAST_MODIFIED,
-            header::TRAILER,
-        ] {
-            headers.remove(name);
-        }
+        headers.remove(header::CONTENT_LENGTH);
+        headers.remove(header::CONTENT_ENCODING);
+        headers.remove(header::LAST_MODIFIED);
+        headers.remove(header::TRAILER);
+        remove_digests(headers);
 
-        DIGEST_HEADERS
-            .iter()
-            .for_each(|name| drop(headers.remove(name)));
         if let Some(length) = length {
             headers.insert(header::CONTENT_LENGTH, length.into());
         }
@@ -81,8 +79,12 @@ impl ChangeVersion {
     /// Gives the ETag of a response the form that [`prepare_request`](Self::prepare_request)
     /// expects.
     pub fn change_tag(self, headers: &mut HeaderMap) {
-        if let Some(tag) = headers.remove(header::ETAG)
-            && let Some(changed) = tag.to_str().ok().and_then(|tag| self.changed_tag(tag))
+        // An ETag that can't be changed stays removed.
+        let Some(tag) = headers.remove(header::ETAG) else {
+            return;
+        };
+        if let Ok(tag) = tag.to_str()
+            && let Some(changed) = self.changed_tag(tag)
             && let Ok(changed) = HeaderValue::try_from(changed)
         {
             headers.insert(header::ETAG, changed);
@@ -92,22 +94,20 @@ impl ChangeVersion {
     /// Returns the weak ETag (RFC 9110, section 8.8.1) of the changed response. It encodes whether
     /// the original was strong.
     fn changed_tag(self, tag: &str) -> Option<String> {
-        let (strength, tag) = tag.strip_prefix("W/").map_or(('s', tag), |tag| ('w', tag));
-        let tag = tag.strip_prefix('"')?.strip_suffix('"')?;
-        Some(format!(
-            "W/\"{tag};{strength}{}\"",
-            String::from_utf8_lossy(&self.0)
-        ))
+        let (strength, quoted) = match tag.strip_prefix("W/") {
+            Some(quoted) => ('w', quoted),
+            None => ('s', tag),
+        };
+        let opaque = quoted.strip_prefix('"')?.strip_suffix('"')?;
+        let version = String::from_utf8_lossy(&self.0);
+        Some(format!("W/\"{opaque};{strength}{version}\""))
     }
 
     /// Returns the original of an ETag that was changed with this version.
     fn original_tag(self, tag: &str) -> Option<String> {
-        let tag = tag
-            .strip_prefix("W/")
-            .unwrap_or(tag)
-            .strip_prefix('"')?
-            .strip_suffix('"')?;
-        let (tag, version) = tag.rsplit_once(';')?;
+        let quoted = tag.strip_prefix("W/").unwrap_or(tag);
+        let opaque = quoted.strip_prefix('"')?.strip_suffix('"')?;
+        let (tag, version) = opaque.rsplit_once(';')?;
         match version.as_bytes().split_first()? {
             (b's', version) if version == self.0 => Some(format!("\"{tag}\"")),
             (b'w', version) if version == self.0 => Some(format!("W/\"{tag}\"")),

@@ -46,9 +46,12 @@ impl BodyUse {
 impl ParsedBody {
     /// Parses a body. Returns `None` if the memory budget is exhausted.
     fn new(bytes: Bytes, mut memory: Permit) -> Option<Box<Self>> {
-        let json = memory
-            .grow(Value::json_memory(&bytes))
-            .then(|| Value::from_strict_json(bytes.clone()))?;
+        let has_memory = memory.grow(Value::json_memory(&bytes));
+        if !has_memory {
+            return None;
+        }
+
+        let json = Value::from_strict_json(bytes.clone());
         Some(Box::new(Self {
             bytes,
             json,
@@ -83,14 +86,11 @@ impl Exchange<'_> {
         if form == BodyUse::None {
             return Ok(None);
         }
+
         let bytes_max = self.body_bytes_max();
         let bytes = match self.body_content(bytes_max) {
             Content::Whole(bytes) => bytes,
-            Content::Unread
-                if self
-                    .content_length()
-                    .is_none_or(|length| length <= bytes_max as u64) =>
-            {
+            Content::Unread if !self.announces_more_than(bytes_max) => {
                 return Ok(Some(Verdict::ReadBody(bytes_max)));
             }
             Content::Unread | Content::TooLarge(_) => {
@@ -100,6 +100,17 @@ impl Exchange<'_> {
         if form == BodyUse::Raw || bytes.is_empty() {
             return Ok(None);
         }
+        self.load_json(bytes, bytes_max)
+    }
+
+    /// True if `Content-Length` exceeds this size.
+    fn announces_more_than(&self, bytes_max: usize) -> bool {
+        self.content_length()
+            .is_some_and(|length| length > bytes_max as u64)
+    }
+
+    /// Parses the buffered body, unless an earlier policy has parsed it.
+    fn load_json(&mut self, bytes: Bytes, bytes_max: usize) -> Result<Option<Verdict>, Refusal> {
         check_encoding(self.headers, &bytes)?;
         if self.parsed(&bytes).is_none() {
             let memory = self
@@ -120,17 +131,19 @@ impl Exchange<'_> {
 
     /// True if expressions can use the body in this form, without [`load_body`](Self::load_body).
     pub fn is_body_loaded(&self, form: BodyUse) -> bool {
-        let fits = || matches!(self.body_content(self.body_bytes_max()), Content::Whole(_));
-        // A policy may have changed the headers since the body was parsed.
-        let is_plain =
-            |bytes: Bytes| bytes.is_empty() || check_encoding(self.headers, &bytes).is_ok();
-        match form {
-            BodyUse::None => true,
-            BodyUse::Raw => fits(),
-            BodyUse::Json => {
-                fits() && self.json_body().is_some() && self.raw_body().is_some_and(is_plain)
-            }
+        if form == BodyUse::None {
+            return true;
         }
+        let Content::Whole(bytes) = self.body_content(self.body_bytes_max()) else {
+            return false;
+        };
+        if form == BodyUse::Raw || bytes.is_empty() {
+            return true;
+        }
+
+        let is_parsed = matches!(self.parsed(&bytes), Some(Ok(_)));
+        // A policy may have changed the headers since the body was parsed.
+        is_parsed && check_encoding(self.headers, &bytes).is_ok()
     }
 
     /// Returns the bytes of the body, which are empty without a body. `None` if they are not
@@ -160,20 +173,16 @@ impl Exchange<'_> {
     }
 
     fn body_bytes_max(&self) -> usize {
-        let limit = self.remaining.body_bytes_max(self.groups());
-        limit.map_or(BYTES_DEFAULT, |limit| {
-            usize::try_from(limit).unwrap_or(BYTES_MAX).min(BYTES_MAX)
-        })
+        match self.remaining.body_bytes_max(self.groups()) {
+            Some(limit) => usize::try_from(limit).unwrap_or(BYTES_MAX).min(BYTES_MAX),
+            None => BYTES_DEFAULT,
+        }
     }
 
     /// Returns the size of the body that `Content-Length` announces.
     pub fn content_length(&self) -> Option<u64> {
-        self.headers
-            .get(header::CONTENT_LENGTH)?
-            .to_str()
-            .ok()?
-            .parse()
-            .ok()
+        let length = self.headers.get(header::CONTENT_LENGTH)?;
+        length.to_str().ok()?.parse().ok()
     }
 }
 
@@ -200,24 +209,26 @@ fn check_encoding(headers: &HeaderMap, body: &[u8]) -> Result<(), Refusal> {
     if !reading::is_json_only(headers, body) {
         return Err(Refusal::not_json());
     }
-    if let Some(value) = headers.get(header::CONTENT_TYPE) {
-        let value = String::from_utf8_lossy(value.as_bytes()).to_ascii_lowercase();
-        let is_harmless = |rest: &str| {
-            let name = rest
-                .split(';')
-                .next()
-                .unwrap_or_default()
-                .trim_matches(['=', '"', ' ', '\t']);
-            matches!(name, "utf-8" | "utf8")
-                || (matches!(name, "us-ascii" | "iso-8859-1") && body.is_ascii())
-        };
-        if !value.split("charset").skip(1).all(is_harmless) {
-            return Err(invalid(
-                "The body must be JSON in UTF-8, but names another charset.".to_owned(),
-            ));
-        }
+    if let Some(content_type) = headers.get(header::CONTENT_TYPE)
+        && !decodes_as_utf8(content_type.as_bytes(), body)
+    {
+        let detail = "The body must be JSON in UTF-8, but names another charset.";
+        return Err(invalid(detail.to_owned()));
     }
     Ok(())
+}
+
+/// True if each charset that the `Content-Type` names gives the same text as UTF-8.
+fn decodes_as_utf8(content_type: &[u8], body: &[u8]) -> bool {
+    let content_type = String::from_utf8_lossy(content_type).to_ascii_lowercase();
+    content_type.split("charset").skip(1).all(|rest| {
+        let value = rest.split(';').next().unwrap_or_default();
+        match value.trim_matches(['=', '"', ' ', '\t']) {
+            "utf-8" | "utf8" => true,
+            "us-ascii" | "iso-8859-1" => body.is_ascii(),
+            _ => false,
+        }
+    })
 }
 
 fn invalid(detail: String) -> Refusal {

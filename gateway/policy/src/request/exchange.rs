@@ -95,12 +95,13 @@ pub struct Exchange<'a> {
     pub(crate) counting: Counting,
 }
 
-/// Whose counters get the decision of the running policy.
+/// The counters that get the decision of the running policy.
 #[derive(Default)]
 pub(crate) enum Counting {
+    /// The counters of the running policy.
     #[default]
     Own,
-    /// Those of the policy that decides in its place.
+    /// The counters of the policy to which the running policy has delegated.
     Delegate(Name, Arc<PolicyStats>),
     /// See [`Exchange::exempt_decision`].
     Exempt,
@@ -135,13 +136,11 @@ impl<'a> Exchange<'a> {
     /// target.
     pub fn set_caller(&mut self, mut caller: Caller<'a>, policy: &Name) {
         caller.found_by.get_or_insert_with(|| policy.clone());
-        let consumer = caller
-            .consumer
-            .as_ref()
-            .and_then(|name| HeaderValue::from_str(name.as_str()).ok());
-        if let Some(value) = consumer {
-            self.headers
-                .insert(HeaderName::from_static(CONSUMER_HEADER), value);
+        if let Some(consumer) = &caller.consumer
+            && let Ok(value) = HeaderValue::from_str(consumer.as_str())
+        {
+            let name = HeaderName::from_static(CONSUMER_HEADER);
+            self.headers.insert(name, value);
         }
         self.caller = Some(caller);
     }
@@ -151,9 +150,9 @@ impl<'a> Exchange<'a> {
     /// The gateway then adds no value of its own to these headers.
     pub fn remove_headers(&mut self, names: &[HeaderName]) {
         self.hooks.overrides.include(names);
-        self.caller
-            .iter_mut()
-            .for_each(|caller| caller.hidden.forget(names));
+        if let Some(caller) = &mut self.caller {
+            caller.hidden.forget(names);
+        }
         forged::remove(self.headers, self.body.as_ref(), names);
     }
 

@@ -27,6 +27,7 @@ use super::cost::CostReport;
 /// Work that policies defer until the response arrives or the exchange ends.
 #[derive(Debug, Default)]
 pub struct Hooks {
+    /// See [`add_header`](Self::add_header).
     headers: SmallVec<[(HeaderName, HeaderValue); 2]>,
     /// See [`add_personal_header`](Self::add_personal_header).
     personal_headers: Vec<(HeaderName, HeaderValue)>,
@@ -38,6 +39,7 @@ pub struct Hooks {
     target: Option<Box<TargetHooks>>,
     /// The number of hooks whose charges are final, because the request caused work after them.
     settled: usize,
+    /// True once `headers` were added to the response.
     has_added_headers: bool,
     /// If the response is shared with other callers: the number of hooks that apply only to this
     /// caller's copy.
@@ -56,8 +58,13 @@ pub struct Hooks {
     cost: Option<CostReport>,
 }
 
-/// A hook, and the id of the policy that has registered it.
-type OwnedHook = (Box<dyn ResponseHook>, usize);
+/// A registered hook.
+#[derive(Debug)]
+struct OwnedHook {
+    hook: Box<dyn ResponseHook>,
+    /// The id of the policy that has registered the hook.
+    owner: usize,
+}
 
 /// The hooks that see the response before all others.
 #[derive(Debug, Default)]
@@ -79,7 +86,7 @@ pub trait ResponseHook: std::fmt::Debug {
 
     /// True if the hook can't do its work on a part of the body. `partial` has the headers of a
     /// range of bytes, or is `None` if the type of the body is unknown. The proxy then asks the
-    /// target for the whole body. If the response is a part all the same, the client gets 502.
+    /// target for the whole body. If the response is still partial, the client gets 502.
     fn needs_whole_body(&self, _partial: Option<&HeaderMap>) -> bool {
         false
     }
@@ -155,7 +162,10 @@ impl Hooks {
 
     /// Registers a hook for the response.
     pub fn on_response(&mut self, hook: impl ResponseHook + 'static) {
-        self.responses.push((Box::new(hook), self.running));
+        self.responses.push(OwnedHook {
+            hook: Box::new(hook),
+            owner: self.running,
+        });
     }
 
     /// Registers a hook that reads the response as the target has sent it, before other hooks
@@ -169,9 +179,10 @@ impl Hooks {
         hook: impl FnOnce(Delivery) -> H,
     ) {
         let target = self.target.get_or_insert_default();
-        target
-            .responses
-            .push((Box::new(hook(target.delivery.clone())), self.running));
+        target.responses.push(OwnedHook {
+            hook: Box::new(hook(target.delivery.clone())),
+            owner: self.running,
+        });
     }
 
     /// Records that the response is shared with other callers, as changed by the hooks registered
@@ -188,9 +199,11 @@ impl Hooks {
     /// Returns the handle by which a policy reports the cost of the request. A request has one
     /// cost, so only the first caller gets the handle.
     pub fn claim_cost(&mut self) -> Option<CostReport> {
-        self.cost
-            .is_none()
-            .then(|| self.cost.insert(CostReport::default()).clone())
+        if self.cost.is_some() {
+            return None;
+        }
+        self.cost = Some(CostReport::default());
+        self.cost.clone()
     }
 
     /// Returns the handle that a policy has [claimed](Self::claim_cost).
@@ -201,9 +214,11 @@ impl Hooks {
 
     /// Returns the number of hooks and headers that can change a response which is not `private`.
     pub(super) fn count(&self) -> usize {
-        self.responses.len()
-            + self.headers.len()
-            + self.target.as_ref().map_or(0, |own| own.responses.len())
+        let target_hooks = self
+            .target
+            .as_ref()
+            .map_or(0, |target| target.responses.len());
+        self.responses.len() + self.headers.len() + target_hooks
     }
 
     /// Makes the charges so far non-refundable, because the request causes work. The proxy calls
@@ -217,9 +232,8 @@ impl Hooks {
     pub(crate) fn refund(&mut self, rates: &RateLimits) {
         self.headers.clear();
         self.resources.clear();
-        self.responses
-            .iter_mut()
-            .skip(self.settled)
-            .for_each(|(hook, _)| hook.refund(rates));
+        for unsettled in self.responses.iter_mut().skip(self.settled) {
+            unsettled.hook.refund(rates);
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! Tells the requests of other origins from those of a site's own pages.
+//! Distinguishes cross-origin requests from the requests of a site's own pages.
 
 use gateway_core::message::forwarded;
 use http::{HeaderName, header};
@@ -16,16 +16,19 @@ impl Exchange<'_> {
             // `none` means that the person has typed the address, or has opened a bookmark.
             return site != "same-origin" && site != "none";
         }
+
         // Browsers omit `Sec-Fetch-Site` without HTTPS, and some omit it for WebSockets.
-        let origin = self.headers.get(header::ORIGIN);
-        origin.is_some_and(|origin| {
-            !origin
-                .to_str()
-                .is_ok_and(|origin| is_own_origin(origin, self))
-        })
+        let Some(origin) = self.headers.get(header::ORIGIN) else {
+            return false;
+        };
+        match origin.to_str() {
+            Ok(origin) => !is_own_origin(origin, self),
+            Err(_) => true,
+        }
     }
 }
 
+/// True if the origin has the scheme, host and port that the client has requested.
 fn is_own_origin(origin: &str, exchange: &Exchange<'_>) -> bool {
     let (authority, default_port) = match origin.split_once("://") {
         // A proxy in front of the gateway may terminate TLS, so the request can look like plain

@@ -8,6 +8,9 @@ use model::Name;
 
 use crate::{Declaration, Exchange, ResponseHook, caller::Caller};
 
+/// Spreads the bits of a version before the next one is mixed in: 2^64 divided by the golden ratio.
+const VERSION_MULTIPLIER: u64 = 0x9E37_79B9_7F4A_7C15;
+
 /// How a policy or a chain changes messages.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Effect {
@@ -20,12 +23,9 @@ pub struct Effect {
 impl Effect {
     /// Combines the effects of two parts.
     pub fn and(self, other: Self) -> Self {
+        let mixed = self.version.rotate_left(5).wrapping_mul(VERSION_MULTIPLIER);
         Self {
-            version: self
-                .version
-                .rotate_left(5)
-                .wrapping_mul(0x9E37_79B9_7F4A_7C15)
-                ^ other.version,
+            version: mixed ^ other.version,
             dependence: self.dependence.max(other.dependence),
         }
     }

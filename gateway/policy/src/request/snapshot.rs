@@ -9,13 +9,25 @@ use crate::{Declaration, Exchange, notes::PersonalChanges};
 #[derive(Debug)]
 pub struct Snapshot {
     headers: HeaderMap,
-    /// The new method, the new path and the query.
-    request_line: (Option<Method>, Option<String>, Option<String>),
+    request_line: RequestLine,
     has_body: bool,
-    /// The number of the caller's groups, and whether it has a token. The consumer is in the
-    /// headers.
-    caller: Option<(usize, bool)>,
+    caller: Option<CallerSummary>,
     hook_count: usize,
+}
+
+/// The parts of the request line that policies can replace.
+#[derive(Debug, PartialEq)]
+struct RequestLine {
+    new_method: Option<Method>,
+    new_path: Option<String>,
+    query: Option<String>,
+}
+
+/// Enough of a caller to notice that a policy has extended it. The consumer is in the headers.
+#[derive(Debug, PartialEq)]
+struct CallerSummary {
+    group_count: usize,
+    has_token: bool,
 }
 
 impl Snapshot {
@@ -28,27 +40,47 @@ impl Snapshot {
         headers.remove(header::IF_NONE_MATCH);
         remove_byte_range(&mut headers);
 
-        let query = exchange.query.as_deref().map(str::to_owned);
         Self {
             headers,
-            request_line: (
-                exchange.new_method.clone(),
-                exchange.new_path.clone(),
-                query,
-            ),
+            request_line: RequestLine {
+                new_method: exchange.new_method.clone(),
+                new_path: exchange.new_path.clone(),
+                query: exchange.query.as_deref().map(str::to_owned),
+            },
             has_body: exchange.body.is_some(),
-            caller: exchange
-                .caller
-                .as_ref()
-                .map(|caller| (caller.groups.len(), caller.token.is_some())),
+            caller: exchange.caller.as_ref().map(|caller| CallerSummary {
+                group_count: caller.groups.len(),
+                has_token: caller.token.is_some(),
+            }),
             hook_count: exchange.hooks.count(),
         }
     }
 
-    /// Adds the changes since the snapshot to the note [`PersonalChanges`]. `declaration` is that
-    /// of the policy that has made them.
+    /// Adds the changes since the snapshot to the note [`PersonalChanges`]. `declaration` belongs
+    /// to the policy that has made them.
     pub fn note_changes(&self, declaration: &Declaration, exchange: &mut Exchange<'_>) {
         let after = Self::take(exchange);
+        let headers = self.changed_headers(&after);
+
+        // A body may change while it streams, but shared caches store only the responses to safe
+        // methods.
+        let has_cacheable_body = exchange.method.is_safe() && (self.has_body || after.has_body);
+        let is_other_resource = self.request_line != after.request_line
+            || headers.contains(&header::HOST)
+            || has_cacheable_body;
+        let is_identified = is_other_resource || !headers.is_empty() || self.caller != after.caller;
+        let has_hook = self.hook_count != after.hook_count && !declaration.marks_personal_responses;
+
+        if is_identified || has_hook {
+            let changes: &mut PersonalChanges = exchange.hooks.notes.get_or_insert_default();
+            changes.headers.extend(headers);
+            changes.is_identified |= is_identified;
+            changes.is_private |= is_other_resource || has_hook;
+        }
+    }
+
+    /// Returns the names of the headers that were added, written or removed.
+    fn changed_headers(&self, after: &Self) -> Vec<HeaderName> {
         let added = after
             .headers
             .keys()
@@ -56,25 +88,8 @@ impl Snapshot {
         let changed = self
             .headers
             .keys()
-            .filter(|name| !self.has_same_lines(&after, name));
-        let headers: Vec<HeaderName> = added.chain(changed).cloned().collect();
-
-        // A body may change while it streams, but shared caches store only the responses to safe
-        // methods.
-        let is_other_resource = self.request_line != after.request_line
-            || headers.contains(&header::HOST)
-            || (exchange.method.is_safe() && (self.has_body || after.has_body));
-        let is_identified = is_other_resource || !headers.is_empty() || self.caller != after.caller;
-        let has_hook = self.hook_count != after.hook_count && !declaration.marks_personal_responses;
-        if is_identified || has_hook {
-            let changes = exchange
-                .hooks
-                .notes
-                .get_or_insert_default::<PersonalChanges>();
-            changes.headers.extend(headers);
-            changes.is_identified |= is_identified;
-            changes.is_private |= is_other_resource || has_hook;
-        }
+            .filter(|name| !self.has_same_lines(after, name));
+        added.chain(changed).cloned().collect()
     }
 
     /// True if nobody has written this header between the snapshots. Copies of a value share its
@@ -83,7 +98,7 @@ impl Snapshot {
     fn has_same_lines(&self, after: &Self, name: &HeaderName) -> bool {
         let old = self.headers.get_all(name);
         let new = after.headers.get_all(name);
-        // The removal of private cookies writes `Cookie` anew.
+        // The removal of private cookies rewrites `Cookie`.
         if *name == header::COOKIE {
             return old == new;
         }

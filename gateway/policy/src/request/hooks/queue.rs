@@ -9,7 +9,7 @@ use gateway_core::{
 };
 use http::{HeaderMap, HeaderName, HeaderValue, Response};
 
-use super::{Hooks, ResponseHook};
+use super::{Hooks, OwnedHook, ResponseHook};
 
 /// The [`Hooks`] of one exchange, with the methods that only their owner may call.
 #[derive(Debug, Default)]
@@ -32,7 +32,8 @@ impl DerefMut for HookQueue {
 impl HookQueue {
     /// Registers a hook that is already in a box.
     pub fn on_boxed_response(&mut self, hook: Box<dyn ResponseHook>) {
-        self.0.responses.push((hook, self.0.running));
+        let owner = self.running;
+        self.responses.push(OwnedHook { hook, owner });
     }
 
     /// Returns the handle for the attempts, if a hook [reads](Hooks::on_target_response) the
@@ -47,7 +48,7 @@ impl HookQueue {
     pub fn needs_whole_body(&self, partial: Option<&HeaderMap>) -> bool {
         self.responses
             .iter()
-            .any(|(hook, _)| hook.needs_whole_body(partial))
+            .any(|owned| owned.hook.needs_whole_body(partial))
     }
 
     /// True if other callers also get the response.
@@ -55,7 +56,7 @@ impl HookQueue {
         self.per_caller_hooks.is_some()
     }
 
-    /// Tells the resources that the target has responded, or has taken too long.
+    /// Notifies the resources that the target has responded, or has taken too long.
     pub fn responded(&self, now: impl FnOnce() -> Timestamp) {
         if !self.resources.is_empty() {
             let now = now();
@@ -73,18 +74,16 @@ impl HookQueue {
     /// Takes the next hook. The registered headers are added to the response just before the first
     /// hook that applies only to this caller's copy.
     pub fn next(&mut self, response: &mut Response<ResponseBody>) -> Option<Box<dyn ResponseHook>> {
-        if let Some((hook, owner)) = self
-            .target
-            .as_mut()
-            .and_then(|target| target.responses.pop())
-        {
+        let target = self.target.as_mut();
+        let target_hook = target.and_then(|target| target.responses.pop());
+        if let Some(OwnedHook { hook, owner }) = target_hook {
             self.running = owner;
             return Some(hook);
         }
 
         let is_shared = self
             .per_caller_hooks
-            .is_some_and(|own| own < self.responses.len());
+            .is_some_and(|count| count < self.responses.len());
         if !is_shared && !self.has_added_headers {
             self.has_added_headers = true;
             self.add_headers(response);
@@ -96,7 +95,7 @@ impl HookQueue {
             changed_body::make_private(response);
         }
 
-        let (hook, owner) = self.responses.pop()?;
+        let OwnedHook { hook, owner } = self.responses.pop()?;
         self.running = owner;
         Some(hook)
     }
