@@ -18,8 +18,11 @@ const NAME_BYTES_MAX: usize = 1 << 20;
 #[derive(Debug)]
 pub(crate) struct Arguments {
     fields: Fields,
+    /// The number of arguments that may still be added.
     left: usize,
+    /// The error for an argument beyond that limit.
     too_many: Unclear,
+    /// The total size of the stored names.
     name_bytes: usize,
     is_tolerant: bool,
 }
@@ -87,7 +90,10 @@ impl Arguments {
     async fn add_text(&mut self, name: &[u8], value: &[u8]) -> Result<(), Unclear> {
         let decoded = decode_text(value).await;
         self.push(name, value)?;
-        decoded.map_or(Ok(()), |value| self.push(name, &value))
+        if let Some(decoded) = decoded {
+            self.push(name, &decoded)?;
+        }
+        Ok(())
     }
 
     fn push(&mut self, name: &[u8], value: &[u8]) -> Result<(), Unclear> {

@@ -50,12 +50,12 @@ impl Request {
             syntax,
             ..Body::default()
         };
-        let is_form = syntax == Syntax::Form;
-        let mut arguments = if is_form {
+        let mut arguments = if syntax == Syntax::Form {
             self.form_arguments()
         } else {
             self.json_arguments()
         };
+
         let read: Result<(), Unclear> = async {
             match syntax {
                 Syntax::None | Syntax::Multipart => Ok(()),
@@ -82,13 +82,13 @@ impl Request {
             }
         }
         .await;
+
         if body.arguments.is_empty() {
             body.arguments = arguments.into_fields();
         } else {
-            arguments
-                .fields()
-                .iter()
-                .for_each(|(name, value)| body.arguments.push(name, value));
+            for (name, value) in arguments.fields().iter() {
+                body.arguments.push(name, value);
+            }
         }
         self.keep(Body { raw, ..body }, read)
     }
@@ -114,17 +114,14 @@ impl Request {
             body: &mut body,
             bytes_left: bytes_max,
         };
+
         let read = parts
             .read(raw, boundary.unwrap_or_default(), self.is_truncated)
             .await;
         let read = read.and_then(|is_whole| form::check_charset(&arguments).map(|()| is_whole));
-        self.keep(
-            Body {
-                arguments: arguments.into_fields(),
-                ..body
-            },
-            read,
-        )
+
+        body.arguments = arguments.into_fields();
+        self.keep(body, read)
     }
 
     /// Parses a body by its content, because `Content-Type` names a type that is not inspected.
@@ -138,6 +135,7 @@ impl Request {
         if syntax == Syntax::None {
             return Ok(());
         }
+
         let mut body = Body {
             syntax,
             ..Body::default()

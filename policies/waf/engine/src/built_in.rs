@@ -42,9 +42,20 @@ pub const RULES: [Rule; 3] = [SQL, SCRIPT, UNCLEAR];
 
 /// The variables that these rules inspect. `REQUEST_BODY` and `REQUEST_LINE` are for ambiguous
 /// bodies and heads.
-#[rustfmt::skip]
 pub(crate) const VARIABLES: [&str; 15] = [
-    "REQUEST_FILENAME", "REQUEST_HEADERS", "REQUEST_COOKIES", "REQUEST_COOKIES_NAMES", "ARGS", "ARGS_NAMES",
-    "ARGS_GET", "ARGS_GET_NAMES", "ARGS_POST", "ARGS_POST_NAMES", "FILES", "XML:/*", "XML://@*",
-    "REQUEST_BODY", "REQUEST_LINE",
+    "REQUEST_FILENAME",
+    "REQUEST_HEADERS",
+    "REQUEST_COOKIES",
+    "REQUEST_COOKIES_NAMES",
+    "ARGS",
+    "ARGS_NAMES",
+    "ARGS_GET",
+    "ARGS_GET_NAMES",
+    "ARGS_POST",
+    "ARGS_POST_NAMES",
+    "FILES",
+    "XML:/*",
+    "XML://@*",
+    "REQUEST_BODY",
+    "REQUEST_LINE",
 ];

@@ -9,7 +9,8 @@ macro_rules! byte_table {
         let mut rest: &mut [_] = &mut table;
         while let [slot, after @ ..] = rest {
             *slot = $element;
-            ($byte, rest) = ($byte.wrapping_add(1), after);
+            $byte = $byte.wrapping_add(1);
+            rest = after;
         }
         table
     }};

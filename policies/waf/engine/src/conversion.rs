@@ -80,8 +80,8 @@ pub(crate) fn for_each_token<'v>(
     mut convert: impl FnMut(u8, &'v [u8]) -> &'v [u8],
 ) -> usize {
     let mut rest = value.get(chunk.start..).unwrap_or_default();
-    let later = value.len() - chunk.end;
-    while rest.len() > later
+    let len_after_chunk = value.len() - chunk.end;
+    while rest.len() > len_after_chunk
         && let Some((first, after)) = rest.split_first()
     {
         rest = convert(*first, after);

@@ -40,7 +40,11 @@ fn unclear(list: List, reason: Unclear, exceptions: &[Exception]) -> Option<Find
     let is_ignored = exceptions
         .iter()
         .any(|exception| exception.covers(UNCLEAR, list, b""));
-    (!is_ignored).then(|| finding(UNCLEAR, list, b"", reason.to_string().as_bytes(), 0..0))
+    if is_ignored {
+        return None;
+    }
+    let explanation = reason.to_string();
+    Some(finding(UNCLEAR, list, b"", explanation.as_bytes(), 0..0))
 }
 
 /// The inspection of one request. Begin a part, and then call [`advance`](Self::advance) until the
@@ -81,6 +85,31 @@ struct Value<'a> {
     list: List,
     name: &'a [u8],
     bytes: &'a [u8],
+}
+
+impl<'a> Value<'a> {
+    fn unnamed(list: List, bytes: &'a [u8]) -> Self {
+        Self {
+            list,
+            name: b"",
+            bytes,
+        }
+    }
+
+    /// A field counts as two values: its name at an even `index`, and then its value.
+    fn from_field(
+        (name, value): (&'a [u8], &'a [u8]),
+        index: usize,
+        names: List,
+        values: List,
+    ) -> Self {
+        let (list, bytes) = if index.is_multiple_of(2) {
+            (names, name)
+        } else {
+            (values, value)
+        };
+        Self { list, name, bytes }
+    }
 }
 
 /// The state of the searches in one value.
@@ -206,11 +235,12 @@ impl Detection {
         let Some(searches) = &mut self.current else {
             return Ok(());
         };
+
         while let Some((rule, rest)) = searches.rules.split_first()
             && self.findings.len() < FINDINGS_MAX
         {
-            self.findings
-                .extend(searches.find(*rule, value, &mut self.work)?);
+            let finding = searches.find(*rule, value, &mut self.work)?;
+            self.findings.extend(finding);
             searches.rules = rest;
             searches.reads_decoded = false;
         }
@@ -225,102 +255,84 @@ impl Detection {
         section: Section,
         exceptions: &[Exception],
     ) -> Option<ValueSearch> {
-        let Value { list, name, bytes } = value;
-        self.work
-            .add(VALUE_COST + (bytes.len() + name.len()) * BYTE_COST);
-        let rules = section.rules(value);
-        let applies = |rule: Rule| {
-            // The path is inspected as a whole, and in segments.
-            let is_known = || {
-                list == List::Path && self.findings.iter().any(|earlier| earlier.rule == rule.id)
-            };
-            rules.contains(&rule)
-                && !is_known()
-                && !exceptions
-                    .iter()
-                    .any(|exception| exception.covers(rule, list, name))
-        };
+        let len = value.bytes.len() + value.name.len();
+        self.work.add(VALUE_COST + len * BYTE_COST);
+
+        let candidates = section.rules(value);
+        let applies =
+            |rule: Rule| candidates.contains(&rule) && !self.is_suppressed(rule, value, exceptions);
         let rules: &[Rule] = match (applies(SQL), applies(SCRIPT)) {
             (true, true) => &[SQL, SCRIPT],
             (true, false) => &[SQL],
             (false, true) => &[SCRIPT],
             (false, false) => return None,
         };
-        let (decoded, search) = Default::default();
         Some(ValueSearch {
             rules,
-            decoded,
+            decoded: Conversion::default(),
             reads_decoded: false,
-            search,
+            search: FormSearch::default(),
         })
+    }
+
+    /// True if a finding would be a duplicate, or if an exception covers it.
+    fn is_suppressed(&self, rule: Rule, value: Value<'_>, exceptions: &[Exception]) -> bool {
+        // The path is inspected as a whole, and in segments.
+        if value.list == List::Path && self.findings.iter().any(|earlier| earlier.rule == rule.id) {
+            return true;
+        }
+        exceptions
+            .iter()
+            .any(|exception| exception.covers(rule, value.list, value.name))
     }
 }
 
 impl Section {
+    /// Returns the value at `index`, or `None` at the end of the section.
     fn value<'a>(self, index: usize, request: &'a Request, path: &'a [u8]) -> Option<Value<'a>> {
-        let unnamed = |list, bytes| Value {
-            list,
-            name: b"",
-            bytes,
-        };
-
-        // A field has two values: its name, and then its value.
-        let from_field = |field: Option<(&'a [u8], &'a [u8])>, names, values| {
-            let (name, value) = field?;
-            let (list, bytes) = if index.is_multiple_of(2) {
-                (names, name)
-            } else {
-                (values, value)
-            };
-            Some(Value { list, name, bytes })
-        };
         let body = &request.body;
-        match self {
-            Self::Path => (index == 0).then(|| unnamed(List::Path, path)),
+        let value = match self {
+            Self::Path if index == 0 => Value::unnamed(List::Path, path),
+            Self::Path => return None,
             Self::Segments => {
                 let rest = path.get(index..)?;
-                Some(unnamed(
-                    List::Path,
-                    rest.get(..memchr::memchr(b'/', rest).unwrap_or(rest.len()))?,
-                ))
+                let len = memchr::memchr(b'/', rest).unwrap_or(rest.len());
+                Value::unnamed(List::Path, rest.get(..len)?)
             }
             Self::Headers => {
                 let Field { name, value } = request.headers.get(index)?;
-                Some(Value {
+                Value {
                     list: List::Headers,
                     name,
                     bytes: value,
-                })
+                }
             }
-            Self::Cookies => from_field(
-                request.cookies.get(index / 2).map(Field::parts),
-                List::CookieNames,
-                List::Cookies,
-            ),
-            Self::Query => from_field(
-                request.query.get(index / 2).map(Field::parts),
-                List::QueryNames,
-                List::QueryArguments,
-            ),
-            Self::Arguments => from_field(
-                body.arguments.get(index / 2),
-                List::BodyNames,
-                List::BodyArguments,
-            ),
+            Self::Cookies => {
+                let cookie = request.cookies.get(index / 2)?.parts();
+                Value::from_field(cookie, index, List::CookieNames, List::Cookies)
+            }
+            Self::Query => {
+                let argument = request.query.get(index / 2)?.parts();
+                Value::from_field(argument, index, List::QueryNames, List::QueryArguments)
+            }
+            Self::Arguments => {
+                let argument = body.arguments.get(index / 2)?;
+                Value::from_field(argument, index, List::BodyNames, List::BodyArguments)
+            }
             Self::FileNames => {
                 let file = body.files.get(index)?;
-                Some(Value {
+                Value {
                     list: List::Files,
                     name: &file.field,
                     bytes: &file.name,
-                })
+                }
             }
-            Self::XmlTexts => Some(unnamed(List::XmlTexts, body.xml_texts.get(index)?)),
-            Self::XmlAttributes => Some(unnamed(
-                List::XmlAttributes,
-                body.xml_attributes.get(index)?,
-            )),
-        }
+            Self::XmlTexts => Value::unnamed(List::XmlTexts, body.xml_texts.get(index)?),
+            Self::XmlAttributes => {
+                Value::unnamed(List::XmlAttributes, body.xml_attributes.get(index)?)
+            }
+        };
+        Some(value)
     }
 
     /// Returns the rules for a value of this section.
@@ -354,11 +366,13 @@ impl ValueSearch {
                 };
                 bytes = decoded;
             }
-            let found = self.search.advance(rule, Value { bytes, ..value }, work)?;
+
+            let finding = self.search.advance(rule, Value { bytes, ..value }, work)?;
             self.search = FormSearch::default();
-            if found.is_some() || std::mem::replace(&mut self.reads_decoded, true) {
-                return Ok(found);
+            if finding.is_some() || self.reads_decoded {
+                return Ok(finding);
             }
+            self.reads_decoded = true;
         }
     }
 }
@@ -375,13 +389,13 @@ impl FormSearch {
         loop {
             match self {
                 Self::Tokens(sql, script) => {
-                    let found = if rule == SQL {
-                        sql.advance(bytes, work)
+                    let range = if rule == SQL {
+                        sql.advance(bytes, work)?
                     } else {
-                        script.advance(bytes, work)
-                    }?;
-                    if let Some(found) = found {
-                        return Ok(Some(finding(rule, list, name, bytes, found)));
+                        script.advance(bytes, work)?
+                    };
+                    if let Some(range) = range {
+                        return Ok(Some(finding(rule, list, name, bytes, range)));
                     }
                     *self = Self::Signatures(SignatureSearch::default());
                 }
@@ -391,8 +405,8 @@ impl FormSearch {
                     } else {
                         &signatures::SCRIPT
                     };
-                    let found = search.advance(signatures, bytes, work)?;
-                    return Ok(found.map(|found| finding(rule, list, name, search.text(), found)));
+                    let range = search.advance(signatures, bytes, work)?;
+                    return Ok(range.map(|range| finding(rule, list, name, search.text(), range)));
                 }
             }
         }
@@ -410,24 +424,24 @@ fn is_token(value: &[u8]) -> bool {
 /// True for values such as `Secret!@#`, a common password ending. No database accepts `!@#` after a
 /// name or number, unless an earlier quote opens a string.
 fn is_password(value: &[u8]) -> bool {
-    let mut rests = memchr::memchr_iter(b'!', value).filter_map(|at| value.split_at_checked(at));
-    let before = rests
-        .find(|(_, rest)| rest.starts_with(b"!@#"))
-        .map(|(before, _)| before);
-    before.is_some_and(|before| {
-        before.last().is_some_and(u8::is_ascii_alphanumeric)
-            && !before
-                .iter()
-                .any(|byte| matches!(byte, b'\'' | b'"' | b'`'))
-    })
+    let ending = memchr::memchr_iter(b'!', value)
+        .filter_map(|offset| value.split_at_checked(offset))
+        .find(|(_, rest)| rest.starts_with(b"!@#"));
+    let Some((before, _)) = ending else {
+        return false;
+    };
+
+    let is_quote = |byte: &u8| matches!(byte, b'\'' | b'"' | b'`');
+    before.last().is_some_and(u8::is_ascii_alphanumeric) && !before.iter().any(is_quote)
 }
 
-fn finding(rule: Rule, list: List, name: &[u8], value: &[u8], found: Range<usize>) -> Finding {
-    let end = found.start.saturating_add(VALUE_MAX).min(found.end);
+/// Returns the finding for a match at `range` of the value.
+fn finding(rule: Rule, list: List, name: &[u8], value: &[u8], range: Range<usize>) -> Finding {
+    let end = range.start.saturating_add(VALUE_MAX).min(range.end);
     // Show some text before the match if there is room.
-    let room = VALUE_MAX.saturating_sub(end - found.start.min(end));
-    let start = found.start.saturating_sub(room / 2);
-    let part = |start: usize, end: usize| {
+    let room = VALUE_MAX.saturating_sub(end - range.start.min(end));
+    let start = range.start.saturating_sub(room / 2);
+    let excerpt = |start: usize, end: usize| {
         value
             .get(start..end.min(value.len()))
             .unwrap_or_default()
@@ -436,8 +450,8 @@ fn finding(rule: Rule, list: List, name: &[u8], value: &[u8], found: Range<usize
     Finding {
         rule: rule.id,
         target: format_target(list.variable(), name),
-        value: part(start, start + VALUE_MAX),
-        matched: part(found.start, end),
+        value: excerpt(start, start + VALUE_MAX),
+        matched: excerpt(range.start, end),
         score: CRITICAL.into(),
         message: rule.message.to_owned(),
         has_macros: false,

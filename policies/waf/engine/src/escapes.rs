@@ -45,7 +45,8 @@ pub(crate) fn decode_again<'c>(
     }
     while !conversion.is_complete(value) {
         work.check()?;
-        work.add(conversion.step(convert_tolerantly, value).len() * BYTE_COST);
+        let chunk = conversion.step(convert_tolerantly, value);
+        work.add(chunk.len() * BYTE_COST);
     }
     Ok((conversion.output.len() < value.len()).then_some(&conversion.output))
 }
@@ -56,8 +57,8 @@ pub(crate) async fn decode_text(text: &[u8]) -> Option<Vec<u8>> {
     if !text.contains(&b'\\') && std::str::from_utf8(text).is_ok() {
         return None;
     }
-    Some(conversion::run_yielding(convert_characters, text).await)
-        .filter(|decoded| decoded.len() < text.len())
+    let decoded = conversion::run_yielding(convert_characters, text).await;
+    (decoded.len() < text.len()).then_some(decoded)
 }
 
 fn convert_form(text: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
@@ -68,13 +69,13 @@ fn convert_form(text: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize
 #[inline]
 fn convert_percent(text: &[u8], chunk: Range<usize>, output: &mut Vec<u8>, plus: u8) -> usize {
     for_each_token(text, chunk, |first, after| {
-        let escape = if first == b'%' {
-            escaped_byte(after)
-        } else {
-            None
-        };
-        let (byte, after) = escape.unwrap_or((if first == b'+' { plus } else { first }, after));
-        output.push(byte);
+        if first == b'%'
+            && let Some((byte, after_escape)) = escaped_byte(after)
+        {
+            output.push(byte);
+            return after_escape;
+        }
+        output.push(if first == b'+' { plus } else { first });
         after
     })
 }
@@ -105,10 +106,8 @@ fn convert_characters(text: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) ->
     for_each_token(text, chunk, |first, after| {
         let character = match (first, after) {
             (b'\\', [b'u', digits @ ..]) => number(digits, 4).map(|(code, after)| {
-                (
-                    char::from_u32(code.into()).unwrap_or(char::REPLACEMENT_CHARACTER),
-                    after,
-                )
+                let character = char::from_u32(code.into()).unwrap_or(char::REPLACEMENT_CHARACTER);
+                (character, after)
             }),
             (0xc0.., _) => lenient_utf8(first, after)
                 .and_then(|(code, after)| Some((char::from_u32(code)?, after))),
@@ -126,13 +125,20 @@ fn convert_characters(text: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) ->
 /// Reads a UTF-8 sequence of 2 to 6 bytes as old decoders do, which accept overlong forms and
 /// surrogates. Returns the code point and the rest.
 pub(crate) fn lenient_utf8(first: u8, after: &[u8]) -> Option<(u32, &[u8])> {
-    let len = Some(first.leading_ones()).filter(|len| (2..=6).contains(len))?;
+    let len = first.leading_ones();
+    if !(2..=6).contains(&len) {
+        return None;
+    }
+
     let (tail, rest) = after.split_at_checked(len as usize - 1)?;
-    let append =
-        |code: u32, byte: &u8| (byte & 0xc0 == 0x80).then(|| (code << 6) | u32::from(byte & 0x3f));
-    let code = tail
-        .iter()
-        .try_fold(u32::from(first & (0x7f >> len)), append)?;
+    let mut code = u32::from(first & (0x7f >> len));
+    for byte in tail {
+        let is_continuation = byte & 0xc0 == 0x80;
+        if !is_continuation {
+            return None;
+        }
+        code = (code << 6) | u32::from(byte & 0x3f);
+    }
     (code <= u32::from(char::MAX)).then_some((code, rest))
 }
 
@@ -145,11 +151,11 @@ fn escaped_byte(text: &[u8]) -> Option<(u8, &[u8])> {
 #[inline]
 pub(crate) fn number(text: &[u8], len: usize) -> Option<(u16, &[u8])> {
     let (digits, after) = text.split_at_checked(len)?;
-    let append = |number: u32, digit: &u8| Some(number << 4 | char::from(*digit).to_digit(16)?);
-    Some((
-        u16::try_from(digits.iter().try_fold(0, append)?).ok()?,
-        after,
-    ))
+    let mut number: u32 = 0;
+    for digit in digits {
+        number = (number << 4) | char::from(*digit).to_digit(16)?;
+    }
+    Some((u16::try_from(number).ok()?, after))
 }
 
 /// Returns the byte that old applications truncate a character to. Fullwidth forms such as `＜` map

@@ -30,8 +30,14 @@ impl Field {
 pub struct Fields {
     /// Each name, and then its value. Rules read them here instead of copying them.
     bytes: Arc<Vec<u8>>,
-    /// The end of each name, and of its value.
-    ends: Vec<(u32, u32)>,
+    ends: Vec<FieldEnds>,
+}
+
+/// The offsets in the buffer at which the name and the value of a field end.
+#[derive(Debug, Clone, Copy)]
+struct FieldEnds {
+    name: u32,
+    value: u32,
 }
 
 impl Fields {
@@ -40,16 +46,16 @@ impl Fields {
         let bytes = Arc::make_mut(&mut self.bytes);
         let more = name.len() + value.len();
         let is_large = bytes.len() + more > bytes.capacity().max(COPIED_BYTES_MAX);
-        bytes.reserve(if is_large {
-            more + RESERVED_BYTES
-        } else {
-            more
+        let spare = if is_large { RESERVED_BYTES } else { 0 };
+        bytes.reserve(more + spare);
+
+        bytes.extend_from_slice(name);
+        let name_end = bytes.len();
+        bytes.extend_from_slice(value);
+        self.ends.push(FieldEnds {
+            name: u32::try_from(name_end).unwrap_or(u32::MAX),
+            value: u32::try_from(bytes.len()).unwrap_or(u32::MAX),
         });
-        let mut append = |text: &[u8]| {
-            bytes.extend_from_slice(text);
-            u32::try_from(bytes.len()).unwrap_or(u32::MAX)
-        };
-        self.ends.push((append(name), append(value)));
     }
 
     /// Returns the number of fields.
@@ -80,15 +86,13 @@ impl Fields {
 
     /// Returns where the name and the value of a field are in the buffer.
     pub(crate) fn ranges(&self, index: usize) -> Option<(Range<usize>, Range<usize>)> {
-        let (name_end, end) = *self.ends.get(index)?;
-        let start = index
-            .checked_sub(1)
-            .and_then(|before| self.ends.get(before))
-            .map_or(0, |ends| ends.1);
-        Some((
-            start as usize..name_end as usize,
-            name_end as usize..end as usize,
-        ))
+        let ends = self.ends.get(index)?;
+        let start = match index.checked_sub(1) {
+            Some(previous) => self.ends.get(previous)?.value as usize,
+            None => 0,
+        };
+        let name_end = ends.name as usize;
+        Some((start..name_end, name_end..ends.value as usize))
     }
 }
 

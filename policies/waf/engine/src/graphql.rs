@@ -33,27 +33,27 @@ pub(crate) fn is_query_name(name: &[u8]) -> bool {
 pub(crate) async fn values(text: &[u8]) -> Option<Vec<Vec<u8>>> {
     let mut lexer = Lexer {
         text,
-        at: 0,
+        position: 0,
         yielding: YieldPoints::default(),
     };
     let mut grammar = Grammar::default();
     let mut values = Vec::new();
     let mut first_opening = None;
     let mut span = None;
-    while let Some(&first) = text.get(lexer.at) {
-        lexer.yielding.reach(lexer.at).await;
-        let start = lexer.at;
+    while let Some(&first) = text.get(lexer.position) {
+        lexer.yielding.reach(lexer.position).await;
+        let start = lexer.position;
         let value = match first {
-            b'#' => lexer
-                .take_while(|byte| !matches!(byte, b'\n' | b'\r'))
-                .get(1..)?
-                .to_vec(),
+            b'#' => {
+                let comment = lexer.take_while(|byte| !matches!(byte, b'\n' | b'\r'));
+                comment.get(1..)?.to_vec()
+            }
             b'"' => {
                 grammar.accept(Token::Literal)?;
                 lexer.string().await?
             }
             b' ' | b'\t' | b'\n' | b'\r' | b',' => {
-                lexer.at += 1;
+                lexer.position += 1;
                 continue;
             }
             _ => {
@@ -65,7 +65,7 @@ pub(crate) async fn values(text: &[u8]) -> Option<Vec<Vec<u8>>> {
         // The application may not know GraphQL. An attack on it could begin in one value, and
         // continue in later ones.
         match first_opening {
-            Some(first) => span = text.get(first..lexer.at),
+            Some(first) => span = text.get(first..lexer.position),
             None => first_opening = has_opening(&value).then_some(start),
         }
         if !value.is_empty() {
@@ -80,13 +80,16 @@ pub(crate) async fn values(text: &[u8]) -> Option<Vec<Vec<u8>>> {
 
     // A quote or a comment can end the string of another language, and make code of the syntax
     // after it.
-    let is_code = memchr::memchr2(b'"', b'#', text).is_some() && {
+    if memchr::memchr2(b'"', b'#', text).is_some() {
         let mut sql = SqlSearch::tolerant();
         let mut script = ScriptSearch::default();
-        search(|work| sql.advance(text, work)).await.is_some()
-            || search(|work| script.advance(text, work)).await.is_some()
-    };
-    (!is_code).then_some(values)
+        let is_code = search(|work| sql.advance(text, work)).await.is_some()
+            || search(|work| script.advance(text, work)).await.is_some();
+        if is_code {
+            return None;
+        }
+    }
+    Some(values)
 }
 
 /// Runs a search to its end, and yields at regular intervals.
@@ -95,7 +98,7 @@ async fn search<T>(mut advance: impl FnMut(&mut WorkMeter) -> Result<T, Yielded>
     loop {
         work.begin_time_slice(STEP_WORK);
         match advance(&mut work) {
-            Ok(found) => return found,
+            Ok(result) => return result,
             Err(Yielded) => yield_now().await,
         }
     }
@@ -123,7 +126,7 @@ enum Token<'a> {
 #[derive(Debug)]
 struct Lexer<'a> {
     text: &'a [u8],
-    at: usize,
+    position: usize,
     yielding: YieldPoints,
 }
 
@@ -136,15 +139,18 @@ impl<'a> Lexer<'a> {
             b'-' | b'0'..=b'9' => {
                 let digits =
                     self.take_while(|byte| byte.is_ascii_digit() || b"+-.eE".contains(&byte));
-                std::str::from_utf8(digits)
-                    .ok()?
-                    .parse::<f64>()
-                    .ok()
-                    .map(|_| Token::Literal)?
+                let digits = std::str::from_utf8(digits).ok()?;
+                if digits.parse::<f64>().is_err() {
+                    return None;
+                }
+                Token::Literal
             }
             b'$' | b'@' => {
-                self.at += 1;
-                self.take_while(is_in_name).first()?;
+                self.position += 1;
+                let name = self.take_while(is_in_name);
+                if name.is_empty() {
+                    return None;
+                }
                 if first == b'$' {
                     Token::Variable
                 } else {
@@ -152,7 +158,7 @@ impl<'a> Lexer<'a> {
                 }
             }
             b'!' | b'(' | b')' | b':' | b'=' | b'[' | b']' | b'{' | b'}' => {
-                self.at += 1;
+                self.position += 1;
                 Token::Sign(first)
             }
             _ if self.skip(b"...") => Token::Sign(b'.'),
@@ -165,10 +171,10 @@ impl<'a> Lexer<'a> {
     async fn string(&mut self) -> Option<Vec<u8>> {
         let is_block = self.rest().starts_with(b"\"\"\"");
         let quotes: &[u8] = if is_block { b"\"\"\"" } else { b"\"" };
-        self.at += quotes.len();
+        self.position += quotes.len();
         let mut value = Vec::new();
         while !self.skip(quotes) {
-            self.yielding.reach(self.at).await;
+            self.yielding.reach(self.position).await;
             match self.next_byte()? {
                 b'\\' if is_block && self.skip(quotes) => value.extend_from_slice(quotes),
                 b'\\' if !is_block => {
@@ -191,15 +197,16 @@ impl<'a> Lexer<'a> {
             b'f' => 0x0c,
             b'r' => 0x0d,
             b'u' if self.skip(b"{") => {
-                let digits =
-                    std::str::from_utf8(self.take_while(|byte| byte.is_ascii_hexdigit())).ok()?;
-                u32::from_str_radix(digits, 16)
-                    .ok()
-                    .filter(|_| self.skip(b"}"))?
+                let digits = self.take_while(|byte| byte.is_ascii_hexdigit());
+                let code = u32::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok()?;
+                if !self.skip(b"}") {
+                    return None;
+                }
+                code
             }
             b'u' => {
                 let (unit, _) = number(self.rest(), 4)?;
-                self.at += 4;
+                self.position += 4;
                 u32::from(unit)
             }
             _ => return None,
@@ -209,7 +216,7 @@ impl<'a> Lexer<'a> {
 
     fn next_byte(&mut self) -> Option<u8> {
         let byte = *self.rest().first()?;
-        self.at += 1;
+        self.position += 1;
         Some(byte)
     }
 
@@ -217,7 +224,7 @@ impl<'a> Lexer<'a> {
     fn skip(&mut self, prefix: &[u8]) -> bool {
         let is_next = self.rest().starts_with(prefix);
         if is_next {
-            self.at += prefix.len();
+            self.position += prefix.len();
         }
         is_next
     }
@@ -228,12 +235,12 @@ impl<'a> Lexer<'a> {
             .split(|byte| !is_taken(*byte))
             .next()
             .unwrap_or_default();
-        self.at += taken.len();
+        self.position += taken.len();
         taken
     }
 
     fn rest(&self) -> &'a [u8] {
-        self.text.get(self.at..).unwrap_or_default()
+        self.text.get(self.position..).unwrap_or_default()
     }
 }
 
@@ -284,7 +291,10 @@ impl Grammar {
             Token::Sign(b'(') => self.open.push(b')'),
             Token::Sign(b'[') if is_in_arguments => self.open.push(b']'),
             Token::Sign(sign @ (b')' | b']' | b'}')) => {
-                self.open.pop().filter(|expected| *expected == sign)?;
+                let expected = self.open.pop()?;
+                if sign != expected {
+                    return None;
+                }
                 if sign == b'}' && self.open.is_empty() {
                     self.names_left = None;
                     self.has_definition = true;
@@ -295,7 +305,10 @@ impl Grammar {
             Token::Variable | Token::Literal | Token::Sign(b'!' | b'=') if is_in_arguments => {}
             _ => return None,
         }
-        (self.open.len() <= DEPTH_MAX).then_some(())
+        if self.open.len() > DEPTH_MAX {
+            return None;
+        }
+        Some(())
     }
 
     fn is_complete(&self) -> bool {

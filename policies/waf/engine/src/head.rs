@@ -79,13 +79,18 @@ impl Request {
             })
             .collect();
 
-        let cookies = self
+        self.read_cookies();
+    }
+
+    fn read_cookies(&mut self) {
+        let headers = self
             .headers
             .iter()
             .filter(|header| header.name == b"cookie");
-        let cookies = cookies.flat_map(|header| {
+        let cookies = headers.flat_map(|header| {
             parse_cookies(&header.value).chain(parse_quoted_cookies(&header.value))
         });
+
         let cookies_max = if self.is_tolerant {
             usize::MAX
         } else {
@@ -132,9 +137,10 @@ fn parse_quoted_cookies(header: &[u8]) -> impl Iterator<Item = Field> {
     let mut rest = header;
     std::iter::from_fn(move || {
         loop {
-            let at = memchr::memchr_iter(b'=', rest).find(|at| rest.get(at + 1) == Some(&b'"'))?;
-            let before = rest.get(..at)?;
-            let text = rest.get(at + 2..)?;
+            let equals = memchr::memchr_iter(b'=', rest)
+                .find(|equals| rest.get(equals + 1) == Some(&b'"'))?;
+            let before = rest.get(..equals)?;
+            let text = rest.get(equals + 2..)?;
             let (value, after) = unquote(text);
             let raw = text.get(..text.len() - after.len())?;
             rest = after;

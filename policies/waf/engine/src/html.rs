@@ -47,6 +47,14 @@ pub(crate) struct ScriptSearch {
     attribute: Option<(AttributeRisk, usize)>,
 }
 
+/// True if the value has the character that an attack needs in this context.
+fn can_break_out(context: Context, value: &[u8]) -> bool {
+    match context {
+        Context::Text => memchr(b'<', value).is_some(),
+        Context::Attribute(quote) => quote == 0 || memchr(quote, value).is_some(),
+    }
+}
+
 impl ScriptSearch {
     /// Continues the search. If it yields, call it again with the same value.
     pub(crate) fn advance(
@@ -58,20 +66,18 @@ impl ScriptSearch {
         if self.suspended.is_none() && memchr2(b'<', b'=', value).is_none() {
             return Ok(None);
         }
+
         while let Some(context) = CONTEXTS.get(self.context) {
-            let is_needed = || match *context {
-                Context::Text => memchr(b'<', value).is_some(),
-                Context::Attribute(quote) => quote == 0 || memchr(quote, value).is_some(),
+            let position = match self.suspended.take() {
+                None if can_break_out(*context, value) => Some(Position::new(*context)),
+                suspended => suspended,
             };
-            if let Some(position) = self
-                .suspended
-                .take()
-                .or_else(|| is_needed().then(|| Position::new(*context)))
-                && let Some(found) = self.find_from(position, value, work)?
+            if let Some(position) = position
+                && let Some(range) = self.find_from(position, value, work)?
             {
-                return Ok(Some(found));
+                return Ok(Some(range));
             }
-            self.context = self.context + 1;
+            self.context += 1;
             self.attribute = None;
         }
         Ok(None)
@@ -86,12 +92,15 @@ impl ScriptSearch {
         let mut parts = Parts::new(value, position);
         while !parts.is_at_end() {
             let before = parts.position();
-            work.check()
-                .inspect_err(|_| self.suspended = Some(before))?;
-            let found = parts.step().and_then(|part| self.find_in(part, value));
+            if work.check().is_err() {
+                self.suspended = Some(before);
+                return Err(Yielded);
+            }
+
+            let range = parts.step().and_then(|part| self.find_in(part, value));
             work.add(STEP_COST + parts.position().at.saturating_sub(before.at) * BYTE_COST);
-            if found.is_some() {
-                return Ok(found);
+            if range.is_some() {
+                return Ok(range);
             }
         }
         Ok(None)
@@ -111,8 +120,8 @@ impl ScriptSearch {
                 None
             }
             Part::Value(value) => {
-                let (effect, start) = self.attribute.take()?;
-                let is_dangerous = match effect {
+                let (risk, start) = self.attribute.take()?;
+                let is_dangerous = match risk {
                     AttributeRisk::None => false,
                     AttributeRisk::Script => true,
                     AttributeRisk::Url => names::is_dangerous_url(text(&value)),

@@ -11,10 +11,10 @@ pub(crate) async fn read(text: &[u8], arguments: &mut Arguments) -> Result<(), U
     let mut yielding = YieldPoints::default();
     let mut read = 0;
     for pair in text.split(|byte| *byte == b'&') {
-        let parts = pair
-            .contains(&b';')
-            .then(|| pair.split(|byte| *byte == b';'));
-        for reading in std::iter::once(pair).chain(parts.into_iter().flatten()) {
+        let has_semicolon = pair.contains(&b';');
+        let parts = has_semicolon.then(|| pair.split(|byte| *byte == b';'));
+        let readings = std::iter::once(pair).chain(parts.into_iter().flatten());
+        for reading in readings {
             read += reading.len() + 1;
             yielding.reach(read).await;
             if !reading.is_empty() {
@@ -27,10 +27,11 @@ pub(crate) async fn read(text: &[u8], arguments: &mut Arguments) -> Result<(), U
 
 async fn read_pair(pair: &[u8], arguments: &mut Arguments) -> Result<(), Unclear> {
     if let Some((name, value)) = split_once(pair, b'=') {
-        return arguments
-            .add(&decode_form(name).await, &decode_form(value).await)
-            .await;
+        let name = decode_form(name).await;
+        let value = decode_form(value).await;
+        return arguments.add(&name, &value).await;
     }
+
     let text = decode_form(pair).await;
     // Alphanumeric text is harmless, as a name or as a value.
     if !text.iter().all(u8::is_ascii_alphanumeric) {
@@ -42,13 +43,12 @@ async fn read_pair(pair: &[u8], arguments: &mut Arguments) -> Result<(), Unclear
 /// Fails if the `_charset_` field, in which browsers declare a form's charset, has a value that is
 /// not allowed.
 pub(super) fn check_charset(arguments: &Arguments) -> Result<(), Unclear> {
-    let charsets = arguments
-        .fields()
-        .iter()
-        .filter(|(name, _)| *name == b"_charset_");
-    charsets
-        .filter(|(_, value)| !value.is_empty())
-        .try_for_each(|(_, value)| media_type::check_charset(value))
+    for (name, value) in arguments.fields().iter() {
+        if name == b"_charset_" && !value.is_empty() {
+            media_type::check_charset(value)?;
+        }
+    }
+    Ok(())
 }
 
 /// Splits at the first `separator`.

@@ -16,18 +16,8 @@ impl Syntax {
             None if beginning.is_empty() => Self::None,
             None | Some(b'{' | b'[') => Self::Json,
             Some(b'<') => Self::Xml,
-            _ => {
-                let name = text
-                    .iter()
-                    .take(NAME_MAX)
-                    .take_while(|byte| is_in_name(**byte))
-                    .count();
-                if name > 0 && text.get(name) == Some(&b'=') {
-                    Self::Form
-                } else {
-                    Self::None
-                }
-            }
+            _ if starts_with_form_field(text) => Self::Form,
+            _ => Self::None,
         }
     }
 
@@ -37,6 +27,16 @@ impl Syntax {
         let text = skip_padding(beginning);
         beginning.len() < 4 || (text.len() <= NAME_MAX && text.iter().all(|byte| is_in_name(*byte)))
     }
+}
+
+/// True if the text begins with a field name and `=`.
+fn starts_with_form_field(text: &[u8]) -> bool {
+    let name_len = text
+        .iter()
+        .take(NAME_MAX)
+        .take_while(|byte| is_in_name(**byte))
+        .count();
+    name_len > 0 && text.get(name_len) == Some(&b'=')
 }
 
 /// Skips the bytes that parsers ignore at the beginning.
@@ -87,9 +87,11 @@ fn wide_characters(bytes: &[u8]) -> Option<impl Iterator<Item = char>> {
     });
 
     // Binary formats, such as MP4, begin with a number that looks like one character.
-    let is_binary =
-        |second: char| second == '\0' || (width == 4 && second == char::REPLACEMENT_CHARACTER);
-    (!characters.clone().nth(1).is_some_and(is_binary)).then_some(characters)
+    match characters.clone().nth(1) {
+        Some('\0') => None,
+        Some(char::REPLACEMENT_CHARACTER) if width == 4 => None,
+        _ => Some(characters),
+    }
 }
 
 fn is_padding(byte: u8) -> bool {

@@ -71,6 +71,7 @@ async fn read_quoted(text: &[u8], quote: u8, arguments: &mut Arguments) -> Resul
     let Some(start) = memchr::memchr(quote, text) else {
         return Ok(());
     };
+
     let mut bytes = text.get(start..).unwrap_or_default().iter().copied();
     let mut value = Vec::new();
     let mut yielding = YieldPoints::default();
@@ -110,10 +111,21 @@ struct Container {
     index: Option<usize>,
 }
 
+/// The position of the reader after a value and the closing brackets that follow it.
+#[derive(Debug, Clone, Copy)]
+enum AfterValue {
+    /// Before the name of the next member of an object.
+    Member,
+    /// Before the array element with this index.
+    Element(usize),
+    /// At the end of the document.
+    End,
+}
+
 #[derive(Debug)]
 struct Reader<'a> {
     text: &'a [u8],
-    at: usize,
+    position: usize,
     yielding: YieldPoints,
     /// The end of the last value that was read completely.
     value_end: usize,
@@ -129,7 +141,7 @@ impl<'a> Reader<'a> {
         let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text);
         Self {
             text,
-            at: 0,
+            position: 0,
             yielding: YieldPoints::default(),
             value_end: 0,
             name: b"json".to_vec(),
@@ -141,36 +153,44 @@ impl<'a> Reader<'a> {
     /// Reads one document.
     async fn read(&mut self, arguments: &mut Arguments) -> Result<(), Unclear> {
         loop {
-            self.yielding.reach(self.at).await;
-            if self.value(arguments).await? {
+            self.yielding.reach(self.position).await;
+            let has_opened_container = self.value(arguments).await?;
+            if has_opened_container {
                 continue;
             }
-            loop {
-                if self.open.is_empty() {
-                    return Ok(());
-                }
-                let next = self.next_byte();
-                let Some(container) = self.open.last_mut() else {
-                    return Ok(());
-                };
-                self.name.truncate(container.name_len);
-                self.at += 1;
-                match (next, &mut container.index) {
-                    (Some(b','), None) => self.member().await?,
-                    (Some(b','), Some(index)) => {
-                        *index += 1;
-                        let index = *index;
-                        self.element(index);
-                    }
-                    (Some(b'}'), None) | (Some(b']'), Some(_)) => {
-                        self.open.pop();
-                        continue;
-                    }
-                    _ => return Err(INVALID),
-                }
-                break;
+
+            match self.close_containers()? {
+                AfterValue::Member => self.member().await?,
+                AfterValue::Element(index) => self.push_index(index),
+                AfterValue::End => return Ok(()),
             }
         }
+    }
+
+    /// Reads the closing brackets after a value, and the comma before the next value.
+    #[inline]
+    fn close_containers(&mut self) -> Result<AfterValue, Unclear> {
+        while !self.open.is_empty() {
+            let next = self.next_byte();
+            let Some(container) = self.open.last_mut() else {
+                break;
+            };
+            self.name.truncate(container.name_len);
+            self.position += 1;
+
+            match (next, &mut container.index) {
+                (Some(b','), None) => return Ok(AfterValue::Member),
+                (Some(b','), Some(index)) => {
+                    *index += 1;
+                    return Ok(AfterValue::Element(*index));
+                }
+                (Some(b'}'), None) | (Some(b']'), Some(_)) => {
+                    self.open.pop();
+                }
+                _ => return Err(INVALID),
+            }
+        }
+        Ok(AfterValue::End)
     }
 
     /// Reads a value. Returns `true` if it opened an object or array, whose first value is next.
@@ -178,10 +198,11 @@ impl<'a> Reader<'a> {
         let first = self.next_byte().ok_or(INVALID)?;
         let text = match first {
             b'{' | b'[' => {
-                self.at += 1;
-                let is_empty = self.next_byte() == Some(if first == b'{' { b'}' } else { b']' });
-                if is_empty {
-                    self.at += 1;
+                let is_array = first == b'[';
+                let closing = if is_array { b']' } else { b'}' };
+                self.position += 1;
+                if self.next_byte() == Some(closing) {
+                    self.position += 1;
                     // The name itself may carry an attack.
                     arguments.add(&self.name, b"").await?;
                     return Ok(false);
@@ -190,32 +211,31 @@ impl<'a> Reader<'a> {
                     return Err(TOO_DEEP);
                 }
 
-                let index = (first == b'[').then_some(0);
                 self.open.push(Container {
                     name_len: self.name.len(),
-                    index,
+                    index: is_array.then_some(0),
                 });
-                if index.is_some() {
-                    self.element(0)
+                if is_array {
+                    self.push_index(0);
                 } else {
-                    self.member().await?
+                    self.member().await?;
                 }
                 return Ok(true);
             }
             b'"' => Some(self.string().await?),
             _ => {
-                let text = if matches!(first, b'-' | b'0'..=b'9') {
-                    self.number()
-                } else {
-                    self.literal()
-                }?;
+                let text = match first {
+                    b'-' | b'0'..=b'9' => self.number()?,
+                    _ => self.literal()?,
+                };
                 (!self.is_later_element()).then(|| text.to_vec())
             }
         };
+
         if let Some(text) = text {
             arguments.add(&self.name, &text).await?;
         }
-        self.value_end = self.at;
+        self.value_end = self.position;
         Ok(false)
     }
 
@@ -230,14 +250,20 @@ impl<'a> Reader<'a> {
     }
 
     /// Adds the index of an element to the name.
-    fn element(&mut self, index: usize) {
-        // A list can have 130,000 elements, for which `write!` would need milliseconds.
+    fn push_index(&mut self, index: usize) {
         self.name.push(b'.');
+
+        // A list can have 130,000 elements, for which `write!` would need milliseconds.
         let start = self.name.len();
-        let numbers =
-            std::iter::successors(Some(index), |number| (*number >= 10).then_some(number / 10));
-        self.name
-            .extend(numbers.map(|number| b'0' + (number % 10).to_le_bytes()[0]));
+        let mut rest = index;
+        loop {
+            let digit = (rest % 10).to_le_bytes()[0];
+            self.name.push(b'0' + digit);
+            rest /= 10;
+            if rest == 0 {
+                break;
+            }
+        }
         self.name.get_mut(start..).unwrap_or_default().reverse();
     }
 
@@ -246,29 +272,31 @@ impl<'a> Reader<'a> {
         if self.next_byte() != Some(b'"') {
             return Err(INVALID);
         }
+
         let name = self.string().await?;
         self.name.push(b'.');
         self.name.extend_from_slice(&name);
         if self.next_byte() != Some(b':') {
             return Err(INVALID);
         }
-        self.at += 1;
+        self.position += 1;
         Ok(())
     }
 
     async fn string(&mut self) -> Result<Vec<u8>, Unclear> {
-        self.at += 1;
+        self.position += 1;
         let mut value = Vec::new();
         loop {
-            self.yielding.reach(self.at).await;
+            self.yielding.reach(self.position).await;
             let rest = self.rest();
             let len = rest
                 .iter()
-                .position(|byte| matches!(byte, b'"' | b'\\' | 0..=31));
-            let len = len.unwrap_or(rest.len());
+                .position(|byte| matches!(byte, b'"' | b'\\' | 0..=31))
+                .unwrap_or(rest.len());
             let (plain, after) = rest.split_at_checked(len).ok_or(INVALID)?;
             value.extend_from_slice(plain);
-            self.at += len + 1;
+            self.position += len + 1;
+
             match after {
                 [b'"', ..] => return Ok(value),
                 [] if self.allows_open_string => return Ok(value),
@@ -276,7 +304,7 @@ impl<'a> Reader<'a> {
                     let character = match self.escape() {
                         Ok(character) => character,
                         Err(_) if self.allows_open_string && self.rest().len() < 4 => {
-                            self.at = self.text.len();
+                            self.position = self.text.len();
                             return Ok(value);
                         }
                         Err(error) => return Err(error),
@@ -291,7 +319,7 @@ impl<'a> Reader<'a> {
     /// Reads an escape after its backslash.
     fn escape(&mut self) -> Result<char, Unclear> {
         let letter = self.rest().first().ok_or(INVALID)?;
-        self.at += 1;
+        self.position += 1;
         Ok(match letter {
             b'"' | b'\\' | b'/' => char::from(*letter),
             b'b' => '\u{8}',
@@ -299,54 +327,61 @@ impl<'a> Reader<'a> {
             b'n' => '\n',
             b'r' => '\r',
             b't' => '\t',
-            b'u' => {
-                let high = self.code_unit()?;
-                let is_pair = (0xd800..0xdc00).contains(&high) && self.rest().starts_with(b"\\u");
-                let before = self.at;
-                if is_pair {
-                    self.at += 2;
-                    let low = self.code_unit()?;
-                    if let Some(Ok(character)) = char::decode_utf16([high, low]).next() {
-                        return Ok(character);
-                    }
-                    self.at = before;
-                }
-                // Browsers send a lone surrogate if a script has truncated a string.
-                char::from_u32(high.into()).unwrap_or(char::REPLACEMENT_CHARACTER)
-            }
+            b'u' => self.unicode_escape()?,
             _ => return Err(INVALID),
         })
     }
 
+    /// Reads the digits after `\u`, and also the second escape of a surrogate pair.
+    fn unicode_escape(&mut self) -> Result<char, Unclear> {
+        let high = self.code_unit()?;
+        let is_pair = (0xd800..0xdc00).contains(&high) && self.rest().starts_with(b"\\u");
+        if is_pair {
+            let high_end = self.position;
+            self.position += 2;
+            let low = self.code_unit()?;
+            if let Some(Ok(character)) = char::decode_utf16([high, low]).next() {
+                return Ok(character);
+            }
+            self.position = high_end;
+        }
+
+        // Browsers send a lone surrogate if a script has truncated a string.
+        Ok(char::from_u32(high.into()).unwrap_or(char::REPLACEMENT_CHARACTER))
+    }
+
     fn code_unit(&mut self) -> Result<u16, Unclear> {
         let (unit, _) = number(self.rest(), 4).ok_or(INVALID)?;
-        self.at += 4;
+        self.position += 4;
         Ok(unit)
     }
 
     fn number(&mut self) -> Result<&'a [u8], Unclear> {
-        let start = self.at;
+        let start = self.position;
         self.skip(|byte| byte == b'-', 1);
         let is_zero = self.rest().starts_with(b"0");
-        if self.skip(
-            |byte| byte.is_ascii_digit(),
-            if is_zero { 1 } else { usize::MAX },
-        ) == 0
-        {
-            return Err(INVALID);
+        self.require_digits(if is_zero { 1 } else { usize::MAX })?;
+
+        let has_fraction = self.skip(|byte| byte == b'.', 1) == 1;
+        if has_fraction {
+            self.require_digits(usize::MAX)?;
         }
-        if self.skip(|byte| byte == b'.', 1) == 1
-            && self.skip(|byte| byte.is_ascii_digit(), usize::MAX) == 0
-        {
-            return Err(INVALID);
-        }
-        if self.skip(|byte| matches!(byte, b'e' | b'E'), 1) == 1 {
+
+        let has_exponent = self.skip(|byte| matches!(byte, b'e' | b'E'), 1) == 1;
+        if has_exponent {
             self.skip(|byte| matches!(byte, b'+' | b'-'), 1);
-            if self.skip(|byte| byte.is_ascii_digit(), usize::MAX) == 0 {
-                return Err(INVALID);
-            }
+            self.require_digits(usize::MAX)?;
         }
-        Ok(self.text.get(start..self.at).unwrap_or_default())
+        Ok(self.text.get(start..self.position).unwrap_or_default())
+    }
+
+    /// Skips up to `max` digits. Fails if there is none.
+    #[inline]
+    fn require_digits(&mut self, max: usize) -> Result<(), Unclear> {
+        match self.skip(|byte| byte.is_ascii_digit(), max) {
+            0 => Err(INVALID),
+            _ => Ok(()),
+        }
     }
 
     fn literal(&mut self) -> Result<&'a [u8], Unclear> {
@@ -354,9 +389,9 @@ impl<'a> Reader<'a> {
         let literal = ["true", "false", "null"]
             .map(str::as_bytes)
             .into_iter()
-            .find(|literal| rest.starts_with(literal));
-        let literal = literal.ok_or(INVALID)?;
-        self.at += literal.len();
+            .find(|literal| rest.starts_with(literal))
+            .ok_or(INVALID)?;
+        self.position += literal.len();
         Ok(literal)
     }
 
@@ -368,7 +403,7 @@ impl<'a> Reader<'a> {
             .take(max)
             .take_while(|byte| is_skipped(**byte))
             .count();
-        self.at += count;
+        self.position += count;
         count
     }
 
@@ -382,6 +417,6 @@ impl<'a> Reader<'a> {
     }
 
     fn rest(&self) -> &'a [u8] {
-        self.text.get(self.at..).unwrap_or_default()
+        self.text.get(self.position..).unwrap_or_default()
     }
 }

@@ -14,6 +14,7 @@ const CHARSETS: [&str; 6] = [
 
 /// The maximum number of parameters of a media type. Each one is compared with all earlier ones.
 const PARAMETERS_MAX: usize = 16;
+const MALFORMED: Unclear = Unclear::Malformed("its Content-Type is malformed");
 
 /// A media type with its parameters.
 #[derive(Debug, PartialEq, Eq)]
@@ -31,54 +32,26 @@ impl MediaType {
     /// If there are too many parameters, one is repeated or has unusual quotes, or the charset is
     /// not allowed.
     pub(super) fn parse(value: &[u8]) -> Result<Self, Unclear> {
-        const MALFORMED: Unclear = Unclear::Malformed("its Content-Type is malformed");
         let value = std::str::from_utf8(value).map_err(|_| MALFORMED)?;
-        let (essence, mut rest) = value.split_once(';').unwrap_or((value, ""));
+        let (essence, parameters) = value.split_once(';').unwrap_or((value, ""));
         let essence = essence.trim_ascii().to_ascii_lowercase();
         let (kind, subtype) = essence.split_once('/').ok_or(MALFORMED)?;
         if !is_token(kind) || !is_token(subtype) {
             return Err(MALFORMED);
         }
 
-        let mut parameters: Vec<(String, String)> = Vec::new();
-        loop {
-            rest = rest.trim_start_matches(|sign: char| sign == ';' || sign.is_ascii_whitespace());
-            if rest.is_empty() {
-                break;
-            }
-
-            let (name, after) = rest.split_once('=').ok_or(MALFORMED)?;
-            let name = name.trim_ascii().to_ascii_lowercase();
-            let (value, after) = parameter_value(after).ok_or(MALFORMED)?;
-            // Some parsers join `boundary*0` and `boundary*1`, or decode `charset*` (RFC 2231).
-            if !is_token(&name) || name.contains('*') {
-                return Err(MALFORMED);
-            }
-            if parameters.iter().any(|(earlier, _)| *earlier == name) {
-                return Err(Unclear::Malformed("its Content-Type repeats a parameter"));
-            }
-            if parameters.len() >= PARAMETERS_MAX {
-                return Err(Unclear::Malformed(
-                    "its Content-Type has more than 16 parameters",
-                ));
-            }
-            parameters.push((name, value.to_owned()));
-            rest = after;
-        }
-
         let media_type = Self {
             essence,
-            parameters,
+            parameters: parse_parameters(parameters)?,
         };
-        if media_type
-            .parameter("boundary")
-            .is_some_and(|boundary| !is_only_boundary(value, boundary))
+        if let Some(boundary) = media_type.parameter("boundary")
+            && !is_only_boundary(value, boundary)
         {
             return Err(Unclear::Malformed("its Content-Type has two boundaries"));
         }
-        media_type
-            .parameter("charset")
-            .map_or(Ok(()), |charset| check_charset(charset.as_bytes()))?;
+        if let Some(charset) = media_type.parameter("charset") {
+            check_charset(charset.as_bytes())?;
+        }
         Ok(media_type)
     }
 
@@ -90,8 +63,39 @@ impl MediaType {
     pub(super) fn parameter(&self, name: &str) -> Option<&str> {
         self.parameters
             .iter()
-            .find(|(found, _)| found == name)
+            .find(|(candidate, _)| candidate == name)
             .map(|(_, value)| value.as_str())
+    }
+}
+
+/// Parses the text after the first `;` into names in lower case, and values.
+fn parse_parameters(text: &str) -> Result<Vec<(String, String)>, Unclear> {
+    let mut parameters: Vec<(String, String)> = Vec::new();
+    let mut rest = text;
+    loop {
+        rest = rest.trim_start_matches(|sign: char| sign == ';' || sign.is_ascii_whitespace());
+        if rest.is_empty() {
+            return Ok(parameters);
+        }
+
+        let (name, after) = rest.split_once('=').ok_or(MALFORMED)?;
+        let name = name.trim_ascii().to_ascii_lowercase();
+        let (value, after) = parameter_value(after).ok_or(MALFORMED)?;
+        // Some parsers join `boundary*0` and `boundary*1`, or decode `charset*` (RFC 2231).
+        if !is_token(&name) || name.contains('*') {
+            return Err(MALFORMED);
+        }
+        if parameters.iter().any(|(earlier, _)| *earlier == name) {
+            return Err(Unclear::Malformed("its Content-Type repeats a parameter"));
+        }
+        if parameters.len() >= PARAMETERS_MAX {
+            return Err(Unclear::Malformed(
+                "its Content-Type has more than 16 parameters",
+            ));
+        }
+
+        parameters.push((name, value.to_owned()));
+        rest = after;
     }
 }
 
@@ -106,18 +110,17 @@ fn is_only_boundary(content_type: &str, boundary: &str) -> bool {
     let after = content_type
         .get(first..)
         .and_then(|rest| rest.split_once('='));
-    lower.matches("boundary=").count() == 1
-        && !boundary.contains([';', ','])
-        && !boundary.ends_with(' ')
-        && after.is_none_or(|(name, _)| name.eq_ignore_ascii_case("boundary"))
+    let is_first = after.is_none_or(|(name, _)| name.eq_ignore_ascii_case("boundary"));
+    let has_clear_end = !boundary.contains([';', ',']) && !boundary.ends_with(' ');
+    lower.matches("boundary=").count() == 1 && has_clear_end && is_first
 }
 
 /// Returns an error for charsets in which attacks can hide, such as UTF-7.
 pub(super) fn check_charset(charset: &[u8]) -> Result<(), Unclear> {
-    if CHARSETS
+    let is_allowed = CHARSETS
         .iter()
-        .any(|known| charset.eq_ignore_ascii_case(known.as_bytes()))
-    {
+        .any(|allowed| charset.eq_ignore_ascii_case(allowed.as_bytes()));
+    if is_allowed {
         return Ok(());
     }
     Err(Unclear::Unsupported(
@@ -134,6 +137,7 @@ fn parameter_value(text: &str) -> Option<(&str, &str)> {
         let is_clear = !value.contains('\\') && (after.is_empty() || after.starts_with(';'));
         return is_clear.then_some((value, after));
     }
+
     let (value, after) = text.split_once(';').unwrap_or((text, ""));
     let value = value.trim_ascii_end();
     let is_plain =

@@ -21,6 +21,12 @@ const BOUNDARY_BYTES_MAX: usize = 70;
 const HEAD_BYTES_MAX: usize = 8 << 10;
 /// The number of bytes that are searched for a boundary without yielding.
 const SEARCH_BYTES: usize = 32 << 10;
+/// The maximum number of headers of a part.
+const HEADERS_MAX: usize = 16;
+/// The maximum number of parameters of `Content-Disposition`.
+const PARAMETERS_MAX: usize = 8;
+
+const BOUNDARY: Unclear = Unclear::Malformed("its body has a misplaced boundary");
 const HEADER: Unclear = Unclear::Malformed("a part of its body has a malformed header");
 const TWO_NAMES: Unclear = Unclear::Malformed("a part of its body has two names");
 
@@ -44,7 +50,6 @@ impl Parts<'_> {
         if !(1..=BOUNDARY_BYTES_MAX).contains(&boundary.len()) {
             return Err(Unclear::Malformed("its multipart body has no boundary"));
         }
-        const BOUNDARY: Unclear = Unclear::Malformed("its body has a misplaced boundary");
 
         let delimiter = [b"--", boundary.as_bytes()].concat();
         let finder = memmem::Finder::new(&delimiter);
@@ -67,8 +72,11 @@ impl Parts<'_> {
             let after = rest.strip_prefix(b"\r\n").ok_or(BOUNDARY)?;
             // Each occurrence counts, because some parsers accept a boundary anywhere.
             let Some(end) = find(&finder, after).await else {
+                if !is_truncated {
+                    return Err(Unclear::Malformed("its multipart body has no end"));
+                }
                 return match split_part(after) {
-                    _ if !is_truncated => Err(Unclear::Malformed("its multipart body has no end")),
+                    // The body was cut within the headers of this part.
                     Err(HEADER) => Ok(true),
                     _ => self.read_part(after, 0).await,
                 };
@@ -78,7 +86,8 @@ impl Parts<'_> {
                 .get(..end)
                 .and_then(|part| part.strip_suffix(b"\r\n"))
                 .ok_or(BOUNDARY)?;
-            if !self.read_part(part, delimiter.len() + 4).await? {
+            let is_whole = self.read_part(part, delimiter.len() + 4).await?;
+            if !is_whole {
                 return Ok(false);
             }
             rest = after.get(end + delimiter.len()..).unwrap_or_default();
@@ -88,17 +97,18 @@ impl Parts<'_> {
     /// Reads a part, whose boundary takes `boundary_len` bytes. Returns `false` if it doesn't fit.
     async fn read_part(&mut self, raw: &[u8], boundary_len: usize) -> Result<bool, Unclear> {
         let (head, content) = split_part(raw)?;
-        let Some(left) = self
-            .bytes_left
-            .checked_sub(boundary_len + raw.len() - content.len())
-        else {
+        let overhead = boundary_len + raw.len() - content.len();
+        let Some(left) = self.bytes_left.checked_sub(overhead) else {
             return Ok(false);
         };
         self.bytes_left = left;
 
         let lines = read_head(head)?;
-        let (part, is_text) = describe(&lines)?;
-        let name = part.name.unwrap_or_default().into_bytes();
+        let PartHead {
+            disposition,
+            is_text,
+        } = interpret_headers(&lines)?;
+        let name = disposition.name.unwrap_or_default().into_bytes();
         for (header, value) in lines {
             let name = self.arguments.count_name(&name)?;
             self.body
@@ -107,9 +117,9 @@ impl Parts<'_> {
         }
 
         // Some frameworks also read unnamed parts, and multipart types other than `form-data`.
-        let is_file = part.file.is_some() || (name.is_empty() && !is_text);
+        let is_file = disposition.file.is_some() || (name.is_empty() && !is_text);
         let mut is_whole = true;
-        if !is_file || part.may_be_field {
+        if !is_file || disposition.may_be_field {
             let kept = content.get(..left).unwrap_or(content);
             self.bytes_left -= kept.len();
             is_whole = kept.len() == content.len();
@@ -119,7 +129,7 @@ impl Parts<'_> {
             self.arguments.count()?;
             self.body.files.push(File {
                 field: name,
-                name: part.file.unwrap_or_default().into(),
+                name: disposition.file.unwrap_or_default().into(),
                 len: content.len(),
             });
         }
@@ -142,8 +152,16 @@ async fn find(delimiter: &memmem::Finder<'_>, text: &[u8]) -> Option<usize> {
 }
 
 /// The parsed headers of a part.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct PartHead {
+    disposition: Disposition,
+    /// True if the part has no `Content-Type`, or one that begins with `text/`.
+    is_text: bool,
+}
+
+/// The parsed `Content-Disposition` of a part.
+#[derive(Debug, Default)]
+struct Disposition {
     name: Option<String>,
     file: Option<String>,
     /// True if only some parsers treat the part as a file.
@@ -169,22 +187,22 @@ fn split_part(part: &[u8]) -> Result<(&[u8], &[u8]), Unclear> {
     }
 }
 
-/// Interprets the headers of a part. The flag is true if its content is text.
-fn describe(lines: &[(String, String)]) -> Result<(PartHead, bool), Unclear> {
-    let mut part = PartHead::default();
-    let mut is_text = true;
+fn interpret_headers(lines: &[(String, String)]) -> Result<PartHead, Unclear> {
+    let mut head = PartHead {
+        disposition: Disposition::default(),
+        is_text: true,
+    };
     for (name, value) in lines {
         match name.as_str() {
-            "content-disposition" => part = disposition(value)?,
+            "content-disposition" => head.disposition = parse_disposition(value)?,
             "content-type" => {
-                is_text = MediaType::parse(value.as_bytes())?
-                    .essence()
-                    .starts_with("text/")
+                let media_type = MediaType::parse(value.as_bytes())?;
+                head.is_text = media_type.essence().starts_with("text/");
             }
             "content-transfer-encoding" => {
                 let is_identity = ["binary", "8bit", "7bit"]
                     .iter()
-                    .any(|known| value.eq_ignore_ascii_case(known));
+                    .any(|encoding| value.eq_ignore_ascii_case(encoding));
                 if !is_identity {
                     return Err(Unclear::Unsupported(
                         "a part of its body has a Content-Transfer-Encoding",
@@ -194,7 +212,7 @@ fn describe(lines: &[(String, String)]) -> Result<(PartHead, bool), Unclear> {
             _ => {}
         }
     }
-    Ok((part, is_text))
+    Ok(head)
 }
 
 /// Reads the headers of a part. Returns their names in lower case.
@@ -202,10 +220,10 @@ fn read_head(head: &[u8]) -> Result<Vec<(String, String)>, Unclear> {
     let head = std::str::from_utf8(head).map_err(|_| HEADER)?;
     let mut lines: Vec<(String, String)> = Vec::new();
     for line in head.split("\r\n").filter(|line| !line.is_empty()) {
-        if line
+        let has_control = line
             .bytes()
-            .any(|byte| byte < 32 && byte != b'\t' || byte == 127)
-        {
+            .any(|byte| byte.is_ascii_control() && byte != b'\t');
+        if has_control {
             return Err(HEADER);
         }
 
@@ -215,7 +233,7 @@ fn read_head(head: &[u8]) -> Result<Vec<(String, String)>, Unclear> {
             .filter(|(name, _)| is_token(name))
             .ok_or(HEADER)?;
         let name = name.to_ascii_lowercase();
-        if lines.len() >= 16 {
+        if lines.len() >= HEADERS_MAX {
             return Err(Unclear::Malformed(
                 "a part of its body has more than 16 headers",
             ));
@@ -229,15 +247,15 @@ fn read_head(head: &[u8]) -> Result<Vec<(String, String)>, Unclear> {
 }
 
 /// Reads `form-data; name="a"; filename="b"`.
-fn disposition(value: &str) -> Result<PartHead, Unclear> {
+fn parse_disposition(value: &str) -> Result<Disposition, Unclear> {
     let (kind, mut rest) = value.split_once(';').unwrap_or((value, ""));
     if !is_token(kind.trim_ascii()) {
         return Err(HEADER);
     }
 
-    let mut part = PartHead {
+    let mut part = Disposition {
         may_be_field: kind != "form-data",
-        ..PartHead::default()
+        ..Disposition::default()
     };
     let mut encoded_file = None;
     let mut seen: Vec<String> = Vec::new();
@@ -245,7 +263,7 @@ fn disposition(value: &str) -> Result<PartHead, Unclear> {
         let (written, after) = rest.trim_ascii_start().split_once('=').ok_or(HEADER)?;
         let name = written.trim_ascii().to_ascii_lowercase();
         let (value, after) = parameter_value(after, name.ends_with('*')).ok_or(HEADER)?;
-        if !is_token(&name) || seen.contains(&name) || seen.len() >= 8 {
+        if !is_token(&name) || seen.contains(&name) || seen.len() >= PARAMETERS_MAX {
             return Err(HEADER);
         }
 
@@ -289,7 +307,8 @@ fn agreed_file_name(file: &str, encoded: &str) -> Option<String> {
         .split_once("''")
         .filter(|(charset, _)| charset.eq_ignore_ascii_case("utf-8"))?;
     let name = String::from_utf8(decode_path(name.as_bytes())).ok()?;
-    (name == file || file == format!("=?utf-8?B?{}?=", STANDARD.encode(&name))).then_some(name)
+    let agrees = name == file || file == format!("=?utf-8?B?{}?=", STANDARD.encode(&name));
+    agrees.then_some(name)
 }
 
 /// Returns the value of a parameter, and the text after its `;`. Encoded values look like
@@ -299,8 +318,8 @@ fn parameter_value(text: &str, is_encoded: bool) -> Option<(&str, &str)> {
         let (value, after) = text.split_once(';').unwrap_or((text, ""));
         let value = value.trim_ascii();
         // Some parsers treat single quotes as quoting.
-        return (is_token(value) && (is_encoded || !value.contains('\'')))
-            .then_some((value, after));
+        let is_clear = is_token(value) && (is_encoded || !value.contains('\''));
+        return is_clear.then_some((value, after));
     };
 
     let (value, after) = quoted.split_once('"')?;

@@ -12,7 +12,7 @@ use encoding_rs::{Encoding, UTF_8};
 use quick_xml::{
     Error, Reader, XmlVersion,
     errors::SyntaxError,
-    events::{BytesStart, BytesText, Event, attributes::Attribute},
+    events::{BytesRef, BytesStart, BytesText, Event, attributes::Attribute},
     name::QName,
 };
 
@@ -35,6 +35,23 @@ const DECLARATION: Unclear = Unclear::Malformed("its body has a malformed XML de
 const CHARSETS: Unclear =
     Unclear::Malformed("its body names another charset than its Content-Type");
 
+/// The markup languages that a body may use.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Dialect {
+    Xml,
+    /// Also allows the document type of a web page.
+    XmlOrHtml,
+}
+
+/// The kind of a text, which decides how it is normalised.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum TextKind {
+    /// A text node or CDATA section.
+    Content,
+    /// The value of an attribute, which may contain references.
+    Attribute,
+}
+
 /// Reads the texts and attributes of a document. `charset` is the parameter of `Content-Type`.
 pub(super) async fn read(
     raw: &[u8],
@@ -42,7 +59,7 @@ pub(super) async fn read(
     request: &Request,
     body: &mut Body,
 ) -> Result<(), Unclear> {
-    read_document(raw, charset, false, request, body).await
+    read_document(raw, charset, Dialect::Xml, request, body).await
 }
 
 /// Reads a body that may be XML or HTML, up to its first error. Parsers for XML stop there, too.
@@ -51,7 +68,7 @@ pub(super) async fn read_tolerantly(
     request: &Request,
     body: &mut Body,
 ) -> Result<(), Unclear> {
-    match read_document(raw, None, true, request, body).await {
+    match read_document(raw, None, Dialect::XmlOrHtml, request, body).await {
         Err(INVALID) => Ok(()),
         result => result,
     }
@@ -60,7 +77,7 @@ pub(super) async fn read_tolerantly(
 async fn read_document(
     raw: &[u8],
     charset: Option<&str>,
-    allows_html: bool,
+    dialect: Dialect,
     request: &Request,
     body: &mut Body,
 ) -> Result<(), Unclear> {
@@ -70,12 +87,13 @@ async fn read_document(
         None
     };
     let text = decode(closed.as_deref().unwrap_or(raw), charset).await?;
+
     let mut document = Document {
         body,
         text: String::new(),
         is_tolerant: request.is_tolerant,
     };
-    let read = read_events(&text, allows_html, request.is_truncated, &mut document).await;
+    let read = read_events(&text, dialect, request.is_truncated, &mut document).await;
     read.and(document.end_text())
 }
 
@@ -107,11 +125,10 @@ async fn decode<'r>(raw: &'r [u8], charset: Option<&str>) -> Result<Cow<'r, str>
     let len_max = raw.len() + GROWTH_BYTES_MAX.max(raw.len() / 4);
     let mut text = String::with_capacity(raw.len());
     for chunk in raw.chunks(CHUNK_BYTES) {
-        text.push_str(
-            &encoding
-                .decode_without_bom_handling_and_without_replacement(chunk)
-                .ok_or(INVALID)?,
-        );
+        let decoded = encoding
+            .decode_without_bom_handling_and_without_replacement(chunk)
+            .ok_or(INVALID)?;
+        text.push_str(&decoded);
         if text.len() > len_max {
             return Err(Unclear::Unsupported(
                 "its body has too many letters that are not ASCII; use UTF-8",
@@ -124,7 +141,7 @@ async fn decode<'r>(raw: &'r [u8], charset: Option<&str>) -> Result<Cow<'r, str>
 
 async fn read_events(
     text: &str,
-    allows_html: bool,
+    dialect: Dialect,
     is_truncated: bool,
     document: &mut Document<'_>,
 ) -> Result<(), Unclear> {
@@ -133,18 +150,16 @@ async fn read_events(
     let mut depth = 0usize;
     loop {
         buffer.clear();
-        let event =
-            reader
-                .read_event_into_async(&mut buffer)
-                .await
-                .map_err(|error| match error {
-                    // The library can miss the end of a valid DTD that spans several reads.
-                    Error::Syntax(SyntaxError::UnclosedDoctype) => DEFINITION,
-                    _ => INVALID,
-                })?;
+        let event = match reader.read_event_into_async(&mut buffer).await {
+            Ok(event) => event,
+            // The library can miss the end of a valid DTD that spans several reads.
+            Err(Error::Syntax(SyntaxError::UnclosedDoctype)) => return Err(DEFINITION),
+            Err(_) => return Err(INVALID),
+        };
         if event.len() > CHUNK_BYTES {
             yield_now().await;
         }
+
         match event {
             Event::Start(element) => {
                 depth += 1;
@@ -164,20 +179,14 @@ async fn read_events(
             Event::Text(text) if depth == 0 && !text.trim_ascii().is_empty() => {
                 return Err(INVALID);
             }
-            Event::Text(text) => append_normalized(&text, false, &mut document.text).await?,
-            Event::CData(text) => append_normalized(&text, false, &mut document.text).await?,
-            Event::GeneralRef(reference) => {
-                let character = match &*reference {
-                    "lt" => '<',
-                    "gt" => '>',
-                    "amp" => '&',
-                    "apos" => '\'',
-                    "quot" => '"',
-                    _ => reference.resolve_char_ref().ok().flatten().ok_or(INVALID)?,
-                };
-                document.text.push(character);
+            Event::Text(text) => {
+                append_normalized(&text, TextKind::Content, &mut document.text).await?;
             }
-            Event::DocType(kind) if allows_html && is_html(&kind) => {}
+            Event::CData(text) => {
+                append_normalized(&text, TextKind::Content, &mut document.text).await?;
+            }
+            Event::GeneralRef(reference) => document.text.push(resolve_reference(&reference)?),
+            Event::DocType(kind) if dialect == Dialect::XmlOrHtml && is_html(&kind) => {}
             Event::DocType(_) => return Err(DEFINITION),
             Event::Eof if depth == 0 || is_truncated => return Ok(()),
             Event::Eof => return Err(INVALID),
@@ -185,7 +194,19 @@ async fn read_events(
     }
 }
 
-/// True for the document type of a web page, which defines no entities.
+/// Resolves a predefined entity or a character reference.
+fn resolve_reference(reference: &BytesRef<'_>) -> Result<char, Unclear> {
+    match &**reference {
+        "lt" => Ok('<'),
+        "gt" => Ok('>'),
+        "amp" => Ok('&'),
+        "apos" => Ok('\''),
+        "quot" => Ok('"'),
+        _ => reference.resolve_char_ref().ok().flatten().ok_or(INVALID),
+    }
+}
+
+/// True for a web page's `DOCTYPE`, which defines no entities.
 fn is_html(kind: &str) -> bool {
     let name = kind.split_ascii_whitespace().next();
     name.is_some_and(|name| name.eq_ignore_ascii_case("html")) && !kind.contains('[')
@@ -225,12 +246,13 @@ fn declared_charset(raw: &[u8]) -> Result<Option<&'static Encoding>, Unclear> {
 }
 
 /// Splits off the first chunk, but never inside an entity reference or `\r\n`.
-fn split_chunk(text: &str, has_references: bool) -> (&str, &str) {
+fn split_chunk(text: &str, kind: TextKind) -> (&str, &str) {
     if text.len() <= CHUNK_BYTES {
         return (text, "");
     }
+
     let (chunk, rest) = text.split_at(text.floor_char_boundary(CHUNK_BYTES));
-    let is_in_reference = has_references
+    let is_in_reference = kind == TextKind::Attribute
         && chunk
             .rsplit_once('&')
             .is_some_and(|(_, reference)| !reference.contains(';'));
@@ -239,30 +261,32 @@ fn split_chunk(text: &str, has_references: bool) -> (&str, &str) {
     } else {
         0
     };
+
     let (chunk, rest) = text.split_at(chunk.len() + more);
-    text.split_at(chunk.len() + usize::from(chunk.ends_with('\r') && rest.starts_with('\n')))
+    if chunk.ends_with('\r') && rest.starts_with('\n') {
+        return text.split_at(chunk.len() + 1);
+    }
+    (chunk, rest)
 }
 
 /// Normalises a text, or the value of an attribute with its references. Yields between chunks.
-async fn append_normalized(
-    text: &str,
-    is_attribute: bool,
-    output: &mut String,
-) -> Result<(), Unclear> {
+async fn append_normalized(text: &str, kind: TextKind, output: &mut String) -> Result<(), Unclear> {
     let mut rest = text;
     loop {
-        let (chunk, after) = split_chunk(rest, is_attribute);
-        output.push_str(&if is_attribute {
-            let attribute = Attribute {
-                key: QName(""),
-                value: chunk.into(),
-            };
-            attribute
-                .normalized_value(XmlVersion::Implicit1_0)
-                .map_err(|_| INVALID)?
-        } else {
-            BytesText::from_escaped(chunk).xml10_content()
-        });
+        let (chunk, after) = split_chunk(rest, kind);
+        let normalized = match kind {
+            TextKind::Content => BytesText::from_escaped(chunk).xml10_content(),
+            TextKind::Attribute => {
+                let attribute = Attribute {
+                    key: QName(""),
+                    value: chunk.into(),
+                };
+                attribute
+                    .normalized_value(XmlVersion::Implicit1_0)
+                    .map_err(|_| INVALID)?
+            }
+        };
+        output.push_str(&normalized);
 
         if after.is_empty() {
             return Ok(());
@@ -284,6 +308,7 @@ struct Document<'a> {
 impl Document<'_> {
     async fn element(&mut self, element: &BytesStart<'_>) -> Result<(), Unclear> {
         self.end_text()?;
+
         let mut yielding = YieldPoints::default();
         let mut read = 0;
         // The library's own duplicate check uses a hash that attackers can make collide.
@@ -294,8 +319,8 @@ impl Document<'_> {
                 return Err(INVALID);
             }
             let mut text = String::new();
-            append_normalized(&value, true, &mut text).await?;
-            self.count()?;
+            append_normalized(&value, TextKind::Attribute, &mut text).await?;
+            self.check_value_limit()?;
             self.body.xml_attributes.push(text.into_bytes());
             read += key.as_ref().len() + value.len();
             yielding.reach(read).await;
@@ -306,14 +331,14 @@ impl Document<'_> {
     /// Adds the text before a tag, unless it is only indentation.
     fn end_text(&mut self) -> Result<(), Unclear> {
         if !self.text.trim_ascii().is_empty() {
-            self.count()?;
+            self.check_value_limit()?;
             self.body.xml_texts.push(self.text.as_bytes().to_vec());
         }
         self.text.clear();
         Ok(())
     }
 
-    fn count(&self) -> Result<(), Unclear> {
+    fn check_value_limit(&self) -> Result<(), Unclear> {
         let count = self.body.xml_texts.len() + self.body.xml_attributes.len();
         if count < VALUES_MAX || self.is_tolerant {
             Ok(())

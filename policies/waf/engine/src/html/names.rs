@@ -28,34 +28,29 @@ const ELEMENTS: [&[u8]; 20] = [
 
 /// Name prefixes of event handler attributes, without the leading `on`.
 const EVENTS: &str = "\
-    abort activ add after animation audio auto auxclick before begin blocked blur bounce boundary buffer \
-    cached cancel canplay cell change charging check click close command complete composition connect content \
-    context control copy cue cut data dblclick deactivate device discharging dom download drag drop duration \
-    empt encrypted end enter error exit fetch filter finish focus form freeze fullscreen gamepad gesture \
-    gotpointer hash help icecandidate icegather input install invalid key language layout leavepicture level \
-    load lose lostpointer mark media message midi mouse move mute negotiation nomatch notification offline \
-    online open orientation outofsync pagehide pagereveal pageshow pageswap paste pause play pointer popstate \
-    progress property push ratechange ready rejection removesource removestream removetrack repeat reset \
-    resize resource result resume reverse row scroll search securitypolicy seek select show signaling slot \
-    sound speech stalled start statechange stop storage submit success suspend svg text timeout timeupdate \
-    timer toggle touch track transition typechange unhandled unload unmute update upgrade url versionchange \
-    visibility voices volume wait webkit wheel zoom";
+    abort activ add after animation audio auto auxclick before begin blocked blur bounce boundary \
+    buffer cached cancel canplay cell change charging check click close command complete \
+    composition connect content context control copy cue cut data dblclick deactivate device \
+    discharging dom download drag drop duration empt encrypted end enter error exit fetch filter \
+    finish focus form freeze fullscreen gamepad gesture gotpointer hash help icecandidate \
+    icegather input install invalid key language layout leavepicture level load lose lostpointer \
+    mark media message midi mouse move mute negotiation nomatch notification offline online open \
+    orientation outofsync pagehide pagereveal pageshow pageswap paste pause play pointer popstate \
+    progress property push ratechange ready rejection removesource removestream removetrack \
+    repeat reset resize resource result resume reverse row scroll search securitypolicy seek \
+    select show signaling slot sound speech stalled start statechange stop storage submit success \
+    suspend svg text timeout timeupdate timer toggle touch track transition typechange unhandled \
+    unload unmute update upgrade url versionchange visibility voices volume wait webkit wheel \
+    zoom";
 
 /// The names in [`EVENTS`] by their first letter.
 static EVENTS_BY_LETTER: LazyLock<[Vec<&[u8]>; 26]> = LazyLock::new(|| {
-    let begins_with = |letter: u8| {
-        EVENTS
-            .split(' ')
-            .map(str::as_bytes)
-            .filter(move |name| name.first() == Some(&letter))
-    };
-    std::array::from_fn(|at| {
-        (b'a'..=b'z')
-            .nth(at)
-            .into_iter()
-            .flat_map(begins_with)
-            .collect()
-    })
+    let mut events: [Vec<&[u8]>; 26] = Default::default();
+    for (letter, names) in ('a'..='z').zip(&mut events) {
+        let with_letter = EVENTS.split(' ').filter(|name| name.starts_with(letter));
+        names.extend(with_letter.map(str::as_bytes));
+    }
+    events
 });
 
 /// Attributes with a URL, which a browser may load or run.
@@ -144,16 +139,16 @@ impl NamePrefix {
         self.letters.get(..self.len).unwrap_or_default()
     }
 
-    fn is_any(&self, known: &[&[u8]]) -> bool {
-        known.contains(&self.get())
+    fn is_any(&self, names: &[&[u8]]) -> bool {
+        names.contains(&self.get())
     }
 }
 
 /// True if this lower-case name begins with the name of a known event.
 fn begins_event(name: &[u8]) -> bool {
     let letter = name.first().and_then(|first| first.checked_sub(b'a'));
-    let known = letter.and_then(|letter| EVENTS_BY_LETTER.get(usize::from(letter)));
-    known.is_some_and(|known| known.iter().any(|known| name.starts_with(known)))
+    let events = letter.and_then(|letter| EVENTS_BY_LETTER.get(usize::from(letter)));
+    events.is_some_and(|events| events.iter().any(|event| name.starts_with(event)))
 }
 
 /// True for elements that applications don't expect in a request.
@@ -165,36 +160,34 @@ pub(super) fn is_dangerous_element(name: &[u8]) -> bool {
 
 /// Classifies an attribute by its name.
 pub(super) fn classify_attribute(name: &[u8]) -> AttributeRisk {
-    let effect = classify_name(name);
-    if effect != AttributeRisk::None || memchr::memchr(0, name).is_none() {
-        return effect;
+    let risk = classify_name(name);
+    if risk != AttributeRisk::None || memchr::memchr(0, name).is_none() {
+        return risk;
     }
 
     // Some browsers ignored null bytes, and others began a new attribute at them.
-    let mut parts = name.split(|byte| *byte == 0).filter(|part| part.len() > 1);
-    let found = parts
-        .by_ref()
-        .take(NAME_PARTS_MAX)
-        .map(classify_name)
-        .find(|effect| *effect != AttributeRisk::None);
-    found.unwrap_or_else(|| {
-        if parts.next().is_some() {
-            AttributeRisk::Script
-        } else {
-            AttributeRisk::None
+    let parts = name.split(|byte| *byte == 0).filter(|part| part.len() > 1);
+    for (index, part) in parts.enumerate() {
+        if index == NAME_PARTS_MAX {
+            return AttributeRisk::Script;
         }
-    })
+        let risk = classify_name(part);
+        if risk != AttributeRisk::None {
+            return risk;
+        }
+    }
+    AttributeRisk::None
 }
 
 fn classify_name(name: &[u8]) -> AttributeRisk {
     let letters = NamePrefix::new(name);
-    let event = letters
-        .get()
-        .strip_prefix(b"on")
-        .filter(|_| name.len() >= 5);
-    if event.is_some_and(begins_event) {
+    if name.len() >= 5
+        && let Some(event) = letters.get().strip_prefix(b"on")
+        && begins_event(event)
+    {
         return AttributeRisk::Script;
     }
+
     if letters.get().starts_with(b"xmlns")
         || letters.get().starts_with(b"xlink")
         || letters.is_any(&[b"style", b"filter", b"srcdoc", b"dataformatas", b"datasrc"])
@@ -213,7 +206,7 @@ fn classify_name(name: &[u8]) -> AttributeRisk {
 pub(super) fn is_dangerous_url(address: &[u8]) -> bool {
     let start = address
         .iter()
-        .position(|byte| (33..127).contains(byte))
+        .position(u8::is_ascii_graphic)
         .unwrap_or(address.len());
     let mut rest = address.get(start..).unwrap_or_default();
     let characters = std::iter::from_fn(|| {
@@ -223,7 +216,7 @@ pub(super) fn is_dangerous_url(address: &[u8]) -> bool {
     });
 
     // Browsers ignore tabs and line breaks in URLs, and leading spaces.
-    let characters = characters.filter(|character| *character > 32);
+    let characters = characters.filter(|character| *character > u32::from(b' '));
     let letters =
         NamePrefix::from_bytes(characters.map_while(|character| u8::try_from(character).ok()));
     SCHEMES
@@ -249,10 +242,8 @@ fn character(text: &[u8]) -> Option<(u32, &[u8])> {
         None
     };
     let (code, after) = reference.unwrap_or((u32::from(*first), after));
-    Some((
-        char::from_u32(code).map_or(code, |character| u32::from(character.to_ascii_lowercase())),
-        after,
-    ))
+    let lower = char::from_u32(code).map_or(code, |letter| letter.to_ascii_lowercase().into());
+    Some((lower, after))
 }
 
 /// Decodes a character reference after its `&`, such as `#x6a;` or `lt;`. Also returns the text
@@ -261,24 +252,33 @@ pub(crate) fn character_reference(text: &[u8]) -> Option<(u32, &[u8])> {
     let (radix, digits) = match text {
         [b'#', b'x' | b'X', digits @ ..] => (16, digits),
         [b'#', digits @ ..] => (10, digits),
-        _ => {
-            return NAMED_CHARACTERS.iter().find_map(|(name, character)| {
-                let (start, after) = text.split_at_checked(name.len())?;
-                start
-                    .eq_ignore_ascii_case(name.as_bytes())
-                    .then_some((u32::from(*character), after))
-            });
-        }
+        _ => return named_reference(text),
     };
+
     let mut code = 0u32;
     let mut len = 0;
-    for digit in digits
-        .iter()
-        .map_while(|byte| char::from(*byte).to_digit(radix))
-    {
+    for byte in digits {
+        let Some(digit) = char::from(*byte).to_digit(radix) else {
+            break;
+        };
         code = code.saturating_mul(radix).saturating_add(digit);
         len += 1;
     }
-    let after = digits.get(len..).filter(|_| len > 0)?;
+    if len == 0 {
+        return None;
+    }
+
+    let after = digits.get(len..)?;
     Some((code, after.strip_prefix(b";").unwrap_or(after)))
+}
+
+fn named_reference(text: &[u8]) -> Option<(u32, &[u8])> {
+    for (name, character) in &NAMED_CHARACTERS {
+        if let Some((start, after)) = text.split_at_checked(name.len())
+            && start.eq_ignore_ascii_case(name.as_bytes())
+        {
+            return Some((u32::from(*character), after));
+        }
+    }
+    None
 }

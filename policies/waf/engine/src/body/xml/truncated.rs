@@ -7,52 +7,88 @@ use crate::yielding::YieldPoints;
 /// The maximum length of a reference such as `&#x10ffff;`.
 const REFERENCE_BYTES_MAX: usize = 10;
 
+/// How to close markup that has no end.
+#[derive(Debug)]
+struct Repair {
+    /// The number of bytes of the markup to keep.
+    kept_len: usize,
+    /// The text to append to these bytes.
+    closing: &'static str,
+}
+
+impl Repair {
+    /// Removes the markup.
+    const REMOVE: Self = Self {
+        kept_len: 0,
+        closing: "",
+    };
+}
+
 /// Returns the document with its last tag or CDATA section closed, so that a parser reports the
 /// values in it. Elements stay open.
 pub(super) async fn close(raw: &[u8]) -> Vec<u8> {
     let text = without_partial_character(raw);
-    let mut at = 0;
+    let mut position = 0;
     let mut yielding = YieldPoints::default();
-    while let Some(start) = text
-        .get(at..)
-        .and_then(|rest| memchr(b'<', rest))
-        .map(|offset| at + offset)
+    while let Some(rest) = text.get(position..)
+        && let Some(offset) = memchr(b'<', rest)
     {
+        let start = position + offset;
         yielding.reach(start).await;
+
         let (before, markup) = text.split_at(start);
-        let after = |end: &[u8]| memmem::find(markup, end).map(|offset| offset + end.len());
-        // The error has the number of bytes to keep, and the bytes that close them.
-        let len = match markup {
-            _ if markup.starts_with(b"<![CDATA[") => after(b"]]>").ok_or((markup.len(), "]]>")),
-            [b'<', b'!', b'-', b'-', ..] => after(b"-->").ok_or((0, "")),
-            [b'<', b'?', ..] => after(b"?>").ok_or((0, "")),
-            _ => tag_len(markup),
-        };
-        match len {
-            Ok(len) => at = start + len,
-            Err((kept, end)) => {
-                return [before, markup.get(..kept).unwrap_or(markup), end.as_bytes()].concat();
+        match markup_len(markup) {
+            Ok(len) => position = start + len,
+            Err(repair) => {
+                let kept = markup.get(..repair.kept_len).unwrap_or(markup);
+                return [before, kept, repair.closing.as_bytes()].concat();
             }
         }
     }
     text.to_vec()
 }
 
-/// Returns the length of a tag. If the tag has no end, returns its length up to the end of its last
-/// attribute, and the bytes that close it there.
-fn tag_len(tag: &[u8]) -> Result<usize, (usize, &'static str)> {
-    let mut at = 0;
+/// Returns the length of the tag, comment, instruction or CDATA section at the start of `markup`.
+fn markup_len(markup: &[u8]) -> Result<usize, Repair> {
+    let len_through = |end: &[u8]| memmem::find(markup, end).map(|offset| offset + end.len());
+    if markup.starts_with(b"<![CDATA[") {
+        len_through(b"]]>").ok_or(Repair {
+            kept_len: markup.len(),
+            closing: "]]>",
+        })
+    } else if markup.starts_with(b"<!--") {
+        len_through(b"-->").ok_or(Repair::REMOVE)
+    } else if markup.starts_with(b"<?") {
+        len_through(b"?>").ok_or(Repair::REMOVE)
+    } else {
+        tag_len(markup)
+    }
+}
+
+/// Returns the length of a tag. A tag without an end is to be closed after its last attribute.
+fn tag_len(tag: &[u8]) -> Result<usize, Repair> {
+    let mut len = 0;
     loop {
-        let rest = tag.get(at..).unwrap_or_default();
-        let found =
-            memchr3(b'>', b'"', b'\'', rest).and_then(|offset| rest.get(offset..)?.split_first());
-        let (&sign, after) = found.ok_or((at, if at == 0 { "" } else { "/>" }))?;
-        at = tag.len() - after.len();
-        if sign == b'>' {
-            return Ok(at);
+        let rest = tag.get(len..).unwrap_or_default();
+        let from_sign = memchr3(b'>', b'"', b'\'', rest).and_then(|offset| rest.get(offset..));
+        let Some([sign, after @ ..]) = from_sign else {
+            return Err(Repair {
+                kept_len: len,
+                closing: if len == 0 { "" } else { "/>" },
+            });
+        };
+        len = tag.len() - after.len();
+        if *sign == b'>' {
+            return Ok(len);
         }
-        at += 1 + memchr(sign, after)
-            .ok_or((tag.len(), if sign == b'"' { "\"/>" } else { "'/>" }))?;
+
+        let Some(value_len) = memchr(*sign, after) else {
+            return Err(Repair {
+                kept_len: tag.len(),
+                closing: if *sign == b'"' { "\"/>" } else { "'/>" },
+            });
+        };
+        len += value_len + 1;
     }
 }
 
@@ -68,9 +104,11 @@ fn without_partial_character(text: &[u8]) -> &[u8] {
         [before @ .., 0xc0..=0xff] => before,
         _ => text,
     };
-    let is_partial =
-        |at: &usize| text.len() - at < REFERENCE_BYTES_MAX && !text.split_at(*at).1.contains(&b';');
-    memrchr(b'&', text)
-        .filter(is_partial)
-        .map_or(text, |at| text.split_at(at).0)
+
+    let Some(start) = memrchr(b'&', text) else {
+        return text;
+    };
+    let (before, reference) = text.split_at(start);
+    let is_partial = reference.len() < REFERENCE_BYTES_MAX && !reference.contains(&b';');
+    if is_partial { before } else { text }
 }
