@@ -140,6 +140,17 @@ pub struct Matched<'p> {
     pub(crate) exempt: RequirementSet,
 }
 
+impl<'p> Matched<'p> {
+    /// Creates a match that is exempt from no requirement.
+    fn new(route: &'p Arc<CompiledRoute>, index: usize) -> Self {
+        Self {
+            route,
+            index,
+            exempt: 0,
+        }
+    }
+}
+
 impl Plan {
     /// Creates the Plan of an empty config. Plans created from it never look up host names of
     /// targets.

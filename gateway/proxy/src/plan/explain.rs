@@ -1,6 +1,10 @@
 //! Explains which route matches a request, and why other routes do not.
 
-use std::{borrow::Cow, cmp::Ordering, sync::Arc};
+use std::{
+    borrow::Cow,
+    cmp::{Ordering, Reverse},
+    sync::Arc,
+};
 
 use gateway_core::{
     message::{
@@ -31,8 +35,15 @@ struct ExaminedMatch<'p> {
     route: &'p Arc<CompiledRoute>,
     index: usize,
     failed: Option<String>,
-    /// 0 if the path matches, 1 if only its first segment does, 2 otherwise.
-    distance: u8,
+    distance: Distance,
+}
+
+/// How far a path pattern is from the path of the request, the closest first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Distance {
+    Matching,
+    SameFirstSegment,
+    Unrelated,
 }
 
 /// The parsed request of an [`ExplainRequest`].
@@ -67,13 +78,9 @@ impl Plan {
                 return explanation;
             }
         };
-        let ParsedRequest {
-            host,
-            path: sent,
-            headers,
-            arrival,
-            ..
-        } = &parsed;
+
+        let host = &parsed.host;
+        let sent = &parsed.path;
         let (matched, path) = match self.find(&parsed.head(), sent, &mut Reading::default()) {
             Ok((matched, path)) => (Some(matched), path),
             Err(Unrouted::NoRoute) => (None, path::normalise(sent).unwrap_or(Cow::Borrowed(sent))),
@@ -86,10 +93,10 @@ impl Plan {
 
         // The patterns of routes with `raw_path` are compared with an equivalent path.
         let is_raw = matched.is_some_and(|matched| matched.route.raw_path);
-        let compared = RawPath::read(&path)
-            .ok()
-            .filter(|_| is_raw)
-            .map(|raw| raw.equivalent);
+        let compared = match RawPath::read(&path) {
+            Ok(raw) if is_raw => Some(raw.equivalent),
+            _ => None,
+        };
 
         // A HEAD request can fall back to the route for GET.
         let get = Method::GET;
@@ -102,25 +109,13 @@ impl Plan {
             path: compared.as_deref().unwrap_or(&path),
             ..parsed.head()
         };
-        if let Some(matched) = matched {
-            explanation.route = Some(matched.route.name.clone());
-            if matched.route.https_redirect && arrival.scheme(headers) == Scheme::Http {
-                explanation.action = Some("redirect to https with 308".to_owned());
-            } else if self.bypasses_mtls(&parsed.head(), matched) {
-                explanation.refused =
-                    Some("the host needs HTTPS with a client certificate".to_owned());
-                explanation.reason = reason(Reason::MtlsRequired);
-            } else {
-                explanation.policies = self.unchecked_policies(matched, host, &path);
-                explanation.action = Some(matched.route.describe_action(role));
-                explanation.steps = matched.route.explain_steps(role);
-            }
-        } else {
-            explanation.reason = reason(Reason::NoRoute);
-        }
 
+        match matched {
+            Some(matched) => self.explain_route(matched, &parsed, &path, role, &mut explanation),
+            None => explanation.reason = reason(Reason::NoRoute),
+        }
         (explanation.candidates, explanation.candidates_left_out) = self.candidates(&head, role);
-        if arrival.listener == Listener::ProxyTls {
+        if parsed.arrival.listener == Listener::ProxyTls {
             let through = self
                 .tcp
                 .for_tls(Some(host), &self.certificates, &self.router);
@@ -131,18 +126,36 @@ impl Plan {
         explanation
     }
 
+    /// Adds the matching route with its policies and its action.
+    fn explain_route(
+        &self,
+        matched: Matched<'_>,
+        request: &ParsedRequest,
+        path: &str,
+        role: Role,
+        explanation: &mut Explanation,
+    ) {
+        let route = matched.route;
+        explanation.route = Some(route.name.clone());
+        if route.https_redirect && request.arrival.scheme(&request.headers) == Scheme::Http {
+            explanation.action = Some("redirect to https with 308".to_owned());
+        } else if self.bypasses_mtls(&request.head(), matched) {
+            explanation.refused = Some("the host needs HTTPS with a client certificate".to_owned());
+            explanation.reason = reason(Reason::MtlsRequired);
+        } else {
+            explanation.policies = self.unchecked_policies(matched, &request.host, path);
+            explanation.action = Some(route.describe_action(role));
+            explanation.steps = route.explain_steps(role);
+        }
+    }
+
     fn unchecked_policies(
         &self,
         matched: Matched<'_>,
         host: &str,
         path: &str,
     ) -> Vec<ExplainedPolicy> {
-        let kind = |name: &Name| {
-            self.config
-                .policies
-                .get(name)
-                .map(|entry| entry.spec.kind.clone())
-        };
+        let kind = |name: &Name| Some(self.config.policies.get(name)?.spec.kind.clone());
         let unchecked = |name: &Name| ExplainedPolicy {
             name: name.clone(),
             kind: kind(name).unwrap_or_default(),
@@ -156,20 +169,21 @@ impl Plan {
         matched.policies().map(unchecked).collect()
     }
 
-    /// Returns the closest candidates in order of precedence, and the number of omitted ones.
-    fn candidates(&self, head: &Head<'_>, role: Role) -> (Vec<Candidate>, usize) {
+    /// Returns all matches of the routes whose host pattern fits the request.
+    fn examine(&self, head: &Head<'_>) -> Vec<ExaminedMatch<'_>> {
         let mut examined = Vec::new();
         for route in self.routes.values() {
-            for host in route
-                .hosts()
-                .map(host::pattern)
-                .filter(|host| host_matches(host, head.host))
-            {
+            for host in route.hosts().map(host::pattern) {
+                if !host_matches(&host, head.host) {
+                    continue;
+                }
                 for (index, matcher) in route.matches.iter().enumerate() {
                     let distance = if matcher.path.matches(head.path) {
-                        0
+                        Distance::Matching
+                    } else if matcher.path.first_segment() == head.path.split('/').nth(1) {
+                        Distance::SameFirstSegment
                     } else {
-                        2 - u8::from(matcher.path.first_segment() == head.path.split('/').nth(1))
+                        Distance::Unrelated
                     };
                     examined.push(ExaminedMatch {
                         host: host.clone(),
@@ -181,17 +195,24 @@ impl Plan {
                 }
             }
         }
+        examined
+    }
 
+    /// Returns the closest candidates in order of precedence, and the number of omitted ones.
+    fn candidates(&self, head: &Head<'_>, role: Role) -> (Vec<Candidate>, usize) {
+        let mut examined = self.examine(head);
         examined.sort_by(|a, b| a.distance.cmp(&b.distance).then_with(|| a.order(b)));
         let left_out = examined.len().saturating_sub(CANDIDATES_MAX);
         examined.truncate(CANDIDATES_MAX);
         examined.sort_by(ExaminedMatch::order);
-        for one in &mut examined {
-            one.failed = one.route.matches[one.index].explain_mismatch(head, role);
-            if !one.route.is_attached(head) {
+
+        for candidate in &mut examined {
+            candidate.failed =
+                candidate.route.matches[candidate.index].explain_mismatch(head, role);
+            if !candidate.route.is_attached(head) {
                 let listener = head.arrival.listener.as_str();
                 let host = head.host;
-                one.failed = Some(format!(
+                candidate.failed = Some(format!(
                     "not attached to a Gateway's listener that owns {host} on {listener}"
                 ));
             }
@@ -199,32 +220,28 @@ impl Plan {
 
         // The first match wins. Later ones are outranked.
         let mut winner: Option<String> = None;
-        for one in &mut examined {
-            match (&winner, &one.failed) {
-                (None, None) => winner = Some(one.route.name.to_string()),
-                (Some(winner), None) => one.failed = Some(format!("outranked by {winner}")),
+        for candidate in &mut examined {
+            match (&winner, &candidate.failed) {
+                (None, None) => winner = Some(candidate.route.name.to_string()),
+                (Some(winner), None) => candidate.failed = Some(format!("outranked by {winner}")),
                 _ => {}
             }
         }
-        (
-            examined
-                .into_iter()
-                .map(|one| one.into_candidate(role))
-                .collect(),
-            left_out,
-        )
+
+        let candidates = examined
+            .into_iter()
+            .map(|candidate| candidate.into_candidate(role))
+            .collect();
+        (candidates, left_out)
     }
 }
 
 impl ExaminedMatch<'_> {
     fn order(&self, other: &Self) -> Ordering {
-        let rank = |one: &Self| {
-            let wildcard = one.host.starts_with('*');
-            // Exact hosts come first, then the longest wildcard, then any host.
-            (one.host.is_empty(), wildcard, usize::MAX - one.host.len())
-        };
-        let by_rank = rank(self).cmp(&rank(other));
-        by_rank
+        // Exact hosts come first, then the longest wildcard, then any host.
+        let rank = |host: &str| (host.is_empty(), host.starts_with('*'), Reverse(host.len()));
+        rank(&self.host)
+            .cmp(&rank(&other.host))
             .then_with(|| router::precedence((self.route, self.index), (other.route, other.index)))
     }
 
@@ -239,7 +256,7 @@ impl ExaminedMatch<'_> {
             route: self.route.name.clone(),
             index: self.index,
             matcher,
-            is_close: self.distance < 2,
+            is_close: self.distance != Distance::Unrelated,
             failed: self.failed,
         }
     }
@@ -259,6 +276,33 @@ pub(crate) fn host_matches(pattern: &str, host: &str) -> bool {
     }
 }
 
+/// Splits a URL into its authority, if it has one, and the rest.
+fn split_url(url: &str) -> (Option<&str>, &str) {
+    let Some((_, rest)) = url.split_once("://") else {
+        return (None, url);
+    };
+    let end = rest.find(['/', '?', '#']).unwrap_or(rest.len());
+    (Some(&rest[..end]), &rest[end..])
+}
+
+/// Returns the listener and the port at which a request for this URL would arrive.
+fn simulated_arrival(url: &str, authority: &str) -> Arrival {
+    let (listener, default_port) = if url.starts_with("https://") {
+        (Listener::ProxyTls, 443)
+    } else {
+        (Listener::Proxy, 80)
+    };
+    let named_port = authority
+        .rsplit_once(':')
+        .and_then(|(_, port)| port.parse().ok());
+    Arrival {
+        listener,
+        port: named_port.unwrap_or(default_port),
+        // The user can set `X-Forwarded-Proto` to simulate a trusted proxy that terminates TLS.
+        is_trusted: true,
+    }
+}
+
 impl ParsedRequest {
     /// Parses the request like the proxy. Returns the reason and a message if the proxy would
     /// reject it.
@@ -270,13 +314,8 @@ impl ParsedRequest {
         let method = &request.method;
         let method = Method::from_bytes(method.as_bytes())
             .map_err(|_| invalid(format!("{method:?} is not a valid method")))?;
-        let (authority, target) = match request.url.split_once("://") {
-            Some((_, rest)) => {
-                let end = rest.find(['/', '?', '#']).unwrap_or(rest.len());
-                (Some(&rest[..end]), &rest[end..])
-            }
-            None => (None, request.url.as_str()),
-        };
+
+        let (authority, target) = split_url(&request.url);
         if target.len() > limits.target_bytes_max {
             let text = format!(
                 "the path and the query may have at most {} bytes",
@@ -295,6 +334,7 @@ impl ParsedRequest {
                     invalid(text)
                 }
             })?;
+
         let from_header = headers
             .get(header::HOST)
             .and_then(|value| value.to_str().ok());
@@ -306,21 +346,14 @@ impl ParsedRequest {
             .into_owned();
         let host_value =
             HeaderValue::from_str(authority).map_err(|error| invalid(error.to_string()))?;
+
         let (path, query) = match target.split_once('?') {
             Some((path, query)) => (path, Some(query.to_owned())),
             None => (target, None),
         };
         let path = if path.is_empty() { "/" } else { path };
-        let is_tls = request.url.starts_with("https://");
-        let (listener, port) = if is_tls {
-            (Listener::ProxyTls, 443)
-        } else {
-            (Listener::Proxy, 80)
-        };
-        let named_port = authority
-            .rsplit_once(':')
-            .and_then(|(_, port)| port.parse().ok());
-        let port = named_port.unwrap_or(port);
+        let arrival = simulated_arrival(&request.url, authority);
+
         headers.insert(header::HOST, host_value);
         if !request.body.is_empty() {
             headers
@@ -331,12 +364,6 @@ impl ParsedRequest {
             }
         }
 
-        // The user can set `X-Forwarded-Proto` to simulate a trusted proxy that terminates TLS.
-        let arrival = Arrival {
-            listener,
-            port,
-            is_trusted: true,
-        };
         Ok(Self {
             method,
             host,

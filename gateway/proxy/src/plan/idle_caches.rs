@@ -1,9 +1,48 @@
 //! Warns about caches that can't store any response of their route.
 
 use model::Name;
-use policy::{Declaration, Dependence, Stage};
+use policy::{Dependence, Stage};
 
 use crate::plan::{CompiledRoute, affected::Affected};
+
+/// The dependence of a route or policy. The greatest value is the cause to report.
+#[derive(Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Cause<'r> {
+    dependence: Dependence,
+    /// True if the dependence is only assumed, because the policy's declaration is incomplete.
+    is_undeclared: bool,
+    /// `None` for the route itself.
+    policy: Option<&'r Name>,
+}
+
+impl<'r> Cause<'r> {
+    fn from_policy(affected: &Affected<'_>, name: &'r Name) -> Self {
+        let mut cause = Self {
+            policy: Some(name),
+            ..Self::default()
+        };
+        if let Some(policy) = affected.policy(name) {
+            let declaration = policy.declaration();
+            cause.dependence = declaration.assumed_dependence().unwrap_or_default();
+            cause.is_undeclared = !declaration.is_complete;
+        }
+        cause
+    }
+
+    fn describe(&self) -> String {
+        let problem = if self.is_undeclared {
+            "does not declare its changes: let its type return `Declaration::complete()`"
+        } else if self.dependence == Dependence::Caller {
+            "depends on the caller: store a copy for each caller"
+        } else {
+            "reads the headers, address or id of the request: remove that expression"
+        };
+        match self.policy {
+            Some(policy) => format!("policy {policy} {problem}"),
+            None => format!("the route {problem}"),
+        }
+    }
+}
 
 /// Returns a warning for each affected route whose messages depend on more than its cache tells
 /// apart.
@@ -16,23 +55,10 @@ pub(super) fn warnings(affected: &Affected<'_>) -> Vec<String> {
             .is_some_and(|kind| kind.stage == Stage::Cache)
     };
 
-    // The flag is true for an incomplete declaration.
-    let dependence_of = |policy: &Name| {
-        let read = |own: &Declaration| {
-            (
-                own.assumed_dependence().unwrap_or_default(),
-                !own.is_complete,
-            )
-        };
-        affected
-            .policy(policy)
-            .map(|policy| read(policy.declaration()))
-            .unwrap_or_default()
-    };
     let mut warnings = Vec::new();
     for &(name, entry) in &affected.routes {
         let policies = after.policies_of(&entry.spec);
-        let Some(cache) = policies.names().into_iter().find(|own| is_cache(own)) else {
+        let Some(cache) = policies.names().into_iter().find(|policy| is_cache(policy)) else {
             continue;
         };
         let Ok(route) = CompiledRoute::compile(name, entry, &after.requirements, kinds) else {
@@ -43,29 +69,22 @@ pub(super) fn warnings(affected: &Affected<'_>) -> Vec<String> {
         let later = route
             .policies
             .iter()
-            .skip_while(|own| *own != cache)
-            .skip(1);
-        let later = later
-            .filter(|own| policies.always_runs(own))
-            .chain(of_steps);
-        let of_policies = later
-            .map(|own| (dependence_of(own), Some(own)))
-            .max()
-            .unwrap_or_default();
-        let ((dependence, is_undeclared), cause) =
-            of_policies.max(((route.dependence(), false), None));
-        if dependence > dependence_of(cache).0 {
-            let cause = cause.map_or_else(|| "the route".to_owned(), |own| format!("policy {own}"));
-            let problem = if is_undeclared {
-                "does not declare its changes: let its type return `Declaration::complete()`"
-            } else if dependence == Dependence::Caller {
-                "depends on the caller: store a copy for each caller"
-            } else {
-                "reads the headers, address or id of the request: remove that expression"
-            };
+            .skip_while(|policy| *policy != cache)
+            .skip(1)
+            .filter(|policy| policies.always_runs(policy));
+        let mut cause = Cause {
+            dependence: route.dependence(),
+            ..Cause::default()
+        };
+        for policy in later.chain(of_steps) {
+            cause = cause.max(Cause::from_policy(affected, policy));
+        }
+
+        if cause.dependence > Cause::from_policy(affected, cache).dependence {
+            let cause = cause.describe();
             warnings.push(format!(
-                "route {name}: policy {cache} never stores a response, because {cause} {problem}, \
-                 or remove the cache"
+                "route {name}: policy {cache} never stores a response, because {cause}, or remove \
+                 the cache"
             ));
         }
     }

@@ -88,9 +88,10 @@ fn find_lost_preflight<'p>(
         // The example is valid only if the match has no further conditions.
         let mut headers = HeaderMap::new();
         let request = routed().route_for(host, &method.parse().ok()?, path, &headers);
-        if !request.is_some_and(|matched| {
+        let is_valid_example = request.is_some_and(|matched| {
             matched.route.name == *name && matched.policies().any(answers_preflights)
-        }) {
+        });
+        if !is_valid_example {
             continue;
         }
 

@@ -2,6 +2,7 @@
 //! compiled.
 
 mod proxied;
+mod routes;
 mod stale;
 
 use std::{collections::BTreeSet, sync::Arc};
@@ -9,22 +10,16 @@ use std::{collections::BTreeSet, sync::Arc};
 use aws_lc_rs::hmac;
 use base::{clock::Timestamp, hash_secret::HashSecret};
 use gateway_core::{support::violations::Violations, tls};
-use model::{Config, Entry, Kind, Name, Violation, objects::Diff};
-use policy::{
-    Catalog,
-    host::{Compiler, GroupedPolicy},
-};
+use model::{Config, Kind, Name, Violation, objects::Diff};
+use policy::host::{Compiler, GroupedPolicy};
 use upstream::compiled::CompiledUpstream;
 
 use self::stale::{dependent_policies, in_build_order, policies_with_changed_overrides};
-pub(super) use self::stale::{names_any, routes_with_secrets};
-use crate::plan::{
-    Action, CompiledRoute, Plan,
-    own_routes::OwnRoutes,
-    required,
-    route::{PolicyKinds, generated},
-    tcp::CompiledTcpRoute,
+pub(super) use self::{
+    routes::{compile_route, missing_upstreams},
+    stale::{names_any, routes_with_secrets},
 };
+use crate::plan::{Plan, own_routes::OwnRoutes};
 
 /// A config can't be compiled. The current Plan stays in use.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -51,6 +46,9 @@ impl Plan {
     /// upstream was deleted, a policy has a new type or stage, or a requirement or secret has
     /// changed. All upstreams are examined if a certificate or secret has changed. With
     /// `http_proxy`, a change of a route, policy or sink examines the references of all of these.
+    ///
+    /// # Errors
+    /// Returns all violations if any object can't be compiled, or was written by a newer version.
     pub fn install(&self, config: &Config) -> Result<Plan, CompileError> {
         let mut next = self.clone();
         if config.revision != self.config.revision {
@@ -58,13 +56,7 @@ impl Plan {
         }
 
         let mut violations = Violations::default();
-        for ((kind, name), unreadable) in &config.unreadable {
-            let message = format!(
-                "was written by a newer version of the gateway: {}",
-                unreadable.error
-            );
-            violations.add(format!("{}.{name}", kind.plural()), message);
-        }
+        report_unreadable(config, &mut violations);
 
         let has_new_secrets = self.config.cluster_secrets != config.cluster_secrets;
         if has_new_secrets {
@@ -76,6 +68,8 @@ impl Plan {
         next.compile_context.drains = config.drains.clone();
         next.compile_context.leases = config.leases.clone();
 
+        // Each step comes before the objects that refer to its results: certificates, upstreams,
+        // sinks, policies, and then routes.
         let renewed = next.install_certificates(config, &mut violations);
         let has_removed_upstream = next.install_upstreams(config, &mut violations);
         next.recompile_named(&with_other_drains_or_leases(&self.config, config));
@@ -107,6 +101,7 @@ impl Plan {
             let of_policies = next.credential_headers();
             next.sinks.hide_credentials(&of_policies);
         }
+
         next.install_routes(config, &mut violations);
         for (name, entry) in routes_with_secrets(config, &changed_secrets) {
             next.put_route(name, entry, config, &mut violations);
@@ -119,17 +114,16 @@ impl Plan {
         next.install_consumers(config);
         next.install_revocations(config);
 
-        let has_same_callers = self.config.keys.ptr_eq(&config.keys)
-            && self.config.consumers.ptr_eq(&config.consumers)
-            && self.config.revocations.ptr_eq(&config.revocations)
-            && self.config.rotating_keys.ptr_eq(&config.rotating_keys)
-            && renewed.is_empty();
-        next.access_version += u64::from(!has_same_callers);
+        if !has_same_callers(&self.config, config) || !renewed.is_empty() {
+            next.access_version += 1;
+        }
+
         if has_removed_upstream || has_reordered_policies {
             next.install_dependents(config, &mut violations);
         }
         next.install_tcp_routes(config, has_removed_upstream, &mut violations);
         next.keys.update(&self.config.keys, &config.keys);
+
         if !violations.is_empty() {
             return Err(CompileError {
                 revision: config.revision,
@@ -175,16 +169,12 @@ impl Plan {
             .map(|pepper| hmac::Key::new(hmac::HMAC_SHA256, pepper))
             .collect();
 
-        let derived = |of: &[u8]| {
-            self.peppers
-                .first()
-                .map(|pepper| derive_secret(pepper, of))
-                .unwrap_or_default()
+        let derive = |purpose: &[u8]| match self.peppers.first() {
+            Some(pepper) => derive_secret(pepper, purpose),
+            None => HashSecret::default(),
         };
-        let rates = derived(b"phalanx rate limits 1");
-        let choice = derived(b"phalanx choice of targets 1");
-        self.rate_secret = rates;
-        self.compile_context.secret = choice;
+        self.rate_secret = derive(b"phalanx rate limits 1");
+        self.compile_context.secret = derive(b"phalanx choice of targets 1");
 
         let secret = config
             .cluster_secrets
@@ -276,12 +266,13 @@ impl Plan {
     }
 
     fn put_upstream(&mut self, name: &Name, upstream: Option<Arc<CompiledUpstream>>) {
-        let announces =
-            |upstream: &Arc<CompiledUpstream>| upstream.transport.proxy_protocol.is_some();
-        self.proxy_protocol_upstreams += usize::from(upstream.as_ref().is_some_and(announces));
-        if upstream
-            .as_ref()
-            .is_some_and(|upstream| upstream.spec.health.active.is_some())
+        if let Some(new) = &upstream
+            && new.transport.proxy_protocol.is_some()
+        {
+            self.proxy_protocol_upstreams += 1;
+        }
+        if let Some(new) = &upstream
+            && new.spec.health.active.is_some()
         {
             self.checked.insert(name.clone());
         } else {
@@ -292,19 +283,21 @@ impl Plan {
             Some(upstream) => self.upstreams.insert(name.clone(), upstream),
             None => self.upstreams.remove(name),
         };
-        self.proxy_protocol_upstreams -= usize::from(old.as_ref().is_some_and(announces));
+        if old.is_some_and(|old| old.transport.proxy_protocol.is_some()) {
+            self.proxy_protocol_upstreams -= 1;
+        }
     }
 
     /// Returns `true` if a policy was deleted, or has a new type or stage. This changes the order
     /// of policies in routes.
     fn install_policies(&mut self, config: &Config, violations: &mut Violations) -> bool {
-        let mut changed = false;
+        let mut is_reordered = false;
         let mut stale = policies_with_changed_overrides(&self.config, config);
         let old = self.config.policies.clone();
         for item in old.diff(&config.policies) {
             match item {
                 Diff::Removed(name, _) => {
-                    changed = true;
+                    is_reordered = true;
                     self.policies.remove(name);
                 }
                 Diff::Put(name, old, entry) => {
@@ -314,7 +307,7 @@ impl Plan {
                         // The counters of the earlier type must not be reused.
                         self.policies.remove(name);
                     }
-                    changed |= is_retyped;
+                    is_reordered |= is_retyped;
                     stale.insert(name);
                 }
             }
@@ -332,13 +325,13 @@ impl Plan {
             };
             match GroupedPolicy::build(name, &entry.spec, before, compiler) {
                 Ok(policy) => {
-                    changed |= before.is_some_and(|before| before.stage != policy.stage);
+                    is_reordered |= before.is_some_and(|before| before.stage != policy.stage);
                     self.policies.insert(name.clone(), Arc::new(policy));
                 }
                 Err(more) => violations.extend(more),
             }
         }
-        changed
+        is_reordered
     }
 
     fn install_consumers(&mut self, config: &Config) {
@@ -354,153 +347,14 @@ impl Plan {
 
     fn install_revocations(&mut self, config: &Config) {
         for item in self.config.revocations.diff(&config.revocations) {
-            let (name, old, new) = match item {
-                Diff::Removed(name, old) => (name, Some(old), None),
-                Diff::Put(name, old, new) => (name, old, Some(new)),
-            };
-            for old in old {
-                self.revocations.remove(name, &old.spec);
-            }
-            for new in new {
-                self.revocations.insert(name, &new.spec);
-            }
-        }
-    }
-
-    fn install_routes(&mut self, config: &Config, violations: &mut Violations) {
-        let old = self.config.routes.clone();
-        for item in old.diff(&config.routes) {
             match item {
-                Diff::Removed(name, _) => self.remove_route(name),
-                Diff::Put(name, _, entry) => self.put_route(name, entry, config, violations),
-            }
-        }
-
-        let changed = required::changed(&self.config, config);
-        if changed.is_empty() {
-            return;
-        }
-        required::check(
-            &PolicyKinds {
-                catalog: &self.catalog,
-                config,
-            },
-            violations,
-        );
-        for (name, entry) in &config.routes {
-            // New routes were just compiled.
-            if old.contains_key(name) && changed.iter().any(|one| one.concerns(&entry.spec)) {
-                self.put_route(name, entry, config, violations);
-            }
-        }
-    }
-
-    /// Compiles routes again after an upstream or policy that they refer to was deleted, or after a
-    /// policy got a new type or stage.
-    fn install_dependents(&mut self, config: &Config, violations: &mut Violations) {
-        required::check(
-            &PolicyKinds {
-                catalog: &self.catalog,
-                config,
-            },
-            violations,
-        );
-        for (name, entry) in &config.routes {
-            let Some(route) = self.routes.get(name) else {
-                continue;
-            };
-            if route.upstreams().any(|upstream| !config.upstreams.contains_key(upstream))
-                || route.has_policies()
-                // The route may have been closed because of a policy.
-                || (route.kubernetes().is_some() && matches!(route.action, Action::Respond(_)))
-            {
-                self.put_route(name, entry, config, violations);
-            }
-        }
-    }
-
-    fn put_route(
-        &mut self,
-        name: &Name,
-        entry: &Entry<model::Route>,
-        config: &Config,
-        violations: &mut Violations,
-    ) {
-        let mut compiled = compile_route(&self.catalog, name, entry, config);
-        if compiled.is_err() && entry.spec.kubernetes.is_some() {
-            compiled = generated::compile_closed(
-                name,
-                entry,
-                &PolicyKinds {
-                    catalog: &self.catalog,
-                    config,
-                },
-            );
-        }
-
-        let mut route = match compiled {
-            Ok(route) => route,
-            Err(more) => return violations.extend(more),
-        };
-        route
-            .policies
-            .sort_by_key(|name| self.policies.get(name).map(|policy| policy.stage));
-        if let Some(old) = self.routes.get(name) {
-            // The route keeps its counters.
-            route.counter_index = old.counter_index.clone();
-            if let (Action::Compose(new), Action::Compose(old)) = (&mut route.action, &old.action) {
-                new.keep_counts(old);
-            }
-        }
-
-        let route = Arc::new(route);
-        self.remove_route(name);
-        self.router.insert(&route);
-        self.raw_routes += usize::from(route.raw_path);
-        self.routes.insert(name.clone(), route);
-    }
-
-    fn remove_route(&mut self, name: &Name) {
-        if let Some(route) = self.routes.remove(name) {
-            self.router.remove(&route);
-            self.routes_version += 1;
-            self.raw_routes -= usize::from(route.raw_path);
-        }
-    }
-
-    /// Updates changed TCP routes. If an upstream was deleted, also checks the unchanged routes.
-    fn install_tcp_routes(
-        &mut self,
-        config: &Config,
-        has_removed_upstream: bool,
-        violations: &mut Violations,
-    ) {
-        let old = self.config.tcp_routes.clone();
-        for item in old.diff(&config.tcp_routes) {
-            match item {
-                Diff::Removed(name, _) => self.tcp.remove(name),
-                Diff::Put(name, _, entry) => {
-                    violations.extend(missing_upstreams(name, &entry.spec, config));
-                    let old = self.tcp.get(name).map(|old| &**old);
-                    let route = Arc::new(CompiledTcpRoute::compile(name, entry, old));
-                    for listener in route
-                        .spec
-                        .listener_names()
-                        .filter(|on| !self.has_listener(on))
-                    {
-                        tracing::warn!(
-                            tcp_route = %name,
-                            listener,
-                            "a TCP route uses a listener that this node does not have"
-                        );
+                Diff::Removed(name, old) => self.revocations.remove(name, &old.spec),
+                Diff::Put(name, old, new) => {
+                    if let Some(old) = old {
+                        self.revocations.remove(name, &old.spec);
                     }
-                    self.tcp.insert(&route);
+                    self.revocations.insert(name, &new.spec);
                 }
-            }
-        }
-        if has_removed_upstream {
-            for (name, entry) in &config.tcp_routes {
-                violations.extend(missing_upstreams(name, &entry.spec, config));
             }
         }
     }
@@ -523,14 +377,15 @@ impl Plan {
 
         // A compiled certificate contains the secret of its session tickets.
         let has_new_secrets = self.config.cluster_secrets != config.cluster_secrets;
-        let outdated: Vec<&Name> = match has_new_secrets {
-            true => config.certificates.iter().map(|(name, _)| name).collect(),
-            false => renewed.iter().collect(),
+        let outdated: Vec<&Name> = if has_new_secrets {
+            config.certificates.keys().collect()
+        } else {
+            renewed.iter().collect()
         };
-        for (name, entry) in outdated
-            .into_iter()
-            .filter_map(|name| Some((name, config.certificates.get(name)?)))
-        {
+        for name in outdated {
+            let Some(entry) = config.certificates.get(name) else {
+                continue;
+            };
             match tls::certificate::compile(name, &entry.spec, &self.certificates.tickets) {
                 Ok(served) => self.certificates.insert(Arc::new(served)),
                 Err(more) => violations.extend(more),
@@ -540,11 +395,29 @@ impl Plan {
     }
 }
 
+fn report_unreadable(config: &Config, violations: &mut Violations) {
+    for ((kind, name), unreadable) in &config.unreadable {
+        let message = format!(
+            "was written by a newer version of the gateway: {}",
+            unreadable.error
+        );
+        violations.add(format!("{}.{name}", kind.plural()), message);
+    }
+}
+
+/// True if both configs share all objects by which callers are identified or revoked.
+fn has_same_callers(old: &Config, new: &Config) -> bool {
+    old.keys.ptr_eq(&new.keys)
+        && old.consumers.ptr_eq(&new.consumers)
+        && old.revocations.ptr_eq(&new.revocations)
+        && old.rotating_keys.ptr_eq(&new.rotating_keys)
+}
+
 /// Returns the upstreams whose drains or leases differ.
 fn with_other_drains_or_leases(old: &Config, new: &Config) -> BTreeSet<Name> {
     let names = [old, new]
         .into_iter()
-        .flat_map(|one| one.drains.upstreams().chain(one.leases.upstreams()));
+        .flat_map(|config| config.drains.upstreams().chain(config.leases.upstreams()));
     let differs = |name: &&Name| {
         old.drains.get(name) != new.drains.get(name) || old.leases.get(name) != new.leases.get(name)
     };
@@ -554,77 +427,27 @@ fn with_other_drains_or_leases(old: &Config, new: &Config) -> BTreeSet<Name> {
 /// Logs what to change if a stored object uses a feature that a release has removed.
 fn warn_of_removed_feature(kind: Kind, name: &Name, doc: &[u8]) {
     if let Some(removed) = model::removed::find_stored(kind, name, doc) {
-        tracing::warn!(violation = %removed.violation, clients = removed.effect, "the config uses a removed feature");
+        tracing::warn!(
+            violation = %removed.violation,
+            clients = removed.effect,
+            "the config uses a removed feature"
+        );
     }
 }
 
-/// Returns a violation for each missing upstream of a TCP route.
-pub(crate) fn missing_upstreams(
-    name: &Name,
-    spec: &model::TcpRoute,
-    config: &Config,
-) -> Vec<Violation> {
-    let missing = spec
-        .weighted_upstreams()
-        .filter(|(upstream, _)| !config.upstreams.contains_key(*upstream));
-    let violation = |upstream| Violation {
-        path: format!("tcp_routes.{name}"),
-        message: format!("there is no upstream {upstream}"),
-    };
-    missing.map(|(upstream, _)| violation(upstream)).collect()
-}
-
 /// Derives a secret for one purpose. It is the same on all nodes of a cluster.
-fn derive_secret(pepper: &hmac::Key, of: &[u8]) -> HashSecret {
-    let tag = hmac::sign(pepper, of);
-    let half = |half: &[u8]| {
-        half.iter()
+fn derive_secret(pepper: &hmac::Key, purpose: &[u8]) -> HashSecret {
+    let tag = hmac::sign(pepper, purpose);
+    let big_endian = |bytes: &[u8]| {
+        bytes
+            .iter()
             .fold(0, |number, byte| number << 8 | u64::from(*byte))
     };
     let (first, rest) = tag.as_ref().split_at(8);
     HashSecret {
-        key0: half(first),
-        key1: half(&rest[..8]),
+        key0: big_endian(first),
+        key1: big_endian(&rest[..8]),
     }
-}
-
-/// Compiles a route of `config`.
-pub(crate) fn compile_route(
-    catalog: &Catalog,
-    name: &Name,
-    entry: &Entry<model::Route>,
-    config: &Config,
-) -> Result<CompiledRoute, Vec<Violation>> {
-    crate::test_faults::trigger_while_compiling(name);
-    let kinds = PolicyKinds { catalog, config };
-    let mut route = CompiledRoute::compile(name, entry, &config.requirements, &kinds)?;
-    let mut violations = Violations::default();
-    kinds.check_need_routes(
-        &entry.spec.policies,
-        &format!("routes.{name}.policies"),
-        &mut violations,
-    );
-    violations.into_result()?;
-
-    let missing = route
-        .upstreams()
-        .filter(|upstream| !config.upstreams.contains_key(*upstream));
-    let missing: Vec<Violation> = missing
-        .map(|upstream| Violation {
-            path: format!("routes.{name}"),
-            message: format!("there is no upstream {upstream}"),
-        })
-        .collect();
-    if !missing.is_empty() {
-        return Err(missing);
-    }
-    route.share_names(|name| {
-        config
-            .upstreams
-            .get_key_value(name)
-            .map(|(known, _)| known.clone())
-    });
-    Ok(route)
 }
 
 #[cfg(test)]

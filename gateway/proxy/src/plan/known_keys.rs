@@ -47,6 +47,13 @@ impl KnownKey {
 #[derive(Clone)]
 pub(crate) struct KnownKeys(Map<u16, Arc<[KnownKey]>>);
 
+/// A key that a new config adds or removes.
+struct BucketChange<'k> {
+    bucket: u16,
+    is_added: bool,
+    key: &'k Arc<StoredKey>,
+}
+
 fn bucket(digest: &Digest) -> u16 {
     u16::from_le_bytes([digest[0], digest[1]])
 }
@@ -73,43 +80,53 @@ impl KnownKeys {
     /// Returns when this node last accepted a key, in seconds since the Unix epoch. `None` if it
     /// never did.
     pub(crate) fn last_used_s(&self, key: &StoredKey) -> Option<u64> {
-        Some(self.get(&key.digest)?.last_used_s.load(Relaxed).into()).filter(|at_s| *at_s > 0)
+        match self.get(&key.digest)?.last_used_s.load(Relaxed) {
+            0 => None,
+            seconds => Some(seconds.into()),
+        }
     }
 
     /// Replaces the keys of one config by the keys of the next. Only buckets with changes are
     /// copied.
     pub(crate) fn update(&mut self, old: &Keys, new: &Keys) {
-        let with_bucket = |change| match change {
-            KeyChange::Removed(key) => (bucket(&key.digest), false, key),
-            KeyChange::Added(key) => (bucket(&key.digest), true, key),
-        };
-        let mut changes: Vec<(u16, bool, &Arc<StoredKey>)> =
-            old.changes(new).map(with_bucket).collect();
-        changes.sort_unstable_by_key(|(bucket, is_added, _)| (*bucket, *is_added));
-        for changes in changes.chunk_by(|one, next| one.0 == next.0) {
-            let bucket = changes[0].0;
-            let (removed, added) =
-                changes.split_at(changes.partition_point(|(_, is_added, _)| !is_added));
-            let before = self.0.get(&bucket).map_or(&[][..], |keys| &keys[..]);
-            let kept = before.iter().map(|key| &key.stored);
-            let kept = kept.filter(|key| !removed.iter().any(|(.., gone)| Arc::ptr_eq(gone, key)));
-            let known = |key: &Arc<StoredKey>| {
-                let earlier = before
-                    .iter()
-                    .find(|earlier| earlier.stored.digest == key.digest);
-                KnownKey::new(
-                    key,
-                    earlier.map_or(0, |earlier| earlier.last_used_s.load(Relaxed)),
-                )
-            };
-            let keys: Arc<[KnownKey]> = kept
-                .chain(added.iter().map(|(.., key)| *key))
-                .map(known)
-                .collect();
-            match keys.is_empty() {
-                true => self.0.remove(&bucket),
-                false => self.0.insert(bucket, keys),
-            };
+        let mut changes = Vec::new();
+        for change in old.changes(new) {
+            let is_added = matches!(change, KeyChange::Added(_));
+            let (KeyChange::Added(key) | KeyChange::Removed(key)) = change;
+            changes.push(BucketChange {
+                bucket: bucket(&key.digest),
+                is_added,
+                key,
+            });
+        }
+
+        changes.sort_unstable_by_key(|change| (change.bucket, change.is_added));
+        for changes in changes.chunk_by(|a, b| a.bucket == b.bucket) {
+            self.update_bucket(changes[0].bucket, changes);
+        }
+    }
+
+    /// Rebuilds one bucket. `changes` must have the removals first. A key that keeps its digest
+    /// also keeps the time of its last use.
+    fn update_bucket(&mut self, bucket: u16, changes: &[BucketChange<'_>]) {
+        let (removed, added) = changes.split_at(changes.partition_point(|change| !change.is_added));
+        let before = self.0.get(&bucket).map_or(&[][..], |keys| &keys[..]);
+        let kept = before
+            .iter()
+            .map(|key| &key.stored)
+            .filter(|key| !removed.iter().any(|change| Arc::ptr_eq(change.key, key)));
+
+        let mut keys = Vec::new();
+        for key in kept.chain(added.iter().map(|change| change.key)) {
+            let earlier = before.iter().find(|old| old.stored.digest == key.digest);
+            let last_used_s = earlier.map_or(0, |old| old.last_used_s.load(Relaxed));
+            keys.push(KnownKey::new(key, last_used_s));
+        }
+
+        if keys.is_empty() {
+            self.0.remove(&bucket);
+        } else {
+            self.0.insert(bucket, keys.into());
         }
     }
 }

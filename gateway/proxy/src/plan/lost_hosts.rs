@@ -1,7 +1,7 @@
 //! Finds the hosts of routes that have lost their certificate.
 
 use base::clock::Timestamp;
-use model::{Name, Route};
+use model::Name;
 
 use crate::plan::Plan;
 
@@ -23,30 +23,36 @@ impl Plan {
         self.certificates
             .lost(since)
             .filter_map(move |(host, lost)| {
-                let is_affected = |own: &String| {
-                    (includes(own, host) || includes(host, own))
-                        && self.certificates.specificity(own).is_none()
-                };
-                let has_host =
-                    |route: &Route| route.hosts.is_empty() || route.hosts.iter().any(is_affected);
-                let routes = self
-                    .config
-                    .routes
-                    .iter()
-                    .filter(|(_, route)| has_host(&route.spec));
-                let routes: Vec<Name> = routes.map(|(name, _)| name.clone()).collect();
+                let routes = self.routes_without_certificate(host);
                 let route = routes.first()?;
                 let former = &lost.certificate;
-                let what = format!(
+                let message = format!(
                     "host {host} of route {route} has lost certificate {former}, and no other \
                      covers it"
                 );
                 Some(UncoveredHost {
                     certificate: former,
-                    message: what,
+                    message,
                     routes,
                 })
             })
+    }
+
+    /// Returns the routes that serve a lost host, and that no other certificate covers.
+    fn routes_without_certificate(&self, lost_host: &str) -> Vec<Name> {
+        let is_uncovered = |host: &String| {
+            (includes(host, lost_host) || includes(lost_host, host))
+                && self.certificates.specificity(host).is_none()
+        };
+
+        let mut routes = Vec::new();
+        for (name, entry) in &self.config.routes {
+            let hosts = &entry.spec.hosts;
+            if hosts.is_empty() || hosts.iter().any(is_uncovered) {
+                routes.push(name.clone());
+            }
+        }
+        routes
     }
 }
 

@@ -58,14 +58,13 @@ fn policies(plan: &Plan) -> Vec<Family> {
         "Revocations of tokens and sessions, logouts included. Above 80,000, a logout \
          only deletes the cookies of the browser.",
     );
+
     for (name, stats) in plan.stats() {
         for (reason, value) in stats.reasons() {
             refusals.add(&[name.as_str(), reason.as_str()], value);
         }
-        for (outcome, value) in ["admitted", "refused", "would_refuse"]
-            .into_iter()
-            .zip(stats.sums())
-        {
+        let outcomes = ["admitted", "refused", "would_refuse"];
+        for (outcome, value) in outcomes.into_iter().zip(stats.sums()) {
             requests.add(&[name.as_str(), outcome], value);
         }
     }
@@ -80,6 +79,7 @@ fn certificates(plan: &Plan) -> Vec<Family> {
         "When a certificate expires, in seconds since 1970. Only for the 1,000 \
          certificates that expire first.",
     );
+
     let mut all: Vec<_> = plan
         .certificates
         .ends()

@@ -4,7 +4,7 @@
 use std::{cell::LazyCell, collections::BTreeSet, sync::Arc};
 
 use gateway_core::support::violations::Violations;
-use model::{Kind, Name, Op, Route, Upstream, upstream::Protocol};
+use model::{Config, Kind, Name, Op, Route, upstream::Protocol};
 use policy::{
     Declaration, Stage,
     caller::CallerFact,
@@ -22,40 +22,36 @@ pub(super) fn check(
     route: &Route,
     violations: &mut Violations,
 ) {
-    let is_guard = |own: &&Name| {
-        affected
-            .kinds
-            .enforcing_stage(own)
-            .is_some_and(Stage::controls_access)
-    };
-    for own in route.policies.iter().filter(is_guard) {
-        let Some(policy) = affected.policy(own) else {
+    for policy_name in &route.policies {
+        let stage = affected.kinds.enforcing_stage(policy_name);
+        if !stage.is_some_and(Stage::controls_access) {
+            continue;
+        }
+        let Some(policy) = affected.policy(policy_name) else {
             continue;
         };
-        if let Some(problem) = find_missing(
-            affected,
-            route,
-            Some(own),
-            &policy.declaration().denies_by,
-            &[],
-        ) {
-            let message =
-                format!("policy {own} has a rule that would deny nobody, because it {problem}");
+
+        let facts = &policy.declaration().denies_by;
+        if let Some(problem) = find_missing(affected, route, Some(policy_name), facts, &[]) {
+            let message = format!(
+                "policy {policy_name} has a rule that would deny nobody, because it {problem}"
+            );
             violations.add(format!("routes.{name}.policies"), message);
         }
     }
 }
 
-/// Returns a warning for each policy or route that needs a fact about the caller in vain. Routes
-/// are compiled only if `plan` has not installed the change yet.
+/// Returns a warning for each policy or route that needs a fact about the caller which no policy
+/// provides. Routes are compiled only if `plan` has not installed the change yet.
 pub(super) fn missing_facts(affected: &Affected<'_>, plan: &Plan) -> Vec<String> {
     let config = affected.kinds.config;
     let mut warnings = Vec::new();
     let is_installed = plan.config.routes.ptr_eq(&config.routes)
         && plan.config.policies.ptr_eq(&config.policies)
         && plan.config.requirements.ptr_eq(&config.requirements);
-    let authenticates =
-        |own: &Name| affected.kinds.enforcing_stage(own) == Some(Stage::Authenticate);
+    let authenticates = |policy_name: &Name| {
+        affected.kinds.enforcing_stage(policy_name) == Some(Stage::Authenticate)
+    };
     let on_authenticated_routes = LazyCell::new(|| {
         let mut policies = BTreeSet::<&Name>::new();
         for entry in config.routes.values() {
@@ -67,28 +63,24 @@ pub(super) fn missing_facts(affected: &Affected<'_>, plan: &Plan) -> Vec<String>
     });
 
     for &(name, entry) in &affected.routes {
-        let compile = || {
-            CompiledRoute::compile(name, entry, &config.requirements, &affected.kinds)
-                .ok()
-                .map(Arc::new)
-        };
-        let installed = plan.routes.get(name).filter(|_| is_installed).cloned();
-        let Some(route) = installed.or_else(compile) else {
-            continue;
+        let route = if is_installed && let Some(route) = plan.routes.get(name) {
+            route.clone()
+        } else {
+            match CompiledRoute::compile(name, entry, &config.requirements, &affected.kinds) {
+                Ok(route) => Arc::new(route),
+                Err(_) => continue,
+            }
         };
 
+        // The policies of steps run after all policies of the route.
+        let of_route = route.policies.iter().map(|policy| (policy, Some(policy)));
         let of_steps = route
             .steps()
             .iter()
             .flat_map(|step| &step.policies)
-            .map(|own| (own, None));
-        for (own, position) in route
-            .policies
-            .iter()
-            .map(|own| (own, Some(own)))
-            .chain(of_steps)
-        {
-            let Some(policy) = affected.policy(own) else {
+            .map(|policy| (policy, None));
+        for (policy_name, position) in of_route.chain(of_steps) {
+            let Some(policy) = affected.policy(policy_name) else {
                 continue;
             };
             let Declaration {
@@ -99,22 +91,20 @@ pub(super) fn missing_facts(affected: &Affected<'_>, plan: &Plan) -> Vec<String>
             // A public route may share a policy whose overrides are meant for other routes.
             if policy.has_variants()
                 && (route.policies.iter().any(authenticates)
-                    || !on_authenticated_routes.contains(own))
+                    || !on_authenticated_routes.contains(policy_name))
             {
                 needs.push(CallerFact::Groups);
             }
             let problem = find_missing(affected, &entry.spec, position, &needs, variables);
-            warnings.extend(problem.map(|problem| format!("route {name}: policy {own} {problem}")));
+            if let Some(problem) = problem {
+                warnings.push(format!("route {name}: policy {policy_name} {problem}"));
+            }
         }
 
-        let problem = find_missing(
-            affected,
-            &entry.spec,
-            None,
-            &[],
-            &Vec::from_iter(route.variables().cloned()),
-        );
-        warnings.extend(problem.map(|problem| format!("route {name}: an expression {problem}")));
+        let variables: Vec<_> = route.variables().cloned().collect();
+        if let Some(problem) = find_missing(affected, &entry.spec, None, &[], &variables) {
+            warnings.push(format!("route {name}: an expression {problem}"));
+        }
     }
     warnings
 }
@@ -128,101 +118,107 @@ fn find_missing(
     facts: &[CallerFact],
     variables: &[expression::Name],
 ) -> Option<String> {
-    let is_given = |fact: CallerFact| {
-        let policies = affected.kinds.config.policies_of(route);
-        let names = affected.kinds.sort(policies.names());
-        let earlier = names.iter().take_while(|own| Some(*own) != user);
-        let mut earlier =
-            earlier.filter(|own| user.is_none_or(|user| policies.can_meet(own, user)));
-        earlier.any(|own| {
-            affected
-                .policy(own)
-                .is_none_or(|policy| policy.may_give(fact))
-        })
-    };
-    request_scope()
-        .names()
+    for (variable, fact) in request_scope().names().iter().zip(request_facts()) {
+        let Fact::Caller(fact) = fact else { continue };
+        let variable = variable.as_str();
+        let is_needed =
+            facts.contains(&fact) || variables.iter().any(|read| read.as_str() == variable);
+        if !is_needed || is_provided(affected, route, user, fact) {
+            continue;
+        }
+
+        let advice = match fact {
+            CallerFact::Consumer => {
+                "accepts API keys, or set `consumer` in the one that authenticates"
+            }
+            CallerFact::Groups => "accepts API keys, or set `groups` in the one that authenticates",
+            CallerFact::Key => "accepts API keys",
+            _ => "accepts tokens",
+        };
+        return Some(format!(
+            "needs `{variable}`, which no earlier policy sets: add a policy that {advice}"
+        ));
+    }
+    None
+}
+
+/// True if a policy that runs before `user` may set this fact. An invalid policy may set any fact.
+fn is_provided(
+    affected: &Affected<'_>,
+    route: &Route,
+    user: Option<&Name>,
+    fact: CallerFact,
+) -> bool {
+    let policies = affected.kinds.config.policies_of(route);
+    let names = affected.kinds.sort(policies.names());
+    names
         .iter()
-        .zip(request_facts())
-        .find_map(|(variable, fact)| {
-            let (variable, Fact::Caller(fact)) = (variable.as_str(), fact) else {
-                return None;
-            };
-            let is_needed =
-                facts.contains(&fact) || variables.iter().any(|own| own.as_str() == variable);
-            let advice = match fact {
-                CallerFact::Consumer => {
-                    "accepts API keys, or set `consumer` in the one that authenticates"
-                }
-                CallerFact::Groups => {
-                    "accepts API keys, or set `groups` in the one that authenticates"
-                }
-                CallerFact::Key => "accepts API keys",
-                _ => "accepts tokens",
-            };
-            (is_needed && !is_given(fact)).then(|| {
-                format!(
-                    "needs `{variable}`, which no earlier policy sets: add a policy that {advice}"
-                )
-            })
-        })
+        .take_while(|name| Some(*name) != user)
+        .filter(|name| user.is_none_or(|user| policies.can_meet(name, user)))
+        .map(|name| affected.policy(name))
+        .any(|policy| policy.is_none_or(|policy| policy.may_give(fact)))
 }
 
 /// Returns a warning for each policy that needs HTTP/2 to an upstream without it.
 pub(super) fn missing_http2(affected: &Affected<'_>, ops: &[Op]) -> Vec<String> {
     let config = affected.kinds.config;
-    let is_http1 = |upstream: &Upstream| match upstream.protocol {
-        Protocol::Auto => upstream.tls.is_none(),
-        protocol => protocol == Protocol::Http1,
-    };
-    let lacks_http2 = |name: &Name| {
-        config
-            .upstreams
-            .get(name)
-            .is_some_and(|entry| is_http1(&entry.spec))
-    };
-    let put = ops
+    let put: BTreeSet<&Name> = ops
         .iter()
         .map(Op::target)
-        .filter(|(kind, name)| *kind == Kind::Upstream && lacks_http2(name));
-    let put: BTreeSet<&Name> = put.map(|(_, name)| name).collect();
-    let users = config.routes.iter().take_while(|_| !put.is_empty());
-    let users = users.filter(|(_, entry)| {
-        entry
-            .spec
-            .calls()
-            .any(|(_, upstream)| put.contains(upstream))
-    });
+        .filter(|(kind, name)| *kind == Kind::Upstream && lacks_http2(config, name))
+        .map(|(_, name)| name)
+        .collect();
+
     let mut warnings = Vec::new();
-    for (name, entry) in users.chain(affected.routes.iter().copied()) {
-        for (step, upstream) in entry
-            .spec
-            .calls()
-            .filter(|(_, upstream)| lacks_http2(upstream))
-        {
-            let mut names = match entry
-                .spec
-                .compose
-                .as_ref()
-                .and_then(|compose| compose.steps.get(step))
+    if !put.is_empty() {
+        for (name, entry) in &config.routes {
+            if entry.spec.calls().any(|(_, called)| put.contains(called)) {
+                warnings.extend(missing_http2_in_route(affected, name, &entry.spec));
+            }
+        }
+    }
+    for (name, entry) in &affected.routes {
+        warnings.extend(missing_http2_in_route(affected, name, &entry.spec));
+    }
+    warnings
+}
+
+fn missing_http2_in_route(affected: &Affected<'_>, name: &Name, route: &Route) -> Vec<String> {
+    let config = affected.kinds.config;
+    let compose = route.compose.as_ref();
+    let mut warnings = Vec::new();
+    for (step, upstream) in route.calls() {
+        if !lacks_http2(config, upstream) {
+            continue;
+        }
+
+        let policies = match compose.and_then(|compose| compose.steps.get(step)) {
+            Some(step) => step.policies.iter().collect(),
+            None => config.policies_of(route).names(),
+        };
+        for policy in policies {
+            if let Some(compiled) = affected.policy(policy)
+                && compiled.declaration().needs_http2
             {
-                Some(step) => step.policies.iter().collect(),
-                None => config.policies_of(&entry.spec).names(),
-            };
-            names.retain(|own| {
-                affected
-                    .policy(own)
-                    .is_some_and(|policy| policy.declaration().needs_http2)
-            });
-            warnings.extend(names.iter().map(|own| {
-                format!(
-                    "route {name}: policy {own} needs HTTP/2: give the upstream {upstream} \
+                warnings.push(format!(
+                    "route {name}: policy {policy} needs HTTP/2: give the upstream {upstream} \
                      `protocol: http2`"
-                )
-            }));
+                ));
+            }
         }
     }
     warnings
+}
+
+/// True if the upstream exists, and always uses HTTP/1.1.
+fn lacks_http2(config: &Config, upstream: &Name) -> bool {
+    let Some(entry) = config.upstreams.get(upstream) else {
+        return false;
+    };
+    match entry.spec.protocol {
+        Protocol::Auto => entry.spec.tls.is_none(),
+        protocol => protocol == Protocol::Http1,
+    }
 }
 
 #[cfg(test)]

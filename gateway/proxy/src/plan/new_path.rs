@@ -40,16 +40,23 @@ impl NewPathTemplate {
         }
 
         let template::PathAndQuery { path, query } = template::split_query(text);
-        let mut compile = |text| {
-            let problems =
-                |problems: Vec<_>| violations.add_problems(&format!("{location}.full"), &problems);
-            Template::compile(text, scope).map_err(problems).ok()
+        let mut compile = |text| match Template::compile(text, scope) {
+            Ok(template) => Some(template),
+            Err(problems) => {
+                violations.add_problems(&format!("{location}.full"), &problems);
+                None
+            }
         };
+
+        // The errors of the query are reported even if the path is invalid.
         let path = compile(path);
-        let query = query.map(&mut compile);
+        let query = match query {
+            Some(query) => Some(compile(query)?),
+            None => None,
+        };
         Some(Self {
             path: path?,
-            query: query.map_or(Some(None), |query| query.map(Some))?,
+            query,
             is_raw,
         })
     }
@@ -79,27 +86,28 @@ impl NewPathTemplate {
         let rendered = self.path.render_path_with(facts, COST_ON_WORKER, &part);
         let log =
             |failure| tracing::debug!(target: DIAGNOSTIC, %failure, "the path can't be built");
-        let new = rendered.map_err(log).ok()?;
-        let new = if self.is_raw {
-            RawPath::read(&new).ok().map(|_| new)?
-        } else {
-            // An expression must not allow path traversal.
-            let has_dots = new.split('/').any(|segment| matches!(segment, "." | ".."));
-            path::normalise(&new)
-                .ok()
-                .filter(|_| !has_dots)?
-                .into_owned()
+        let new_path = self.validate(rendered.map_err(log).ok()?)?;
+
+        let Some(query) = &self.query else {
+            return Some((new_path, None));
         };
-        let query = match &self.query {
-            Some(query) => Some(
-                query
-                    .render_query(facts, COST_ON_WORKER)
-                    .map_err(log)
-                    .ok()?,
-            ),
-            None => None,
-        };
-        Some((new, query))
+        let rendered = query.render_query(facts, COST_ON_WORKER);
+        let new_query = rendered.map_err(log).ok()?;
+        Some((new_path, Some(new_query)))
+    }
+
+    /// Returns a rendered path in the form for the target, or `None` if it is not safe to forward.
+    fn validate(&self, rendered: String) -> Option<String> {
+        if self.is_raw {
+            RawPath::read(&rendered).ok()?;
+            return Some(rendered);
+        }
+
+        // An expression must not allow path traversal.
+        if rendered.split('/').any(|part| matches!(part, "." | "..")) {
+            return None;
+        }
+        path::normalise(&rendered).ok().map(Cow::into_owned)
     }
 }
 

@@ -100,35 +100,27 @@ pub(super) fn find(
         policies,
         steps: 0,
     };
-    let mut found = search.find_all_unprotected(&claims);
-    let reported: BTreeSet<Name> = found.iter().map(|lost| lost.route.clone()).collect();
+    let mut losses = search.find_all_unprotected(&claims);
+    let reported: BTreeSet<Name> = losses.iter().map(|lost| lost.route.clone()).collect();
 
-    let routes = claims.chunk_by(|one, other| one.route.name == other.route.name);
+    let routes = claims.chunk_by(|a, b| a.route.name == b.route.name);
     let (changed, unchanged): (Vec<_>, Vec<_>) = routes.partition(|claims| claims[0].is_selected);
-    found.extend(
-        changed
-            .iter()
-            .copied()
-            .flatten()
-            .filter_map(find_plain_regex),
-    );
-    for claims in changed
-        .into_iter()
-        .chain(unchanged.into_iter().take(UNCHANGED_MAX))
-    {
+    for claim in changed.iter().copied().flatten() {
+        losses.extend(find_plain_regex(claim));
+    }
+    let unchanged = unchanged.into_iter().take(UNCHANGED_MAX);
+    for claims in changed.into_iter().chain(unchanged) {
         if !reported.contains(&claims[0].route.name) {
-            found.extend(
-                claims
-                    .iter()
-                    .filter_map(|claim| search.find_open_subpath(claim)),
-            );
-            found.extend(find_unreachable(plan, claims, selected));
+            for claim in claims {
+                losses.extend(search.find_open_subpath(claim));
+            }
+            losses.extend(find_unreachable(plan, claims, selected));
         }
     }
 
     // A route with several hosts has each finding once for each host.
-    found.dedup_by(|one, other| one.what == other.what);
-    found
+    losses.dedup_by(|a, b| a.what == b.what);
+    losses
 }
 
 /// The search for requests that a less protected route takes.
@@ -156,7 +148,7 @@ impl Search<'_, '_> {
         }
 
         let index = ClaimIndex::new(claims);
-        let mut found = Vec::new();
+        let mut losses = Vec::new();
         for group in groups.values() {
             let first = group[0];
             let mut rivals = index.overlapping(first);
@@ -164,7 +156,7 @@ impl Search<'_, '_> {
             rivals.retain(|rival| rival.may_expose(first));
             if !rivals.is_empty() && (first.denies() || self.is_protected(first)) {
                 for claim in group {
-                    found.extend(self.find_unprotected(claim, &rivals));
+                    losses.extend(self.find_unprotected(claim, &rivals));
                 }
             }
 
@@ -172,20 +164,12 @@ impl Search<'_, '_> {
                 let what =
                     "too many routes overlap to find all requests that avoid a protected route";
                 let next = "check important requests with `gwctl route explain`";
-                found.push(LostRequests::new(first, what.to_owned(), next));
+                losses.push(LostRequests::new(first, what.to_owned(), next));
                 break;
             }
         }
 
-        let mut pairs = BTreeSet::new();
-        found.retain(|lost| {
-            pairs.insert((
-                lost.route.clone(),
-                lost.open_route.clone(),
-                lost.is_by_regex,
-            ))
-        });
-        found
+        first_of_each_pair(losses)
     }
 
     fn is_protected(&self, claim: &Claim<'_>) -> bool {
@@ -209,28 +193,26 @@ impl Search<'_, '_> {
         let (exceptions, others): (Vec<_>, Vec<_>) =
             winners.partition(|rival| rival.is_exception_to(claim));
 
-        let mut found = Vec::new();
-        for rival in others
-            .into_iter()
-            .filter(|rival| rival.is_selected || claim.is_selected)
-        {
+        let mut losses = Vec::new();
+        for rival in others {
+            if !rival.is_selected && !claim.is_selected {
+                continue;
+            }
             self.steps +=
                 STEPS_PER_PATH * claim.paths().len() * rival.paths().len() + exceptions.len();
             if self.steps > STEPS_MAX {
                 break;
             }
-            found.extend(
-                claim.find_request(rival, &claim.shared_paths(rival), |head| {
-                    let is_excepted = exceptions.iter().any(|exception| exception.matches(head));
-                    if is_excepted {
-                        None
-                    } else {
-                        self.describe_loss(claim, rival, head)
-                    }
-                }),
-            );
+
+            let loss = claim.find_request(rival, &claim.shared_paths(rival), |head| {
+                if exceptions.iter().any(|exception| exception.matches(head)) {
+                    return None;
+                }
+                self.describe_loss(claim, rival, head)
+            });
+            losses.extend(loss);
         }
-        found
+        losses
     }
 
     /// Reports a protected regex that ends with a word, such as `/v[0-9]+/admin`, if the paths
@@ -242,12 +224,9 @@ impl Search<'_, '_> {
         let (_, last_segment) = regex.rsplit_once('/')?;
         let ends_with_word = last_segment
             .chars()
-            .all(|one| one.is_ascii_alphanumeric() || "-_(|)".contains(one));
-        if !claim.is_selected
-            || !ends_with_word
-            || !claim.may_protect()
-            || find_plain_regex(claim).is_some()
-        {
+            .all(|c| c.is_ascii_alphanumeric() || "-_(|)".contains(c));
+        let is_relevant = claim.is_selected && claim.may_protect();
+        if !is_relevant || !ends_with_word || find_plain_regex(claim).is_some() {
             return None;
         }
 
@@ -263,19 +242,24 @@ impl Search<'_, '_> {
                 return None;
             }
 
-            let intended = claim
-                .matched()
-                .with_exemptions(below.host, below.path)
-                .ok()?;
-            let lost = find_lost(
-                protections(self.policies, intended),
-                &protections(self.policies, winner),
-            );
-            let policy = lost.first()?;
+            let policy = self.first_lost_policy(claim, winner, &below)?;
             let what =
                 format!("{claim} does not get {path}, and route {name} lacks policy {policy}");
             Some(LostRequests::new(claim, what, REGEX_END_ADVICE))
         })
+    }
+
+    /// Returns a policy that would protect this request on `claim`, but not on `winner`.
+    fn first_lost_policy(
+        &self,
+        claim: &Claim<'_>,
+        winner: Matched<'_>,
+        head: &Head<'_>,
+    ) -> Option<Name> {
+        let intended = claim.matched().with_exemptions(head.host, head.path).ok()?;
+        let expected = protections(self.policies, intended);
+        let actual = protections(self.policies, winner);
+        find_lost(expected, &actual).into_iter().next()
     }
 
     /// Returns `None` unless `rival` gets the request, and lacks a protection of `claim`.
@@ -296,14 +280,10 @@ impl Search<'_, '_> {
                 "make the refusing route more specific, or narrow the other route",
             )
         } else {
-            let intended = claim.matched().with_exemptions(head.host, head.path).ok()?;
-            let lost = find_lost(
-                protections(self.policies, intended),
-                &protections(self.policies, winner),
-            );
+            let policy = self.first_lost_policy(claim, winner, head)?;
             let next = "add the policy there, or make the protected route more specific. For an \
                         exception, use an exact path or a longer prefix";
-            (format!("lacks policy {}", lost.first()?), next)
+            (format!("lacks policy {policy}"), next)
         };
         let what = format!(
             "{} fits {claim}, but goes to {rival}, which {loss}",
@@ -317,29 +297,43 @@ impl Search<'_, '_> {
     }
 }
 
+/// Keeps one example for each pair of routes, and a second if only one of the two is by a regex.
+fn first_of_each_pair(losses: Vec<LostRequests>) -> Vec<LostRequests> {
+    let mut seen = BTreeSet::new();
+    let mut kept = Vec::new();
+    for lost in losses {
+        let pair = (lost.route.clone(), lost.open_route.clone());
+        if seen.insert((pair, lost.is_by_regex)) {
+            kept.push(lost);
+        }
+    }
+    kept
+}
+
 /// Reports the route with these claims if other routes take all of its requests.
 fn find_unreachable(
     plan: &Plan,
     claims: &[Claim<'_>],
     selected: &BTreeSet<&Name>,
 ) -> Option<LostRequests> {
-    let mut found = None;
+    let mut report = None;
     for claim in claims {
         let name = &claim.route.name;
         let is_taken = |winner: &Matched<'_>| {
             winner.route.name != *name && claim.implies_conditions_of(*winner)
         };
+        // The search ends at the first request that the route does get.
         let reached = claim.find_request(claim, claim.paths(), |head| {
             let Some(winner) = plan.route(head).filter(is_taken) else {
                 return Some(());
             };
             let winner = &winner.route.name;
-            if found.is_none() && (claim.is_selected || selected.contains(winner)) {
+            if report.is_none() && (claim.is_selected || selected.contains(winner)) {
                 let request = describe_request(head);
                 let what = format!(
                     "route {name} gets no requests. For example, {request} goes to route {winner}"
                 );
-                found = Some(LostRequests::new(
+                report = Some(LostRequests::new(
                     claim,
                     what,
                     "narrow that route, or delete one of the two",
@@ -351,7 +345,7 @@ fn find_unreachable(
             return None;
         }
     }
-    found
+    report
 }
 
 /// Reports a regex without operators, such as `/admin`. In nginx, Kong and Traefik, it also matches
@@ -361,10 +355,8 @@ fn find_plain_regex(claim: &Claim<'_>) -> Option<LostRequests> {
         return None;
     };
     let path = regex.trim_start_matches("(?i)").replace(r"\.", ".");
-    if !path
-        .chars()
-        .all(|one| one.is_ascii_alphanumeric() || "/-_.".contains(one))
-    {
+    let is_literal = |c: char| c.is_ascii_alphanumeric() || "/-_.".contains(c);
+    if !path.chars().all(is_literal) {
         return None;
     }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use ahash::RandomState;
 use gateway_core::message::{matcher::Head, reading::Reading};
-use model::{Config, Entry, Objects, Violation};
+use model::{Config, Entry, Name, Objects, Violation};
 use policy::{Catalog, PolicyRoute};
 
 use crate::plan::{CompiledRoute, Matched, Plan, route::PolicyKinds, router::Router};
@@ -29,33 +29,26 @@ impl OwnRoutes {
     pub(super) fn compile(catalog: &Catalog, config: &Config) -> Result<Self, Vec<Violation>> {
         let mut routes = Self::new(RandomState::new());
         for (name, policy) in &config.policies {
-            let Some(kind) = catalog
-                .get(&policy.spec.kind)
-                .filter(|kind| !kind.paths.is_empty())
-            else {
+            let Some(kind) = catalog.get(&policy.spec.kind) else {
                 continue;
             };
+            if kind.paths.is_empty() {
+                continue;
+            }
+
             for PolicyRoute { route, is_limited } in (kind.routes)(name, &policy.spec, config) {
-                let created = policy.created;
-                let changed = policy.changed;
                 let entry = Entry {
-                    created,
-                    changed,
+                    created: policy.created,
+                    changed: policy.changed,
                     doc: Arc::from([]),
                     spec: Arc::new(route),
                 };
 
                 // These routes are exempt from requirements. Otherwise nobody could log in.
                 let kinds = PolicyKinds { catalog, config };
-                let route = CompiledRoute::compile(name, &entry, &Objects::default(), &kinds);
-                // Report violations at the policy, because the user never sees the generated route.
-                let at_policy = |one| Violation {
-                    path: format!("policies.{name}"),
-                    ..one
-                };
-                let route = Arc::new(
-                    route.map_err(|all| all.into_iter().map(at_policy).collect::<Vec<_>>())?,
-                );
+                let route = CompiledRoute::compile(name, &entry, &Objects::default(), &kinds)
+                    .map(Arc::new)
+                    .map_err(|violations| attribute_to_policy(violations, name))?;
                 routes.all.insert(&route);
                 if is_limited {
                     routes.limited.insert(&route);
@@ -64,6 +57,14 @@ impl OwnRoutes {
         }
         Ok(routes)
     }
+}
+
+/// Reports violations at a policy, because the user never sees the policy's generated route.
+fn attribute_to_policy(mut violations: Vec<Violation>, policy: &Name) -> Vec<Violation> {
+    for violation in &mut violations {
+        violation.path = format!("policies.{policy}");
+    }
+    violations
 }
 
 impl Plan {
@@ -81,10 +82,7 @@ impl Plan {
             index,
             exempt: 0,
         };
-        Some(
-            matched
-                .with_exemptions(head.host, head.path)
-                .unwrap_or(matched),
-        )
+        let exempted = matched.with_exemptions(head.host, head.path);
+        Some(exempted.unwrap_or(matched))
     }
 }

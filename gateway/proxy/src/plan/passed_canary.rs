@@ -6,10 +6,16 @@ use model::{Config, Name, rollout::CanaryState};
 /// Checks a route that a change puts. Any change of its `canary` discards the progress, so the
 /// route's `upstream` gets requests again, although its targets may have been shut down long ago.
 pub(super) fn check(before: &Config, after: &Config, name: &Name, violations: &mut Violations) {
-    let (Some(old), Some(new)) = (before.routes.get(name), after.routes.get(name)) else {
+    let Some(old) = before.routes.get(name) else {
         return;
     };
-    let (Some(stable), Some(canary)) = (&old.spec.upstream, &old.spec.canary) else {
+    let Some(new) = after.routes.get(name) else {
+        return;
+    };
+    let Some(stable) = &old.spec.upstream else {
+        return;
+    };
+    let Some(canary) = &old.spec.canary else {
         return;
     };
 
@@ -28,11 +34,8 @@ pub(super) fn check(before: &Config, after: &Config, name: &Name, violations: &m
     let passed = &canary.upstream;
     let targets = after.upstreams.get(stable).map(|entry| &entry.spec.targets);
     let had_these_targets = |upstream: &Name| {
-        before
-            .upstreams
-            .get(upstream)
-            .map(|entry| &entry.spec.targets)
-            == targets
+        let entry = before.upstreams.get(upstream);
+        entry.map(|entry| &entry.spec.targets) == targets
     };
     if !had_these_targets(stable) || had_these_targets(passed) {
         return;

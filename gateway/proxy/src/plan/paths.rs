@@ -67,12 +67,8 @@ impl Plan {
         reading: &mut Reading,
     ) -> Result<(Matched<'_>, Cow<'h, str>), Unrouted> {
         // Methods are case-sensitive (RFC 9110, section 9.1), but Django and others ignore case.
-        if head
-            .method
-            .as_str()
-            .bytes()
-            .any(|byte| byte.is_ascii_lowercase())
-        {
+        let method = head.method.as_str();
+        if method.bytes().any(|byte| byte.is_ascii_lowercase()) {
             return Err(Unrouted::MethodCase);
         }
 
@@ -80,28 +76,19 @@ impl Plan {
         if *head.method == Method::HEAD && matched.route.matches[matched.index].methods().is_empty()
         {
             // Targets serve HEAD with their GET handler (RFC 9110, section 9.3.2).
-            let get = self.find(
-                &Head {
-                    method: &Method::GET,
-                    ..*head
-                },
-                sent,
-                &mut Reading::default(),
-            )?;
-            if guards(get.0.route, matched.route) {
-                return Ok(get);
+            let as_get = Head {
+                method: &Method::GET,
+                ..*head
+            };
+            let (get_match, get_path) = self.find(&as_get, sent, &mut Reading::default())?;
+            if guards(get_match.route, matched.route) {
+                return Ok((get_match, get_path));
             }
         }
 
         if reading.count() > 1 {
-            self.check_readings(
-                &Head {
-                    path: &path::equivalent(&path),
-                    ..*head
-                },
-                matched,
-                reading,
-            )?;
+            let equivalent = path::equivalent(&path);
+            self.check_readings(&with_path(head, &equivalent), matched, reading)?;
         }
         let matched = matched.with_exemptions(head.host, &path)?;
         Ok((matched, path))
@@ -122,22 +109,21 @@ impl Plan {
         if is_changed && self.raw_routes > 0 {
             match self.find_raw(head, sent, reading) {
                 Ok(Some(matched)) => return Ok((matched, Cow::Borrowed(sent))),
+                Ok(None) => {}
                 // Another route may still match the normalised path.
-                other => refusal = other.err(),
+                Err(why) => refusal = Some(why),
             }
         }
 
         let path = normal.map_err(|why| refusal.take().unwrap_or(why.into()))?;
-        let head = Head {
-            path: &path,
-            ..*head
-        };
+        let head = with_path(head, &path);
         let Some(matched) = self.route_in(&head, reading) else {
             return Err(Unrouted::NoRoute);
         };
         if self.bypasses_route_loosely(&head, matched, reading) {
             return Err(Unrouted::Guarded);
         }
+
         if is_changed {
             if matched.route.raw_path && path != sent {
                 return Err(refusal.unwrap_or(Unrouted::Changed));
@@ -163,22 +149,14 @@ impl Plan {
         sent: &str,
         reading: &Reading,
     ) -> Result<Option<Matched<'_>>, Unrouted> {
-        let matched = self.route_in(
-            &Head {
-                path: &path::equivalent(sent),
-                ..*head
-            },
-            reading,
-        );
+        let matched = self.route_in(&with_path(head, &path::equivalent(sent)), reading);
         let Some(matched) = matched.filter(|matched| matched.route.raw_path) else {
             return Ok(None);
         };
 
         let raw = RawPath::read(sent)?;
-        if raw
-            .readings()
-            .any(|path| self.bypasses_route(&Head { path, ..*head }, matched, reading))
-        {
+        let mut paths = raw.readings();
+        if paths.any(|path| self.bypasses_route(&with_path(head, path), matched, reading)) {
             return Err(Unrouted::Guarded);
         }
         Ok(Some(matched))
@@ -197,24 +175,12 @@ impl Plan {
         if let Some(path) = path::without_parameters(head.path)
             && (!pattern.contains(';') || pattern.matches(&path))
         {
-            let other = self.route_in(
-                &Head {
-                    path: &path,
-                    ..*head
-                },
-                reading,
-            );
+            let stripped = with_path(head, &path);
+            let other = self.route_in(&stripped, reading);
             if !other.is_some_and(|other| Arc::ptr_eq(other.route, matched.route)) {
                 return Err(Unrouted::Parameters);
             }
-            if self.bypasses_route_loosely(
-                &Head {
-                    path: &path,
-                    ..*head
-                },
-                matched,
-                reading,
-            ) {
+            if self.bypasses_route_loosely(&stripped, matched, reading) {
                 return Err(Unrouted::Guarded);
             }
         }
@@ -222,7 +188,7 @@ impl Plan {
         if path::has_other_spelling(head.path) {
             let raw = RawPath::read(head.path)?;
             let mut paths = raw.readings().filter(|path| !is_exempt(pattern, path));
-            if paths.any(|path| self.bypasses_route(&Head { path, ..*head }, matched, reading)) {
+            if paths.any(|path| self.bypasses_route(&with_path(head, path), matched, reading)) {
                 return Err(Unrouted::Guarded);
             }
         }
@@ -242,14 +208,9 @@ impl Plan {
         let pattern = &matched.route.matches[matched.index].path;
         while reading.advance()? {
             let path = reading.path(head.path, &[]);
-            let other = Head {
-                path: &path,
-                ..*head
-            };
-            let is_refused = if matches!(
-                matched.route.action,
-                Action::Respond(_) | Action::Redirect(_)
-            ) {
+            let other = with_path(head, &path);
+            let action = &matched.route.action;
+            let is_refused = if matches!(action, Action::Respond(_) | Action::Redirect(_)) {
                 // The request reaches no target, so only policies matter.
                 self.route_in(&other, reading)
                     .is_some_and(|other| other.route.has_more_policies_than(matched.route))
@@ -267,13 +228,13 @@ impl Plan {
         Ok(())
     }
 
-    /// True if another route guards this reading of a path, as it is or with its brackets
+    /// True if another route guards this reading of a path, unchanged or with its brackets
     /// percent-encoded. The encoded form is ignored if the matched pattern itself contains a
     /// bracket.
     fn bypasses_route(&self, head: &Head<'_>, matched: Matched<'_>, reading: &Reading) -> bool {
         let pattern = &matched.route.matches[matched.index].path;
         let is_guarded = |path: &str| {
-            let other = self.route_in(&Head { path, ..*head }, reading);
+            let other = self.route_in(&with_path(head, path), reading);
             other.is_some_and(|other| guards(other.route, matched.route))
         };
         is_guarded(head.path)
@@ -282,7 +243,7 @@ impl Plan {
             || self.bypasses_route_loosely(head, matched, reading)
     }
 
-    /// True if a target that ignores case and trailing slashes could confuse the path with that of
+    /// True if a target that ignores case and trailing slashes could take the path for the path of
     /// a route that has an additional policy or a fixed error. A pattern that itself contains the
     /// uppercase letter or the slash is exempt.
     #[inline]
@@ -292,20 +253,24 @@ impl Plan {
         matched: Matched<'_>,
         reading: &Reading,
     ) -> bool {
-        let is_guarded = |path: &String| {
-            let other = self.route_in(&Head { path, ..*head }, reading);
-            matched.route.matches[matched.index].path.matches(path)
-                && other.is_some_and(|other| match &other.route.action {
-                    // `/docs` often redirects to `/docs/`.
-                    Action::Redirect(_) => false,
-                    Action::Respond(fixed) if fixed.status.as_u16() >= 400 => true,
-                    _ => other.route.has_more_policies_than(matched.route),
-                })
-        };
-        path::is_loose(head.path)
-            && matches!(matched.route.action, Action::Forward(_))
-            && path::loose_readings(head.path).iter().any(is_guarded)
+        if !path::is_loose(head.path) || !matches!(matched.route.action, Action::Forward(_)) {
+            return false;
+        }
+
+        let pattern = &matched.route.matches[matched.index].path;
+        path::loose_readings(head.path).iter().any(|path| {
+            let Some(other) = self.route_in(&with_path(head, path), reading) else {
+                return false;
+            };
+            pattern.matches(path) && guards_loosely(other.route, matched.route)
+        })
     }
+}
+
+/// Returns the same request with another path.
+#[inline]
+fn with_path<'h>(head: &Head<'h>, path: &'h str) -> Head<'h> {
+    Head { path, ..*head }
 }
 
 /// True if a pattern contains a parameter or an escape that this reading of the path has dropped.
@@ -318,6 +283,16 @@ fn is_exempt(pattern: &PathPattern, path: &str) -> bool {
 fn guards(other: &Arc<CompiledRoute>, route: &Arc<CompiledRoute>) -> bool {
     !Arc::ptr_eq(other, route)
         && (!matches!(other.action, Action::Forward(_)) || other.has_more_policies_than(route))
+}
+
+/// Like [`guards`], for paths that differ only in case or in a trailing slash.
+fn guards_loosely(other: &Arc<CompiledRoute>, route: &Arc<CompiledRoute>) -> bool {
+    match &other.action {
+        // `/docs` often redirects to `/docs/`.
+        Action::Redirect(_) => false,
+        Action::Respond(fixed) if fixed.status.as_u16() >= 400 => true,
+        _ => other.has_more_policies_than(route),
+    }
 }
 
 #[cfg(test)]

@@ -31,7 +31,7 @@ const _: () = assert!(REQUIREMENTS_MAX <= RequirementSet::BITS as usize);
 pub(crate) struct PartialRequirements {
     /// The requirements, each with its bit.
     requirements: Vec<(Arc<Requirement>, RequirementSet)>,
-    /// The policies that run only if one of their requirements holds.
+    /// The conditional policies, each with the requirements that make it run.
     policies: Vec<(Name, RequirementSet)>,
     /// The requirements of two policies that must not run together.
     conflicts: Vec<[RequirementSet; 2]>,
@@ -51,19 +51,21 @@ impl PartialRequirements {
             policies: Vec::new(),
             conflicts: Vec::new(),
         };
-        let partial = policies.requirements.iter().filter(|one| one.is_partial);
-        for (one, position) in partial.zip(0..RequirementSet::BITS) {
+        let partial = policies
+            .requirements
+            .iter()
+            .filter(|required| required.is_partial);
+        for (required, position) in partial.zip(0..RequirementSet::BITS) {
             compiled
                 .requirements
-                .push((Arc::clone(one.spec), 1 << position));
+                .push((Arc::clone(required.spec), 1 << position));
         }
 
         let names = policies.names();
-        for name in names
-            .iter()
-            .copied()
-            .filter(|name| !policies.always_runs(name))
-        {
+        for &name in &names {
+            if policies.always_runs(name) {
+                continue;
+            }
             let requiring = compiled
                 .requirements
                 .iter()
@@ -72,15 +74,15 @@ impl PartialRequirements {
             compiled.policies.push((name.clone(), set));
         }
 
-        for (role, one, other) in kinds.conflicts(&names) {
-            if policies.can_meet(one, other) {
+        for (role, first, second) in kinds.conflicts(&names) {
+            if policies.can_meet(first, second) {
                 let message =
-                    describe_conflict(role, &policies.describe(one), &policies.describe(other));
+                    describe_conflict(role, &policies.describe(first), &policies.describe(second));
                 violations.add(format!("{path}.policies"), message);
-            } else if let (Some(one), Some(other)) =
-                (compiled.requiring(one), compiled.requiring(other))
+            } else if let Some(first) = compiled.requiring(first)
+                && let Some(second) = compiled.requiring(second)
             {
-                compiled.conflicts.push([one, other]);
+                compiled.conflicts.push([first, second]);
             }
         }
         (!compiled.policies.is_empty()).then_some(compiled)
@@ -104,11 +106,9 @@ impl PartialRequirements {
                 .filter(|(spec, _)| !spec.holds(host, readings));
             exempting.map(|(_, bit)| *bit).sum::<RequirementSet>()
         })?;
-        if self
-            .conflicts
-            .iter()
-            .any(|pair| pair.iter().all(|set| (*set & !exempt) != 0))
-        {
+
+        let runs = |set: &RequirementSet| (*set & !exempt) != 0;
+        if self.conflicts.iter().any(|pair| pair.iter().all(runs)) {
             return Err(Unrouted::Requirements);
         }
         Ok(exempt)
@@ -125,20 +125,24 @@ fn with_readings<T>(path: &str, decide: impl FnOnce(&[&str]) -> T) -> Result<T, 
     Ok(decide(&readings))
 }
 
-fn describe_conflict(role: &str, one: &str, other: &str) -> String {
-    format!("has more than one policy {role}: {one} and {other}. A request can have only one")
+fn describe_conflict(role: &str, first: &str, second: &str) -> String {
+    format!("has more than one policy {role}: {first} and {second}. A request can have only one")
 }
 
 /// Returns the old and the new version of each requirement that differs between two configs.
 pub(super) fn changed(old: &Config, new: &Config) -> Vec<Arc<Requirement>> {
-    let versions = old
-        .requirements
-        .diff(&new.requirements)
-        .flat_map(|item| match item {
-            Diff::Removed(_, before) => [Some(before), None],
-            Diff::Put(_, before, after) => [before, Some(after)],
-        });
-    versions.flatten().map(|entry| entry.spec.clone()).collect()
+    let mut versions = Vec::new();
+    for diff in old.requirements.diff(&new.requirements) {
+        match diff {
+            Diff::Removed(_, entry) | Diff::Put(_, None, entry) => {
+                versions.push(entry.spec.clone())
+            }
+            Diff::Put(_, Some(before), after) => {
+                versions.extend([before.spec.clone(), after.spec.clone()])
+            }
+        }
+    }
+    versions
 }
 
 /// Reports the errors in all requirements that depend on the types of their policies.
@@ -148,10 +152,10 @@ pub(super) fn check(kinds: &PolicyKinds<'_>, violations: &mut Violations) {
         kinds.check_list(&entry.spec.policies, &path, violations);
         kinds.check_need_routes(&entry.spec.policies, &path, violations);
         let names: Vec<&Name> = entry.spec.policies.iter().collect();
-        for (role, one, other) in kinds.conflicts(&names) {
+        for (role, first, second) in kinds.conflicts(&names) {
             violations.add(
                 path.clone(),
-                describe_conflict(role, one.as_str(), other.as_str()),
+                describe_conflict(role, first.as_str(), second.as_str()),
             );
         }
     }
@@ -211,21 +215,18 @@ impl Plan {
         path: &str,
     ) -> Option<Name> {
         // The routes that the gateway adds itself are exempt.
-        if !self
-            .routes
-            .get(&matched.route.name)
-            .is_some_and(|route| Arc::ptr_eq(route, matched.route))
-        {
+        let configured = self.routes.get(&matched.route.name)?;
+        if !Arc::ptr_eq(configured, matched.route) {
             return None;
         }
-        let found = with_readings(path, |readings| {
-            let mut all = self.config.requirements.iter();
-            all.find(|(_, one)| {
-                one.spec.policies.contains(policy) && one.spec.holds(host, readings)
+
+        let requirement = with_readings(path, |readings| {
+            self.config.requirements.iter().find(|(_, entry)| {
+                entry.spec.policies.contains(policy) && entry.spec.holds(host, readings)
             })
-            .map(|(name, _)| name.clone())
         });
-        found.ok().flatten()
+        let (name, _) = requirement.ok().flatten()?;
+        Some(name.clone())
     }
 }
 

@@ -45,67 +45,93 @@ impl Plan {
             return Effects::default();
         }
 
-        // This Plan usually has the routes of one of the configs, so only the others are compiled.
-        let [old, new] = [before, after].map(|config| self.with_routes_of(config));
-        let [old_policies, new_policies] = [before, after].map(|config| {
-            Affected::new(
-                PolicyKinds {
-                    catalog: &self.catalog,
-                    config,
-                },
-                &[],
-                None,
-            )
-        });
-        let mut moved = BTreeMap::<(Option<Name>, Option<Name>), Tally>::new();
-        let mut opened = BTreeMap::<(Name, Name), (BTreeSet<Name>, Tally)>::new();
-        let mut compare = |request: &RecentRequest, is_real: bool| {
-            let Some((from, to)) = request.with_head(|head| (old.matched(head), new.matched(head)))
-            else {
-                return;
-            };
-
-            let names = (
-                from.map(|one| one.route.name.clone()),
-                to.map(|one| one.route.name.clone()),
-            );
-            if is_real && names.0 != names.1 {
-                moved.entry(names).or_default().add(request, is_real);
-            }
-
-            let Some((from, to)) = from.zip(to) else {
-                return;
-            };
-            if has_same_policies && from.policies().eq(to.policies()) {
-                return;
-            }
-
-            let lost = find_lost(
-                protections(&old_policies, from),
-                &protections(&new_policies, to),
-            );
-            if !lost.is_empty() {
-                let (policies, tally) = opened
-                    .entry((from.route.name.clone(), to.route.name.clone()))
-                    .or_default();
-                policies.extend(lost);
-                tally.add(request, is_real);
-            }
+        // This Plan usually has the routes of `before` or `after`, which are not compiled again.
+        let mut comparison = Comparison {
+            old: self.with_routes_of(before),
+            new: self.with_routes_of(after),
+            old_policies: Affected::new(PolicyKinds::new(&self.catalog, before), &[], None),
+            new_policies: Affected::new(PolicyKinds::new(&self.catalog, after), &[], None),
+            has_same_policies,
+            moved: BTreeMap::new(),
+            opened: BTreeMap::new(),
         };
-        for request in requests.iter() {
-            compare(request, true);
+        for request in requests {
+            comparison.add(request, Origin::Sampled);
         }
-        invented::for_each(before, after, |request| compare(request, false));
+        invented::for_each(before, after, |request| {
+            comparison.add(request, Origin::Invented)
+        });
+        comparison.into_effects(requests.iter().map(RecentRequest::weight).sum())
+    }
 
-        let total: f64 = requests.iter().map(RecentRequest::weight).sum();
-        let reroutes = moved.into_iter().map(|((from, to), tally)| Reroute {
+    /// Returns the route of a request, or `None` if it has none or is refused.
+    pub(super) fn matched(&self, head: &Head<'_>) -> Option<Matched<'_>> {
+        let (matched, _) = self.find(head, head.path, &mut Reading::default()).ok()?;
+        Some(matched)
+    }
+}
+
+/// Where a compared request comes from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Origin {
+    Sampled,
+    Invented,
+}
+
+/// Routes requests by two configs, and tallies the differences by old and new route.
+struct Comparison<'c> {
+    old: Plan,
+    new: Plan,
+    old_policies: Affected<'c>,
+    new_policies: Affected<'c>,
+    has_same_policies: bool,
+    /// The requests that get another route.
+    moved: BTreeMap<(Option<Name>, Option<Name>), Tally>,
+    /// The lost policies, and the requests that lose them.
+    opened: BTreeMap<(Name, Name), (BTreeSet<Name>, Tally)>,
+}
+
+impl Comparison<'_> {
+    fn add(&mut self, request: &RecentRequest, origin: Origin) {
+        let routes = request.with_head(|head| (self.old.matched(head), self.new.matched(head)));
+        let Some((from, to)) = routes else { return };
+
+        let old_name = from.map(|matched| matched.route.name.clone());
+        let new_name = to.map(|matched| matched.route.name.clone());
+        if origin == Origin::Sampled && old_name != new_name {
+            let tally = self.moved.entry((old_name, new_name)).or_default();
+            tally.add(request, origin);
+        }
+
+        let Some(from) = from else { return };
+        let Some(to) = to else { return };
+        if self.has_same_policies && from.policies().eq(to.policies()) {
+            return;
+        }
+
+        let lost = find_lost(
+            protections(&self.old_policies, from),
+            &protections(&self.new_policies, to),
+        );
+        if !lost.is_empty() {
+            let names = (from.route.name.clone(), to.route.name.clone());
+            let (policies, tally) = self.opened.entry(names).or_default();
+            policies.extend(lost);
+            tally.add(request, origin);
+        }
+    }
+
+    /// `total` is the weight of all sampled requests.
+    fn into_effects(self, total: f64) -> Effects {
+        let reroutes = self.moved.into_iter().map(|((from, to), tally)| Reroute {
             from,
             to,
             samples: tally.samples,
             share: tally.share(total),
             examples: tally.examples(),
         });
-        let unprotected = opened
+        let unprotected = self
+            .opened
             .into_iter()
             .map(|((from, to), (policies, tally))| Unprotected {
                 from,
@@ -115,15 +141,9 @@ impl Plan {
                 examples: tally.examples(),
             });
         Effects {
-            reroutes: most_frequent(reroutes.collect(), |one| one.share),
-            unprotected: most_frequent(unprotected.collect(), |one| one.share),
+            reroutes: most_frequent(reroutes.collect(), |pair| pair.share),
+            unprotected: most_frequent(unprotected.collect(), |pair| pair.share),
         }
-    }
-
-    pub(super) fn matched(&self, head: &Head<'_>) -> Option<Matched<'_>> {
-        self.find(head, head.path, &mut Reading::default())
-            .ok()
-            .map(|(matched, _)| matched)
     }
 }
 
@@ -169,7 +189,7 @@ fn routes_alike(old: &Route, new: &Route) -> bool {
 }
 
 fn most_frequent<T>(mut pairs: Vec<T>, share: fn(&T) -> f64) -> Vec<T> {
-    pairs.sort_by(|one, other| share(other).total_cmp(&share(one)));
+    pairs.sort_by(|a, b| share(b).total_cmp(&share(a)));
     pairs.truncate(PAIRS_MAX);
     pairs
 }
@@ -190,24 +210,25 @@ pub(super) enum Protection {
 /// The protections of a request, each with the policies that give it.
 type Protections = BTreeMap<Protection, BTreeSet<Name>>;
 
+/// Returns the protections that the policies of a routed request give.
 pub(super) fn protections(policies: &Affected<'_>, matched: Matched<'_>) -> Protections {
-    let mut found = Protections::new();
+    let mut by_kind = Protections::new();
     for name in matched.policies() {
-        let stage = policies.kinds.enforcing_stage(name);
-        let Some((stage, entry)) = stage.zip(policies.kinds.config.policies.get(name)) else {
+        let Some(stage) = policies.kinds.enforcing_stage(name) else {
+            continue;
+        };
+        let Some(entry) = policies.kinds.config.policies.get(name) else {
             continue;
         };
 
-        let mut add = |protection| found.entry(protection).or_default().insert(name.clone());
+        let mut add = |protection| by_kind.entry(protection).or_default().insert(name.clone());
         if stage == Stage::Inspect {
             add(Protection::Content(entry.spec.kind.as_str().to_owned()));
         } else if stage.controls_access() {
             add(Protection::Access(stage));
             // An invalid policy lets no request pass.
-            if policies
-                .policy(name)
-                .is_none_or(|policy| policy.declaration().requires_caller())
-            {
+            let policy = policies.policy(name);
+            if policy.is_none_or(|policy| policy.declaration().requires_caller()) {
                 add(Protection::Caller);
             }
 
@@ -221,12 +242,15 @@ pub(super) fn protections(policies: &Affected<'_>, matched: Matched<'_>) -> Prot
             }
         }
     }
-    found
+    by_kind
 }
 
 /// Returns the policies whose protection is lost without a replacement.
 pub(super) fn find_lost(before: Protections, after: &Protections) -> Vec<Name> {
-    let lost = before.into_iter().flat_map(|(protection, mut names)| {
+    let mut lost = Vec::new();
+    for (protection, mut names) in before {
+        // One policy is enough to refuse anonymous requests. Other policies need a replacement
+        // each.
         let needed = if matches!(protection, Protection::Caller) {
             1
         } else {
@@ -235,9 +259,9 @@ pub(super) fn find_lost(before: Protections, after: &Protections) -> Vec<Name> {
         if let Some(kept) = after.get(&protection) {
             names.retain(|name| kept.len() < needed && !kept.contains(name));
         }
-        names
-    });
-    lost.collect()
+        lost.extend(names);
+    }
+    lost
 }
 
 /// The requests of one pair of routes.
@@ -250,15 +274,16 @@ struct Tally {
 }
 
 impl Tally {
-    /// Adds a request. Real requests must be added first, so that they become the examples.
-    fn add(&mut self, request: &RecentRequest, is_real: bool) {
-        self.samples += usize::from(is_real);
+    /// Adds a request. Sampled requests must be added first, so that they become the examples.
+    fn add(&mut self, request: &RecentRequest, origin: Origin) {
+        if origin == Origin::Sampled {
+            self.samples += 1;
+        }
         self.weight += request.weight();
-        if is_real || self.descriptions.len() < EXAMPLES_MAX {
-            let description =
-                request
-                    .describe()
-                    .replacen(&format!(" {}/", invented::ANY_HOST), " /", 1);
+
+        if origin == Origin::Sampled || self.descriptions.len() < EXAMPLES_MAX {
+            let any_host = format!(" {}/", invented::ANY_HOST);
+            let description = request.describe().replacen(&any_host, " /", 1);
             *self.descriptions.entry(description).or_default() += request.weight();
         }
     }
@@ -272,8 +297,7 @@ impl Tally {
     }
 
     fn examples(self) -> Vec<String> {
-        let sorted = most_frequent(Vec::from_iter(self.descriptions), |one| one.1);
-        sorted
+        most_frequent(Vec::from_iter(self.descriptions), |(_, weight)| *weight)
             .into_iter()
             .take(EXAMPLES_MAX)
             .map(|(description, _)| description)

@@ -78,6 +78,25 @@ pub(crate) struct Each {
     pub(crate) parallel: usize,
 }
 
+impl Each {
+    /// Compiles the `each` of a step, and binds its item for the step's later expressions.
+    fn compile(step: &Step, path: &str, reader: &mut Reader<'_, '_>) -> Option<Self> {
+        let spec = step.each.as_ref()?;
+        let list = reader.program_not_null(&format!("{path}.each.in"), &spec.list);
+        reader.begin_items(&spec.item);
+
+        let list = list?;
+        let limit = |number: u32| usize::try_from(number).unwrap_or(usize::MAX).max(1);
+        Some(Self {
+            is_client_controlled: reader.is_client_controlled(&list),
+            list,
+            add: spec.add.as_deref().map(Into::into),
+            calls_max: limit(spec.max_calls),
+            parallel: limit(spec.parallel),
+        })
+    }
+}
+
 impl PlannedStep {
     /// Returns the number of string templates in a request: its path, parameters and headers.
     pub(crate) fn texts(&self) -> usize {
@@ -92,7 +111,7 @@ impl PlannedStep {
     /// Returns the policies that run after this one, or all of them.
     pub(crate) fn policies_after(&self, after: Option<&Name>) -> &[Name] {
         let position = self.policies.iter().position(|name| Some(name) == after);
-        &self.policies[position.map_or(0, |at| at + 1)..]
+        &self.policies[position.map_or(0, |index| index + 1)..]
     }
 
     /// Compiles a step. `path` is its path in the config.
@@ -106,22 +125,7 @@ impl PlannedStep {
             Some(text) => Some(reader.condition(&format!("{path}.when"), text)?),
             None => None,
         };
-        let each = spec.each.as_ref().and_then(|each| {
-            let list = reader.program_not_null(&format!("{path}.each.in"), &each.list);
-            reader.begin_items(&each.item);
-            let list = list?;
-            let add = each.add.as_deref().map(Into::into);
-            let limit = |number: u32| usize::try_from(number).unwrap_or(usize::MAX).max(1);
-            let calls_max = limit(each.max_calls);
-            let parallel = limit(each.parallel);
-            Some(Box::new(Each {
-                is_client_controlled: reader.is_client_controlled(&list),
-                list,
-                add,
-                calls_max,
-                parallel,
-            }))
-        });
+        let each = Each::compile(spec, path, reader).map(Box::new);
         let target = compile_target(spec, path, reader);
         let secret_query = compile_secret_query(spec, path, reader);
         let headers: Box<[_]> = spec
@@ -138,6 +142,7 @@ impl PlannedStep {
             Some(text) => RequestBody::Expression(reader.program(&format!("{path}.body"), text)?),
         };
         let policies = reader.policies(&format!("{path}.policies"), &spec.policies);
+
         let default = spec
             .default
             .as_ref()
@@ -155,6 +160,7 @@ impl PlannedStep {
             .chain(send.iter())
             .cloned()
             .collect();
+
         Some(Self {
             name: name.into(),
             upstream: spec.upstream.clone(),
@@ -162,12 +168,7 @@ impl PlannedStep {
             method: Method::from_bytes(spec.method.as_bytes()).ok()?,
             target: target?,
             secret_query,
-            secrets: AddedSecrets {
-                headers: names_of_secrets(&spec.headers)
-                    .filter_map(|name| name.parse().ok())
-                    .collect(),
-                parameters: names_of_secrets(&spec.query).cloned().collect(),
-            },
+            secrets: added_secrets(spec),
             headers,
             body,
             send,
@@ -181,17 +182,25 @@ impl PlannedStep {
             writes: !spec.is_safe(),
             policies,
             chosen_headers,
-            version: if spec.policies.is_empty() {
-                0
-            } else {
-                version(name, spec)
-            },
+            version: version(name, spec),
         })
     }
 }
 
 fn version(name: &str, spec: &Step) -> u64 {
+    if spec.policies.is_empty() {
+        return 0;
+    }
     SipHasher13::new().hash(&serde_json::to_vec(&(name, spec)).unwrap_or_default())
+}
+
+fn added_secrets(spec: &Step) -> AddedSecrets {
+    AddedSecrets {
+        headers: names_of_secrets(&spec.headers)
+            .filter_map(|name| name.parse().ok())
+            .collect(),
+        parameters: names_of_secrets(&spec.query).cloned().collect(),
+    }
 }
 
 fn names_of_secrets(values: &BTreeMap<String, TextOrSecret>) -> impl Iterator<Item = &String> {
@@ -206,18 +215,22 @@ fn compile_secret_query(
     path: &str,
     reader: &mut Reader<'_, '_>,
 ) -> Option<Secret<String>> {
-    let pair = |(name, value): (&String, &TextOrSecret)| {
-        let value = reader.secret(&format!("{path}.query.{name}"), value.secret()?)?;
-        Some(format!("{}={}", path::encode(name), path::encode(&value)))
-    };
-    let pairs: Vec<String> = spec.query.iter().filter_map(pair).collect();
+    let mut pairs = Vec::new();
+    for (name, value) in &spec.query {
+        let Some(secret) = value.secret() else {
+            continue;
+        };
+        if let Some(value) = reader.secret(&format!("{path}.query.{name}"), secret) {
+            pairs.push(format!("{}={}", path::encode(name), path::encode(&value)));
+        }
+    }
     (!pairs.is_empty()).then(|| Secret(pairs.join("&")))
 }
 
 fn compile_target(spec: &Step, path: &str, reader: &mut Reader<'_, '_>) -> Option<Target> {
     let location = format!("{path}.path");
     let template = reader.template_not_null(&location, &spec.path);
-    let mut query = Vec::with_capacity(spec.query.len());
+    let mut query: Vec<(Box<str>, Template)> = Vec::with_capacity(spec.query.len());
     for (name, value) in &spec.query {
         let TextOrSecret::Text(text) = value else {
             continue;
@@ -232,27 +245,12 @@ fn compile_target(spec: &Step, path: &str, reader: &mut Reader<'_, '_>) -> Optio
         return None;
     }
 
-    let literals = query
-        .iter()
-        .map(|(name, value): &(Box<str>, Template)| Some((name, value.as_literal()?)));
-    let literals: Option<Vec<_>> = literals.collect();
-    let (Some(fixed_path), Some(parameters)) = (template.as_literal(), literals) else {
+    let Some(target) = literal_target(&template, &query) else {
         return Some(Target::Expressions {
             path: template,
             query: query.into(),
         });
     };
-
-    let mut target = fixed_path.to_owned();
-    for (at, (name, value)) in parameters.into_iter().enumerate() {
-        target.extend([
-            if at == 0 { "?" } else { "&" },
-            name,
-            "=",
-            &path::encode(value),
-        ]);
-    }
-
     match Uri::try_from(target) {
         Ok(uri) => Some(Target::Fixed(uri)),
         Err(_) => {
@@ -260,6 +258,17 @@ fn compile_target(spec: &Step, path: &str, reader: &mut Reader<'_, '_>) -> Optio
             None
         }
     }
+}
+
+/// Joins a path and its query. Returns `None` if any part has an expression.
+fn literal_target(path: &Template, query: &[(Box<str>, Template)]) -> Option<String> {
+    let mut target = path.as_literal()?.to_owned();
+    let mut separator = "?";
+    for (name, value) in query {
+        target.extend([separator, name, "=", &path::encode(value.as_literal()?)]);
+        separator = "&";
+    }
+    Some(target)
 }
 
 /// Returns the error in the literal parts of a path, or `None`.

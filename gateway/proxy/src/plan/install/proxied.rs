@@ -20,10 +20,8 @@ impl Plan {
             return BTreeSet::new();
         }
 
-        let before = std::mem::replace(
-            &mut context.proxied,
-            upstreams_only_for_sinks(config, &self.catalog),
-        );
+        let proxied = upstreams_only_for_sinks(config, &self.catalog);
+        let before = std::mem::replace(&mut context.proxied, proxied);
         before
             .symmetric_difference(&context.proxied)
             .cloned()

@@ -11,14 +11,15 @@ pub(super) fn policies_with_changed_overrides<'a>(
     old: &'a Config,
     new: &'a Config,
 ) -> BTreeSet<&'a Name> {
-    let of = |entry: &'a Entry<model::Group>| entry.spec.policies.keys();
     let mut policies = BTreeSet::new();
     for item in old.groups.diff(&new.groups) {
         let (before, after) = match item {
             Diff::Removed(_, entry) => (Some(entry), None),
             Diff::Put(_, before, after) => (before, Some(after)),
         };
-        policies.extend(before.into_iter().chain(after).flat_map(of));
+        for group in before.into_iter().chain(after) {
+            policies.extend(group.spec.policies.keys());
+        }
     }
     policies
 }
@@ -31,26 +32,18 @@ pub(super) fn dependent_policies<'a>(
     new: &'a Config,
 ) -> BTreeSet<&'a Name> {
     let mut changed = BTreeSet::new();
-    changed.extend(
-        old.secrets
-            .diff(&new.secrets)
-            .map(|diff| (Kind::Secret, diff.name())),
-    );
-    changed.extend(
-        old.policies
-            .diff(&new.policies)
-            .map(|diff| (Kind::Policy, diff.name())),
-    );
-    changed.extend(
-        old.schemas
-            .diff(&new.schemas)
-            .map(|diff| (Kind::Schema, diff.name())),
-    );
-    changed.extend(
-        old.rule_sets
-            .diff(&new.rule_sets)
-            .map(|diff| (Kind::RuleSet, diff.name())),
-    );
+    for diff in old.secrets.diff(&new.secrets) {
+        changed.insert((Kind::Secret, diff.name()));
+    }
+    for diff in old.policies.diff(&new.policies) {
+        changed.insert((Kind::Policy, diff.name()));
+    }
+    for diff in old.schemas.diff(&new.schemas) {
+        changed.insert((Kind::Schema, diff.name()));
+    }
+    for diff in old.rule_sets.diff(&new.rule_sets) {
+        changed.insert((Kind::RuleSet, diff.name()));
+    }
 
     let mut policies = BTreeSet::new();
     for diff in old.rotating_keys.diff(&new.rotating_keys) {
@@ -62,27 +55,28 @@ pub(super) fn dependent_policies<'a>(
         return policies;
     }
 
-    let references = new
+    let references: Vec<_> = new
         .policies
         .iter()
-        .filter_map(|(name, entry)| Some((name, catalog.references(&entry.spec)?)));
-    let references: Vec<_> = references.collect();
+        .filter_map(|(name, entry)| Some((name, catalog.references(&entry.spec)?)))
+        .collect();
 
     // A policy can refer to a policy that refers to a third policy.
-    let mut count = usize::MAX;
-    while count != policies.len() {
-        count = policies.len();
+    loop {
+        let count = policies.len();
         for (name, references) in &references {
-            if references
+            let is_stale = references
                 .iter()
-                .any(|named| changed.contains(&(named.kind, &named.name)))
-            {
+                .any(|reference| changed.contains(&(reference.kind, &reference.name)));
+            if is_stale {
                 policies.insert(*name);
                 changed.insert((Kind::Policy, *name));
             }
         }
+        if policies.len() == count {
+            return policies;
+        }
     }
-    policies
 }
 
 /// True if a reference names a secret in `secrets`.
@@ -111,11 +105,12 @@ pub(crate) fn routes_with_secrets<'c>(
 pub(super) fn in_build_order<'a>(
     catalog: &Catalog,
     config: &Config,
-    mut left: BTreeSet<&'a Name>,
+    mut unvisited: BTreeSet<&'a Name>,
 ) -> Vec<&'a Name> {
-    let mut order = Vec::with_capacity(left.len());
-    let mut path = Vec::new();
-    while let Some(name) = path.pop().or_else(|| left.pop_first()) {
+    let mut order = Vec::with_capacity(unvisited.len());
+    // A depth-first search. A policy stays on the stack until all its references are visited.
+    let mut stack = Vec::new();
+    while let Some(name) = stack.pop().or_else(|| unvisited.pop_first()) {
         let references = config
             .policies
             .get(name)
@@ -123,9 +118,9 @@ pub(super) fn in_build_order<'a>(
         let mut policies = references
             .iter()
             .flatten()
-            .filter(|named| named.kind == Kind::Policy);
-        match policies.find_map(|named| left.take(&named.name)) {
-            Some(named) => path.extend([name, named]),
+            .filter(|referenced| referenced.kind == Kind::Policy);
+        match policies.find_map(|referenced| unvisited.take(&referenced.name)) {
+            Some(referenced) => stack.extend([name, referenced]),
             None => order.push(name),
         }
     }

@@ -31,6 +31,7 @@ pub(super) fn collect(plan: &Plan) -> Vec<Family> {
         &["route", "step"],
         "Histogram of the time of a step, with all its requests. Only for the first 1,000 steps.",
     );
+
     for route in plan.routes.values() {
         let Action::Compose(composition) = &route.action else {
             continue;
@@ -40,6 +41,7 @@ pub(super) fn collect(plan: &Plan) -> Vec<Family> {
         if !counts.requests.is_used() || seconds.values.len() >= STEPS_MAX {
             continue;
         }
+
         for (outcome, word) in RequestOutcome::ALL {
             requests.add(
                 &[name, word],
@@ -53,7 +55,7 @@ pub(super) fn collect(plan: &Plan) -> Vec<Family> {
                     counts.sum(|worker| worker.get(outcome)),
                 );
             }
-            let bucket = |at: usize| counts.sum(|worker| worker.durations[at].get());
+            let bucket = |index: usize| counts.sum(|worker| worker.durations[index].get());
             let sum = Duration::from_micros(counts.sum(|worker| worker.duration_us.get()));
             seconds.push(&[name, &*step.name], histogram(&BOUNDS, bucket, sum));
         }

@@ -105,6 +105,7 @@ impl RouteCounts {
         if let Some(index) = route.counter_index.get() {
             return index;
         }
+
         let index = indexes.free(plan);
         if index != OTHERS_INDEX {
             let assigned = (route.name.clone(), self.sum(index));
@@ -119,10 +120,9 @@ impl RouteCounts {
 
     fn sum(&self, index: u32) -> Responses {
         let mut sum = Responses::default();
-        self.by_worker
-            .iter()
-            .filter_map(OnceLock::get)
-            .for_each(|table| sum.add(&table[index as usize]));
+        for table in self.by_worker.iter().filter_map(OnceLock::get) {
+            sum.add(&table[index as usize]);
+        }
         sum
     }
 }
@@ -137,26 +137,18 @@ impl Indexes {
         if self.full_at == Some(plan.routes_version) {
             return OTHERS_INDEX;
         }
-        let free = (0..)
-            .zip(&self.assigned)
-            .find(|(index, (name, _))| !is_current(plan, name, *index as usize));
-        if free.is_none() {
-            self.full_at = Some(plan.routes_version);
+
+        for (index, (name, _)) in (0_u32..).zip(&self.assigned) {
+            if !is_current(plan, name, index as usize) {
+                return index;
+            }
         }
-        free.map_or(OTHERS_INDEX, |(index, _)| index)
+        self.full_at = Some(plan.routes_version);
+        OTHERS_INDEX
     }
 }
 
 pub(super) fn collect(plan: &Plan) -> Vec<Family> {
-    let counts = &plan.route_counts;
-    let assigned = counts.indexes.lock().assigned.clone();
-    let named = (0..)
-        .zip(&assigned)
-        .filter(|(index, (name, _))| is_current(plan, name, *index as usize));
-    let named =
-        named.map(|(index, (name, before))| (name.as_str(), counts.sum(index).since(before)));
-    let rest =
-        Some((OTHERS, counts.sum(OTHERS_INDEX))).filter(|(_, sum)| *sum != Responses::default());
     let mut requests = Family::counter(
         "phalanx_route_requests_total",
         &["route", "class"],
@@ -167,8 +159,19 @@ pub(super) fn collect(plan: &Plan) -> Vec<Family> {
         &["route"],
         "Histogram of the time from the request head to the response head.",
     );
-    for (name, responses) in named.chain(rest) {
-        requests.add_responses(&mut durations, name, &responses);
+
+    let counts = &plan.route_counts;
+    let assigned = counts.indexes.lock().assigned.clone();
+    for (index, (name, before)) in (0_u32..).zip(&assigned) {
+        if is_current(plan, name, index as usize) {
+            let responses = counts.sum(index).since(before);
+            requests.add_responses(&mut durations, name.as_str(), &responses);
+        }
+    }
+
+    let others = counts.sum(OTHERS_INDEX);
+    if others != Responses::default() {
+        requests.add_responses(&mut durations, OTHERS, &others);
     }
     vec![requests, durations]
 }
@@ -217,7 +220,9 @@ mod tests {
                 .for_worker(&plan, route, 1)
                 .add(StatusCode::OK, Duration::ZERO);
         };
-        (0..ROUTES_MAX + 2).for_each(request);
+        for number in 0..ROUTES_MAX + 2 {
+            request(number);
+        }
 
         let registry = Registry::new();
         crate::plan::metrics::register(&registry, &plan).unwrap();

@@ -32,6 +32,7 @@ pub(super) fn collect(plan: &Plan) -> Vec<Family> {
         by_sink,
         "The size of the spool of a sink on this node.",
     );
+
     for sink in &*plan.sinks.all {
         let name = &[sink.name.as_str()];
         let state = sink.queue.state(&sink.name);

@@ -22,12 +22,9 @@ pub(super) fn collect(plan: &Plan) -> Vec<Family> {
         &["tcp_route", "direction"],
         "Bytes from clients (`in`) and from targets (`out`), by TCP route.",
     );
-    for route in plan
-        .tcp
-        .all()
-        .filter(|route| route.state.stats.is_used())
-        .take(ROUTES_MAX)
-    {
+
+    let used = plan.tcp.all().filter(|route| route.state.stats.is_used());
+    for route in used.take(ROUTES_MAX) {
         let name = route.name.as_str();
         let stats = &route.state.stats;
         open.add(&[name], stats.sum(|worker| worker.open.get()));

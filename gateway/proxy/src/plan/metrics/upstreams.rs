@@ -22,71 +22,72 @@ const UPSTREAMS_MAX: usize = 1_000;
 
 type Read = fn(&UpstreamStats) -> &Count;
 
+/// The name, help text and value of each counter whose only label is the upstream.
 const COUNTERS: [(&str, &str, Read); 13] = [
     (
         "phalanx_upstream_requests_total",
         "Requests to forward.",
-        |s| &s.requests,
+        |stats| &stats.requests,
     ),
     (
         "phalanx_upstream_attempts_total",
         "Attempts to send requests to targets.",
-        |s| &s.attempts,
+        |stats| &stats.attempts,
     ),
     (
         "phalanx_upstream_attempt_failures_total",
         "Attempts that failed because of the target.",
-        |s| &s.failures,
+        |stats| &stats.failures,
     ),
     (
         "phalanx_upstream_retries_refused_total",
         "Retries prevented by the retry budget.",
-        |s| &s.retries_refused,
+        |stats| &stats.retries_refused,
     ),
     (
         "phalanx_upstream_hedges_total",
         "Hedges: attempts that began while an earlier one was still running.",
-        |s| &s.hedges,
+        |stats| &stats.hedges,
     ),
     (
         "phalanx_upstream_hedges_won_total",
         "Hedges whose response was forwarded.",
-        |s| &s.hedges_won,
+        |stats| &stats.hedges_won,
     ),
     (
         "phalanx_upstream_hedges_refused_total",
         "Hedges prevented by the retry budget.",
-        |s| &s.hedges_refused,
+        |stats| &stats.hedges_refused,
     ),
     (
         "phalanx_upstream_overflows_total",
         "Requests rejected because the upstream had reached its limits.",
-        |s| &s.overflows,
+        |stats| &stats.overflows,
     ),
     (
         "phalanx_upstream_ejections_total",
         "Targets ejected because their requests failed.",
-        |s| &s.ejections,
+        |stats| &stats.ejections,
     ),
     (
         "phalanx_upstream_mirrors_total",
         "Copies of requests that were sent to the upstream.",
-        |s| &s.mirrors,
+        |stats| &stats.mirrors,
     ),
     (
         "phalanx_upstream_mirrors_dropped_total",
         "Copies of requests that were dropped.",
-        |s| &s.mirrors_dropped,
+        |stats| &stats.mirrors_dropped,
     ),
     (
         "phalanx_upstream_checks_total",
         "Health checks of targets.",
-        |s| &s.checks,
+        |stats| &stats.checks,
     ),
     (
         "phalanx_upstream_checks_failed_total",
         "Failed health checks of targets.",
-        |s| &s.checks_failed,
+        |stats| &stats.checks_failed,
     ),
 ];
 
@@ -98,8 +99,9 @@ fn group_active_upstreams(plan: &Plan) -> Vec<(&str, Vec<&CompiledUpstream>)> {
         .upstreams
         .keys()
         .filter_map(|name| plan.upstream(name));
-    let is_used =
-        |one: &&CompiledUpstream| one.state.stats.is_used() || one.spec.health.active.is_some();
+    let is_used = |upstream: &&CompiledUpstream| {
+        upstream.state.stats.is_used() || upstream.spec.health.active.is_some()
+    };
     let mut used = all.map(|upstream| &**upstream).filter(is_used);
     let mut named: Vec<_> = used
         .by_ref()
@@ -117,6 +119,36 @@ fn sum(upstreams: &[&CompiledUpstream], read: impl Fn(&UpstreamStats) -> u64) ->
     upstreams.iter().fold(0, |sum, upstream| {
         sum.wrapping_add(upstream.state.stats.sum(&read))
     })
+}
+
+/// The number of targets by health, and by the node that checks them.
+#[derive(Default)]
+struct TargetCounts {
+    healthy: u64,
+    unhealthy: u64,
+    checked_here: u64,
+    checked_by_others: u64,
+}
+
+impl TargetCounts {
+    fn add(&mut self, upstream: &CompiledUpstream) {
+        for endpoint in upstream.endpoints.all() {
+            if health::is_unavailable(&endpoint.state) {
+                self.unhealthy += 1;
+            } else {
+                self.healthy += 1;
+            }
+
+            if upstream.spec.health.active.is_none() {
+                continue;
+            }
+            if endpoint.state.is_checked_by_others.load(Relaxed) {
+                self.checked_by_others += 1;
+            } else {
+                self.checked_here += 1;
+            }
+        }
+    }
 }
 
 pub(super) fn collect(plan: &Plan) -> Vec<Family> {
@@ -147,46 +179,31 @@ pub(super) fn collect(plan: &Plan) -> Vec<Family> {
         &["upstream"],
         "Histogram of the time from forwarding a request to the response head.",
     );
+
     timer::refresh();
     for (name, upstreams) in group_active_upstreams(plan) {
         for (counter, (_, _, read)) in counters.iter_mut().zip(COUNTERS) {
             counter.add(&[name], sum(&upstreams, |stats| read(stats).get()));
         }
-        for (at, reason) in REASONS.into_iter().enumerate() {
+        for (index, reason) in REASONS.into_iter().enumerate() {
             retries.add(
                 &[name, reason],
-                sum(&upstreams, |stats| stats.retries[at].get()),
+                sum(&upstreams, |stats| stats.retries[index].get()),
             );
         }
 
-        let mut healthy = 0;
-        let mut unhealthy = 0;
-        let mut here = 0;
-        let mut by_others = 0;
+        let mut counts = TargetCounts::default();
         let mut total = Responses::default();
         for upstream in upstreams {
-            upstream
-                .state
-                .stats
-                .each(|stats| total.add(&stats.responses));
-            for endpoint in upstream.endpoints.all() {
-                if health::is_unavailable(&endpoint.state) {
-                    unhealthy += 1;
-                } else {
-                    healthy += 1;
-                }
-                match upstream.spec.health.active {
-                    Some(_) if endpoint.state.is_checked_by_others.load(Relaxed) => by_others += 1,
-                    Some(_) => here += 1,
-                    None => {}
-                }
-            }
+            let stats = &upstream.state.stats;
+            stats.each(|worker| total.add(&worker.responses));
+            counts.add(upstream);
         }
 
-        targets.add(&[name, "in_use"], healthy);
-        targets.add(&[name, "out"], unhealthy);
-        checked.add(&[name, "here"], here);
-        checked.add(&[name, "others"], by_others);
+        targets.add(&[name, "in_use"], counts.healthy);
+        targets.add(&[name, "out"], counts.unhealthy);
+        checked.add(&[name, "here"], counts.checked_here);
+        checked.add(&[name, "others"], counts.checked_by_others);
         responses.add_responses(&mut durations, name, &total);
     }
 

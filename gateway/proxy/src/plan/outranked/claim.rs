@@ -29,7 +29,7 @@ static METHODS: [Method; 5] = [
     Method::TRACE,
 ];
 
-/// One match of a route, for one of the route's hosts.
+/// One match of a route, combined with one host of the route.
 pub(super) struct Claim<'p> {
     pub(super) route: &'p Arc<CompiledRoute>,
     pub(super) index: usize,
@@ -47,20 +47,17 @@ impl<'p> Claim<'p> {
         route: &'p Arc<CompiledRoute>,
         is_selected: bool,
     ) -> impl Iterator<Item = Self> {
-        route
-            .spec()
-            .matches_or_any()
-            .enumerate()
-            .flat_map(move |(index, spec)| {
-                route.hosts().map(move |host| Self {
-                    route,
-                    index,
-                    spec,
-                    host,
-                    is_selected,
-                    paths: OnceCell::new(),
-                })
+        let matches = route.spec().matches_or_any().enumerate();
+        matches.flat_map(move |(index, spec)| {
+            route.hosts().map(move |host| Self {
+                route,
+                index,
+                spec,
+                host,
+                is_selected,
+                paths: OnceCell::new(),
             })
+        })
     }
 
     pub(super) fn matched(&self) -> Matched<'p> {
@@ -133,7 +130,7 @@ impl<'p> Claim<'p> {
         let has_fewer_methods = wider
             .methods()
             .iter()
-            .any(|one| *one != Method::TRACE && !self.allows(one));
+            .any(|method| *method != Method::TRACE && !self.allows(method));
         self.has_fewer_paths_than(wider)
             || has_fewer_methods
             || self.host != wider.host
@@ -157,14 +154,13 @@ impl<'p> Claim<'p> {
                 .keys()
                 .any(|own| own.eq_ignore_ascii_case(name))
         };
-        (wider.allows(&Method::GET) || !self.spec.methods.is_empty())
-            && wider.spec.headers.keys().all(has_header)
-            && wider
-                .spec
-                .query
-                .keys()
-                .all(|name| self.spec.query.contains_key(name))
-            && (wider.spec.port.is_none() || self.spec.port.is_some())
+        let has_parameter = |name: &String| self.spec.query.contains_key(name);
+        let ignores_method = !wider.allows(&Method::GET) && self.spec.methods.is_empty();
+        let ignores_port = wider.spec.port.is_some() && self.spec.port.is_none();
+        if ignores_method || ignores_port {
+            return false;
+        }
+        wider.spec.headers.keys().all(has_header) && wider.spec.query.keys().all(has_parameter)
     }
 
     /// True if `winner` accepts all headers and queries of this claim, and not only the invented
@@ -216,6 +212,7 @@ impl<'p> Claim<'p> {
                 paths.extend([join(own, theirs), join(theirs, own)]);
             }
         }
+
         paths.retain(|path| self.path().matches(path) && other.path().matches(path));
         // The router never sees dot segments (RFC 3986, section 5.2.4).
         paths.retain(|path| !path.split('/').any(|segment| matches!(segment, "." | "..")));
@@ -321,12 +318,10 @@ fn overlay(path: &str, other: &str) -> String {
     let mut others = other.split('/');
     let mut segments = Vec::new();
     for segment in path.split('/') {
-        segments.push(
-            others
-                .next()
-                .filter(|_| segment.len() <= 1)
-                .unwrap_or(segment),
-        );
+        match others.next() {
+            Some(replacement) if segment.len() <= 1 => segments.push(replacement),
+            _ => segments.push(segment),
+        }
     }
     segments.extend(others);
     segments.join("/")

@@ -1,11 +1,14 @@
 //! Finds the claims that may have requests in common, without comparing all pairs.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use model::Name;
 
 use super::claim::Claim;
-use crate::plan::{Plan, explain::host_matches};
+use crate::plan::{CompiledRoute, Plan, explain::host_matches};
 
 /// With more selected claims, it is cheaper to examine all routes than to find the related ones.
 const COMPARED_MAX: usize = 64;
@@ -21,25 +24,27 @@ pub(super) fn related_claims<'p>(plan: &'p Plan, selected: &BTreeSet<&Name>) -> 
 
     let mut related = Vec::new();
     for route in plan.routes.values() {
-        let competes = |own: &Claim<'_>| {
-            // Paths come first, because the hosts of a route are rarely in the CPU cache.
-            route
-                .matches
-                .iter()
-                .any(|other| other.path.may_overlap(own.path()))
-                && Claim::list(route, false).any(|other| {
-                    own.may_take_from(&other)
-                        || (own.may_protect() && other.may_expose(own) && other.may_take_from(own))
-                })
-        };
-        if (claims.len() > COMPARED_MAX || claims.iter().any(competes))
-            && !selected.contains(&route.name)
-        {
+        let is_related =
+            claims.len() > COMPARED_MAX || claims.iter().any(|claim| competes(claim, route));
+        if is_related && !selected.contains(&route.name) {
             related.extend(Claim::list(route, false));
         }
     }
     claims.append(&mut related);
     claims
+}
+
+/// True if the claim may take requests from the route, or lose protected requests to the route.
+fn competes(claim: &Claim<'_>, route: &Arc<CompiledRoute>) -> bool {
+    // Paths come first, because the hosts of a route are rarely in the CPU cache.
+    let mut paths = route.matches.iter().map(|matcher| &matcher.path);
+    if !paths.any(|path| path.may_overlap(claim.path())) {
+        return false;
+    }
+    Claim::list(route, false).any(|rival| {
+        claim.may_take_from(&rival)
+            || (claim.may_protect() && rival.may_expose(claim) && rival.may_take_from(claim))
+    })
 }
 
 /// Claims by the literal beginning of their paths in lower case, and then by their host.
@@ -49,10 +54,8 @@ impl<'c, 'p> ClaimIndex<'c, 'p> {
     pub(super) fn new(claims: &'c [Claim<'p>]) -> Self {
         let mut index = Self(BTreeMap::new());
         for claim in claims {
-            let hosts = index
-                .0
-                .entry(claim.path().start().to_ascii_lowercase())
-                .or_default();
+            let start = claim.path().start().to_ascii_lowercase();
+            let hosts = index.0.entry(start).or_default();
             hosts.entry(claim.host).or_default().push(claim);
         }
         index
@@ -68,17 +71,17 @@ impl<'c, 'p> ClaimIndex<'c, 'p> {
             .take_while(|(other, _)| other.starts_with(&start));
         let is_exact = !claim.host.is_empty() && !claim.host.starts_with('*');
 
-        let mut found = Vec::new();
+        let mut overlapping = Vec::new();
         for hosts in shorter.chain(longer.map(|(_, hosts)| hosts)) {
             if is_exact {
-                found.extend(hosts.get(claim.host).into_iter().flatten().copied());
+                overlapping.extend(hosts.get(claim.host).into_iter().flatten().copied());
             } else {
                 let inner = hosts
                     .iter()
                     .filter(|(host, _)| host_matches(claim.host, host));
-                found.extend(inner.flat_map(|(_, claims)| claims).copied());
+                overlapping.extend(inner.flat_map(|(_, claims)| claims).copied());
             }
         }
-        found
+        overlapping
     }
 }

@@ -8,7 +8,7 @@ use std::{
 
 use gateway_core::message::matcher::Head;
 use http::Method;
-use model::{Kind, Name, cluster::Role, drain::canonical_address};
+use model::{Config, Kind, Name, cluster::Role, drain::canonical_address};
 use policy::Stage;
 
 use super::ways::{Way, target_paths};
@@ -51,29 +51,7 @@ struct Probe<'p> {
 pub(in crate::plan) fn warnings(plan: &Plan, is_new: &dyn Fn(Kind, &Name) -> bool) -> Vec<String> {
     let config = &plan.config;
     let all_ways = Way::by_upstream(plan, is_new);
-    let mut tcp_routes = BTreeMap::<&Name, &Name>::new();
-    for (name, entry) in &config.tcp_routes {
-        tcp_routes.extend(
-            entry
-                .spec
-                .weighted_upstreams()
-                .map(|(upstream, _)| (upstream, name)),
-        );
-    }
-
-    let mut by_target = BTreeMap::<String, Vec<&Name>>::new();
-    for (name, entry) in &config.upstreams {
-        for target in &entry.spec.targets {
-            let key = match (&target.address, target.service_query()) {
-                (Some(address), _) => canonical_address(address),
-                (None, Some(query)) => query.to_string(),
-                // Hosts register themselves for one upstream.
-                (None, None) => format!("registered for {name}"),
-            };
-            by_target.entry(key).or_default().push(name);
-        }
-    }
-
+    let tcp_routes = tcp_routes_by_upstream(config);
     let shares = config
         .requirements
         .values()
@@ -83,9 +61,14 @@ pub(in crate::plan) fn warnings(plan: &Plan, is_new: &dyn Fn(Kind, &Name) -> boo
         .requirements
         .keys()
         .any(|name| is_new(Kind::Requirement, name));
-    let mut warnings = BTreeMap::new();
+
+    let mut report = Report {
+        plan,
+        is_new,
+        warnings: BTreeMap::new(),
+    };
     let mut steps = 0;
-    for upstreams in BTreeSet::from_iter(by_target.into_values()) {
+    for upstreams in upstreams_by_target(config) {
         let tcp = upstreams
             .iter()
             .find_map(|name| tcp_routes.get(name).copied());
@@ -106,7 +89,7 @@ pub(in crate::plan) fn warnings(plan: &Plan, is_new: &dyn Fn(Kind, &Name) -> boo
         for path in target_paths(ways, &prefixes) {
             let starts = path
                 .match_indices('/')
-                .map(|(at, _)| &path[..at])
+                .map(|(end, _)| &path[..end])
                 .chain([path.as_str()]);
             let ways = starts
                 .filter_map(|start| by_start.get(start))
@@ -117,46 +100,88 @@ pub(in crate::plan) fn warnings(plan: &Plan, is_new: &dyn Fn(Kind, &Name) -> boo
                 probes.extend(ways.clone().flat_map(|way| probe(plan, way, &path)));
             }
             probes.sort_by_key(|probe| !probe.way.is_new);
-            for ((name, policy), guarded) in by_required_policy(plan, &probes) {
-                let is_reported =
-                    |one: &Probe<'_>| is_new(Kind::Requirement, &name) || one.way.is_new;
-                let mut warn = |route: &Name, sentences: String| {
-                    let key = (name.clone(), route.clone());
-                    warnings
-                        .entry(key)
-                        .or_insert_with(|| format!("requirement {name}: {sentences}"));
-                };
-                if let Some(tcp) = tcp.filter(|_| is_tcp_new || is_reported(guarded[0])) {
-                    let loss = describe_loss(guarded[0], &path, policy);
-                    warn(
-                        tcp,
-                        format!("TCP route {tcp} {loss}. Use an HTTP route instead"),
-                    );
-                }
-                for open in probes.iter().filter(|probe| !runs(probe.matched, policy)) {
-                    let mut others = guarded
-                        .iter()
-                        .take(GUARDED_MAX)
-                        .filter(|one| is_reported(open) || is_reported(one));
-                    if let Some(other) = others.find(|one| !is_deliberate(open.way, one.way)) {
-                        warn(
-                            &open.matched.route.name,
-                            describe(open, &describe_loss(other, &path, policy)),
-                        );
-                    }
-                }
-            }
+            report.compare(&probes, &path, tcp);
 
             steps += ways.count() + probes.len();
             if steps > STEPS_MAX {
-                return warnings
-                    .into_values()
-                    .chain([INCOMPLETE.to_owned()])
-                    .collect();
+                let warnings = report.warnings.into_values();
+                return warnings.chain([INCOMPLETE.to_owned()]).collect();
             }
         }
     }
-    warnings.into_values().collect()
+    report.warnings.into_values().collect()
+}
+
+/// Returns one TCP route for each upstream that has any.
+fn tcp_routes_by_upstream(config: &Config) -> BTreeMap<&Name, &Name> {
+    let mut routes = BTreeMap::new();
+    for (name, entry) in &config.tcp_routes {
+        for (upstream, _) in entry.spec.weighted_upstreams() {
+            routes.insert(upstream, name);
+        }
+    }
+    routes
+}
+
+/// Returns the distinct groups of upstreams that share a target.
+fn upstreams_by_target(config: &Config) -> BTreeSet<Vec<&Name>> {
+    let mut by_target = BTreeMap::<String, Vec<&Name>>::new();
+    for (name, entry) in &config.upstreams {
+        for target in &entry.spec.targets {
+            let key = match (&target.address, target.service_query()) {
+                (Some(address), _) => canonical_address(address),
+                (None, Some(query)) => query.to_string(),
+                // Hosts register themselves for one upstream.
+                (None, None) => format!("registered for {name}"),
+            };
+            by_target.entry(key).or_default().push(name);
+        }
+    }
+    by_target.into_values().collect()
+}
+
+/// Collects the warnings of a search.
+struct Report<'r> {
+    plan: &'r Plan,
+    is_new: &'r dyn Fn(Kind, &Name) -> bool,
+    /// The first warning for each pair of a requirement and a route.
+    warnings: BTreeMap<(Name, Name), String>,
+}
+
+impl Report<'_> {
+    /// Compares the requests that reach one path of a target. `tcp` is a TCP route to that target.
+    fn compare(&mut self, probes: &[Probe<'_>], path: &str, tcp: Option<&Name>) {
+        let is_new = self.is_new;
+        for ((requirement, policy), guarded) in by_required_policy(self.plan, probes) {
+            let is_requirement_new = is_new(Kind::Requirement, &requirement);
+            let is_reported = |probe: &Probe<'_>| is_requirement_new || probe.way.is_new;
+            if let Some(tcp) = tcp
+                && (is_new(Kind::TcpRoute, tcp) || is_reported(guarded[0]))
+            {
+                let loss = describe_loss(guarded[0], path, policy);
+                let text = format!("TCP route {tcp} {loss}. Use an HTTP route instead");
+                self.warn(&requirement, tcp, &text);
+            }
+
+            for open in probes.iter().filter(|probe| !runs(probe.matched, policy)) {
+                let bypassed = guarded
+                    .iter()
+                    .take(GUARDED_MAX)
+                    .filter(|probe| is_reported(open) || is_reported(probe))
+                    .find(|probe| !is_deliberate(open.way, probe.way));
+                if let Some(bypassed) = bypassed {
+                    let text = describe(open, &describe_loss(bypassed, path, policy));
+                    self.warn(&requirement, &open.matched.route.name, &text);
+                }
+            }
+        }
+    }
+
+    fn warn(&mut self, requirement: &Name, route: &Name, text: &str) {
+        self.warnings
+            .entry((requirement.clone(), route.clone()))
+            .or_insert_with(|| format!("requirement {requirement}: {text}"));
+    }
 }
 
 fn describe(open: &Probe<'_>, loss: &str) -> String {
@@ -193,33 +218,38 @@ fn probe<'p>(plan: &'p Plan, way: &'p Way<'p>, target_path: &str) -> Vec<Probe<'
     let mut hosts = hosts_to_examine(&plan.config, way.spec);
     hosts.retain(|host| route.hosts().any(|own| host_matches(own, host)));
 
-    let probes = hosts.into_iter().filter_map(|host| {
+    let takes_way = |method: &Method, host: &str| {
         // If no value was found for a condition, the match is assumed to get the request.
-        let method = methods.iter().find(|&method| {
-            conditions.as_ref().is_none_or(|(headers, query, arrival)| {
-                let head = Head {
-                    method,
-                    host,
-                    path: &path,
-                    query: Some(query),
-                    headers,
-                    arrival: *arrival,
-                };
-                plan.route(&head)
-                    .is_some_and(|found| Arc::ptr_eq(found.route, route) && found.index == index)
-            })
-        })?;
-        let matched = way.matched.with_exemptions(host, &path).ok()?;
-        let request = format!("{method} {}{path}", example_host(host));
-        Some(Probe {
-            way,
-            matched,
-            request,
+        let Some((headers, query, arrival)) = &conditions else {
+            return true;
+        };
+        let head = Head {
+            method,
             host,
-            path: path.clone(),
-        })
-    });
-    probes.collect()
+            path: &path,
+            query: Some(query),
+            headers,
+            arrival: *arrival,
+        };
+        plan.route(&head)
+            .is_some_and(|winner| Arc::ptr_eq(winner.route, route) && winner.index == index)
+    };
+
+    let mut probes = Vec::new();
+    for host in hosts {
+        if let Some(method) = methods.iter().find(|method| takes_way(method, host))
+            && let Ok(matched) = way.matched.with_exemptions(host, &path)
+        {
+            probes.push(Probe {
+                way,
+                matched,
+                request: format!("{method} {}{path}", example_host(host)),
+                host,
+                path: path.clone(),
+            });
+        }
+    }
+    probes
 }
 
 /// Groups the requests that need a policy by the requirement and the policy.
@@ -249,17 +279,14 @@ fn by_required_policy<'p>(
     required
 }
 
-/// True if the config shows that `one` is meant to pass without a policy that `other` needs.
-fn is_deliberate(one: &Way<'_>, other: &Way<'_>) -> bool {
-    let is_other_site = one
-        .host
-        .zip(other.host)
-        .is_some_and(|(one, other)| one != other);
-    let own = &one.matcher.methods;
-    let others = &other.matcher.methods;
+/// True if the config shows that `open` is meant to pass without a policy that `guarded` needs.
+fn is_deliberate(open: &Way<'_>, guarded: &Way<'_>) -> bool {
+    let is_other_site = open.host.is_some() && guarded.host.is_some() && open.host != guarded.host;
+    let own = &open.matcher.methods;
+    let others = &guarded.matcher.methods;
     let has_other_methods =
         !own.is_empty() && !others.is_empty() && !own.iter().any(|method| others.contains(method));
-    is_other_site || (has_other_methods && one.is_forwarded)
+    is_other_site || (has_other_methods && open.is_forwarded)
 }
 
 #[cfg(test)]

@@ -18,7 +18,7 @@ use crate::plan::{
 /// The variable for all segments after a prefix.
 const REST: &str = "{}";
 
-/// One match of a route, with one of the route's upstreams.
+/// One match of a route, combined with one upstream of the route.
 pub(super) struct Way<'p> {
     pub(super) matched: Matched<'p>,
     pub(super) spec: &'p Route,
@@ -47,21 +47,9 @@ impl<'p> Way<'p> {
             let Some(route) = plan.routes.get(name) else {
                 continue;
             };
-            for (index, matcher) in entry
-                .spec
-                .matches_or_any()
-                .enumerate()
-                .take(route.matches.len())
-            {
-                for mut way in Self::list(
-                    Matched {
-                        route,
-                        index,
-                        exempt: 0,
-                    },
-                    &entry.spec,
-                    matcher,
-                ) {
+            let matchers = entry.spec.matches_or_any().take(route.matches.len());
+            for (index, matcher) in matchers.enumerate() {
+                for mut way in Self::list(Matched::new(route, index), &entry.spec, matcher) {
                     way.is_new = is_new(Kind::Route, name) || is_new(Kind::Upstream, way.upstream);
                     ways.entry(way.upstream).or_default().push(way);
                 }
@@ -72,21 +60,8 @@ impl<'p> Way<'p> {
 
     /// Returns the ways of one match.
     fn list(matched: Matched<'p>, spec: &'p Route, matcher: &'p Match) -> Vec<Self> {
-        let below = |prefix: &str| format!("{}/{REST}", prefix.trim_end_matches('/'));
-        let way = |upstream: &'p Name, rewrite: Option<&PathRewrite>, is_forwarded: bool| {
-            let from = match &matcher.path {
-                Some(PathMatch::Exact(path) | PathMatch::Template(path)) => path.clone(),
-                Some(PathMatch::Prefix(prefix)) => below(prefix),
-                // This guesses that a rewrite keeps what follows the literal start.
-                Some(PathMatch::Regex(regex)) if rewrite.is_some() => below(
-                    regex
-                        .trim_start_matches('^')
-                        .split(['(', '['])
-                        .next()
-                        .unwrap_or_default(),
-                ),
-                _ => below(""),
-            };
+        let way = |upstream: &'p Name, rewrite: Option<&PathRewrite>| {
+            let from = client_pattern(matcher, rewrite);
             let to = match rewrite {
                 Some(PathRewrite::Prefix(prefix)) => below(prefix),
                 Some(PathRewrite::Full(text)) => template::split_query(text).path.to_owned(),
@@ -101,42 +76,42 @@ impl<'p> Way<'p> {
                 from,
                 to,
                 host,
-                is_forwarded,
+                is_forwarded: true,
                 is_new: false,
             }
         };
+
         let rewrite = spec.request.path.as_ref();
         let plain = spec
             .upstream
             .iter()
             .chain(spec.canary.iter().map(|canary| &canary.upstream));
-        let mut ways: Vec<Self> = plain.map(|upstream| way(upstream, rewrite, true)).collect();
+        let mut ways: Vec<Self> = plain.map(|upstream| way(upstream, rewrite)).collect();
         for split in &spec.upstreams {
             let Some(upstream) = &split.upstream else {
                 continue;
             };
-            let way = way(upstream, split.request.path.as_ref().or(rewrite), true);
+            let way = way(upstream, split.request.path.as_ref().or(rewrite));
             ways.push(Self {
                 host: split.request.host.as_deref().or(way.host),
                 ..way
             });
         }
 
-        ways.extend(
-            spec.mirror
-                .iter()
-                .map(|mirror| way(&mirror.upstream, rewrite, false)),
-        );
-        for step in spec
-            .compose
-            .iter()
-            .flat_map(|compose| compose.steps.values())
-        {
-            ways.push(way(
-                &step.upstream,
-                Some(&PathRewrite::Full(step.path.clone())),
-                false,
-            ));
+        for mirror in &spec.mirror {
+            ways.push(Self {
+                is_forwarded: false,
+                ..way(&mirror.upstream, rewrite)
+            });
+        }
+        if let Some(compose) = &spec.compose {
+            for step in compose.steps.values() {
+                let rewrite = PathRewrite::Full(step.path.clone());
+                ways.push(Self {
+                    is_forwarded: false,
+                    ..way(&step.upstream, Some(&rewrite))
+                });
+            }
         }
         ways
     }
@@ -154,6 +129,25 @@ impl<'p> Way<'p> {
     }
 }
 
+/// Returns the pattern of the paths that clients send for a match.
+fn client_pattern(matcher: &Match, rewrite: Option<&PathRewrite>) -> String {
+    match &matcher.path {
+        Some(PathMatch::Exact(path) | PathMatch::Template(path)) => path.clone(),
+        Some(PathMatch::Prefix(prefix)) => below(prefix),
+        // This guesses that a rewrite keeps the text after the literal start.
+        Some(PathMatch::Regex(regex)) if rewrite.is_some() => {
+            let literal_start = regex.trim_start_matches('^').split(['(', '[']).next();
+            below(literal_start.unwrap_or_default())
+        }
+        _ => below(""),
+    }
+}
+
+/// Returns the pattern of all paths below a prefix.
+fn below(prefix: &str) -> String {
+    format!("{}/{REST}", prefix.trim_end_matches('/'))
+}
+
 /// Returns the paths of a target at which the policies of requests can change: where a match or one
 /// of these prefixes begins.
 pub(super) fn target_paths<'p>(
@@ -163,24 +157,25 @@ pub(super) fn target_paths<'p>(
     let patterns: BTreeSet<_> = ways
         .flat_map(|way| [(&way.from, &way.to), (&way.to, &way.to)])
         .collect();
-    let paths = patterns.into_iter().flat_map(|(from, to)| {
-        prefixes
-            .iter()
-            .filter_map(move |prefix| translate(prefix, from, to))
-    });
+
+    let mut paths = BTreeSet::new();
+    for (from, to) in patterns {
+        for prefix in prefixes {
+            if let Some(path) = translate(prefix, from, to) {
+                paths.extend(paths_with_prefix(&path));
+                paths.insert(path);
+            }
+        }
+    }
     paths
-        .flat_map(|path| paths_with_prefix(&path).into_iter().chain([path]))
-        .collect()
 }
 
 /// Reads the variables of the pattern `from` in a path, and puts them into the pattern `to`. The
 /// path may end early. Returns `None` if it contradicts `from`.
 pub(in crate::plan) fn translate(path: &str, from: &str, to: &str) -> Option<String> {
     let mut values = Vec::new();
-    for (part, segment) in from
-        .split('/')
-        .zip(path.splitn(from.split('/').count(), '/'))
-    {
+    let segments = path.splitn(from.split('/').count(), '/');
+    for (part, segment) in from.split('/').zip(segments) {
         if part.starts_with('{') {
             values.push((part, segment));
         } else if part != segment {
@@ -189,15 +184,14 @@ pub(in crate::plan) fn translate(path: &str, from: &str, to: &str) -> Option<Str
     }
 
     let filled = to.split('/').filter_map(|part| {
-        let is_same = |own: &str| own == REST || part == REST || variable(own) == variable(part);
-        let value = values
-            .iter()
-            .rfind(|(own, _)| is_same(own))
-            .map(|(_, value)| *value);
-        if part.starts_with('{') {
-            value.or((part != REST).then_some(ANY_VALUE))
-        } else {
-            Some(part)
+        if !part.starts_with('{') {
+            return Some(part);
+        }
+        let is_same = |name: &str| name == REST || part == REST || variable(name) == variable(part);
+        match values.iter().rfind(|(name, _)| is_same(name)) {
+            Some((_, value)) => Some(*value),
+            None if part == REST => None,
+            None => Some(ANY_VALUE),
         }
     });
     Some(format!("/{}", filled.skip(1).collect::<Vec<_>>().join("/")))

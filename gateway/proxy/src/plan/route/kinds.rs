@@ -11,6 +11,10 @@ pub(crate) struct PolicyKinds<'k> {
 }
 
 impl<'k> PolicyKinds<'k> {
+    pub(crate) fn new(catalog: &'k Catalog, config: &'k Config) -> Self {
+        Self { catalog, config }
+    }
+
     /// Returns the name of a policy's type, or `None` if there is no such policy.
     pub(crate) fn name(&self, policy: &Name) -> Option<&'k str> {
         self.config
