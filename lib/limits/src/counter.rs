@@ -128,7 +128,7 @@ impl Counter {
             name: None,
             resets: 0,
             allowance: 0,
-            push: PushState::new(false),
+            push: PushState::new(),
             overload: None,
         }
     }
@@ -148,12 +148,13 @@ impl Counter {
         }
 
         let newest = self.log.entries().last();
-        if rule.window().is_some()
-            && newest.is_some_and(|entry| entry.at > context.now + CLOCK_LAG_MAX)
-        {
+        let was_clock_set_back = rule.window().is_some()
+            && newest.is_some_and(|entry| entry.at > context.now + CLOCK_LAG_MAX);
+        if was_clock_set_back {
             self.log.clamp(context.now);
             self.push.include_all();
         }
+
         self.expire(context.now - self.jitter(key, context));
     }
 
@@ -162,13 +163,12 @@ impl Counter {
         let Some(window) = self.rule.window() else {
             return;
         };
+
         let mut expired = 0;
-        for entry in self
-            .log
-            .entries()
-            .iter()
-            .take_while(|entry| entry.at + window <= now)
-        {
+        for entry in self.log.entries() {
+            if entry.at + window > now {
+                break;
+            }
             self.push.record_expiry(entry);
             expired += 1;
         }
@@ -240,6 +240,7 @@ impl Counter {
         }
     }
 
+    /// Records a refusal, and returns the decision with the time until the cost fits.
     pub(crate) fn refuse(&mut self, request: Request, context: Context) -> Decision {
         let overload = self.overload.get_or_insert_default();
         overload.refused = overload.refused.wrapping_add(request.cost);
@@ -276,6 +277,8 @@ impl Counter {
     pub(crate) fn settle(&mut self, receipt: Receipt, cost: u32, context: Context) {
         let charged = receipt.request.cost;
         let kept = cost.min(charged);
+
+        // A reset has already removed the original charge.
         if receipt.resets == self.resets {
             match receipt.entry.kind() {
                 Kind::Charge => self.subtract(receipt.entry, charged - kept),
@@ -295,68 +298,84 @@ impl Counter {
         entry.id
     }
 
-    /// Returns the entry for a request at the time `at`: the latest one before it, or a new one.
+    /// Returns the entry for a request at the time `at`: an existing one if possible, or a new one.
     fn entry_for(&self, kind: Kind, cost: u32, at: Timestamp, context: Context) -> Entry {
-        let mut newest_first = self.log.entries().iter().rev();
-        let new = Entry {
-            at,
-            node: Node::LOCAL,
-            id: EntryId::new(kind, at),
-            cost: 0,
-            refunds: 0,
-        };
-        let is_same_kind = |entry: &&Entry| entry.is_local() && entry.id.kind() == kind;
+        // The charges of a quota don't expire, so each process needs only one entry for them.
+        if self.rule.window().is_none() && kind == Kind::Charge {
+            let empty = Entry::for_process(Process::LOCAL);
+            return self.log.get(empty.node, empty.id).unwrap_or(empty);
+        }
 
-        let shared = match self.rule.window() {
-            Some(window) => {
-                let parts = ENTRY_COST_DIVISOR * u64::from(self.nodes(context));
-                let cost_max = u64::from(self.rule.limit()) / parts;
-                let latest = newest_first
-                    .filter(is_same_kind)
-                    .find(|entry| entry.at <= at);
-                latest.filter(|entry| {
-                    u64::from(entry.cost) + u64::from(cost) <= cost_max
-                        || at.since(entry.at) <= window / ENTRY_TIME_DIVISOR
-                })
-            }
-            None if kind == Kind::Charge => {
-                let own = Entry::for_process(Process::LOCAL);
-                return self.log.get(own.node, own.id).unwrap_or(own);
-            }
-            None => newest_first.find(is_same_kind),
-        };
+        match self.find_shareable_entry(kind, cost, at, context) {
+            // The sum of the released costs must not overflow.
+            Some(entry) if entry.refunds < Rule::LIMIT_MAX => *entry,
+            _ => Entry {
+                at,
+                node: Node::LOCAL,
+                id: EntryId::new(kind, at),
+                cost: 0,
+                refunds: 0,
+            },
+        }
+    }
 
-        // The sum of the released costs must not overflow.
-        shared
-            .filter(|entry| entry.refunds < Rule::LIMIT_MAX)
-            .copied()
-            .unwrap_or(new)
+    /// Returns this node's latest entry of a kind, if a request at the time `at` may share it.
+    fn find_shareable_entry(
+        &self,
+        kind: Kind,
+        cost: u32,
+        at: Timestamp,
+        context: Context,
+    ) -> Option<&Entry> {
+        let mut newest_first = self
+            .log
+            .entries()
+            .iter()
+            .rev()
+            .filter(|entry| entry.is_local() && entry.id.kind() == kind);
+        let Some(window) = self.rule.window() else {
+            return newest_first.next();
+        };
+        let latest = newest_first.find(|entry| entry.at <= at)?;
+
+        let parts = ENTRY_COST_DIVISOR * u64::from(self.nodes(context));
+        let cost_max = u64::from(self.rule.limit()) / parts;
+        let has_room = u64::from(latest.cost) + u64::from(cost) <= cost_max;
+        if has_room || at.since(latest.at) <= window / ENTRY_TIME_DIVISOR {
+            Some(latest)
+        } else {
+            None
+        }
     }
 
     /// Takes a cost out of one of this node's entries, unless the entry has expired.
     fn subtract(&mut self, id: EntryId, cost: u32) {
-        let Some(mut entry) = self.log.get(Node::LOCAL, id).filter(|_| cost > 0) else {
+        if cost == 0 {
+            return;
+        }
+        let Some(mut entry) = self.log.get(Node::LOCAL, id) else {
             return;
         };
+
+        // A hold sums its released costs. A charge only counts its refunds.
+        let refunds = if entry.is_hold() { cost } else { 1 };
         entry.cost = entry.cost.saturating_sub(cost);
-        entry.refunds = entry
-            .refunds
-            .saturating_add(if entry.is_hold() { cost } else { 1 });
+        entry.refunds = entry.refunds.saturating_add(refunds);
         self.merge_local(entry);
     }
 
     /// Stores a new version of one of this node's entries, and marks it for the next push.
     pub(crate) fn merge_local(&mut self, entry: Entry) {
-        let before = self.log.used();
+        let used_before = self.log.used();
         self.log.merge(entry);
-        self.push
-            .record_change(entry.at, self.log.used().wrapping_sub(before).cast_signed());
+        let growth = self.log.used().wrapping_sub(used_before).cast_signed();
+        self.push.record_change(entry.at, growth);
     }
 
     /// Removes all counts.
     pub(crate) fn clear(&mut self) {
         self.log = Log::default();
-        self.push = PushState::new(false);
+        self.push = PushState::new();
         self.overload = None;
     }
 
@@ -368,14 +387,13 @@ impl Counter {
         }
 
         let overload = self.overload.get_or_insert_default();
-        if self
-            .rule
-            .window()
-            .is_some_and(|window| overload.excess_since + window <= now)
+        if let Some(window) = self.rule.window()
+            && overload.excess_since + window <= now
         {
             overload.excess_max = 0;
             overload.excess_since = now;
         }
+
         let new_excess = excess.saturating_sub(overload.excess_max);
         overload.excess_max += new_excess;
         new_excess

@@ -225,7 +225,8 @@ impl Limiter {
 
     /// Sets the name that reports show for a key. Does nothing if the key is not counted.
     pub fn set_name(&self, key: Key, name: KeyName) {
-        if let Some(counter) = self.table.lock(key).counters.get_mut(&key) {
+        let mut shard = self.table.lock(key);
+        if let Some(counter) = shard.counters.get_mut(&key) {
             counter.name = Some(name);
         }
     }
@@ -251,6 +252,7 @@ impl Limiter {
         self.table.evictions()
     }
 
+    /// Returns the context of a decision at the time that the clock shows.
     pub(crate) fn context(&self, clock: Timestamp) -> Context {
         let now_us = clock
             .as_micros()
@@ -281,13 +283,7 @@ impl Limiter {
         // refund.
         let window = record.rule.window().unwrap_or(Duration::MAX);
         let is_expired = entries.iter().all(|entry| entry.at + window <= context.now);
-        if is_expired
-            && !self
-                .table
-                .lock(record.key)
-                .counters
-                .contains_key(&record.key)
-        {
+        if is_expired && !self.has_counter(record.key) {
             return MergeEffect::default();
         }
 
@@ -295,6 +291,7 @@ impl Limiter {
             if record.resets != counter.resets {
                 return MergeEffect::default();
             }
+
             counter.refresh(record.key, record.rule, context);
             let used_before = counter.log.used();
             for entry in entries {
@@ -312,6 +309,11 @@ impl Limiter {
                 excess: counter.take_new_excess(context.now).min(growth),
             }
         })
+    }
+
+    fn has_counter(&self, key: Key) -> bool {
+        let shard = self.table.lock(key);
+        shard.counters.contains_key(&key)
     }
 
     /// Like [`Self::update`], but first applies the rule and the time to the counter.
@@ -351,18 +353,11 @@ impl Limiter {
         if rule.period().is_some() {
             shard.unstored.insert(key);
         }
+
         let mut must_wake = false;
         if counter.is_push_due(context) {
-            let is_new = !counter.push.was_pushed && counter.push.queued.is_none();
-            must_wake = self.queue_push(
-                key,
-                counter,
-                if is_new {
-                    Priority::Bulk
-                } else {
-                    Priority::Urgent
-                },
-            );
+            let priority = counter.push.next_priority();
+            must_wake = self.queue_push(key, counter, priority);
         }
         self.table.make_room(shard, context);
         drop(locked);

@@ -132,15 +132,15 @@ impl Log {
         let Some(index) = self.position(entry.node, entry.id) else {
             return self.insert(entry);
         };
-        let known = self.entries[index];
-        let newest = if entry.is_newer_than(&known) {
+        let stored = self.entries[index];
+        let newest = if entry.is_newer_than(&stored) {
             entry
         } else {
-            known
+            stored
         };
-        self.used -= u64::from(known.cost);
+        self.used -= u64::from(stored.cost);
 
-        if entry.at < known.at {
+        if entry.at < stored.at {
             self.entries.remove(index);
             self.insert(Entry {
                 at: entry.at,
@@ -148,7 +148,7 @@ impl Log {
             });
         } else {
             self.entries[index] = Entry {
-                at: known.at,
+                at: stored.at,
                 ..newest
             };
             self.used += u64::from(newest.cost);

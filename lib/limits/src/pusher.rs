@@ -140,23 +140,31 @@ impl Pusher {
             return;
         }
 
-        let gone = before
+        let lost_nodes: Vec<Node> = before
             .reachable
             .iter()
-            .filter(|process| !self.peers.reachable.contains(process));
-        let gone: Vec<Node> = gone.map(|process| process.node).collect();
+            .filter(|process| !self.peers.reachable.contains(process))
+            .map(|process| process.node)
+            .collect();
+        self.revoke_allowances_and_holds(&lost_nodes);
+
+        let context = self.limiter.context(now);
+        self.history.announce_position(context.now);
+    }
+
+    /// Revokes all allowances of this node, and the holds of `lost_nodes`.
+    fn revoke_allowances_and_holds(&self, lost_nodes: &[Node]) {
         for shard in self.limiter.table.shards() {
-            for counter in shard.lock().counters.values_mut() {
+            let mut shard = shard.lock();
+            for counter in shard.counters.values_mut() {
                 // A node that was unreachable has not left room for this allowance.
                 counter.allowance = 0;
-                if !gone.is_empty() {
+                if !lost_nodes.is_empty() {
                     // A released hold stays, so that a repeated older push can't bring it back.
-                    counter.forget_holds(|hold| hold.cost > 0 && gone.contains(&hold.node));
+                    counter.forget_holds(|hold| hold.cost > 0 && lost_nodes.contains(&hold.node));
                 }
             }
         }
-        self.history
-            .announce_position(self.limiter.context(now).now);
     }
 
     /// Handles a datagram from a peer. Poll afterwards.
@@ -167,18 +175,10 @@ impl Pusher {
         let Some(message) = Message::decode(body)? else {
             return Ok(());
         };
+
         let context = self.limiter.context(now);
         match message {
-            Message::Push(push) => {
-                self.gaps_of(from).record_push(push.number, context.now);
-                // If the clock of the sender is ahead, only `resent_after_us` shows the delay.
-                let sent_at = push
-                    .sent_at
-                    .min(now - Duration::from_micros(push.resent_after_us));
-                for record in &push.records {
-                    self.merge(from, record, sent_at, context);
-                }
-            }
+            Message::Push(push) => self.receive_push(from, &push, context),
             Message::Position(position) => {
                 self.gaps_of(from).record_position(position, context.now)
             }
@@ -191,21 +191,35 @@ impl Pusher {
 
     /// Decides about waiting requests, and sends the datagrams that are due. Returns the time until
     /// the next poll, or `None` if there is nothing to wait for.
-    pub fn poll(&mut self, now: Timestamp, send: impl FnMut(Datagram)) -> Option<Duration> {
+    pub fn poll(&mut self, now: Timestamp, mut send: impl FnMut(Datagram)) -> Option<Duration> {
         let context = self.limiter.context(now);
-        let due_times = [
-            self.advance_exchanges(context),
-            self.push(context),
-            self.repair(context.now),
-        ];
-        self.outbox.drain(..).for_each(send);
-        due_times
+        let exchange_due = self.advance_exchanges(context);
+        let push_due = self.push(context);
+        let repair_due = self.repair(context.now);
+
+        for datagram in self.outbox.drain(..) {
+            send(datagram);
+        }
+
+        let next_due = [exchange_due, push_due, repair_due]
             .into_iter()
             .flatten()
-            .min()
-            .map(|at| at.since(context.now))
+            .min()?;
+        Some(next_due.since(context.now))
     }
 
+    fn receive_push(&mut self, from: Process, push: &Push, context: Context) {
+        self.gaps_of(from).record_push(push.number, context.now);
+
+        // If the clock of the sender is ahead, only `resent_after_us` shows the delay.
+        let delay = Duration::from_micros(push.resent_after_us);
+        let sent_at = push.sent_at.min(context.clock - delay);
+        for record in &push.records {
+            self.merge(from, record, sent_at, context);
+        }
+    }
+
+    /// Merges a peer's record into the limiter, and updates the statistics.
     fn merge(&mut self, from: Process, record: &Record, sent_at: Timestamp, context: Context) {
         self.totals.received += 1;
         let merged = self.limiter.merge(from, record, sent_at, context);
@@ -230,11 +244,9 @@ impl Pusher {
             let intervals = u32::try_from(bytes.div_ceil(BYTES_PER_INTERVAL)).unwrap_or(u32::MAX);
             self.next_round_at = self.next_round_at + interval * intervals;
         }
-        self.limiter
-            .queues
-            .lock()
-            .has_pushes()
-            .then(|| self.next_round_at - burst)
+
+        let queues = self.limiter.queues.lock();
+        queues.has_pushes().then(|| self.next_round_at - burst)
     }
 
     /// Pushes the keys at the front of the queues. Returns the size of their records.
@@ -243,7 +255,7 @@ impl Pusher {
         let mut batch = Vec::new();
         let mut batch_bytes = 0;
         while round_bytes < ROUND_BYTES
-            && let Some(key) = self.next_queued_key()
+            && let Some(key) = self.pop_queued_key()
         {
             for record in self.take_records(key, context) {
                 let bytes = record.bytes();
@@ -263,7 +275,7 @@ impl Pusher {
         round_bytes
     }
 
-    fn next_queued_key(&self) -> Option<Key> {
+    fn pop_queued_key(&self) -> Option<Key> {
         let mut queues = self.limiter.queues.lock();
         queues
             .urgent
@@ -274,25 +286,26 @@ impl Pusher {
     /// Returns the records with this node's unpushed entries of a key.
     fn take_records(&mut self, key: Key, context: Context) -> Vec<Record> {
         let mut shard = self.limiter.table.lock(key);
-        // The key may be evicted, or already pushed from the other queue.
-        let counter = shard
-            .counters
-            .get_mut(&key)
-            .filter(|counter| counter.push.queued.is_some());
-        let Some(counter) = counter else {
+        let Some(counter) = shard.counters.get_mut(&key) else {
+            // The key was evicted.
             return Vec::new();
         };
+        if counter.push.queued.is_none() {
+            // The key was already pushed from the other queue.
+            return Vec::new();
+        }
 
         if !counter.rule().is_in_flight() {
             self.totals.admitted += u64::from(counter.push.unpushed_cost());
         }
         let unpushed = counter.take_unpushed();
-        let parts = unpushed.chunks(ENTRIES_MAX);
-        parts
+        unpushed
+            .chunks(ENTRIES_MAX)
             .map(|entries| Record::new(key, counter, entries, context))
             .collect()
     }
 
+    /// Puts a numbered push for all peers into the outbox, and keeps a copy for retransmission.
     fn send_push(&mut self, records: Vec<Record>, context: Context) {
         let number = self.history.position().next;
         let push = Push {
@@ -309,7 +322,8 @@ impl Pusher {
     /// Queues all keys that the peers have heard of, with all of this node's entries.
     fn push_all_again(&self) {
         for shard in self.limiter.table.shards() {
-            for (key, counter) in &mut shard.lock().counters {
+            let mut shard = shard.lock();
+            for (key, counter) in &mut shard.counters {
                 if counter.push.was_pushed {
                     counter.push.include_all();
                     self.limiter.queue_push(*key, counter, Priority::Bulk);

@@ -32,8 +32,10 @@ impl Counter {
         context: Context,
     ) -> Option<Decision> {
         if self.fits(request.cost) {
-            let may_pass = request.cost <= self.allowance || !self.needs_allowance(size, context);
-            return may_pass.then(|| self.admit(request, Kind::Hold, context));
+            if request.cost > self.allowance && self.needs_allowance(size, context) {
+                return None;
+            }
+            return Some(self.admit(request, Kind::Hold, context));
         }
 
         // A flood gets one exchange at a time, and not one for each request.
@@ -59,13 +61,16 @@ impl Counter {
     pub(super) fn release(&mut self, receipt: Receipt, cost: u32, context: Context) {
         // The next request on this node can reuse a permit, unless the nodes have too many
         // together.
-        if self.rule.is_in_flight() && self.fits(0) {
+        let is_within_limit = self.fits(0);
+        if self.rule.is_in_flight() && is_within_limit {
             self.allowance = self.allowance.saturating_add(receipt.request.cost);
         }
+
         self.subtract(receipt.entry, receipt.request.cost);
         if cost > 0 {
             self.add(Kind::Charge, cost, receipt.at, context);
         }
+
         // While holds overlap, the pushes that their costs cause are enough.
         if self.push.peers_know_holds && !self.has_local_holds() {
             self.push.have_holds_ended = true;
@@ -96,7 +101,7 @@ impl Counter {
             .collect()
     }
 
-    /// Returns the least that was in use at the moment when `holds` were read. All peers must have
+    /// Returns a lower bound of the usage at the moment when `holds` were read. All peers must have
     /// reported since then.
     ///
     /// Peers report at different moments, so the sum of their holds may never have existed at one

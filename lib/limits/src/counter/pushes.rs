@@ -33,21 +33,32 @@ pub(crate) struct PushState {
     pub(super) peers_know_holds: bool,
     /// True if all of them have ended since.
     pub(super) have_holds_ended: bool,
+    /// The queue in which the key waits, if any.
     pub(crate) queued: Option<Priority>,
     /// False until the first push.
     pub(crate) was_pushed: bool,
 }
 
 impl PushState {
-    /// Returns the state without any changes.
-    pub(super) fn new(was_pushed: bool) -> Self {
+    /// Returns the state of a key that has no changes, and was never pushed.
+    pub(super) fn new() -> Self {
         Self {
             growth: 0,
             changed_since: Timestamp::NEVER,
             peers_know_holds: false,
             have_holds_ended: false,
             queued: None,
-            was_pushed,
+            was_pushed: false,
+        }
+    }
+
+    /// Returns the queue for the key's next push.
+    pub(crate) fn next_priority(&self) -> Priority {
+        let is_new_key = !self.was_pushed && self.queued.is_none();
+        if is_new_key {
+            Priority::Bulk
+        } else {
+            Priority::Urgent
         }
     }
 
@@ -100,22 +111,31 @@ impl Counter {
         let unpushed = u64::from(self.push.unpushed_cost());
         let nodes = u64::from(context.nodes);
         let remaining = u64::from(self.remaining());
-        let is_far_below = remaining >= (u64::from(self.rule.limit()) * 3 / 4).max(2 * nodes);
-        let unpushed_min = if is_far_below && context.nodes > FEW_NODES_MAX {
-            2
-        } else {
-            1
-        };
+        let is_far_below_limit = remaining >= (u64::from(self.rule.limit()) * 3 / 4).max(2 * nodes);
+        let may_defer_one = is_far_below_limit && context.nodes > FEW_NODES_MAX;
+        let unpushed_min = if may_defer_one { 2 } else { 1 };
+
+        // Compares with `remaining / nodes / PUSH_DIVISOR`, without rounding.
         unpushed >= unpushed_min && unpushed * PUSH_DIVISOR * nodes >= remaining
     }
 
     /// Returns this node's entries that the peers lack, and marks them as pushed.
     pub(crate) fn take_unpushed(&mut self) -> Vec<Entry> {
-        let newest_first = self.log.entries().iter().rev();
-        let changed = newest_first.take_while(|entry| entry.at >= self.push.changed_since);
-        let entries = changed.filter(|entry| entry.is_local()).copied().collect();
-        self.push = PushState::new(true);
-        self.push.peers_know_holds = self.has_local_holds();
+        let entries = self
+            .log
+            .entries()
+            .iter()
+            .rev()
+            .take_while(|entry| entry.at >= self.push.changed_since)
+            .filter(|entry| entry.is_local())
+            .copied()
+            .collect();
+
+        self.push = PushState {
+            was_pushed: true,
+            peers_know_holds: self.has_local_holds(),
+            ..PushState::new()
+        };
         entries
     }
 }
