@@ -48,7 +48,10 @@ pub(crate) enum ForwardError {
 const NOT_READY: &str = "not_ready";
 /// The failure code for an outcome that the leader does not know.
 const LOST: &str = "lost";
-
+/// The failure code of a leader without a majority.
+const NO_QUORUM: &str = "no_quorum";
+/// The failure code of a refusal is this prefix, followed by its [`Code`].
+const REFUSED_PREFIX: &str = "refused.";
 /// The failure code while another change must be confirmed.
 const UNCONFIRMED: &str = "unconfirmed";
 
@@ -61,28 +64,36 @@ async fn call(
     timeout: Duration,
     call: impl Future<Output = Result<tonic::Response<proto::ForwardReply>, Status>>,
 ) -> Result<Answer, ForwardError> {
-    match tokio::time::timeout(timeout, call).await {
-        Ok(Ok(reply)) => match reply.into_inner().result.ok_or(ForwardError::Lost)? {
-            Answer::Failure(failure) => Err(read_failure(failure)),
-            answer => Ok(answer),
-        },
-        Ok(Err(status)) if never_connected(&status) => Err(ForwardError::NotReady),
-        // A status that the leader sent has no source. tonic adds a source to errors of a broken
-        // connection, whatever their code.
-        Ok(Err(status)) if std::error::Error::source(&status).is_some() => Err(ForwardError::Lost),
-        Ok(Err(status)) if status.code() == tonic::Code::Unavailable => Err(ForwardError::Lost),
-        Ok(Err(status)) if status.code() == tonic::Code::Cancelled => Err(ForwardError::Lost),
-        Ok(Err(status)) => {
-            let reason = format!("the leader refused the call: {}", status.message());
-            let code = if status.code() == tonic::Code::Internal {
-                Code::Internal
-            } else {
-                Code::Unavailable
-            };
-            Err(ForwardError::Failed(Error::Refused { code, reason }))
-        }
-        Err(_) => Err(ForwardError::Lost),
+    let reply = match tokio::time::timeout(timeout, call).await {
+        Ok(Ok(reply)) => reply.into_inner(),
+        Ok(Err(status)) => return Err(classify_status(&status)),
+        Err(_elapsed) => return Err(ForwardError::Lost),
+    };
+    match reply.result {
+        Some(Answer::Failure(failure)) => Err(read_failure(failure)),
+        Some(answer) => Ok(answer),
+        None => Err(ForwardError::Lost),
     }
+}
+
+/// Decides whether a failed call was never sent, has an unknown outcome, or was refused.
+fn classify_status(status: &Status) -> ForwardError {
+    if never_connected(status) {
+        return ForwardError::NotReady;
+    }
+    // A status that the leader sent has no source. tonic adds a source to errors of a broken
+    // connection, whatever their code.
+    if std::error::Error::source(status).is_some() {
+        return ForwardError::Lost;
+    }
+
+    let code = match status.code() {
+        tonic::Code::Unavailable | tonic::Code::Cancelled => return ForwardError::Lost,
+        tonic::Code::Internal => Code::Internal,
+        _ => Code::Unavailable,
+    };
+    let reason = format!("the leader refused the call: {}", status.message());
+    ForwardError::Failed(Error::Refused { code, reason })
 }
 
 /// True if there was no connection, so the call was never sent. tonic uses the same code for this
@@ -116,7 +127,8 @@ impl Consensus {
         leader: NodeId,
         timeout: Duration,
     ) -> Result<LeaderClient, ForwardError> {
-        let client = ForwardClient::new(self.channel(leader).map_err(|_| ForwardError::NotReady)?)
+        let channel = self.channel(leader).map_err(|_| ForwardError::NotReady)?;
+        let client = ForwardClient::new(channel)
             .max_decoding_message_size(OUTCOME_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
         let uploader = self.uploader(leader).map_err(|_| ForwardError::NotReady)?;
@@ -130,6 +142,7 @@ impl Consensus {
 }
 
 impl LeaderClient {
+    /// Asks the leader to check and commit an edit of the config.
     pub(super) async fn change(mut self, edit: Edit) -> Result<Response, ForwardError> {
         let expect = edit.expect.iter().map(|expect| proto::Expect {
             kind: expect.kind.plural().to_owned(),
@@ -142,6 +155,7 @@ impl LeaderClient {
             ..Default::default()
         };
         if content.encoded_len() > INLINE_BYTES_MAX {
+            // The request then only refers to the uploaded content.
             let data = Bytes::from(std::mem::take(&mut content).encode_to_vec());
             content.upload = Some(Box::pin(self.upload(data)).await?);
         }
@@ -168,13 +182,9 @@ impl LeaderClient {
             let key = source.describe().await?.key;
             self.uploader.send(UploadKind::Changes, key, data).await
         });
-        match while_progressing(
-            self.timeout,
-            || self.uploader.sent.load(Ordering::Relaxed),
-            sending,
-        )
-        .await
-        {
+        let bytes_sent = || self.uploader.sent.load(Ordering::Relaxed);
+
+        match while_progressing(self.timeout, bytes_sent, sending).await {
             Some(Ok(upload)) => Ok(upload),
             Some(Err(status)) if status.code() == tonic::Code::OutOfRange => Err(Error::Refused {
                 code: Code::Invalid,
@@ -185,16 +195,16 @@ impl LeaderClient {
         }
     }
 
+    /// Asks the leader to commit a change of the cluster, such as a new member.
     pub(super) async fn cluster_change(
         mut self,
         request: Request,
     ) -> Result<Response, ForwardError> {
         let Command::Cluster(change) = &request.command else {
-            return Err(Error::Fatal(
-                "a change to the config was sent as one to the cluster".into(),
-            )
-            .into());
+            let reason = "a change to the config was sent as one to the cluster";
+            return Err(Error::Fatal(reason.into()).into());
         };
+
         let request = proto::ClusterChangeRequest {
             header: self.header,
             change: convert::cluster_change_bytes(change),
@@ -206,20 +216,20 @@ impl LeaderClient {
         read_response(call(self.timeout, self.client.cluster_change(request)).await?)
     }
 
+    /// Asks the leader to store the usage of quotas.
     pub(super) async fn report_usage(
         mut self,
         report: &[QuotaUsage],
     ) -> Result<Response, ForwardError> {
-        let report = Some(usage_report(report));
-        let timeout_ms = millis(self.timeout);
         let request = proto::ReportUsageRequest {
             header: self.header,
-            report,
-            timeout_ms,
+            report: Some(usage_report(report)),
+            timeout_ms: millis(self.timeout),
         };
         read_response(call(self.timeout, self.client.report_usage(request)).await?)
     }
 
+    /// Returns the log index that this node must apply before a linearizable read.
     pub(super) async fn read_index(mut self, is_background: bool) -> Result<u64, ForwardError> {
         let request = proto::ReadIndexRequest {
             header: self.header,
@@ -231,13 +241,12 @@ impl LeaderClient {
         }
     }
 
+    /// Asks the leader to transfer the leadership. Returns the new leader.
     pub(super) async fn transfer(mut self, to: Option<NodeId>) -> Result<NodeId, ForwardError> {
-        let to = to.map(|id| id.0);
-        let timeout_ms = millis(self.timeout);
         let request = proto::TransferRequest {
             header: self.header,
-            to,
-            timeout_ms,
+            to: to.map(|id| id.0),
+            timeout_ms: millis(self.timeout),
         };
         match call(self.timeout, self.client.transfer(request)).await? {
             Answer::Leader(leader) => Ok(NodeId(leader)),
@@ -246,44 +255,51 @@ impl LeaderClient {
     }
 }
 
+/// Decodes a forwarded edit. On the wire, zero or an empty string means that a field is absent.
 pub(crate) fn read_change(request: proto::ChangeRequest) -> Result<Edit, convert::Error> {
-    let expect = request.expect.into_iter().map(|expect| {
-        Ok(Expect {
-            kind: convert::kind(&expect.kind)?,
-            name: convert::name(&expect.name)?,
-            changed: expect.changed.map(Revision),
-        })
-    });
+    let ops = request.ops.into_iter().map(TryInto::try_into);
+    let expect = request.expect.iter().map(read_expect);
+    let confirm_within = match request.confirm_within_ms {
+        0 => None,
+        ms => Some(Duration::from_millis(ms)),
+    };
+    let reverts_unconfirmed = match request.reverts_unconfirmed {
+        0 => None,
+        revision => Some(Revision(revision)),
+    };
+
     Ok(Edit {
-        ops: request
-            .ops
-            .into_iter()
-            .map(TryInto::try_into)
-            .collect::<Result<_, _>>()?,
-        expect: expect.collect::<Result<_, convert::Error>>()?,
+        ops: ops.collect::<Result<_, _>>()?,
+        expect: expect.collect::<Result<_, _>>()?,
         base: request.base.map(Revision),
         author: request.author,
         idempotency_key: Some(request.idempotency_key).filter(|key| !key.is_empty()),
         action: convert::action(&request.action)?,
-        confirm_within: Some(request.confirm_within_ms)
-            .filter(|ms| *ms > 0)
-            .map(Duration::from_millis),
+        confirm_within,
         guard: convert::guard(&request.guard)?,
-        reverts_unconfirmed: Some(Revision(request.reverts_unconfirmed)).filter(|at| at.0 > 0),
+        reverts_unconfirmed,
+    })
+}
+
+fn read_expect(expect: &proto::Expect) -> Result<Expect, convert::Error> {
+    Ok(Expect {
+        kind: convert::kind(&expect.kind)?,
+        name: convert::name(&expect.name)?,
+        changed: expect.changed.map(Revision),
     })
 }
 
 /// Encodes a failure for the reply.
-pub(crate) fn failure(why: &ForwardError) -> proto::Failure {
+pub(crate) fn failure(error: &ForwardError) -> proto::Failure {
     let plain = |code: &str, reason: String| proto::Failure {
         code: code.to_owned(),
         reason,
         ..Default::default()
     };
-    match why {
+    match error {
         ForwardError::NotReady => plain(NOT_READY, String::new()),
         ForwardError::Lost | ForwardError::Failed(Error::TimedOut(_)) => plain(LOST, String::new()),
-        ForwardError::Failed(Error::NoQuorum) => plain("no_quorum", String::new()),
+        ForwardError::Failed(Error::NoQuorum) => plain(NO_QUORUM, String::new()),
         ForwardError::Failed(Error::Invalid(violations)) => {
             let encode = |Violation { path, message }| proto::Violation { path, message };
             let violations = violations.iter().cloned().map(encode).collect();
@@ -297,9 +313,10 @@ pub(crate) fn failure(why: &ForwardError) -> proto::Failure {
             ..plain(Code::Conflict.as_str(), what.clone())
         },
         ForwardError::Failed(Error::Unconfirmed(reason)) => plain(UNCONFIRMED, reason.clone()),
-        ForwardError::Failed(Error::Refused { code, reason }) => {
-            plain(&format!("refused.{}", code.as_str()), reason.clone())
-        }
+        ForwardError::Failed(Error::Refused { code, reason }) => plain(
+            &format!("{REFUSED_PREFIX}{}", code.as_str()),
+            reason.clone(),
+        ),
         ForwardError::Failed(error) => plain("fatal", error.to_string()),
     }
 }
@@ -311,13 +328,14 @@ fn read_failure(failure: proto::Failure) -> ForwardError {
         violations,
         current,
     } = failure;
-    if let Some(code) = code.strip_prefix("refused.").and_then(Code::parse) {
+    if let Some(code) = code.strip_prefix(REFUSED_PREFIX).and_then(Code::parse) {
         return ForwardError::Failed(Error::Refused { code, reason });
     }
-    ForwardError::Failed(match code.as_str() {
+
+    let error = match code.as_str() {
         NOT_READY => return ForwardError::NotReady,
         LOST => return ForwardError::Lost,
-        "no_quorum" => Error::NoQuorum,
+        NO_QUORUM => Error::NoQuorum,
         UNCONFIRMED => Error::Unconfirmed(reason),
         "invalid" => {
             let decode = |proto::Violation { path, message }| Violation { path, message };
@@ -331,7 +349,8 @@ fn read_failure(failure: proto::Failure) -> ForwardError {
             code: Code::Unavailable,
             reason: format!("the leader: {reason}"),
         },
-    })
+    };
+    ForwardError::Failed(error)
 }
 
 #[cfg(test)]

@@ -39,8 +39,11 @@ const QUEUE_MAX: usize = 1_024;
 /// Maximum number of jobs that are proposed together.
 const BATCH_MAX: usize = 256;
 
+/// The content of a future log entry.
 enum Proposal {
+    /// A change of the config.
     Edit(Box<Edit>),
+    /// Any other command.
     Request(Box<Request>),
 }
 
@@ -80,17 +83,27 @@ impl Conditions {
     }
 }
 
+/// A proposal whose caller waits for the outcome.
 struct Job {
     proposal: Proposal,
     conditions: Conditions,
-    until: Instant,
+    deadline: Instant,
     /// Set by the worker when it starts this job, or by the caller when it gives up, whichever
     /// happens first. So the caller knows whether its edit may have been proposed.
     claimed: Arc<AtomicBool>,
     answer: oneshot::Sender<Result<Response, ForwardError>>,
 }
 
-fn claim(claimed: &AtomicBool) -> bool {
+impl Job {
+    /// Sends the outcome to the caller.
+    fn reply(self, outcome: Result<Response, ForwardError>) {
+        // The caller may have given up.
+        let _ = self.answer.send(outcome);
+    }
+}
+
+/// Claims a job. Returns `false` if the job was already claimed.
+fn try_claim(claimed: &AtomicBool) -> bool {
     !claimed.swap(true, Ordering::AcqRel)
 }
 
@@ -100,6 +113,15 @@ pub(crate) struct Proposer {
     admission: Arc<dyn Admission>,
 }
 
+/// The result of committing a batch of requests.
+struct BatchOutcome {
+    /// The jobs that conflicted, and must be checked again.
+    retry: Vec<Job>,
+    /// True if all requests were applied.
+    is_fully_applied: bool,
+}
+
+/// The state of the proposer task.
 struct Worker {
     raft: Raft<Types, StateMachine>,
     state_machine: StateMachine,
@@ -177,32 +199,41 @@ impl Proposer {
             .await
     }
 
+    /// Queues a job, and waits for its outcome.
     async fn submit(
         &self,
         proposal: Proposal,
         conditions: Conditions,
         timeout: Duration,
     ) -> Result<Response, ForwardError> {
-        let until = Instant::now() + timeout;
+        let deadline = Instant::now() + timeout;
         let (answer, answer_receiver) = oneshot::channel();
         let claimed = Arc::new(AtomicBool::new(false));
         let job = Job {
             proposal,
             conditions,
-            until,
+            deadline,
             claimed: claimed.clone(),
             answer,
         };
-        let sent = tokio::time::timeout_at(until, self.jobs.send(job)).await;
+
+        let sent = tokio::time::timeout_at(deadline, self.jobs.send(job)).await;
         match sent {
-            Err(_) => return Err(ForwardError::NotReady),
-            Ok(Err(_)) => return Err(Error::Fatal("this node is stopping".into()).into()),
             Ok(Ok(())) => {}
+            Ok(Err(_)) => return Err(Error::Fatal("this node is stopping".into()).into()),
+            Err(_) => return Err(ForwardError::NotReady),
         }
-        match tokio::time::timeout_at(until, answer_receiver).await {
-            Ok(Ok(answer)) => answer,
-            Ok(Err(_)) | Err(_) if claim(&claimed) => Err(ForwardError::NotReady),
-            Ok(Err(_)) | Err(_) => Err(ForwardError::Lost),
+
+        if let Ok(Ok(answer)) = tokio::time::timeout_at(deadline, answer_receiver).await {
+            return answer;
+        }
+
+        // Once the caller has claimed the job, the worker can never propose it.
+        let is_withdrawn = try_claim(&claimed);
+        if is_withdrawn {
+            Err(ForwardError::NotReady)
+        } else {
+            Err(ForwardError::Lost)
         }
     }
 }
@@ -218,17 +249,26 @@ impl Worker {
                     () = stop.cancelled() => return,
                     received = queue.recv_many(&mut jobs, BATCH_MAX) => if received == 0 { return },
                 }
-                // A caller whose time ends while its job is claimed must report an unknown outcome.
-                // So a node that can't propose claims nothing.
-                let is_ready = self.is_ready();
-                jobs.retain(|job: &Job| is_ready && claim(&job.claimed));
+                self.claim_jobs(&mut jobs);
             }
+
             let proposing = self.propose(std::mem::take(&mut jobs));
             tokio::select! {
                 biased;
                 () = stop.cancelled() => return,
                 retry = proposing => jobs = retry,
             }
+        }
+    }
+
+    /// Claims new jobs for the worker, and drops the jobs that it can't claim.
+    fn claim_jobs(&self, jobs: &mut Vec<Job>) {
+        if self.is_ready() {
+            jobs.retain(|job| try_claim(&job.claimed));
+        } else {
+            // A caller that times out while its job is claimed must report an unknown outcome.
+            // So a node that can't propose claims nothing.
+            jobs.clear();
         }
     }
 
@@ -239,29 +279,31 @@ impl Worker {
     fn is_ready(&self) -> bool {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
+
         let is_leader = metrics.current_leader == Some(metrics.id);
-        let applied = metrics
+        let has_applied_own_term = metrics
             .last_applied
             .as_ref()
             .is_some_and(|id| id.leader_id.term == metrics.current_term);
+        let is_up_to_date = has_applied_own_term && metrics.last_applied >= self.in_flight;
+
         let is_only_voter = metrics
             .membership_config
             .voter_ids()
             .all(|id| id == metrics.id);
-        let has_quorum = metrics
+        let has_lease = metrics
             .last_quorum_acked
-            .is_some_and(|at| at.elapsed() <= self.lease);
-        is_leader
-            && applied
-            && metrics.last_applied >= self.in_flight
-            && (is_only_voter || has_quorum)
+            .is_some_and(|acked_at| acked_at.elapsed() <= self.lease);
+        let has_quorum = is_only_voter || has_lease;
+
+        is_leader && is_up_to_date && has_quorum
     }
 
     /// Checks and proposes these jobs. Returns the jobs that must be checked again.
     async fn propose(&mut self, jobs: Vec<Job>) -> Vec<Job> {
         if !self.is_ready() {
             for job in jobs {
-                drop(job.answer.send(Err(ForwardError::NotReady)));
+                job.reply(Err(ForwardError::NotReady));
             }
             return Vec::new();
         }
@@ -279,96 +321,112 @@ impl Worker {
             return Vec::new();
         };
 
-        let (retry, all_applied) = self.commit(admitted).await;
-        if !refused.is_empty() {
-            let is_confirmed = all_applied && self.confirm_revision(revision).await;
-            for (job, error) in refused {
-                let answer = if is_confirmed {
-                    ForwardError::Failed(error)
-                } else {
-                    ForwardError::NotReady
-                };
-                drop(job.answer.send(Err(answer)));
+        let outcome = self.commit(admitted).await;
+        if refused.is_empty() {
+            return outcome.retry;
+        }
+
+        // A refusal is only valid if its check ran against the config that is now committed.
+        let is_confirmed = outcome.is_fully_applied && self.confirm_revision(revision).await;
+        for (job, error) in refused {
+            if is_confirmed {
+                job.reply(Err(ForwardError::Failed(error)));
+            } else {
+                job.reply(Err(ForwardError::NotReady));
             }
         }
-        retry
+        outcome.retry
     }
 
-    /// Commits these requests. Returns the jobs that must be checked again, and true if all
-    /// requests were applied.
-    async fn commit(&mut self, admitted: Vec<(Job, Request)>) -> (Vec<Job>, bool) {
+    /// Commits these requests, and answers the jobs that need no retry.
+    async fn commit(&mut self, admitted: Vec<(Job, Request)>) -> BatchOutcome {
         if admitted.is_empty() {
-            return (Vec::new(), true);
+            return BatchOutcome {
+                retry: Vec::new(),
+                is_fully_applied: true,
+            };
         }
+
         // Wait at least a lease, so that one caller's short timeout can't make the leader unready.
-        let until = admitted
+        let deadline = admitted
             .iter()
-            .map(|(job, _)| job.until)
+            .map(|(job, _)| job.deadline)
             .fold(Instant::now() + self.lease, Instant::max);
         let (jobs, requests): (Vec<_>, Vec<_>) = admitted.into_iter().unzip();
-        let all = jobs.len();
+        let job_count = jobs.len();
+
         let mut jobs = jobs.into_iter();
         let mut retry = Vec::new();
-        let mut applied = 0;
+        let mut applied_count = 0;
         let committing = async {
-            let Ok(mut results) = self
+            let writing = self
                 .raft
-                .client_write_many(requests, WriteOption::default())
-                .await
-            else {
+                .client_write_many(requests, WriteOption::default());
+            let Ok(mut results) = writing.await else {
                 return;
             };
             while let Some(result) = results.next().await {
                 let Some(job) = jobs.next() else { return };
-                let answer = match result {
-                    Ok(Ok(written)) => match written.response {
-                        Response::Change(Outcome::Conflict(_)) if Instant::now() < job.until => {
-                            retry.push(job);
-                            continue;
-                        }
-                        response => {
-                            applied += 1;
-                            Ok(response)
-                        }
-                    },
+                let outcome = match result {
+                    Ok(Ok(written)) => Ok(written.response),
                     Ok(Err(ClientWriteError::ForwardToLeader(_))) => Err(ForwardError::NotReady),
                     Ok(Err(_)) | Err(_) => Err(ForwardError::Lost),
                 };
-                drop(job.answer.send(answer));
+
+                let is_conflict = matches!(outcome, Ok(Response::Change(Outcome::Conflict(_))));
+                if is_conflict && Instant::now() < job.deadline {
+                    retry.push(job);
+                    continue;
+                }
+                if outcome.is_ok() {
+                    applied_count += 1;
+                }
+                job.reply(outcome);
             }
         };
 
         // Each caller has its own deadline. Dropping a job's reply channel signals to the caller
         // that the outcome is unknown.
-        if tokio::time::timeout_at(until, committing).await.is_err() {
-            // Raft handles this call after the proposal. An error means that Raft has stopped.
-            let last = self
-                .raft
-                .with_raft_state(|state| state.log_ids.last().copied())
-                .await;
-            self.in_flight = last.ok().flatten();
+        let has_timed_out = tokio::time::timeout_at(deadline, committing).await.is_err();
+        if has_timed_out {
+            self.in_flight = self.last_log_id().await;
         }
-        (retry, applied == all)
+        BatchOutcome {
+            retry,
+            is_fully_applied: applied_count == job_count,
+        }
+    }
+
+    /// Returns the last log id after all earlier proposals, or `None` if Raft has stopped.
+    async fn last_log_id(&self) -> Option<LogId> {
+        self.raft
+            .with_raft_state(|state| state.log_ids.last().copied())
+            .await
+            .ok()?
     }
 
     /// True if the config is at this revision once everything committed so far is applied.
     /// Otherwise checks against that revision are void: this node may be a stale leader, or may lag
     /// behind.
     async fn confirm_revision(&self, revision: Revision) -> bool {
-        let reading = async {
-            let (id, _) = self
-                .raft
-                .get_read_log_id(ReadPolicy::ReadIndex)
-                .await
-                .ok()?;
-            let mut applied = self.state_machine.applied();
-            applied
-                .wait_for(|applied| *applied >= Some(id.index()))
-                .await
-                .ok()?;
-            Some(self.state_machine.config().borrow().revision)
-        };
-        let at = tokio::time::timeout(self.lease, reading).await;
-        at.is_ok_and(|at| at == Some(revision))
+        let committed = tokio::time::timeout(self.lease, self.read_committed_revision()).await;
+        committed == Ok(Some(revision))
+    }
+
+    /// Reads the revision of the config linearizably. Returns `None` if no majority confirms this
+    /// leader, or if Raft has stopped.
+    async fn read_committed_revision(&self) -> Option<Revision> {
+        let (read_id, _) = self
+            .raft
+            .get_read_log_id(ReadPolicy::ReadIndex)
+            .await
+            .ok()?;
+
+        let mut applied = self.state_machine.applied();
+        applied
+            .wait_for(|applied| *applied >= Some(read_id.index()))
+            .await
+            .ok()?;
+        Some(self.state_machine.config().borrow().revision)
     }
 }

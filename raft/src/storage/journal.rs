@@ -22,7 +22,7 @@ use std::{
 use ::journal::{Chain, ChainEnd, Files, Stored};
 use parking_lot::{Mutex, MutexGuard};
 
-use self::index::{Entry, Index};
+use self::index::Index;
 pub(crate) use self::record::Record;
 #[cfg(test)]
 pub(crate) use self::record::kind_name;
@@ -161,40 +161,53 @@ impl Journal {
         to: u64,
         mut each: impl FnMut(EntryV1) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        let stored: Vec<(u64, Stored)> = {
-            let inner = self.lock();
-            let stored =
-                |entry: &Entry| Some((entry.id.index, inner.chain.stored(entry.position)?));
-            inner.index.range(from, to).filter_map(stored).collect()
-        };
-        stored
-            .into_iter()
-            .try_for_each(|(index, stored)| each(read_entry(index, &stored)?))
+        // Read without the lock, so that writers are not blocked.
+        for (index, stored) in self.locate(from, to) {
+            let entry = read_entry(index, &stored)?;
+            each(entry)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the index and the location on disk of each entry in `from..to`.
+    fn locate(&self, from: u64, to: u64) -> Vec<(u64, Stored)> {
+        let inner = self.lock();
+        let mut locations = Vec::new();
+        for entry in inner.index.range(from, to) {
+            if let Some(stored) = inner.chain.stored(entry.position) {
+                locations.push((entry.id.index, stored));
+            }
+        }
+        locations
     }
 
     /// Appends these records in one write. Readers see them when this returns. They are durable
     /// after the next [`Journal::barrier`].
     pub(crate) fn write(&self, records: &[Record]) -> Result<(), Error> {
-        let bad = |error| Error::bad_record(&self.folder, "a new record", error);
+        let bad_record = |error| Error::bad_record(&self.folder, "a new record", error);
         let payloads: Vec<Vec<u8>> = records
             .iter()
-            .map(|record| record.encode().map_err(bad))
+            .map(|record| record.encode().map_err(bad_record))
             .collect::<Result<_, _>>()?;
+
         let mut inner = self.lock();
         let Inner { index, chain } = &mut *inner;
         let positions = chain.append(&payloads, || index.state())?;
         self.bytes.store(chain.bytes(), Ordering::Relaxed);
+
         for (record, position) in records.iter().zip(positions) {
-            index.play(record, position).map_err(bad)?;
+            index.play(record, position).map_err(bad_record)?;
         }
         Ok(())
     }
 
     /// Returns after all earlier writes are durable.
     pub(crate) fn barrier(&self) -> Result<(), Error> {
-        let Some(pending) = self.lock().chain.pending_sync()? else {
+        let pending = self.lock().chain.pending_sync()?;
+        let Some(pending) = pending else {
             return Ok(());
         };
+
         // Sync without the lock, so that writers are not blocked.
         let synced = pending.sync();
         Ok(self.lock().chain.finish_sync(&pending, synced)?)

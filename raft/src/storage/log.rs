@@ -18,7 +18,7 @@ use crate::{
     Error,
     error::BadRecord,
     state::{
-        record::{EntryV1, KIND_BLANK, KIND_MEMBERSHIP, KIND_REQUEST, LogIdRecord, decode},
+        record::{EntryV1, KIND_BLANK, KIND_MEMBERSHIP, KIND_REQUEST, decode},
         types::{Entry, LogId, Request, Types, Vote, log_id, term},
         wire,
     },
@@ -106,6 +106,7 @@ impl Log {
             Bound::Excluded(index) => *index,
             Bound::Unbounded => u64::MAX,
         };
+
         let mut entries = Vec::new();
         read(&self.journal, from, to, |entry| {
             entries.push(entry);
@@ -124,8 +125,9 @@ pub(crate) fn read(
 ) -> Result<(), Error> {
     journal.read(from, to, |envelope| {
         let location = format!("log entry {}", envelope.index);
-        let entry = open(envelope);
-        each(entry.map_err(|error| Error::bad_record(journal.folder(), location, error))?)
+        let entry =
+            open(envelope).map_err(|error| Error::bad_record(journal.folder(), location, error))?;
+        each(entry)
     })
 }
 
@@ -142,7 +144,8 @@ impl RaftLogReader<Types> for Log {
         start: u64,
         end: u64,
     ) -> Result<Vec<Entry>, io::Error> {
-        Ok(self.read(start..self.journal.end_within(start, end, READ_BYTES_MAX))?)
+        let end = self.journal.end_within(start, end, READ_BYTES_MAX);
+        Ok(self.read(start..end)?)
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
@@ -156,10 +159,9 @@ impl RaftLogStorage<Types> for Log {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> Result<LogState<Types>, io::Error> {
-        let id = |record: Option<LogIdRecord>| record.map(wire::read_log_id);
         Ok(LogState {
-            last_purged_log_id: id(self.journal.purged()),
-            last_log_id: id(self.journal.last()),
+            last_purged_log_id: self.journal.purged().map(wire::read_log_id),
+            last_log_id: self.journal.last().map(wire::read_log_id),
         })
     }
 
@@ -178,15 +180,16 @@ impl RaftLogStorage<Types> for Log {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let mut last = None;
-        let seal = |entry: Entry| {
-            last = Some(wire::log_id_message(&entry.log_id));
-            Record::Entry(seal(&entry))
-        };
-        let records: Vec<Record> = entries.into_iter().map(seal).collect();
+        let entries = entries.into_iter();
+        let mut records = Vec::with_capacity(entries.size_hint().0);
+        let mut mark_update = MarkUpdate::Nothing;
+        for entry in entries {
+            mark_update = MarkUpdate::Last(wire::log_id_message(&entry.log_id));
+            records.push(Record::Entry(seal(&entry)));
+        }
+
         self.journal.write(&records)?;
-        let raise = last.map_or(MarkUpdate::Nothing, MarkUpdate::Last);
-        self.syncer.submit(raise, move |result| {
+        self.syncer.submit(mark_update, move |result| {
             callback.io_completed(result.map_err(Into::into))
         });
         Ok(())
@@ -203,12 +206,12 @@ impl RaftLogStorage<Types> for Log {
 
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
         let upto = wire::log_id_message(&upto);
-        let raise = match self.journal.last() {
+        let mark_update = match self.journal.last() {
             Some(last) if last.index > upto.index => MarkUpdate::Nothing,
             _ => MarkUpdate::Last(upto),
         };
         self.journal.write(&[Record::Purged(upto)])?;
-        self.syncer.wait(raise).await?;
+        self.syncer.wait(mark_update).await?;
         Ok(self.journal.remove_purged_segments()?)
     }
 }

@@ -15,7 +15,7 @@ use crate::{
         State,
         history::{PER_ROLE_LEVEL, Past, Unconfirmed},
         outcomes,
-        types::{Command, Link, Request},
+        types::{Command, Link, Request, Response},
         waiting::PendingConfirmation,
     },
     storage::state_machine::StateMachine,
@@ -32,6 +32,20 @@ pub(super) struct Checked {
     pub(super) revision: Revision,
 }
 
+/// Why a job is not proposed.
+enum Rejection {
+    /// The job is invalid: see [`Checked::refused`].
+    Refused(Error),
+    /// The job can't be checked in this batch. Its caller retries.
+    Retry,
+}
+
+impl From<Error> for Rejection {
+    fn from(error: Error) -> Self {
+        Self::Refused(error)
+    }
+}
+
 /// The state against which the next job is checked.
 struct ProjectedState<'a> {
     config: Config,
@@ -44,6 +58,9 @@ struct ProjectedState<'a> {
     removed: Vec<NodeId>,
     /// The ids of the admin tokens that earlier jobs of the batch delete.
     deleted_tokens: Vec<String>,
+    /// True if an earlier job of the batch adds a member.
+    admits_node: bool,
+    /// The open change, which waits for its confirmation.
     waiting: Option<PendingConfirmation>,
     /// The config before the open change, if a job of this batch has opened that change.
     before_open: Option<Config>,
@@ -70,7 +87,7 @@ pub(super) fn check(
     let waiting = history
         .unconfirmed()
         .map(|change| state_machine.waiting_for(change));
-    let mut expected = ProjectedState {
+    let mut projected = ProjectedState {
         oldest_base: history.oldest_base(config.revision),
         before_open: None,
         past: Past {
@@ -82,87 +99,48 @@ pub(super) fn check(
         cluster: &cluster,
         removed: Vec::new(),
         deleted_tokens: Vec::new(),
+        admits_node: false,
         waiting,
         admission,
     };
+
     let mut admitted = Vec::with_capacity(jobs.len());
     let mut refused = Vec::new();
-    let mut admits_node = false;
     for job in jobs {
-        let (key, fingerprint) = match &job.proposal {
-            Proposal::Request(request) => (
-                &request.idempotency_key,
-                outcomes::fingerprint(&request.command),
-            ),
-            Proposal::Edit(edit) => (
-                &edit.idempotency_key,
-                outcomes::fingerprint_of_ops(&edit.ops),
-            ),
-        };
-        if let Some(known) = key
-            .as_deref()
-            .and_then(|key| state_machine.outcome(key, fingerprint))
-        {
-            drop(job.answer.send(known.map_err(ForwardError::Failed)));
+        if let Some(outcome) = recorded_outcome(&job.proposal, state_machine) {
+            job.reply(outcome.map_err(ForwardError::Failed));
             continue;
         }
-        if let Err(error) = expected.check_sender(&job) {
-            refused.push((job, error));
-            continue;
-        }
-
-        // A concurrent removal came first. The caller retries with a fresh quorum check.
-        if !expected.keeps_quorum(&job) {
-            drop(job.answer.send(Err(ForwardError::NotReady)));
-            continue;
-        }
-
-        let (feature_level, after) = match expected.check_proposal(&job.proposal, levels) {
-            Ok(checked) => checked,
-            Err(error) => {
-                refused.push((job, error));
-                continue;
-            }
-        };
-        if let Err(error) = expected.check_role(&job.proposal, &after) {
-            refused.push((job, error));
-            continue;
-        }
-
-        let feature_level = feature_level.max(expected.audit_level(&job.proposal, levels));
-        // It is not known yet whether the new node supports a higher level. The caller retries.
-        if admits_node && feature_level.level > cluster.feature_level.level {
-            drop(job.answer.send(Err(ForwardError::NotReady)));
-            continue;
-        }
-
-        let request = match &job.proposal {
-            Proposal::Request(request) => expected.request(request),
-            Proposal::Edit(edit) => Ok(expected.admit(edit, after)),
-        };
-        match request {
-            Ok(request) => {
-                admits_node |= matches!(
-                    request.command,
-                    Command::Cluster(ClusterChange::Admit { .. })
-                );
-                admitted.push((
-                    job,
-                    Request {
-                        feature_level,
-                        ..request
-                    },
-                ));
-            }
-            Err(error) => refused.push((job, error)),
+        match projected.admit(&job, levels) {
+            Ok(request) => admitted.push((job, request)),
+            Err(Rejection::Refused(error)) => refused.push((job, error)),
+            Err(Rejection::Retry) => job.reply(Err(ForwardError::NotReady)),
         }
     }
 
     Checked {
         admitted,
         refused,
-        revision: expected.config.revision,
+        revision: projected.config.revision,
     }
+}
+
+/// Returns the outcome of an earlier attempt with the same idempotency key, if there was one.
+fn recorded_outcome(
+    proposal: &Proposal,
+    state_machine: &StateMachine,
+) -> Option<Result<Response, Error>> {
+    let (key, fingerprint) = match proposal {
+        Proposal::Request(request) => (
+            &request.idempotency_key,
+            outcomes::fingerprint(&request.command),
+        ),
+        Proposal::Edit(edit) => (
+            &edit.idempotency_key,
+            outcomes::fingerprint_of_ops(&edit.ops),
+        ),
+    };
+    state_machine.outcome(key.as_deref()?, fingerprint)
 }
 
 /// Runs the check of a change.
@@ -183,6 +161,15 @@ pub(super) fn catch_panic<T>(check: impl FnOnce() -> T) -> Result<T, Error> {
     })
 }
 
+/// True if the edit has changed an object that config documents contain.
+fn has_effect(edit: &Edit, before: &Config, after: &Config) -> bool {
+    edit.ops
+        .iter()
+        .map(Op::target)
+        .filter(|(kind, _)| kind.is_in_documents())
+        .any(|(kind, name)| before.get(kind, name) != after.get(kind, name))
+}
+
 /// Returns the node that a job removes, if it is a removal.
 fn removal_target(job: &Job) -> Option<NodeId> {
     match &job.proposal {
@@ -192,6 +179,36 @@ fn removal_target(job: &Job) -> Option<NodeId> {
 }
 
 impl ProjectedState<'_> {
+    /// Checks a job, adds its effect to this state, and returns the request to propose.
+    fn admit(&mut self, job: &Job, levels: &Levels) -> Result<Request, Rejection> {
+        self.check_sender(job)?;
+        if !self.keeps_quorum(job) {
+            // A concurrent removal came first. The caller retries with a fresh quorum check.
+            return Err(Rejection::Retry);
+        }
+
+        let (feature_level, after) = self.check_proposal(&job.proposal, levels)?;
+        self.check_role(&job.proposal, &after)?;
+
+        let feature_level = feature_level.max(self.audit_level(&job.proposal, levels));
+        if self.admits_node && feature_level.level > self.cluster.feature_level.level {
+            // It is not known yet whether the new node supports a higher level.
+            return Err(Rejection::Retry);
+        }
+
+        let request = match &job.proposal {
+            Proposal::Request(request) => self.admit_request(request)?,
+            Proposal::Edit(edit) => self.admit_edit(edit, after),
+        };
+        if let Command::Cluster(ClusterChange::Admit { .. }) = request.command {
+            self.admits_node = true;
+        }
+        Ok(Request {
+            feature_level,
+            ..request
+        })
+    }
+
     /// The members that are left after the earlier jobs of the batch.
     fn members(&self) -> Vec<NodeId> {
         self.cluster
@@ -202,40 +219,45 @@ impl ProjectedState<'_> {
             .collect()
     }
 
+    fn is_member(&self, node: NodeId) -> bool {
+        self.cluster.nodes.contains_key(&node) && !self.removed.contains(&node)
+    }
+
+    /// True if an admin token or login does not exist after the earlier jobs of the batch.
+    fn is_token_deleted(&self, id: &str) -> bool {
+        // An earlier job of the batch may have changed the `sso` of a login.
+        let is_login = self
+            .cluster
+            .logins
+            .get(id)
+            .is_some_and(|login| self.config.upholds(login));
+        let exists = is_login || self.cluster.admin_tokens.contains_key(id);
+        !exists || self.deleted_tokens.iter().any(|deleted| deleted == id)
+    }
+
     /// Fails if the job's admin token was deleted, or the node that has forwarded the job was
     /// removed. That node may have missed the deletion or its own removal.
     fn check_sender(&self, job: &Job) -> Result<(), Error> {
-        let is_deleted = |id: &str| {
-            // An earlier job of the batch may have changed the `sso` of a login.
-            let is_login = self
-                .cluster
-                .logins
-                .get(id)
-                .is_some_and(|login| self.config.upholds(login));
-            !(is_login || self.cluster.admin_tokens.contains_key(id))
-                || self.deleted_tokens.iter().any(|deleted| deleted == id)
-        };
-        if job.proposal.token_id().is_some_and(is_deleted) {
-            let reason = "the admin token was deleted".to_owned();
+        if let Some(id) = job.proposal.token_id()
+            && self.is_token_deleted(id)
+        {
             return Err(Error::Refused {
                 code: Code::Unauthenticated,
-                reason,
+                reason: "the admin token was deleted".to_owned(),
             });
         }
 
-        let is_member =
-            |node| self.cluster.nodes.contains_key(&node) && !self.removed.contains(&node);
-        let repeats_removal = removal_target(job).is_some_and(|node| !is_member(node));
-        match job.conditions.caller {
-            Some(caller) if !is_member(caller) && !repeats_removal => {
-                let reason = format!("node {caller} was removed in the meantime: use another node");
-                Err(Error::Refused {
-                    code: Code::Unavailable,
-                    reason,
-                })
-            }
-            _ => Ok(()),
+        let repeats_removal = removal_target(job).is_some_and(|node| !self.is_member(node));
+        if let Some(caller) = job.conditions.caller
+            && !self.is_member(caller)
+            && !repeats_removal
+        {
+            return Err(Error::Refused {
+                code: Code::Unavailable,
+                reason: format!("node {caller} was removed in the meantime: use another node"),
+            });
         }
+        Ok(())
     }
 
     /// Fails if the proposal needs the role admin, and its sender has a lower one. That depends on
@@ -264,48 +286,52 @@ impl ProjectedState<'_> {
 
     /// False if the job removes a node that the quorum needs after all earlier removals.
     fn keeps_quorum(&self, job: &Job) -> bool {
-        let removal = removal_target(job).zip(job.conditions.attendance.as_ref());
-        removal.is_none_or(|(node, attendance)| {
-            attendance.check_removal(&self.members(), node).is_ok()
-        })
+        let Some(node) = removal_target(job) else {
+            return true;
+        };
+        let Some(attendance) = &job.conditions.attendance else {
+            return true;
+        };
+        attendance.check_removal(&self.members(), node).is_ok()
+    }
+
+    /// Fails if no member that may vote is left after the removal of `node_id`.
+    fn check_removal(&self, node_id: NodeId) -> Result<(), Error> {
+        let mut remaining = self.members();
+        remaining.retain(|id| *id != node_id);
+        if remaining.is_empty() {
+            return Err(Error::Refused {
+                code: Code::Conflict,
+                reason: "this is the last node of the cluster: stop it instead".to_owned(),
+            });
+        }
+
+        let has_voter = remaining
+            .iter()
+            .filter_map(|id| self.cluster.nodes.get(id))
+            .any(|node| !node.voting.never_votes);
+        if !has_voter {
+            return Err(Error::Refused {
+                code: Code::Conflict,
+                reason: "no other member may vote: first restart one with may_vote = on".to_owned(),
+            });
+        }
+        Ok(())
     }
 
     /// Prepares the proposal of a request that does not change the config.
-    fn request(&mut self, request: &Request) -> Result<Request, Error> {
+    fn admit_request(&mut self, request: &Request) -> Result<Request, Error> {
         match &request.command {
             Command::Cluster(ClusterChange::Confirm { revision }) => {
-                self.waiting.take_if(|waiting| {
-                    waiting.change.takes(*revision, request.action.as_ref())
-                        && !waiting.change.outlasts(request)
-                });
+                if let Some(waiting) = &self.waiting
+                    && waiting.change.takes(*revision, request.action.as_ref())
+                    && !waiting.change.outlasts(request)
+                {
+                    self.waiting = None;
+                }
             }
             Command::Cluster(ClusterChange::Remove { node_id }) => {
-                if self.members().iter().all(|id| id == node_id) {
-                    let reason = "this is the last node of the cluster: stop it instead".to_owned();
-                    return Err(Error::Refused {
-                        code: Code::Conflict,
-                        reason,
-                    });
-                }
-
-                let may_vote = |id: &NodeId| {
-                    self.cluster
-                        .nodes
-                        .get(id)
-                        .is_some_and(|node| !node.voting.never_votes)
-                };
-                if !self
-                    .members()
-                    .iter()
-                    .any(|id| id != node_id && may_vote(id))
-                {
-                    let reason =
-                        "no other member may vote: first restart one with may_vote = on".to_owned();
-                    return Err(Error::Refused {
-                        code: Code::Conflict,
-                        reason,
-                    });
-                }
+                self.check_removal(*node_id)?;
                 self.removed.push(*node_id);
             }
             Command::Cluster(
@@ -333,17 +359,17 @@ impl ProjectedState<'_> {
         proposal: &Proposal,
         levels: &Levels,
     ) -> Result<(FeatureLevel, Config), Error> {
-        let supported = |level: FeatureLevel| levels.check(&level, self.cluster).map(|()| level);
-        match proposal {
-            Proposal::Request(request) => Ok((
-                supported(self.admission.feature_level(&request.command))?,
-                self.config.clone(),
-            )),
-            Proposal::Edit(edit) => {
-                let level = supported(edit.feature_level(self.admission))?;
-                Ok((level, self.check_edit(edit)?))
-            }
-        }
+        let level = match proposal {
+            Proposal::Request(request) => self.admission.feature_level(&request.command),
+            Proposal::Edit(edit) => edit.feature_level(self.admission),
+        };
+        levels.check(&level, self.cluster)?;
+
+        let after = match proposal {
+            Proposal::Request(_) => self.config.clone(),
+            Proposal::Edit(edit) => self.check_edit(edit)?,
+        };
+        Ok((level, after))
     }
 
     /// Returns the level that keeps a proposal from displacing the audit records of admins. A
@@ -364,29 +390,14 @@ impl ProjectedState<'_> {
 
     /// Returns the config with the edit applied.
     fn check_edit(&self, edit: &Edit) -> Result<Config, Error> {
-        let foreign = model::check::ownership(&edit.ops, edit.controller());
-        if !foreign.is_empty() {
-            return Err(Error::Invalid(foreign));
+        let ownership_violations = model::check::ownership(&edit.ops, edit.controller());
+        if !ownership_violations.is_empty() {
+            return Err(Error::Invalid(ownership_violations));
         }
 
         // A certificate must not expire because admins have stopped their own changes.
-        let is_renewal = self.is_renewal(edit);
-        if let Some(ConfigFreeze { reason, by, .. }) = &self.cluster.freeze
-            && !is_renewal
-            && edit.reverts_unconfirmed.is_none()
-            && !self.only_revokes_access(edit)
-        {
-            let reason = format!(
-                "the config is frozen by {by}: {reason}. To allow changes again: gwctl cluster \
-                 unfreeze"
-            );
-            return Err(Error::Refused {
-                code: Code::Unavailable,
-                reason,
-            });
-        }
-
-        if !is_renewal {
+        if !self.is_renewal(edit) {
+            self.check_freeze(edit)?;
             self.check_unconfirmed(edit)?;
         }
         self.check_expectations(edit)?;
@@ -405,15 +416,33 @@ impl ProjectedState<'_> {
                 self.cluster,
             ));
         }
-        checked
-            .ok()
-            .filter(|_| violations.is_empty())
-            .ok_or(Error::Invalid(violations))
+        match checked {
+            Ok(after) if violations.is_empty() => Ok(after),
+            _ => Err(Error::Invalid(violations)),
+        }
+    }
+
+    /// Fails if the config is frozen, unless the edit reverts the open change or revokes access.
+    fn check_freeze(&self, edit: &Edit) -> Result<(), Error> {
+        let Some(ConfigFreeze { reason, by, .. }) = &self.cluster.freeze else {
+            return Ok(());
+        };
+        if edit.reverts_unconfirmed.is_some() || self.only_revokes_access(edit) {
+            return Ok(());
+        }
+
+        let reason = format!(
+            "the config is frozen by {by}: {reason}. To allow changes again: gwctl cluster unfreeze"
+        );
+        Err(Error::Refused {
+            code: Code::Unavailable,
+            reason,
+        })
     }
 
     /// Continues with the config `after` from the check of an edit, and returns the request to
     /// propose.
-    fn admit(&mut self, edit: &Edit, after: Config) -> Request {
+    fn admit_edit(&mut self, edit: &Edit, after: Config) -> Request {
         let change = Change {
             base: self.config.revision,
             ops: edit.ops.clone(),
@@ -424,26 +453,22 @@ impl ProjectedState<'_> {
         };
         let before = std::mem::replace(&mut self.config, after);
 
-        // An edit that creates and deletes the same object produces a revision that can't be
-        // reverted. Waiting for its confirmation would block all other changes.
-        let mut targets = edit
-            .ops
-            .iter()
-            .map(Op::target)
-            .filter(|(kind, _)| kind.is_in_documents());
-        let has_effect = edit.is_tentative()
-            && targets.any(|(kind, name)| before.get(kind, name) != self.config.get(kind, name));
-        let confirm_within = edit.confirm_within.filter(|_| has_effect);
-        let request = Request {
+        let mut request = Request {
             idempotency_key: edit.idempotency_key.clone(),
             link,
             action: edit.action.clone(),
-            confirm_within_ms: confirm_within
-                .and_then(|within| u64::try_from(within.as_millis()).ok()),
-            guard: edit.guard.clone().filter(|_| has_effect),
             reverts_unconfirmed: edit.reverts_unconfirmed,
             ..Request::new(&edit.author, Command::Change(change))
         };
+        // An edit that creates and deletes the same object produces a revision that can't be
+        // reverted. Waiting for its confirmation would block all other changes.
+        if edit.is_tentative() && has_effect(edit, &before, &self.config) {
+            request.confirm_within_ms = edit
+                .confirm_within
+                .and_then(|within| u64::try_from(within.as_millis()).ok());
+            request.guard.clone_from(&edit.guard);
+        }
+
         if edit.reverts_unconfirmed.is_some() {
             self.waiting = None;
         }
@@ -483,25 +508,27 @@ impl ProjectedState<'_> {
         else {
             return false;
         };
-        let both = self
-            .config
-            .certificates
-            .get(name)
-            .zip(serde_json::from_slice(doc).ok());
-        edit.action.is_none()
-            && !edit.is_tentative()
-            && edit.reverts_unconfirmed.is_none()
-            && both.is_some_and(|(old, new)| old.spec.is_renewed_by(new))
+        if edit.action.is_some() || edit.is_tentative() || edit.reverts_unconfirmed.is_some() {
+            return false;
+        }
+
+        let Some(old) = self.config.certificates.get(name) else {
+            return false;
+        };
+        serde_json::from_slice(doc).is_ok_and(|new| old.spec.is_renewed_by(new))
     }
 
+    /// True if `revision` is the open change, and the edit may revert it.
+    fn may_revert(&self, edit: &Edit, revision: Revision) -> bool {
+        self.waiting
+            .as_ref()
+            .is_some_and(|open| open.change.takes(revision, edit.action.as_ref()))
+    }
+
+    /// Checks the edit against the change that waits for its confirmation, if any.
     fn check_unconfirmed(&self, edit: &Edit) -> Result<(), Error> {
-        let is_open = |revision| {
-            self.waiting
-                .as_ref()
-                .is_some_and(|open| open.change.takes(revision, edit.action.as_ref()))
-        };
         if let Some(revision) = edit.reverts_unconfirmed
-            && !is_open(revision)
+            && !self.may_revert(edit, revision)
         {
             return Err(Error::Conflict {
                 what: format!("revision {revision} does not wait for a confirmation any more"),
@@ -529,32 +556,34 @@ impl ProjectedState<'_> {
     fn check_expectations(&self, edit: &Edit) -> Result<(), Error> {
         let current = self.config.revision;
         let conflict = |what: String| Err(Error::Conflict { what, current });
+
         // Controllers change only their own objects, so a busy one must not starve other authors.
         let oldest = if edit.controller().is_some() {
             current
         } else {
             self.oldest_base
         };
-        if let Some(base) = edit.base.filter(|base| !(oldest..=current).contains(base)) {
+        if let Some(base) = edit.base
+            && !(oldest..=current).contains(&base)
+        {
             return conflict(format!("the change was made for revision {base}"));
         }
+
         for expect in &edit.expect {
             let kind = expect.kind;
             let name = &expect.name;
-            let what = match (
-                self.config.get(kind, name).map(|stored| stored.changed),
-                expect.changed,
-            ) {
+            let changed = self.config.get(kind, name).map(|stored| stored.changed);
+            let reason = match (changed, expect.changed) {
                 (Some(changed), None) => {
                     format!("{kind} {name} already exists, last changed in revision {changed}")
                 }
                 (None, Some(_)) => format!("there is no {kind} {name}"),
-                (Some(have), Some(want)) if have != want => {
-                    format!("{kind} {name} was last changed in revision {have}, not {want}")
+                (Some(changed), Some(expected)) if changed != expected => {
+                    format!("{kind} {name} was last changed in revision {changed}, not {expected}")
                 }
                 _ => continue,
             };
-            return conflict(what);
+            return conflict(reason);
         }
         Ok(())
     }
