@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// An exchange ends after this time, without the peers that have not replied. A request that has
-/// waited for this long gets the benefit of the doubt.
+/// waited for this long is admitted, unless there is evidence against it.
 pub const EXCHANGE_TIMEOUT: Duration = Duration::from_millis(250);
 /// The time after which a query is sent again to the peers that have not replied.
 const QUERY_INTERVAL: Duration = Duration::from_millis(25);
@@ -39,6 +39,11 @@ impl Exchanges {
             by_key: BTreeMap::new(),
             last_number: (seed >> 32) as u32,
         }
+    }
+
+    /// Returns the exchange that is in progress for a key.
+    fn active_mut(&mut self, key: Key) -> Option<&mut Exchange> {
+        self.by_key.get_mut(&key)?.exchange.as_mut()
     }
 }
 
@@ -62,6 +67,7 @@ struct Exchange {
     need: u32,
     /// The holds that were known at the beginning.
     holds: Vec<Entry>,
+    /// The peers that have not replied yet.
     silent: Vec<Node>,
     replied: Vec<Node>,
     /// The sum of the allowances in the replies.
@@ -70,32 +76,49 @@ struct Exchange {
     peer_permits: u64,
 }
 
-impl Pusher {
-    /// Does all that is due for the waiting requests. Returns when more is due.
-    pub(super) fn advance_exchanges(&mut self, context: Context) -> Option<Timestamp> {
-        let arrived = std::mem::take(&mut self.limiter.queues.lock().waiting);
-        for waiting in arrived {
-            self.exchanges
-                .by_key
-                .entry(waiting.request.key)
-                .or_default()
-                .requests
-                .push(waiting);
-        }
-
-        let mut queues = std::mem::take(&mut self.exchanges.by_key);
-        queues.retain(|_, queue| {
-            self.advance(queue, context);
-            !queue.requests.is_empty()
-        });
-        self.exchanges.by_key = queues;
-        self.exchanges
-            .by_key
-            .values()
-            .map(|queue| queue.due_at)
-            .min()
+impl Exchange {
+    /// Returns the part of `limit` that is neither in use, nor in the allowance of a peer.
+    fn unclaimed(&self, counter: &Counter, limit: u32) -> u32 {
+        let used_with_permits = counter.certain_usage() + self.peer_permits;
+        let used = counter.log.used().max(used_with_permits);
+        let remaining = limit.saturating_sub(u32::try_from(used).unwrap_or(u32::MAX));
+        remaining.saturating_sub(self.peer_allowances)
     }
 
+    /// Returns the proven usage at the beginning of the exchange, plus the costs of the requests
+    /// that were already waiting then.
+    fn proven_demand(&self, counter: &Counter, requests: &[WaitingRequest]) -> u64 {
+        let waiting_cost: u64 = requests
+            .iter()
+            .filter(|waiting| waiting.arrived_at <= self.began_at)
+            .map(|waiting| u64::from(waiting.request.cost))
+            .sum();
+        counter.proven_usage(&self.holds) + waiting_cost
+    }
+}
+
+impl Pusher {
+    /// Advances the exchanges of all keys with waiting requests. Returns when the next step is due.
+    pub(super) fn advance_exchanges(&mut self, context: Context) -> Option<Timestamp> {
+        let arrived = std::mem::take(&mut self.limiter.queues.lock().waiting);
+        // The queues are moved out, because `advance` borrows the whole pusher.
+        let mut queues = std::mem::take(&mut self.exchanges.by_key);
+        for waiting in arrived {
+            let queue = queues.entry(waiting.request.key).or_default();
+            queue.requests.push(waiting);
+        }
+
+        for queue in queues.values_mut() {
+            self.advance(queue, context);
+        }
+        queues.retain(|_, queue| !queue.requests.is_empty());
+
+        let next_due = queues.values().map(|queue| queue.due_at).min();
+        self.exchanges.by_key = queues;
+        next_due
+    }
+
+    /// Begins the exchange of one key, repeats its query, or finishes it.
     fn advance(&mut self, queue: &mut WaitQueue, context: Context) {
         queue
             .requests
@@ -103,6 +126,7 @@ impl Pusher {
         let Some(latest) = queue.requests.last().map(|waiting| waiting.request) else {
             return;
         };
+
         let is_due = queue.due_at <= context.now;
         if queue.exchange.is_none() && is_due {
             queue.exchange = Some(self.begin(latest, &queue.requests, context));
@@ -142,13 +166,7 @@ impl Pusher {
         self.exchanges.last_number = self.exchanges.last_number.wrapping_add(1);
         self.limiter.update_refreshed(latest, context, |counter| {
             let room = u64::from(latest.rule.limit()).saturating_sub(counter.certain_usage());
-            let mut need = 0;
-            for cost in requests.iter().map(|waiting| waiting.request.cost) {
-                if u64::from(need) + u64::from(cost) <= room {
-                    need += cost;
-                }
-            }
-
+            let need = cost_that_fits(requests, room);
             let share = counter.remaining().saturating_sub(need) / context.nodes;
             counter.allowance = 0;
             Exchange {
@@ -186,8 +204,8 @@ impl Pusher {
             is_complete: true,
         };
 
-        let queue = self.exchanges.by_key.get_mut(&key);
-        if let Some(exchange) = queue.and_then(|queue| queue.exchange.as_mut()) {
+        if let Some(exchange) = self.exchanges.active_mut(key) {
+            // If both nodes need the rest of the limit, the lower one gets it.
             let kept_need = if self.peers.me < from {
                 exchange.need
             } else {
@@ -197,36 +215,48 @@ impl Pusher {
             reply.allowance = exchange.claim;
         }
 
-        if let Some(counter) = self.limiter.table.lock(key).counters.get_mut(&key) {
-            counter.allowance = counter.allowance.min(share);
-            reply.allowance = reply.allowance.saturating_add(counter.allowance);
-
-            let newest_first = counter.log.entries().iter().rev();
-            let mut local = newest_first.filter(|entry| entry.is_local());
-            let entries: Vec<Entry> = local.by_ref().take(ENTRIES_MAX).copied().collect();
-            reply.is_complete = local.next().is_none();
-            reply.record = Some(Record::new(key, counter, &entries, context));
-
-            if !reply.is_complete {
-                reply.allowance = reply.allowance.saturating_add(counter.push.unpushed_cost());
-            }
-            // The peer keeps these entries. Only after a push is their refund due at once.
-            if counter.push.has_changes() {
-                self.limiter.queue_push(key, counter, Priority::Urgent);
-            }
-        }
+        self.add_counter_to_reply(&mut reply, share, context);
         self.outbox
             .push(Datagram::new(Some(from), &Message::Reply(reply)));
     }
 
+    /// Lowers the allowance of the reply's key to `share`, and reports the allowance together with
+    /// this node's entries.
+    fn add_counter_to_reply(&self, reply: &mut Reply, share: u32, context: Context) {
+        let key = reply.key;
+        let mut shard = self.limiter.table.lock(key);
+        let Some(counter) = shard.counters.get_mut(&key) else {
+            return;
+        };
+
+        counter.allowance = counter.allowance.min(share);
+        reply.allowance = reply.allowance.saturating_add(counter.allowance);
+
+        let newest_first = counter.log.entries().iter().rev();
+        let mut local = newest_first.filter(|entry| entry.is_local());
+        let entries: Vec<Entry> = local.by_ref().take(ENTRIES_MAX).copied().collect();
+        reply.is_complete = local.next().is_none();
+        reply.record = Some(Record::new(key, counter, &entries, context));
+        if !reply.is_complete {
+            // The peer must also leave room for the unpushed entries that don't fit into the reply.
+            reply.allowance = reply.allowance.saturating_add(counter.push.unpushed_cost());
+        }
+
+        // The peer keeps these entries. Only after a push is their refund due at once.
+        if counter.push.has_changes() {
+            self.limiter.queue_push(key, counter, Priority::Urgent);
+        }
+    }
+
+    /// Adds a peer's reply to its exchange. Ignores late and repeated replies.
     pub(super) fn receive_reply(&mut self, from: Process, reply: &Reply, context: Context) {
-        let queue = self.exchanges.by_key.get_mut(&reply.key);
-        let Some(exchange) = queue.and_then(|queue| queue.exchange.as_mut()) else {
+        let Some(exchange) = self.exchanges.active_mut(reply.key) else {
             return;
         };
         if exchange.query.number != reply.number || !exchange.silent.contains(&from.node) {
             return;
         }
+
         exchange.silent.retain(|node| *node != from.node);
         exchange.replied.push(from.node);
         exchange.peer_allowances = exchange.peer_allowances.saturating_add(reply.allowance);
@@ -237,21 +267,24 @@ impl Pusher {
             }
             self.merge(from, record, reply.sent_at, context);
         }
-        if reply.is_complete
-            && let Some(counter) = self
-                .limiter
-                .table
-                .lock(reply.key)
-                .counters
-                .get_mut(&reply.key)
-        {
-            let reported = reply
-                .record
-                .as_ref()
-                .map_or(&[][..], |record| &record.entries);
-            let is_reported = |hold: &Entry| reported.iter().any(|entry| entry.id == hold.id);
-            counter.forget_holds(|hold| hold.node == from.node && !is_reported(hold));
+        if reply.is_complete {
+            self.forget_unreported_holds(from.node, reply);
         }
+    }
+
+    /// Removes the holds of `peer` that are missing in its complete reply, and so have ended.
+    fn forget_unreported_holds(&self, peer: Node, reply: &Reply) {
+        let mut shard = self.limiter.table.lock(reply.key);
+        let Some(counter) = shard.counters.get_mut(&reply.key) else {
+            return;
+        };
+
+        let reported = match &reply.record {
+            Some(record) => &record.entries[..],
+            None => &[],
+        };
+        let is_reported = |hold: &Entry| reported.iter().any(|entry| entry.id == hold.id);
+        counter.forget_holds(|hold| hold.node == peer && !is_reported(hold));
     }
 
     /// Takes the allowance that the peers have left, and decides about the waiting requests. Those
@@ -263,29 +296,21 @@ impl Pusher {
         requests: &mut Vec<WaitingRequest>,
         context: Context,
     ) {
+        let limit = latest.rule.limit();
         let mut decided = Vec::new();
         self.limiter.update_refreshed(latest, context, |counter| {
             counter.forget_holds(|hold| !exchange.replied.contains(&hold.node));
-            let used = counter
-                .log
-                .used()
-                .max(counter.certain_usage() + exchange.peer_permits);
-            let remaining = latest
-                .rule
-                .limit()
-                .saturating_sub(u32::try_from(used).unwrap_or(u32::MAX));
-            let free = remaining.saturating_sub(exchange.peer_allowances);
-            counter.allowance = counter.allowance.saturating_add(exchange.claim).min(free);
+            let unclaimed = exchange.unclaimed(counter, limit);
+            counter.allowance = counter
+                .allowance
+                .saturating_add(exchange.claim)
+                .min(unclaimed);
 
-            let waited = requests
-                .iter()
-                .filter(|waiting| waiting.arrived_at <= exchange.began_at);
-            let demand: u64 = waited.map(|waiting| u64::from(waiting.request.cost)).sum();
-            let wanted = counter.proven_usage(&exchange.holds) + demand;
-            let is_exceeded = wanted > latest.rule.limit().into();
+            let is_exceeded = exchange.proven_demand(counter, requests) > u64::from(limit);
             if is_exceeded {
                 counter.record_overload(context.now);
             }
+
             for waiting in std::mem::take(requests) {
                 match decide(counter, &waiting, is_exceeded, context) {
                     Some(decision) => decided.push((waiting.waiter, decision)),
@@ -299,6 +324,18 @@ impl Pusher {
             waiter.decide(decision);
         }
     }
+}
+
+/// Sums the costs of the requests in order, and skips each cost that would exceed `room`.
+fn cost_that_fits(requests: &[WaitingRequest], room: u64) -> u32 {
+    let mut sum = 0;
+    for waiting in requests {
+        let cost = waiting.request.cost;
+        if u64::from(sum) + u64::from(cost) <= room {
+            sum += cost;
+        }
+    }
+    sum
 }
 
 /// Decides about a request after an exchange. `is_exceeded` is true if the exchange has proven that
@@ -317,10 +354,14 @@ fn decide(
 
     let is_allowed = fits && request.cost <= counter.allowance;
     let is_late = waiting.arrived_at + EXCHANGE_TIMEOUT <= context.now;
+    if !is_allowed && !is_late {
+        return None;
+    }
+
     // The request counts from its arrival. Otherwise its wait would take room in the next window.
     let on_arrival = Context {
         now: waiting.arrived_at,
         ..context
     };
-    (is_allowed || is_late).then(|| counter.admit(request, Kind::Hold, on_arrival))
+    Some(counter.admit(request, Kind::Hold, on_arrival))
 }

@@ -78,9 +78,8 @@ impl History {
     /// Returns a copy of a push to send now, or `None` if it is no longer kept.
     fn repeat(&self, number: u64, now: Timestamp) -> Option<Message> {
         let oldest = self.position.next - self.pushes.len() as u64;
-        let sent = self
-            .pushes
-            .get(usize::try_from(number.checked_sub(oldest)?).ok()?)?;
+        let index = usize::try_from(number.checked_sub(oldest)?).ok()?;
+        let sent = self.pushes.get(index)?;
         let Ok(Some(Message::Push(push))) = Message::decode(&sent.body) else {
             return None;
         };
@@ -112,19 +111,21 @@ impl Gaps {
         }
     }
 
+    /// Notes that the push with this number has arrived.
     pub(super) fn record_push(&mut self, number: u64, now: Timestamp) {
-        self.expect(number.saturating_add(1), now);
+        self.advance_to(number.saturating_add(1), now);
         self.missing.remove(&number);
     }
 
+    /// Notes the position that the peer has announced. Pushes before its `first` are obsolete.
     pub(super) fn record_position(&mut self, position: Position, now: Timestamp) {
         self.missing = self.missing.split_off(&position.first);
         self.next = self.next.max(position.first);
-        self.expect(position.next, now);
+        self.advance_to(position.next, now);
     }
 
     /// Notes that the peer has sent all pushes before this number.
-    fn expect(&mut self, next: u64, now: Timestamp) {
+    fn advance_to(&mut self, next: u64, now: Timestamp) {
         if next <= self.next {
             return;
         }
@@ -159,14 +160,12 @@ impl Pusher {
 
     /// Asks for missing pushes, and announces this node's position. Returns when more is due.
     pub(super) fn repair(&mut self, now: Timestamp) -> Option<Timestamp> {
-        if self.history.announce_at.pop_if(|at| *at <= now).is_some() {
-            self.outbox.push(Datagram::new(
-                None,
-                &Message::Position(self.history.position),
-            ));
+        let due_announcement = self.history.announce_at.pop_if(|at| *at <= now);
+        if due_announcement.is_some() {
+            self.send_position(None);
         }
-        let mut due_at = self.history.announce_at.last().copied();
 
+        let mut due_at = self.history.announce_at.last().copied();
         for (node, gaps) in &mut self.gaps {
             if gaps.missing.is_empty() || !self.peers.reachable.contains(&gaps.process) {
                 continue;
@@ -186,16 +185,17 @@ impl Pusher {
     pub(super) fn resend(&mut self, to: Node, numbers: &[u64], now: Timestamp) {
         let Position { first, next } = self.history.position;
         let mut needs_position = false;
-        for &number in numbers
-            .iter()
-            .take(ASKED_MAX)
-            .filter(|number| **number < next)
-        {
+        for &number in numbers.iter().take(ASKED_MAX) {
+            if number >= next {
+                continue;
+            }
             if number < first {
+                // All keys were pushed again since then, so the peer can stop asking.
                 needs_position = true;
             } else if let Some(push) = self.history.repeat(number, now) {
                 self.outbox.push(Datagram::new(Some(to), &push));
             } else {
+                // The push has left the history. Pushing all keys makes all older pushes obsolete.
                 self.push_all_again();
                 self.history.position.first = next;
                 needs_position = true;
@@ -204,10 +204,13 @@ impl Pusher {
         }
 
         if needs_position {
-            self.outbox.push(Datagram::new(
-                Some(to),
-                &Message::Position(self.history.position),
-            ));
+            self.send_position(Some(to));
         }
+    }
+
+    /// Sends this node's position to one peer, or to all if `to` is `None`.
+    fn send_position(&mut self, to: Option<Node>) {
+        let message = Message::Position(self.history.position);
+        self.outbox.push(Datagram::new(to, &message));
     }
 }
