@@ -38,9 +38,12 @@ pub struct TooManyFields;
 
 /// Counts the fields of an encoded message of type `M`. Malformed messages are accepted here,
 /// because decoding them returns an error.
+///
+/// # Errors
+/// Fails if the message has more than [`FIELDS_MAX`] fields.
 pub fn check<M: Name>(message: &[u8]) -> Result<(), TooManyFields> {
     let name = M::full_name();
-    let Some(message_type) = SCHEMA.iter().position(|(known, _)| *known == name) else {
+    let Some(message_type) = SCHEMA.iter().position(|(type_name, _)| *type_name == name) else {
         return Ok(());
     };
     let mut remaining = FIELDS_MAX;
@@ -53,6 +56,9 @@ pub fn encode(message: &impl Message) -> Vec<u8> {
 }
 
 /// Checks the number of fields of a message and decodes it.
+///
+/// # Errors
+/// Fails if the message is malformed, or has more than [`FIELDS_MAX`] fields.
 pub fn decode<M: Name + Default>(message: &[u8]) -> Result<M, prost::DecodeError> {
     #[allow(deprecated)] // prost has no other constructor
     check::<M>(message).map_err(|error| prost::DecodeError::new(error.to_string()))?;
@@ -66,31 +72,20 @@ fn count(
     remaining: &mut usize,
     depth: usize,
 ) -> Result<(), TooManyFields> {
-    let nested = SCHEMA[message_type].1;
+    let (_, nested_fields) = SCHEMA[message_type];
     while message.has_remaining() {
         *remaining = remaining.checked_sub(1).ok_or(TooManyFields)?;
         let Ok((number, wire_type)) = prost::encoding::decode_key(&mut message) else {
             return Ok(());
         };
-
-        let skipped = match wire_type {
-            WireType::Varint => prost::encoding::decode_varint(&mut message).map(|_| 0),
-            WireType::SixtyFourBit => Ok(8),
-            WireType::ThirtyTwoBit => Ok(4),
-            WireType::LengthDelimited => prost::encoding::decode_varint(&mut message),
-            // None of our messages contains groups, but prost skips them and decodes the rest.
-            WireType::StartGroup | WireType::EndGroup => Ok(0),
-        };
-        let Some(field) = skipped
-            .ok()
-            .and_then(|bytes| message.get(..usize::try_from(bytes).ok()?))
-        else {
+        let Some(field) = take_field(&mut message, wire_type) else {
             return Ok(());
         };
-        match nested
-            .iter()
-            .find(|(known, _)| *known == number && wire_type == WireType::LengthDelimited)
-        {
+        if wire_type != WireType::LengthDelimited {
+            continue;
+        }
+
+        match nested_fields.iter().find(|(tag, _)| *tag == number) {
             Some((_, Content::Message(nested))) if depth > 0 => {
                 count(field, *nested, remaining, depth - 1)?
             }
@@ -99,9 +94,27 @@ fn count(
             }
             _ => {}
         }
-        message.advance(field.len());
     }
     Ok(())
+}
+
+/// Advances `message` past the value of a field. Returns the bytes of the value (none for a
+/// varint), or `None` if the field is malformed.
+fn take_field<'a>(message: &mut &'a [u8], wire_type: WireType) -> Option<&'a [u8]> {
+    let length = match wire_type {
+        WireType::Varint => {
+            prost::encoding::decode_varint(message).ok()?;
+            0
+        }
+        WireType::SixtyFourBit => 8,
+        WireType::ThirtyTwoBit => 4,
+        WireType::LengthDelimited => prost::encoding::decode_varint(message).ok()?,
+        // None of our messages contains groups, but prost skips them and decodes the rest.
+        WireType::StartGroup | WireType::EndGroup => 0,
+    };
+    let (field, rest) = message.split_at_checked(usize::try_from(length).ok()?)?;
+    *message = rest;
+    Some(field)
 }
 
 /// A codec for tonic that counts the fields of messages with [`check`] before it decodes them.

@@ -13,6 +13,9 @@ use model::{
 
 use crate::command;
 
+/// The maximum number of characters that an error quotes from an unknown value.
+const QUOTED_CHARS_MAX: usize = 80;
+
 /// A message that this version cannot interpret.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum Error {
@@ -35,11 +38,14 @@ pub enum Error {
 fn unknown(what: &'static str, value: impl ToString) -> Error {
     Error::Unknown {
         what,
-        value: value.to_string().chars().take(80).collect(),
+        value: value.to_string().chars().take(QUOTED_CHARS_MAX).collect(),
     }
 }
 
 /// Parses an object kind from its plural name.
+///
+/// # Errors
+/// [`Error::Unknown`] if this version has no such kind.
 pub fn kind(plural: &str) -> Result<Kind, Error> {
     Kind::ALL
         .into_iter()
@@ -48,6 +54,9 @@ pub fn kind(plural: &str) -> Result<Kind, Error> {
 }
 
 /// Parses the name of an object.
+///
+/// # Errors
+/// [`Error::Unknown`] if the name is invalid.
 pub fn name(text: &str) -> Result<Name, Error> {
     Name::new(text).map_err(|error| unknown("name of an object", error))
 }
@@ -130,6 +139,9 @@ pub fn cluster_change_bytes(change: &ClusterChange) -> bytes::Bytes {
 }
 
 /// Parses a cluster change from JSON.
+///
+/// # Errors
+/// [`Error::Unknown`] if this version can't parse the change.
 pub fn cluster_change(json: &[u8]) -> Result<ClusterChange, Error> {
     serde_json::from_slice(json).map_err(|error| unknown("cluster change", error))
 }
@@ -145,12 +157,18 @@ pub fn optional_bytes(part: Option<&impl serde::Serialize>) -> bytes::Bytes {
     json.unwrap_or_default().into()
 }
 
-/// Parses the action of an admin from JSON.
+/// Parses the action of an admin from JSON. Returns `None` for empty input.
+///
+/// # Errors
+/// [`Error::Unknown`] if this version can't parse the action.
 pub fn action(json: &[u8]) -> Result<Option<Action>, Error> {
     optional("action of an admin", json)
 }
 
-/// Parses the guard of a change from JSON.
+/// Parses the guard of a change from JSON. Returns `None` for empty input.
+///
+/// # Errors
+/// [`Error::Unknown`] if this version can't parse the guard.
 pub fn guard(json: &[u8]) -> Result<Option<Guard>, Error> {
     optional("guard", json)
 }
@@ -212,16 +230,15 @@ impl From<&QuotaUsage> for command::QuotaUsage {
 impl From<command::QuotaUsage> for QuotaUsage {
     fn from(used: command::QuotaUsage) -> Self {
         let counts = used.counts.iter().map(|count| {
-            (
-                NodeProcess {
-                    node: NodeId(count.node),
-                    at_ms: count.at_ms,
-                },
-                Count {
-                    refunds: count.refunds,
-                    used: count.count,
-                },
-            )
+            let process = NodeProcess {
+                node: NodeId(count.node),
+                at_ms: count.at_ms,
+            };
+            let count = Count {
+                refunds: count.refunds,
+                used: count.count,
+            };
+            (process, count)
         });
         Self {
             key: used.key,
@@ -239,12 +256,12 @@ impl From<command::QuotaUsage> for QuotaUsage {
 
 impl From<&ClusterOutcome> for command::ClusterOutcome {
     fn from(outcome: &ClusterOutcome) -> Self {
-        use command::cluster_outcome::Outcome as To;
+        use command::cluster_outcome::Outcome as Wire;
         let outcome = match outcome {
-            ClusterOutcome::Done => To::Done(true),
-            ClusterOutcome::Admitted(id) => To::Admitted(id.0),
-            ClusterOutcome::Purged(newest) => To::Purged(*newest),
-            ClusterOutcome::Refused { code, reason } => To::Refused(command::Refused {
+            ClusterOutcome::Done => Wire::Done(true),
+            ClusterOutcome::Admitted(id) => Wire::Admitted(id.0),
+            ClusterOutcome::Purged(newest) => Wire::Purged(*newest),
+            ClusterOutcome::Refused { code, reason } => Wire::Refused(command::Refused {
                 code: code.as_str().to_owned(),
                 reason: reason.clone(),
             }),
@@ -268,13 +285,13 @@ pub enum Response {
 
 impl From<&Response> for command::Response {
     fn from(response: &Response) -> Self {
-        use command::response::Outcome as To;
+        use command::response::Outcome as Wire;
         let outcome = match response {
             Response::None => return Self::default(),
-            Response::Change(Outcome::Applied(revision)) => To::Applied(revision.0),
-            Response::Change(Outcome::Unchanged(revision)) => To::Unchanged(revision.0),
-            Response::Change(Outcome::Conflict(revision)) => To::Conflict(revision.0),
-            Response::Cluster(outcome) => To::Cluster(outcome.into()),
+            Response::Change(Outcome::Applied(revision)) => Wire::Applied(revision.0),
+            Response::Change(Outcome::Unchanged(revision)) => Wire::Unchanged(revision.0),
+            Response::Change(Outcome::Conflict(revision)) => Wire::Conflict(revision.0),
+            Response::Cluster(outcome) => Wire::Cluster(outcome.into()),
         };
         Self {
             outcome: Some(outcome),
@@ -286,37 +303,29 @@ impl TryFrom<command::Response> for Response {
     type Error = Error;
 
     fn try_from(response: command::Response) -> Result<Self, Error> {
-        use command::response::Outcome as From;
+        use command::response::Outcome as Wire;
         Ok(match response.outcome {
             None => Self::None,
-            Some(From::Applied(revision)) => Self::Change(Outcome::Applied(Revision(revision))),
-            Some(From::Unchanged(revision)) => Self::Change(Outcome::Unchanged(Revision(revision))),
-            Some(From::Conflict(revision)) => Self::Change(Outcome::Conflict(Revision(revision))),
-            Some(From::Cluster(outcome)) => Self::Cluster(cluster_outcome(outcome)?),
+            Some(Wire::Applied(revision)) => Self::Change(Outcome::Applied(Revision(revision))),
+            Some(Wire::Unchanged(revision)) => Self::Change(Outcome::Unchanged(Revision(revision))),
+            Some(Wire::Conflict(revision)) => Self::Change(Outcome::Conflict(Revision(revision))),
+            Some(Wire::Cluster(outcome)) => Self::Cluster(cluster_outcome(outcome)?),
         })
     }
 }
 
 fn cluster_outcome(outcome: command::ClusterOutcome) -> Result<ClusterOutcome, Error> {
-    use command::cluster_outcome::Outcome as From;
-    Ok(
-        match outcome
-            .outcome
-            .ok_or(Error::Missing("the outcome of a cluster change"))?
-        {
-            From::Done(_) => ClusterOutcome::Done,
-            From::Admitted(id) => ClusterOutcome::Admitted(NodeId(id)),
-            From::Purged(newest) => ClusterOutcome::Purged(newest),
-            From::Refused(refused) => {
-                let code =
-                    Code::parse(&refused.code).ok_or_else(|| unknown("code", &refused.code))?;
-                ClusterOutcome::Refused {
-                    code,
-                    reason: refused.reason,
-                }
-            }
-        },
-    )
+    use command::cluster_outcome::Outcome as Wire;
+    match outcome.outcome {
+        None => Err(Error::Missing("the outcome of a cluster change")),
+        Some(Wire::Done(_)) => Ok(ClusterOutcome::Done),
+        Some(Wire::Admitted(id)) => Ok(ClusterOutcome::Admitted(NodeId(id))),
+        Some(Wire::Purged(newest)) => Ok(ClusterOutcome::Purged(newest)),
+        Some(Wire::Refused(command::Refused { code, reason })) => {
+            let code = Code::parse(&code).ok_or_else(|| unknown("code", &code))?;
+            Ok(ClusterOutcome::Refused { code, reason })
+        }
+    }
 }
 
 #[cfg(test)]
