@@ -70,6 +70,8 @@ impl StateMachine {
         snapshots: Snapshots,
         state: State,
     ) -> Self {
+        let unconfirmed = state.history.unconfirmed();
+        let waiting = unconfirmed.map(PendingConfirmation::after_restart);
         Self {
             store: Arc::new(store),
             syncer,
@@ -81,12 +83,7 @@ impl StateMachine {
             usage: watch::Sender::new(state.usage.clone()),
             purges: watch::Sender::new(state.purges.clone()),
             applied: watch::Sender::new(state.applied.as_ref().map(|id| id.index)),
-            waiting: watch::Sender::new(
-                state
-                    .history
-                    .unconfirmed()
-                    .map(PendingConfirmation::after_restart),
-            ),
+            waiting: watch::Sender::new(waiting),
             state: Arc::new(Mutex::new(state)),
         }
     }
@@ -152,6 +149,7 @@ impl StateMachine {
         // Clients must not see a revision that could be lost in a power failure.
         let applied = state.applied.as_ref().map(|id| id.index);
         self.syncer.wait(MarkUpdate::Applied(applied)).await?;
+
         let config = Arc::new(state.config.clone());
         let cluster = state.cluster.clone();
         let usage = state.usage.clone();
@@ -159,13 +157,8 @@ impl StateMachine {
         let unconfirmed = state.history.unconfirmed().cloned();
         let past = state.past();
         *self.state.lock() = state;
-        self.waiting.send_if_modified(|old| {
-            let differs = old.as_ref().map(|old| &old.change) != unconfirmed.as_ref();
-            if differs {
-                *old = unconfirmed.map(|change| PendingConfirmation::update(old.as_ref(), change));
-            }
-            differs
-        });
+
+        self.publish_unconfirmed(unconfirmed);
         replace(&self.cluster, cluster, |old, new| old == new);
         replace(&self.config, config, |old, new| is_same_config(old, new));
         replace(&self.past, past, |old, new| {
@@ -176,8 +169,23 @@ impl StateMachine {
         replace(&self.purges, purges, |old, new| {
             old.newest() == new.newest()
         });
+
+        // The index comes last, so that a task that waits for it sees the new values.
         self.applied.send_replace(applied);
         Ok(())
+    }
+
+    /// Publishes the change that awaits confirmation, if it differs from the published one.
+    fn publish_unconfirmed(&self, unconfirmed: Option<Unconfirmed>) {
+        self.waiting.send_if_modified(|waiting| {
+            let published = waiting.as_ref().map(|waiting| &waiting.change);
+            if published == unconfirmed.as_ref() {
+                return false;
+            }
+            *waiting =
+                unconfirmed.map(|change| PendingConfirmation::update(waiting.as_ref(), change));
+            true
+        });
     }
 
     /// Installs a snapshot: makes it the node's newest, publishes its state, and replaces the
@@ -186,21 +194,31 @@ impl StateMachine {
     async fn install(&self, file: SnapshotFile) -> Result<(), Error> {
         // On a blocking thread, because a large snapshot takes a while.
         let (state, file) = blocking::run(move || file.read().map(|state| (state, file))).await??;
+
         let _own_snapshot = self.own_snapshot.lock().await;
         self.snapshots.adopt(file)?;
         self.publish(state.clone()).await?;
+
         let store = self.store.clone();
         blocking::run(move || store.replace(&state)).await?
     }
 }
 
-/// Applies entries to `state`, and writes full batches to the store. Returns the new state, a
-/// response for each entry, and the steps that remain to be written.
+/// The result of applying a batch of log entries.
+struct AppliedBatch {
+    state: State,
+    /// One response for each entry.
+    responses: Vec<Response>,
+    /// The steps that are not in the store yet.
+    steps: Vec<Step>,
+}
+
+/// Applies entries to `state`, and writes full batches to the store.
 fn apply_entries(
     mut state: State,
     entries: Vec<Entry>,
     store: &StoreWriter,
-) -> Result<(State, Vec<Response>, Vec<Step>), Error> {
+) -> Result<AppliedBatch, Error> {
     let mut steps = Vec::new();
     let mut responses = Vec::with_capacity(entries.len());
     for entry in entries {
@@ -209,9 +227,14 @@ fn apply_entries(
         }
         responses.push(state.apply(&entry, &mut steps));
     }
-    Ok((state, responses, steps))
+    Ok(AppliedBatch {
+        state,
+        responses,
+        steps,
+    })
 }
 
+/// Compares the revision, and the parts of a config that change without a new revision.
 fn is_same_config(old: &Config, new: &Config) -> bool {
     old.revision == new.revision
         && old.cluster_secrets == new.cluster_secrets
@@ -222,7 +245,10 @@ fn is_same_config(old: &Config, new: &Config) -> bool {
 
 /// Replaces the value of a channel. Wakes the receivers only if the new value differs.
 fn replace<T>(channel: &watch::Sender<T>, new: T, is_same: impl FnOnce(&T, &T) -> bool) {
-    channel.send_if_modified(|value| !is_same(&std::mem::replace(value, new), value));
+    channel.send_if_modified(|value| {
+        let old = std::mem::replace(value, new);
+        !is_same(&old, value)
+    });
 }
 
 impl RaftSnapshotBuilder<Types> for StateMachine {
@@ -234,6 +260,7 @@ impl RaftSnapshotBuilder<Types> for StateMachine {
         let snapshots = self.snapshots.clone();
         let meta = meta(&state);
         let snapshot = blocking::run(move || snapshots.write(&state)).await??;
+
         let store = self.store.clone();
         let snapshot_bytes = self.snapshots.bytes();
         blocking::run(move || store.shrink(snapshot_bytes)).await??;
@@ -258,12 +285,16 @@ impl RaftStateMachine<Types> for StateMachine {
         while let Some(chunk) = entries.next().await {
             let chunk = chunk.into_iter().collect::<Result<Vec<_>, _>>()?;
             let (batch, responders): (Vec<_>, Vec<_>) = chunk.into_iter().unzip();
-            let state = self.state();
-            let store = self.store.clone();
 
             // On a blocking thread, because a large change takes seconds.
-            let (state, responses, steps) =
-                blocking::run(move || apply_entries(state, batch, &store)).await??;
+            let state = self.state();
+            let store = self.store.clone();
+            let AppliedBatch {
+                state,
+                responses,
+                steps,
+            } = blocking::run(move || apply_entries(state, batch, &store)).await??;
+
             self.publish(state.clone()).await?;
             for (responder, response) in responders.into_iter().zip(responses) {
                 if let Some(responder) = responder {

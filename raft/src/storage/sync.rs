@@ -48,7 +48,14 @@ pub(crate) enum MarkUpdate {
     Probe,
 }
 
-type Done = Box<dyn FnOnce(Result<(), Error>) + Send>;
+type Callback = Box<dyn FnOnce(Result<(), Error>) + Send>;
+
+/// A request to make all earlier writes durable.
+struct Job {
+    update: MarkUpdate,
+    /// Gets the result of the sync.
+    done: Callback,
+}
 
 /// The disk sync counters of this process.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -71,22 +78,11 @@ struct Shared {
 /// A handle to the [`Worker`], which ends when the last handle is dropped and its queue is empty.
 #[derive(Clone)]
 pub(crate) struct Syncer {
-    jobs: mpsc::UnboundedSender<(MarkUpdate, Done)>,
+    jobs: mpsc::UnboundedSender<Job>,
     shared: Arc<Shared>,
 }
 
 impl Syncer {
-    /// Returns the disk sync counters.
-    pub(crate) fn counts(&self) -> SyncCounts {
-        let Shared {
-            syncs, slow_syncs, ..
-        } = &*self.shared;
-        SyncCounts {
-            slow: slow_syncs.load(Ordering::Relaxed),
-            all: syncs.load(Ordering::Relaxed),
-        }
-    }
-
     /// Creates a handle and its worker.
     pub(crate) fn new(journal: Arc<Journal>, high_water: HighWater) -> (Self, Worker) {
         let (jobs, queue) = mpsc::unbounded_channel();
@@ -107,6 +103,14 @@ impl Syncer {
         (Self { jobs, shared }, worker)
     }
 
+    /// Returns the disk sync counters.
+    pub(crate) fn counts(&self) -> SyncCounts {
+        SyncCounts {
+            slow: self.shared.slow_syncs.load(Ordering::Relaxed),
+            all: self.shared.syncs.load(Ordering::Relaxed),
+        }
+    }
+
     /// Waits until this vote, which is already in the journal, may be sent to the candidate:
     /// immediately if its term is reserved, and otherwise once the vote is durable.
     pub(crate) async fn vote(&self, vote: VoteRecord) -> Result<(), Error> {
@@ -122,22 +126,31 @@ impl Syncer {
     /// durable.
     pub(crate) fn submit(
         &self,
-        raise: MarkUpdate,
+        update: MarkUpdate,
         done: impl FnOnce(Result<(), Error>) + Send + 'static,
     ) {
-        if let Err(mpsc::error::SendError((_, done))) = self.jobs.send((raise, Box::new(done))) {
-            done(Err(Error::Fatal("the storage thread has ended".into())));
+        let job = Job {
+            update,
+            done: Box::new(done),
+        };
+        if let Err(mpsc::error::SendError(job)) = self.jobs.send(job) {
+            (job.done)(Err(worker_ended()));
         }
     }
 
     /// Waits until everything written before is durable.
-    pub(crate) async fn wait(&self, raise: MarkUpdate) -> Result<(), Error> {
-        let (sender, result) = tokio::sync::oneshot::channel();
-        self.submit(raise, move |result| drop(sender.send(result)));
-        result
-            .await
-            .unwrap_or_else(|_| Err(Error::Fatal("the storage thread has ended".into())))
+    pub(crate) async fn wait(&self, update: MarkUpdate) -> Result<(), Error> {
+        let (sender, receiver) = tokio::sync::oneshot::channel();
+        self.submit(update, move |result| {
+            // The caller may have stopped waiting.
+            let _ = sender.send(result);
+        });
+        receiver.await.map_err(|_| worker_ended())?
     }
+}
+
+fn worker_ended() -> Error {
+    Error::Fatal("the storage thread has ended".into())
 }
 
 /// Makes writes durable for all its [`Syncer`]s.
@@ -145,7 +158,7 @@ pub(crate) struct Worker {
     shared: Arc<Shared>,
     journal: Arc<Journal>,
     high_water: HighWater,
-    queue: mpsc::UnboundedReceiver<(MarkUpdate, Done)>,
+    queue: mpsc::UnboundedReceiver<Job>,
     /// The log directory and the high-water mark. Empty on a simulated disk.
     pinned: Vec<Pinned>,
     /// The first sync error. After it, the disk's state is unknown, so no more writes are
@@ -158,17 +171,23 @@ pub(crate) struct Worker {
 impl Worker {
     /// Starts the worker on a thread of its own.
     pub(crate) fn start(mut self) -> Result<(), Error> {
-        let file = self.journal.folder().to_owned();
-        self.pinned = vec![Pinned::open(&file)?, Pinned::open(self.high_water.path())?];
-        let run = move || {
-            while let Some(first) = self.queue.blocking_recv() {
-                self.sync(first, Instant::now())
-            }
-        };
-        let thread = thread::Builder::new()
+        let directory = self.journal.folder().to_owned();
+        self.pinned = vec![
+            Pinned::open(&directory)?,
+            Pinned::open(self.high_water.path())?,
+        ];
+
+        thread::Builder::new()
             .name("storage-sync".into())
-            .spawn(run);
-        thread.map(drop).map_err(|error| Error::io(file, &error))
+            .spawn(move || self.run())
+            .map_err(|error| Error::io(directory, &error))?;
+        Ok(())
+    }
+
+    fn run(mut self) {
+        while let Some(first) = self.queue.blocking_recv() {
+            self.sync(first, Instant::now());
+        }
     }
 
     /// Runs the worker as a task of a simulated process, until that process is no longer `alive`.
@@ -190,50 +209,53 @@ impl Worker {
     }
 
     /// Runs one sync for this job and all queued jobs. The sync began at `started`.
-    fn sync(&mut self, first: (MarkUpdate, Done), started: Instant) {
-        if matches!(first.0, MarkUpdate::Probe) && self.failed.is_none() {
+    fn sync(&mut self, first: Job, started: Instant) {
+        if matches!(first.update, MarkUpdate::Probe) && self.failed.is_none() {
             let result = self.high_water.probe().and_then(|()| self.check_paths());
-            self.count(started);
-            return (first.1)(result);
+            self.record_sync(started);
+            (first.done)(result);
+            return;
         }
 
         let mut mark = self.high_water.mark().clone();
-        let mut done = Vec::new();
-        let mut next = Some(first);
-        while let Some((raise, job)) = next {
-            raise_mark(&mut mark, raise);
-            done.push(job);
-            next = if done.len() < JOBS_MAX {
-                self.queue.try_recv().ok()
-            } else {
-                None
-            };
+        update_mark(&mut mark, first.update);
+        let mut callbacks = vec![first.done];
+        while callbacks.len() < JOBS_MAX
+            && let Ok(job) = self.queue.try_recv()
+        {
+            update_mark(&mut mark, job.update);
+            callbacks.push(job.done);
         }
 
         let result = match &self.failed {
             Some(error) => Err(error.clone()),
             None => self.make_durable(mark, started),
         };
-        self.failed = self.failed.take().or_else(|| result.clone().err());
-        for job in done {
-            job(result.clone());
+        if self.failed.is_none() {
+            self.failed = result.clone().err();
+        }
+
+        for done in callbacks {
+            done(result.clone());
         }
     }
 
+    /// Fails if the log directory or the high-water mark was deleted or replaced.
     fn check_paths(&self) -> Result<(), Error> {
         self.pinned.iter().try_for_each(Pinned::check)
     }
 
     /// Counts a sync that began at `started`, and returns true if it was slow.
-    fn count(&self, started: Instant) -> bool {
+    fn record_sync(&self, started: Instant) -> bool {
         let is_slow = started.elapsed() > SLOW_SYNC;
         self.shared.syncs.fetch_add(1, Ordering::Relaxed);
-        self.shared
-            .slow_syncs
-            .fetch_add(u64::from(is_slow), Ordering::Relaxed);
+        if is_slow {
+            self.shared.slow_syncs.fetch_add(1, Ordering::Relaxed);
+        }
         is_slow
     }
 
+    /// Syncs the journal, and then writes the high-water mark.
     fn make_durable(&mut self, mut mark: Mark, started: Instant) -> Result<(), Error> {
         if !self.is_slow {
             // End the reservation before the sync, so that the sync covers every vote in a reserved
@@ -241,10 +263,12 @@ impl Worker {
             self.shared.vote_reserved_to.store(0, Ordering::SeqCst);
             mark.vote_reserved_to = 0;
         }
+
         self.journal.barrier()?;
         self.check_paths()?;
-        self.is_slow = self.count(started);
+        self.is_slow = self.record_sync(started);
 
+        // On a slow disk, renew the reservation once half of its terms are used.
         let term = mark.vote.as_ref().map_or(0, |vote| vote.term);
         if self.is_slow && mark.vote_reserved_to < term.saturating_add(RESERVED_TERMS / 2) {
             mark.vote_reserved_to = term.saturating_add(RESERVED_TERMS);
@@ -259,8 +283,8 @@ impl Worker {
     }
 }
 
-fn raise_mark(mark: &mut Mark, raise: MarkUpdate) {
-    match raise {
+fn update_mark(mark: &mut Mark, update: MarkUpdate) {
+    match update {
         MarkUpdate::Vote(vote) => mark.vote = Some(vote),
         MarkUpdate::Last(last) => mark.last = Some(last),
         MarkUpdate::Lower(last) => mark.last = last,
