@@ -92,13 +92,13 @@ impl ScriptSearch {
         let mut parts = Parts::new(value, position);
         while !parts.is_at_end() {
             let before = parts.position();
-            if work.check().is_err() {
+            if work.must_yield() {
                 self.suspended = Some(before);
                 return Err(Yielded);
             }
 
             let range = parts.step().and_then(|part| self.find_in(part, value));
-            work.add(STEP_COST + parts.position().at.saturating_sub(before.at) * BYTE_COST);
+            work.add(STEP_COST + parts.position().offset.saturating_sub(before.offset) * BYTE_COST);
             if range.is_some() {
                 return Ok(range);
             }

@@ -9,7 +9,8 @@
 //! };
 //!
 //! let mut files = Files::default();
-//! files.insert("rules/own.conf", r#"SecRule ARGS "@rx (?i)drop\s+table" "id:100,phase:1,deny,msg:'No SQL'""#);
+//! let rule = r#"SecRule ARGS "@rx (?i)drop\s+table" "id:100,phase:1,deny,msg:'No SQL'""#;
+//! files.insert("rules/own.conf", rule);
 //! let program = Program::compile(&RuleSet::parse(&files).unwrap(), &Settings::new(1)).unwrap();
 //!
 //! let comment = Field { name: b"comment".to_vec(), value: b"DROP TABLE users".to_vec() };

@@ -89,13 +89,17 @@ impl WorkMeter {
         self.slice_end.saturating_sub(self.done)
     }
 
+    /// True if the time slice is used up.
+    pub(crate) fn must_yield(&self) -> bool {
+        self.done >= self.slice_end
+    }
+
     /// Fails if the time slice is used up.
     pub(crate) fn check(&self) -> Result<(), Yielded> {
-        if self.done < self.slice_end {
-            Ok(())
-        } else {
-            Err(Yielded)
+        if self.must_yield() {
+            return Err(Yielded);
         }
+        Ok(())
     }
 
     /// Returns the capacity to reserve in a full list of `len` items, which needs `more`. Adding an
@@ -107,7 +111,8 @@ impl WorkMeter {
         if (len + more) * size_of::<T>() <= COPIED_BYTES_MAX {
             return more;
         }
-        more + (self.max.saturating_sub(self.done) / cost).min(RESERVED_BYTES_MAX / size_of::<T>())
+        let affordable = self.max.saturating_sub(self.done) / cost;
+        more + affordable.min(RESERVED_BYTES_MAX / size_of::<T>())
     }
 
     /// Ends the inspection, because its next step would exceed the work limit.

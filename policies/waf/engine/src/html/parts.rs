@@ -38,10 +38,16 @@ enum State {
     Value(u8),
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Tag {
+    Start,
+    End,
+}
+
 /// An offset in a value, with the state of the reader.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Position {
-    pub at: usize,
+    pub offset: usize,
     state: State,
 }
 
@@ -54,7 +60,7 @@ impl Position {
             Context::Attribute(0) => State::Attribute,
             Context::Attribute(quote) => State::Value(quote),
         };
-        Self { at: 0, state }
+        Self { offset: 0, state }
     }
 }
 
@@ -62,25 +68,29 @@ impl Position {
 #[derive(Debug)]
 pub(super) struct Parts<'a> {
     value: &'a [u8],
-    at: usize,
+    offset: usize,
     state: State,
 }
 
 impl<'a> Parts<'a> {
-    pub(super) fn new(value: &'a [u8], Position { at, state }: Position) -> Self {
-        Self { value, at, state }
+    pub(super) fn new(value: &'a [u8], Position { offset, state }: Position) -> Self {
+        Self {
+            value,
+            offset,
+            state,
+        }
     }
 
     pub(super) fn position(&self) -> Position {
         Position {
-            at: self.at,
+            offset: self.offset,
             state: self.state,
         }
     }
 
     pub(super) fn is_at_end(&self) -> bool {
         // An attribute can end with the value, or continue after it.
-        self.at >= self.value.len() && !matches!(self.state, State::Value(_))
+        self.offset >= self.value.len() && !matches!(self.state, State::Value(_))
     }
 
     /// Advances by at most one token.
@@ -100,39 +110,39 @@ impl<'a> Parts<'a> {
     }
 
     fn byte(&self) -> Option<u8> {
-        self.value.get(self.at).copied()
+        self.value.get(self.offset).copied()
     }
 
     fn rest(&self) -> &'a [u8] {
-        self.value.get(self.at..).unwrap_or_default()
+        self.value.get(self.offset..).unwrap_or_default()
     }
 
     /// Returns the range up to the delimiter `end`, and skips the delimiter.
     fn until(&mut self, end: &[u8]) -> Range<usize> {
-        let start = self.at.min(self.value.len());
-        let found = if let [byte] = end {
+        let start = self.offset.min(self.value.len());
+        let delimiter = if let [byte] = end {
             memchr(*byte, self.rest())
         } else {
             memmem::find(self.rest(), end)
         };
-        let (len, skipped) = match found {
+        let (len, skipped) = match delimiter {
             Some(len) => (len, end.len()),
             None => (self.rest().len(), 0),
         };
-        self.at = start + len + skipped;
+        self.offset = start + len + skipped;
         start..start + len
     }
 
     /// Returns the range up to the first byte for which `is_end` is true.
     fn take(&mut self, is_end: impl Fn(u8) -> bool) -> Range<usize> {
-        let start = self.at.min(self.value.len());
+        let start = self.offset.min(self.value.len());
         let len = self
             .rest()
             .iter()
             .position(|byte| is_end(*byte))
             .unwrap_or(self.rest().len());
-        self.at = start + len;
-        start..self.at
+        self.offset = start + len;
+        start..self.offset
     }
 
     /// Skips white space, and null bytes, which old browsers ignore.
@@ -144,33 +154,33 @@ impl<'a> Parts<'a> {
     fn markup(&mut self) -> Option<Part> {
         match self.byte()? {
             b'!' => {
-                self.at += 1;
+                self.offset += 1;
                 self.declaration()
             }
             b'/' => {
-                self.at += 1;
+                self.offset += 1;
                 match self.byte()? {
                     b'>' => None,
-                    byte if byte.is_ascii_alphabetic() => self.element(true),
+                    byte if byte.is_ascii_alphabetic() => self.element(Tag::End),
                     _ => Some(Part::Comment(self.until(b">"))),
                 }
             }
             b'?' => {
-                self.at += 1;
+                self.offset += 1;
                 Some(Part::Comment(self.until(b">")))
             }
             b'%' => {
-                self.at += 1;
+                self.offset += 1;
                 Some(Part::Comment(self.until(b"%>")))
             }
-            byte if byte.is_ascii_alphabetic() || byte == 0 => self.element(false),
+            byte if byte.is_ascii_alphabetic() || byte == 0 => self.element(Tag::Start),
             _ => None,
         }
     }
 
-    fn element(&mut self, is_end_tag: bool) -> Option<Part> {
+    fn element(&mut self, tag: Tag) -> Option<Part> {
         let name = self.take(|byte| is_space(byte) || matches!(byte, b'/' | b'>'));
-        if self.byte() == Some(b'>') && is_end_tag {
+        if tag == Tag::End && self.byte() == Some(b'>') {
             return None;
         }
         self.state = State::Attribute;
@@ -180,9 +190,8 @@ impl<'a> Parts<'a> {
     /// Reads the declaration after `<!`.
     fn declaration(&mut self) -> Option<Part> {
         let rest = self.rest();
-        if rest
-            .get(..7)
-            .is_some_and(|name| name.eq_ignore_ascii_case(b"doctype"))
+        if let Some(name) = rest.get(.."doctype".len())
+            && name.eq_ignore_ascii_case(b"doctype")
         {
             return Some(Part::Doctype(self.until(b">")));
         }
@@ -194,35 +203,33 @@ impl<'a> Parts<'a> {
         let Some(comment) = rest.strip_prefix(b"--") else {
             return Some(Part::Comment(self.until(b">")));
         };
-        self.at += 2;
+        self.offset += 2;
 
-        let start = self.at;
+        let start = self.offset;
         // The whole comments `<!-->` and `<!--->`.
-        if let Some(len) = [&b">"[..], b"->"]
-            .iter()
-            .find(|end| comment.starts_with(end))
-            .map(|end| end.len())
-        {
-            self.at += len;
-            return Some(Part::Comment(start..start));
+        for end in [">", "->"] {
+            if comment.starts_with(end.as_bytes()) {
+                self.offset += end.len();
+                return Some(Part::Comment(start..start));
+            }
         }
         Some(Part::Comment(self.comment()))
     }
 
     /// Reads a comment up to `-->` or `-!>`. Old browsers ignore null bytes between the dashes.
     fn comment(&mut self) -> Range<usize> {
-        let start = self.at;
-        while let Some(found) = self.rest().iter().position(|byte| *byte == b'-') {
-            let dash = self.at + found;
-            self.at = dash + 1;
+        let start = self.offset;
+        while let Some(distance) = self.rest().iter().position(|byte| *byte == b'-') {
+            let dash = self.offset + distance;
+            self.offset = dash + 1;
             self.take(|byte| byte != 0);
             if matches!(self.rest(), [b'-' | b'!', b'>', ..]) {
-                self.at += 2;
+                self.offset += 2;
                 return start..dash;
             }
         }
-        self.at = self.value.len();
-        start..self.at
+        self.offset = self.value.len();
+        start..self.offset
     }
 
     fn attribute(&mut self) -> Option<Part> {
@@ -232,8 +239,9 @@ impl<'a> Parts<'a> {
             self.state = State::Text;
             return None;
         }
-        let start = self.at;
-        self.at += 1;
+
+        let start = self.offset;
+        self.offset += 1;
         let end = self
             .take(|byte| is_space(byte) || matches!(byte, b'/' | b'=' | b'>'))
             .end;
@@ -243,16 +251,19 @@ impl<'a> Parts<'a> {
 
     fn after_attribute_name(&mut self) {
         self.skip_spaces();
-        self.state = State::Attribute;
-        if self.byte() == Some(b'=') {
-            self.at += 1;
-            self.skip_spaces();
-            // Old browsers also accept backticks as quotes.
-            let quote = self
-                .byte()
-                .filter(|byte| matches!(byte, b'"' | b'\'' | b'`'));
-            self.at += usize::from(quote.is_some());
-            self.state = State::Value(quote.unwrap_or_default());
+        if self.byte() != Some(b'=') {
+            self.state = State::Attribute;
+            return;
+        }
+        self.offset += 1;
+        self.skip_spaces();
+
+        // Old browsers also accept backticks as quotes.
+        if let Some(quote @ (b'"' | b'\'' | b'`')) = self.byte() {
+            self.offset += 1;
+            self.state = State::Value(quote);
+        } else {
+            self.state = State::Value(0);
         }
     }
 
@@ -266,5 +277,5 @@ impl<'a> Parts<'a> {
 }
 
 fn is_space(byte: u8) -> bool {
-    matches!(byte, b' ' | 9..=13)
+    matches!(byte, b' ' | b'\t'..=b'\r')
 }

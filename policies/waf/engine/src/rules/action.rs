@@ -68,9 +68,10 @@ impl Actions {
             "block" => self.decision = None,
             "skipafter" => self.skip_after = Some(value.to_owned()),
             "skip" => {
-                let wrong =
-                    || Problem::new(format!("skip needs a number of rules, and not {value:?}"));
-                self.skip = Some(value.parse().map_err(|_| wrong())?);
+                let count = value.parse().map_err(|_| {
+                    Problem::new(format!("skip needs a number of rules, and not {value:?}"))
+                })?;
+                self.skip = Some(count);
             }
             "chain" => self.is_chain = true,
             "capture" => self.captures = true,
@@ -115,40 +116,28 @@ fn parse_phase(text: &str) -> Result<Phase, Problem> {
     })
 }
 
-/// Splits at commas, except within single quotes.
+/// Returns the name and the value of each action. Splits at commas, except within single quotes.
 fn split(text: &str) -> Result<Vec<(String, String)>, Problem> {
     let mut actions = Vec::new();
     let mut rest = text.trim();
     while !rest.is_empty() {
         let end = rest.find([',', ':']).unwrap_or(rest.len());
-        let name = rest.get(..end).unwrap_or_default().trim().to_owned();
-        let after = rest.get(end..).unwrap_or_default();
+        let (name, after) = rest.split_at(end);
+        let name = name.trim().to_owned();
         let Some(value) = after.strip_prefix(':') else {
             actions.push((name, String::new()));
             rest = after.trim_start_matches(',').trim_start();
             continue;
         };
+
         if let Some(quoted) = value.strip_prefix('\'') {
-            let is_end = |at: usize| !quoted.get(..at).unwrap_or_default().ends_with('\\');
-            let end = quoted
-                .match_indices('\'')
-                .map(|(at, _)| at)
-                .find(|at| is_end(*at));
-            let end = end.ok_or_else(|| {
-                Problem::new(format!(
+            let Some((value, after)) = split_at_closing_quote(quoted) else {
+                return Err(Problem::new(format!(
                     "the value of the action {name} has no closing quote"
-                ))
-            })?;
-            actions.push((
-                name,
-                quoted.get(..end).unwrap_or_default().replace("\\'", "'"),
-            ));
-            rest = quoted
-                .get(end + 1..)
-                .unwrap_or_default()
-                .trim_start()
-                .trim_start_matches(',')
-                .trim_start();
+                )));
+            };
+            actions.push((name, value.replace("\\'", "'")));
+            rest = after.trim_start().trim_start_matches(',').trim_start();
         } else {
             let (value, after) = value.split_once(',').unwrap_or((value, ""));
             actions.push((name, value.trim().to_owned()));
@@ -156,4 +145,15 @@ fn split(text: &str) -> Result<Vec<(String, String)>, Problem> {
         }
     }
     Ok(actions)
+}
+
+/// Returns the text before and after the first single quote that is not escaped.
+fn split_at_closing_quote(text: &str) -> Option<(&str, &str)> {
+    for (offset, _) in text.match_indices('\'') {
+        let value = text.get(..offset)?;
+        if !value.ends_with('\\') {
+            return Some((value, text.get(offset + 1..)?));
+        }
+    }
+    None
 }

@@ -22,53 +22,55 @@ const MACRO_BYTE_COST: usize = 2;
 impl Run<'_> {
     /// Returns a TX variable, and the request value that it derives from.
     pub(super) fn variable(&mut self, id: TxId) -> (Content, Origin) {
-        if let Some(known) = self.state.variables.get(id) {
-            return known;
+        if let Some(assigned) = self.state.variables.get(id) {
+            return assigned;
         }
-        let initial = self
-            .program
-            .initial(id)
-            .map(|value| Content::Text(self.state.texts.store(value)));
-        (initial.unwrap_or(Content::Absent), Origin::default())
+        let initial = match self.program.initial(id) {
+            Some(value) => Content::Text(self.state.texts.store(value)),
+            None => Content::Absent,
+        };
+        (initial, Origin::default())
     }
 
     pub(super) fn apply(&mut self, effect: &Effect) {
         match effect {
-            Effect::Variable {
-                name: VariableName::Fixed(id),
-                change,
-            } => self.change(*id, change),
-            Effect::Variable {
-                name: VariableName::Template(template),
-                change,
-            } => {
-                let name = self.render(template).to_ascii_lowercase();
-                self.state
-                    .texts
-                    .work
-                    .add(VARIABLE_COST + name.len() * MACRO_BYTE_COST);
-                if let Some(id) = self.program.names.find(&name) {
-                    self.change(id, change);
-                    return;
-                }
-                let before = self.state.variables.get_other(&name);
-                let (content, origin) = self.changed(before, change);
-                self.state.variables.set_other(&name, content, origin);
-            }
+            Effect::Variable { name, change } => match name {
+                VariableName::Fixed(id) => self.change(*id, change),
+                VariableName::Template(template) => self.change_by_name(template, change),
+            },
             Effect::Remove(_) | Effect::Exclude(..) => self.state.changes.push(effect.clone()),
             Effect::OnlyDetect => self.state.only_detects = true,
             Effect::Stop => self.state.is_stopped = true,
         }
     }
 
+    /// Changes a variable whose name has macros.
+    fn change_by_name(&mut self, template: &Template, change: &Change) {
+        let name = self.render(template).to_ascii_lowercase();
+        let cost = VARIABLE_COST + name.len() * MACRO_BYTE_COST;
+        self.state.texts.work.add(cost);
+        if let Some(id) = self.program.names.find(&name) {
+            self.change(id, change);
+            return;
+        }
+
+        let before = self.state.variables.get_other(&name);
+        let (content, origin) = self.changed(before, change);
+        self.state.variables.set_other(&name, content, origin);
+    }
+
     fn change(&mut self, id: TxId, change: &Change) {
         let before = if matches!(change, Change::Add(_) | Change::Subtract(_)) {
-            self.variable(id).0
+            let (content, _) = self.variable(id);
+            content
         } else {
             Content::Absent
         };
         let (content, origin) = self.changed(before, change);
-        if let (true, Content::Number(after)) = (self.program.scores.contains(&id), content) {
+
+        if self.program.scores.contains(&id)
+            && let Content::Number(after) = content
+        {
             let added = after.saturating_sub(before.number(&self.state.texts));
             self.state.points = self.state.points.saturating_add(added);
         }
@@ -77,46 +79,46 @@ impl Run<'_> {
 
     /// Returns a variable's content after a change, and the request value that caused it.
     fn changed(&mut self, before: Content, change: &Change) -> (Content, Origin) {
-        let origin = self
-            .state
-            .matches
-            .last()
-            .map(|found| found.origin)
-            .unwrap_or_default();
+        let origin = self.last_origin();
         let content = match change {
             Change::Set(template) => {
                 let value = self.render(template);
                 self.state.texts.work.add(value.len() * MACRO_BYTE_COST);
                 Content::Text(self.state.texts.store(&value))
             }
-            Change::Add(template) | Change::Subtract(template) => {
-                let sign = if matches!(change, Change::Add(_)) {
-                    1
-                } else {
-                    -1
-                };
-                let amount = number(&self.render(template)).saturating_mul(sign);
-                Content::Number(before.number(&self.state.texts).saturating_add(amount))
-            }
+            Change::Add(template) => self.sum(before, template, 1),
+            Change::Subtract(template) => self.sum(before, template, -1),
             Change::Unset => Content::Absent,
         };
         (content, origin)
     }
 
+    /// Returns `before + sign * amount`.
+    fn sum(&mut self, before: Content, amount: &Template, sign: i64) -> Content {
+        let amount = number(&self.render(amount)).saturating_mul(sign);
+        Content::Number(before.number(&self.state.texts).saturating_add(amount))
+    }
+
+    /// Returns the request value that caused the last match.
+    fn last_origin(&self) -> Origin {
+        let last_match = self.state.matches.last();
+        last_match.map(|matched| matched.origin).unwrap_or_default()
+    }
+
     /// Sets `TX:0` to the whole match, and `TX:1` and later to the capture groups.
-    pub(super) fn set_captures(&mut self, found: Match, groups: &[Option<Range<usize>>]) {
-        let group = |index: usize| groups.get(index).cloned().flatten();
+    pub(super) fn set_captures(&mut self, matched: Match, groups: &[Option<Range<usize>>]) {
         for number in 0..CAPTURES as usize {
             let Some(id) = TxId::capture(number) else {
                 continue;
             };
-            let content = match number.checked_sub(1) {
-                None => Content::Text(found.part),
-                Some(index) => group(index).map_or(Content::Absent, |range| {
-                    Content::Text(Texts::part(found.value, &range))
-                }),
+            let content = if number == 0 {
+                Content::Text(matched.part)
+            } else if let Some(Some(range)) = groups.get(number - 1) {
+                Content::Text(Texts::part(matched.value, range))
+            } else {
+                Content::Absent
             };
-            self.state.variables.set(id, content, found.origin);
+            self.state.variables.set(id, content, matched.origin);
         }
     }
 
@@ -124,6 +126,7 @@ impl Run<'_> {
     pub(super) fn report(&mut self) {
         let score = std::mem::take(&mut self.state.points);
         self.state.score = self.state.score.saturating_add(score);
+
         let rule = &self.step.rule;
         // A rule that denies or adds to the score is reported even with `nolog`.
         let is_reported = rule.is_logged || score > 0 || rule.decision == Decision::Deny;
@@ -131,11 +134,13 @@ impl Run<'_> {
             return;
         }
 
-        let start = |text: &[u8]| text.get(..VALUE_MAX).unwrap_or(text).to_vec();
-        let message = String::from_utf8_lossy(&start(&self.render(&rule.message))).into_owned();
+        let message = excerpt(&self.render(&rule.message));
         let texts = &self.state.texts;
-        let found = self.state.matches.last();
-        let origin = found.map(|found| found.origin).unwrap_or_default();
+        let origin = self.last_origin();
+        let matched = match self.state.matches.last() {
+            Some(matched) => excerpt(texts.bytes(matched.part)),
+            None => Vec::new(),
+        };
 
         // A count without a selector, such as `&ARGS`, refers to all values.
         let target = match texts.bytes(origin.name) {
@@ -145,12 +150,10 @@ impl Run<'_> {
         self.state.findings.push(Finding {
             rule: rule.id,
             target,
-            value: start(texts.bytes(origin.value)),
-            matched: found
-                .map(|found| start(texts.bytes(found.part)))
-                .unwrap_or_default(),
+            value: excerpt(texts.bytes(origin.value)),
+            matched,
             score,
-            message,
+            message: String::from_utf8_lossy(&message).into_owned(),
             has_macros: rule.message.constant().is_none(),
             tags: rule.tags.clone(),
         });
@@ -173,35 +176,36 @@ impl Run<'_> {
         let texts = &mut self.state.texts;
         match (target.source, &target.selector) {
             (Source::Request(lists), _) => {
-                let mut values = lists.iter().flat_map(|list| self.state.values.range(*list));
-                let first = values.find_map(|index| {
-                    let value = self.state.values.get(index)?;
+                let values = &self.state.values;
+                let indexes = lists.iter().flat_map(|list| values.range(*list));
+                for value in indexes.filter_map(|index| values.get(index)) {
                     let (name, work) = texts.bytes_and_work(value.name);
-                    target.selects_metered(name, work).then_some(value.content)
-                });
-                output.extend(
-                    first
-                        .map(|value| texts.bytes(texts.value_span(value)))
-                        .unwrap_or_default(),
-                );
-            }
-            (Source::Tx, Selector::Tx(id)) => {
-                match self.state.variables.get(*id).map(|(content, _)| content) {
-                    Some(content) => content.append(texts, output),
-                    None => output.extend(self.program.initial(*id).unwrap_or_default()),
+                    if target.selects_metered(name, work) {
+                        output.extend(texts.bytes(texts.value_span(value.content)));
+                        return;
+                    }
                 }
             }
+            (Source::Tx, Selector::Tx(id)) => match self.state.variables.get(*id) {
+                Some((content, _)) => content.append(texts, output),
+                None => output.extend(self.program.initial(*id).unwrap_or_default()),
+            },
             (Source::Tx, _) => {}
             (Source::Matched { names, .. }, _) => {
-                let Some(found) = self.state.matches.last() else {
+                let Some(matched) = self.state.matches.last() else {
                     return;
                 };
                 if names {
-                    texts.append_label(found.variable, found.name, output);
+                    texts.append_label(matched.variable, matched.name, output);
                 } else {
-                    output.extend(texts.bytes(found.value));
+                    output.extend(texts.bytes(matched.value));
                 }
             }
         }
     }
+}
+
+/// Copies the start of a text for a finding.
+fn excerpt(text: &[u8]) -> Vec<u8> {
+    text.get(..VALUE_MAX).unwrap_or(text).to_vec()
 }

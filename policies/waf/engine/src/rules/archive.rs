@@ -38,10 +38,8 @@ impl Files {
         }
 
         let mut files = Self::default();
-        for entry in tar::Archive::new(unpacked.as_slice())
-            .entries()
-            .map_err(damaged)?
-        {
+        let mut tar = tar::Archive::new(unpacked.as_slice());
+        for entry in tar.entries().map_err(damaged)? {
             let mut entry = entry.map_err(damaged)?;
             let path = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
             if entry.header().entry_type().is_file()
@@ -95,32 +93,46 @@ impl Files {
 
     /// Returns the files with rules in the order in which CRS includes them.
     pub(super) fn rule_files(&self) -> impl Iterator<Item = (&str, &[u8])> {
-        let order = |name: &str| match name.split_once('/') {
-            None if name.starts_with("crs-setup.conf") => 0,
-            None if name.ends_with("-config.conf") => 1,
-            None if name.ends_with("-before.conf") => 2,
-            None if name.ends_with("-after.conf") => 6,
-            // Other files of the user can use the variables that the first rules of CRS set.
-            None => 4,
-            Some(("plugins", file)) if file.ends_with("-before.conf") => 2,
-            Some(("plugins", file)) if file.ends_with("-after.conf") => 6,
-            Some(("plugins", _)) => 1,
-            Some((_, file))
-                if file.starts_with("REQUEST-900") || file.starts_with("REQUEST-901") =>
-            {
-                3
-            }
-            Some(_) => 5,
-        };
-
         // The example holds the defaults, which a file without `.example` replaces.
-        let is_replaced =
-            |name: &str| name.ends_with(".example") && self.0.contains_key("crs-setup.conf");
-        let is_rules = |name: &str| !name.ends_with(".data") && !is_replaced(name);
-        let mut files: Vec<_> = self.0.iter().filter(|(name, _)| is_rules(name)).collect();
-        files.sort_by_key(|(name, _)| order(name));
-        files
-            .into_iter()
-            .map(|(name, text)| (name.as_str(), text.as_slice()))
+        let has_own_setup = self.0.contains_key("crs-setup.conf");
+        let mut files = Vec::new();
+        for (name, content) in self.iter() {
+            let is_replaced = has_own_setup && name.ends_with(".example");
+            if !is_replaced && !name.ends_with(".data") {
+                files.push((name, content));
+            }
+        }
+
+        files.sort_by_key(|(name, _)| IncludeStage::from_name(name));
+        files.into_iter()
+    }
+}
+
+/// The groups of rule files, in the order in which they are included.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum IncludeStage {
+    Setup,
+    PluginConfig,
+    PluginBefore,
+    Initialization,
+    /// Other files of the user. They can use the variables that the first rules of CRS set.
+    Custom,
+    Rules,
+    PluginAfter,
+}
+
+impl IncludeStage {
+    fn from_name(name: &str) -> Self {
+        match name.split_once('/') {
+            None if name.starts_with("crs-setup.conf") => Self::Setup,
+            None if name.ends_with("-config.conf") => Self::PluginConfig,
+            None | Some(("plugins", _)) if name.ends_with("-before.conf") => Self::PluginBefore,
+            None | Some(("plugins", _)) if name.ends_with("-after.conf") => Self::PluginAfter,
+            None => Self::Custom,
+            Some(("plugins", _)) => Self::PluginConfig,
+            Some((_, file)) if file.starts_with("REQUEST-900") => Self::Initialization,
+            Some((_, file)) if file.starts_with("REQUEST-901") => Self::Initialization,
+            Some(_) => Self::Rules,
+        }
     }
 }

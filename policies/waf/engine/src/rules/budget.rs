@@ -14,8 +14,11 @@ const COST_MAX: usize = 256 << 20;
 pub(super) const PHRASE_BYTE_COST: usize = 64;
 /// The cost of a copy of a target, without its name.
 const TARGET_COST: usize = 128;
+/// The cost of a copy of a regex. Copies share the automaton, but each has a pool of caches.
+const REGEX_COPY_COST: usize = 2 << 10;
 
-/// The remaining work. A unit is about a byte of memory, or a comparison.
+/// The remaining work, or `None` once it is used up. A unit is about a byte of memory, or a
+/// comparison.
 #[derive(Debug)]
 pub(super) struct Budget(Cell<Option<usize>>);
 
@@ -31,16 +34,19 @@ impl Budget {
     /// # Errors
     /// If the budget is used up, now or by an earlier call.
     pub(super) fn spend(&self, cost: usize) -> Result<(), Problem> {
-        self.0
-            .set(self.0.get().and_then(|left| left.checked_sub(cost)));
+        let left = self.0.get().and_then(|left| left.checked_sub(cost));
+        self.0.set(left);
         self.check()
     }
 
     /// Fails if the budget is used up.
     pub(super) fn check(&self) -> Result<(), Problem> {
+        if self.0.get().is_some() {
+            return Ok(());
+        }
         let message = "the rule set needs too much memory or time to compile; remove rules or \
                        phrases, or simplify the largest regular expressions";
-        self.0.get().map(drop).ok_or_else(|| Problem::new(message))
+        Err(Problem::new(message))
     }
 }
 
@@ -51,8 +57,7 @@ pub(super) fn targets_cost(targets: &[Target]) -> usize {
         Selector::Name(name) => name.len(),
         Selector::Pattern(pattern) => match &**pattern {
             NamePattern::Prefix(text) | NamePattern::Part(text) => text.len(),
-            // Copies share the automaton, but each has a pool of caches.
-            NamePattern::Regex(_) => 2 << 10,
+            NamePattern::Regex(_) => REGEX_COPY_COST,
         },
     };
     targets

@@ -52,26 +52,17 @@ impl ByteSet {
                 *word |= 1 << (byte & 63);
             }
         };
+
         if text.len() < 256 {
-            text.iter().copied().for_each(insert);
+            for byte in text {
+                insert(*byte);
+            }
         } else {
-            // Flags avoid the data dependency between consecutive updates of one word.
-            let mut flags = [false; 256];
-            let mut set = |byte: &u8| {
-                flags
-                    .get_mut(usize::from(*byte))
-                    .into_iter()
-                    .for_each(|flag| *flag = true)
-            };
-            let (blocks, rest) = text.as_chunks::<8>();
-            blocks
-                .iter()
-                .for_each(|block| block.iter().for_each(&mut set));
-            rest.iter().for_each(set);
-            (0..=u8::MAX)
-                .zip(flags)
-                .filter(|(_, is_set)| *is_set)
-                .for_each(|(byte, _)| insert(byte));
+            for (byte, occurs) in (0..=u8::MAX).zip(occurrence_flags(text)) {
+                if occurs {
+                    insert(byte);
+                }
+            }
         }
         Self(words)
     }
@@ -109,10 +100,10 @@ impl ByteSet {
 
     /// Calls a function for each byte. It is faster than [`iter`](Self::iter).
     #[inline]
-    pub(super) fn for_each_byte(self, mut visit: impl FnMut(u8)) {
+    pub(super) fn for_each_byte(self, mut callback: impl FnMut(u8)) {
         for (word, first) in self.0.into_iter().zip([0, 64, 128, 192]) {
             for bit in bits(word) {
-                visit(first + bit);
+                callback(first + bit);
             }
         }
     }
@@ -121,6 +112,30 @@ impl ByteSet {
         let words = self.0.into_iter().zip([0, 64, 128, 192]);
         words.flat_map(|(word, first)| bits(word).map(move |bit| first + bit))
     }
+}
+
+/// Returns for each byte whether it occurs in the text. Unlike bits, flags have no data dependency
+/// between consecutive updates.
+#[inline]
+fn occurrence_flags(text: &[u8]) -> [bool; 256] {
+    let mut flags = [false; 256];
+    let mut set = |byte: u8| {
+        if let Some(flag) = flags.get_mut(usize::from(byte)) {
+            *flag = true;
+        }
+    };
+
+    // The compiler unrolls the loop for a block.
+    let (blocks, rest) = text.as_chunks::<8>();
+    for block in blocks {
+        for byte in block {
+            set(*byte);
+        }
+    }
+    for byte in rest {
+        set(*byte);
+    }
+    flags
 }
 
 /// Returns the positions of the set bits.

@@ -7,7 +7,7 @@ use super::{
     exception::Exception,
     operator::{Operator, number},
     rule::Link,
-    run::{Match, Origin, Run, State},
+    run::{Origin, Run, State},
     target::{List, Selector, Source, Target, lists_of},
     texts::{Span, TextId, Texts, ValueContent},
     variables::Content,
@@ -61,7 +61,9 @@ impl Run<'_> {
         let value = self.state.values.get(index)?;
         if !matches!(target.selector, Selector::All) {
             let (name, work) = self.state.texts.bytes_and_work(value.name);
-            target.selects_metered(name, work).then_some(())?;
+            if !target.selects_metered(name, work) {
+                return None;
+            }
         }
 
         let variable = target.variable;
@@ -93,31 +95,31 @@ impl Run<'_> {
         parameter: &[u8],
         derived: &'d mut Derived,
     ) -> Result<&'d [Candidate], Yielded> {
-        if !derived.is_complete {
-            match (target.source, &target.selector) {
-                (Source::Request(lists), _) => self.count_values(target, lists, derived)?,
-                (Source::Matched { all, names }, _) => {
-                    self.add_matches(target, all, names, derived)?
-                }
-                (Source::Tx, Selector::Tx(id)) => {
-                    let (content, origin) = self.variable(*id);
-                    let name = self.program.names.name(*id);
-                    let texts = &mut self.state.texts;
-                    if content != Content::Absent {
-                        derived.add(target, || {
-                            store_variable(target, name, content, origin, texts)
-                        });
-                    }
-                }
-                (Source::Tx, _) => self.add_variables(target, derived)?,
-            }
-            if target.is_count {
-                derived
-                    .candidates
-                    .extend(self.store_count(link, target, parameter, derived.count));
-            }
-            derived.is_complete = true;
+        if derived.is_complete {
+            return Ok(&derived.candidates);
         }
+
+        match (target.source, &target.selector) {
+            (Source::Request(lists), _) => self.count_values(target, lists, derived)?,
+            (Source::Matched { all, names }, _) => self.add_matches(target, all, names, derived)?,
+            (Source::Tx, Selector::Tx(id)) => {
+                let (content, origin) = self.variable(*id);
+                let name = self.program.names.name(*id);
+                let texts = &mut self.state.texts;
+                if content != Content::Absent {
+                    derived.add(target, || {
+                        store_variable(target, name, content, origin, texts)
+                    });
+                }
+            }
+            (Source::Tx, _) => self.add_variables(target, derived)?,
+        }
+
+        if target.is_count {
+            let count = self.store_count(link, target, parameter, derived.count);
+            derived.candidates.extend(count);
+        }
+        derived.is_complete = true;
         Ok(&derived.candidates)
     }
 
@@ -131,12 +133,18 @@ impl Run<'_> {
         // A variable's lists were added in this order, so the indexes are ascending.
         for range in lists.iter().map(|list| values.range(*list)) {
             for index in range.start.max(derived.next)..range.end {
-                texts.work.check().inspect_err(|_| derived.next = index)?;
+                if texts.work.must_yield() {
+                    derived.next = index;
+                    return Err(Yielded);
+                }
+
                 let Some(value) = values.get(index) else {
                     break;
                 };
                 let (name, work) = texts.bytes_and_work(value.name);
-                derived.count += usize::from(target.selects_metered(name, work));
+                if target.selects_metered(name, work) {
+                    derived.count += 1;
+                }
             }
         }
         Ok(())
@@ -157,27 +165,25 @@ impl Run<'_> {
             matches.len().saturating_sub(1)
         };
         derived.candidates.reserve(matches.len() - first);
-        for (index, found) in matches.iter().enumerate().skip(first) {
-            texts.work.check().inspect_err(|_| derived.next = index)?;
-            let Match {
-                variable,
-                name,
-                value,
-                origin,
-                ..
-            } = *found;
+
+        for (index, matched) in matches.iter().enumerate().skip(first) {
+            if texts.work.must_yield() {
+                derived.next = index;
+                return Err(Yielded);
+            }
+
             derived.add(target, || {
                 let value = if names {
-                    texts.store_label(variable, name)
+                    texts.store_label(matched.variable, matched.name)
                 } else {
-                    value
+                    matched.value
                 };
                 Some(Candidate {
-                    variable,
-                    name,
+                    variable: matched.variable,
+                    name: matched.name,
                     text: texts.add(value),
                     list: None,
-                    origin,
+                    origin: matched.origin,
                 })
             });
         }
@@ -190,7 +196,11 @@ impl Run<'_> {
             texts, variables, ..
         } = &mut *self.state;
         for (index, name, content, origin) in variables.changed(&self.program.names, derived.next) {
-            texts.work.check().inspect_err(|_| derived.next = index)?;
+            if texts.work.must_yield() {
+                derived.next = index;
+                return Err(Yielded);
+            }
+
             texts.work.add(VARIABLE_COST + name.len() * NAME_BYTE_COST);
             if target.selects_metered(name, &mut texts.work) {
                 derived.add(target, || {
@@ -249,17 +259,19 @@ impl Run<'_> {
     /// True if the rule must ignore this value.
     pub(super) fn is_excluded(&mut self, link: &Link, candidate: Candidate) -> bool {
         let rule = &self.step.rule;
+        let mut exceptions = self
+            .exceptions
+            .iter()
+            .filter(|exception| exception.applies_to(rule));
         let Some(list) = candidate.list else {
             // A derived value is excluded if the request value that it came from is.
             let Origin { variable, name, .. } = candidate.origin;
             let (name, work) = self.state.texts.bytes_and_work(name);
-            let is_ignored = |exception: &Exception| {
-                exception.applies_to(rule)
-                    && lists_of(variable)
-                        .iter()
-                        .any(|list| exception.excludes(*list, name, work))
-            };
-            return self.exceptions.iter().any(is_ignored);
+            return exceptions.any(|exception| {
+                lists_of(variable)
+                    .iter()
+                    .any(|list| exception.excludes(*list, name, work))
+            });
         };
 
         let (name, work) = self.state.texts.bytes_and_work(candidate.name);
@@ -267,14 +279,9 @@ impl Run<'_> {
             Effect::Exclude(filter, targets) if filter.is_match(rule) => targets.as_ref(),
             _ => &[][..],
         });
-        link.excluded
-            .iter()
-            .chain(by_changes)
-            .any(|target| target.excludes(list, name, work))
-            || self
-                .exceptions
-                .iter()
-                .any(|exception| exception.applies_to(rule) && exception.excludes(list, name, work))
+        let mut exclusions = link.excluded.iter().chain(by_changes);
+        exclusions.any(|target| target.excludes(list, name, work))
+            || exceptions.any(|exception| exception.excludes(list, name, work))
     }
 }
 

@@ -3,7 +3,11 @@
 
 use regex_syntax::hir::{Class, Hir, HirKind};
 
-use super::{budget::Budget, bytes::ByteSet, operator::Operator, operator::TextTest};
+use super::{
+    budget::Budget,
+    bytes::ByteSet,
+    operator::{Operator, TextTest},
+};
 
 /// The maximum number of alternatives that are tracked as exact literals.
 const ALTERNATIVES_MAX: usize = 800;
@@ -11,8 +15,10 @@ const ALTERNATIVES_MAX: usize = 800;
 const CLASS_MAX: usize = 12;
 /// The maximum number of alternatives of an optional part, such as `(?:a|b)?`.
 const OPTIONAL_MAX: usize = 4;
-/// Shorter literals occur everywhere, so only one of their bytes is checked.
+/// Shorter literals occur everywhere, so only their rarest byte is checked.
 const LITERAL_MIN: usize = 3;
+/// The frequency of a condition that every value satisfies. Frequencies are per million values.
+const FREQUENCY_MAX: u32 = 1_000_000;
 /// A condition is useless if at least this many of a million typical values satisfy it.
 const USELESS_FREQUENCY_MIN: u32 = 700_000;
 /// A byte is rare if at most this many of a million typical values contain it.
@@ -46,16 +52,17 @@ impl Condition {
     /// Returns the condition for a match of an operator. It is weaker once the budget is used up.
     pub(super) fn from_operator(operator: &Operator, budget: &Budget) -> Self {
         match operator {
-            Operator::Regex(pattern) => pattern
-                .tree()
-                .map_or(Self::Always, |tree| Self::from_pattern(&tree, budget)),
-            Operator::Phrases(phrases) => Self::any(
-                phrases
+            Operator::Regex(pattern) => match pattern.tree() {
+                Ok(tree) => Self::from_pattern(&tree, budget),
+                Err(_) => Self::Always,
+            },
+            Operator::Phrases(list) => {
+                let literals = list
                     .phrases
                     .iter()
-                    .map(|phrase| Self::from_text(phrase.to_ascii_lowercase()))
-                    .collect(),
-            ),
+                    .map(|phrase| phrase.to_ascii_lowercase());
+                Self::any(literals.map(Self::from_text).collect())
+            }
             Operator::Text(test, parameter) if *test != TextTest::Within => {
                 match parameter.constant() {
                     Some(text) => Self::from_text(text.to_ascii_lowercase()),
@@ -86,18 +93,14 @@ impl Condition {
         if text.len() >= LITERAL_MIN {
             return Self::Literal(text);
         }
-        let rarest = text
-            .iter()
-            .copied()
-            .min_by_key(|byte| byte_frequency(*byte));
-        rarest.map_or(Self::Always, |byte| {
-            Self::Byte(ByteSet::EMPTY.with(byte).with(byte.to_ascii_uppercase()))
-        })
+        match text.into_iter().min_by_key(|byte| byte_frequency(*byte)) {
+            Some(byte) => Self::Byte(ByteSet::EMPTY.with(byte).with(byte.to_ascii_uppercase())),
+            None => Self::Always,
+        }
     }
 
-    fn all(conditions: Vec<Self>) -> Self {
-        let is_useful = |one: &Self| one.frequency() < USELESS_FREQUENCY_MIN;
-        let mut conditions: Vec<_> = conditions.into_iter().filter(is_useful).collect();
+    fn all(mut conditions: Vec<Self>) -> Self {
+        conditions.retain(|condition| condition.frequency() < USELESS_FREQUENCY_MIN);
         conditions.dedup();
         match conditions.len() {
             0 => Self::Always,
@@ -131,15 +134,24 @@ impl Condition {
     /// Estimates how many of a million typical texts satisfy the condition.
     fn frequency(&self) -> u32 {
         match self {
-            Self::Always => 1_000_000,
+            Self::Always => FREQUENCY_MAX,
+            // Each of the first six bytes makes a literal four times as rare.
             Self::Literal(text) => 64_000 >> (text.len() * 2).min(12),
-            Self::Byte(set) => set.iter().map(byte_frequency).sum::<u32>().min(999_999),
-            Self::All(inner) => inner.iter().map(Self::frequency).min().unwrap_or(1_000_000),
+            Self::Byte(set) => set
+                .iter()
+                .map(byte_frequency)
+                .sum::<u32>()
+                .min(FREQUENCY_MAX - 1),
+            Self::All(inner) => inner
+                .iter()
+                .map(Self::frequency)
+                .min()
+                .unwrap_or(FREQUENCY_MAX),
             Self::Any(inner) => inner
                 .iter()
                 .map(Self::frequency)
                 .fold(0, u32::saturating_add)
-                .min(1_000_000),
+                .min(FREQUENCY_MAX),
         }
     }
 
@@ -165,19 +177,19 @@ impl Condition {
         }
     }
 
-    /// Appends the condition's key: rare literals and bytes, at least one of which must occur.
+    /// Appends the condition's key: rare literals and bytes. Every match contains at least one.
     pub(super) fn key<'a>(&'a self, literals: &mut Vec<&'a [u8]>, bytes: &mut ByteSet) {
         match self {
             Self::Always => *bytes = ByteSet::ALL,
             Self::Literal(text) => literals.push(text),
             Self::Byte(set) => *bytes = bytes.union(*set),
             Self::Any(inner) => {
-                for one in inner.iter() {
-                    one.key(literals, bytes);
+                for alternative in inner {
+                    alternative.key(literals, bytes);
                 }
             }
             Self::All(inner) => {
-                if let Some(rarest) = inner.iter().min_by_key(|one| one.frequency()) {
+                if let Some(rarest) = inner.iter().min_by_key(|part| part.frequency()) {
                     rarest.key(literals, bytes);
                 }
             }
@@ -194,6 +206,17 @@ fn byte_frequency(byte: u8) -> u32 {
         b'(' | b')' | b'"' | b'?' | b'&' | b'+' | b'%' => 20_000,
         _ => 3_000,
     }
+}
+
+/// Appends each of `ends` to each of `starts`.
+fn join(starts: &[Vec<u8>], ends: &[Vec<u8>]) -> Vec<Vec<u8>> {
+    let mut joined = Vec::with_capacity(starts.len() * ends.len());
+    for start in starts {
+        for end in ends {
+            joined.push([start.as_slice(), end.as_slice()].concat());
+        }
+    }
+    joined
 }
 
 /// Returns the cost of appending each of `ends` to each of `starts`.
@@ -216,17 +239,10 @@ impl Matches {
             HirKind::Capture(capture) => Self::from_hir(&capture.sub, budget),
             HirKind::Repetition(repetition) => {
                 let inner = Self::from_hir(&repetition.sub, budget);
-                if repetition.min > 0 {
-                    let is_once = repetition.max == Some(1);
-                    return if is_once {
-                        inner
-                    } else {
-                        Self::Many(inner.into_condition())
-                    };
-                }
-                match inner.rare_bytes() {
-                    Some(rare_bytes) => Self::Texts(vec![Vec::new()], rare_bytes),
-                    None => inner.into_optional(repetition.max),
+                match (repetition.min, repetition.max) {
+                    (0, max) => inner.into_optional(max),
+                    (_, Some(1)) => inner,
+                    _ => Self::Many(inner.into_condition()),
                 }
             }
             HirKind::Concat(parts) => Self::from_sequence(parts, budget),
@@ -247,6 +263,7 @@ impl Matches {
             .iter()
             .map(|range| ByteSet::range(range.start(), range.end()));
         let set = ranges.fold(ByteSet::EMPTY, ByteSet::union);
+
         let mut texts: Vec<_> = set
             .iter()
             .map(|byte| vec![byte.to_ascii_lowercase()])
@@ -290,29 +307,26 @@ impl Matches {
         let mut joined = vec![Vec::new()];
         let mut rare_bytes = ByteSet::EMPTY;
         for part in parts {
-            let next = match Self::from_hir(part, budget) {
-                Self::Texts(texts, more_rare_bytes)
-                    if texts.len() * joined.len() <= ALTERNATIVES_MAX
-                        && budget.spend(joining_cost(&joined, &texts)).is_ok() =>
-                {
-                    let join = |start: &Vec<u8>| {
-                        texts
-                            .iter()
-                            .map(|end| [start.as_slice(), end].concat())
-                            .collect::<Vec<_>>()
-                    };
-                    joined = joined.iter().flat_map(join).collect();
-                    rare_bytes = rare_bytes.union(more_rare_bytes);
-                    continue;
+            let (next_texts, next_rare_bytes) = match Self::from_hir(part, budget) {
+                Self::Texts(texts, more_rare_bytes) => {
+                    let is_small = texts.len() * joined.len() <= ALTERNATIVES_MAX;
+                    if is_small && budget.spend(joining_cost(&joined, &texts)).is_ok() {
+                        joined = join(&joined, &texts);
+                        rare_bytes = rare_bytes.union(more_rare_bytes);
+                        continue;
+                    }
+                    (texts, more_rare_bytes)
                 }
-                Self::Texts(texts, rare_bytes) => (texts, rare_bytes),
                 Self::Many(condition) => {
                     conditions.push(condition);
                     (vec![Vec::new()], ByteSet::EMPTY)
                 }
             };
+
+            // This part can't be joined, so it ends the current run of literals.
             conditions.push(Self::Texts(joined, rare_bytes).into_condition());
-            (joined, rare_bytes) = next;
+            joined = next_texts;
+            rare_bytes = next_rare_bytes;
         }
 
         let last = Self::Texts(joined, rare_bytes);
@@ -323,7 +337,11 @@ impl Matches {
         Self::Many(Condition::all(conditions))
     }
 
+    /// Returns the matches of zero to `max` repetitions of this part.
     fn into_optional(self, max: Option<u32>) -> Self {
+        if let Some(rare_bytes) = self.rare_bytes() {
+            return Self::Texts(vec![Vec::new()], rare_bytes);
+        }
         match self {
             Self::Texts(mut texts, rare_bytes) if max == Some(1) && texts.len() < OPTIONAL_MAX => {
                 texts.push(Vec::new());
@@ -333,14 +351,18 @@ impl Matches {
         }
     }
 
-    /// Returns a set of rare bytes, at least one of which occurs in every match.
+    /// Returns a set of rare bytes, if every match contains at least one such byte.
     fn rare_bytes(&self) -> Option<ByteSet> {
         let condition = self.clone().into_condition();
         let mut literals = Vec::new();
         let mut rare_bytes = ByteSet::EMPTY;
         condition.key(&mut literals, &mut rare_bytes);
-        (literals.is_empty() && Condition::Byte(rare_bytes).frequency() <= RARE_BYTE_FREQUENCY_MAX)
-            .then_some(rare_bytes)
+        if !literals.is_empty() {
+            return None;
+        }
+
+        let is_rare = Condition::Byte(rare_bytes).frequency() <= RARE_BYTE_FREQUENCY_MAX;
+        is_rare.then_some(rare_bytes)
     }
 
     fn into_condition(self) -> Condition {
@@ -348,13 +370,10 @@ impl Matches {
             Self::Texts(texts, rare_bytes) => (texts, rare_bytes),
             Self::Many(condition) => return condition,
         };
-        let rare_bytes = (rare_bytes != ByteSet::EMPTY).then_some(Condition::Byte(rare_bytes));
-        Condition::any(
-            texts
-                .into_iter()
-                .map(Condition::from_text)
-                .chain(rare_bytes)
-                .collect(),
-        )
+        let mut alternatives: Vec<_> = texts.into_iter().map(Condition::from_text).collect();
+        if rare_bytes != ByteSet::EMPTY {
+            alternatives.push(Condition::Byte(rare_bytes));
+        }
+        Condition::any(alternatives)
     }
 }

@@ -10,7 +10,6 @@ use super::{
     operator::{Operator, number},
     rule::{Link, Rule},
     target::{Selector, Source, Target},
-    template::Template,
 };
 
 /// The maximum length of a value computed at compile time. Rules can double a value again and
@@ -27,7 +26,7 @@ pub(super) enum TxValue {
     /// Every request sets it, but the value differs.
     Present,
     /// It depends on the request.
-    No,
+    Unknown,
 }
 
 /// The variables at one point of the program.
@@ -36,7 +35,8 @@ pub(super) struct Constants {
     /// Once this budget is exhausted, the results of all methods are incomplete.
     pub budget: Budget,
     names: Names,
-    now: Vec<TxValue>,
+    /// The values at this point, by id.
+    current: Vec<TxValue>,
     /// The initial values for each request.
     initial: Vec<Option<Vec<u8>>>,
     /// Variables that rules can't change.
@@ -57,14 +57,15 @@ impl Constants {
         let mut constants = Self {
             budget: Budget::default(),
             names,
-            now: vec![TxValue::Absent; count],
+            current: vec![TxValue::Absent; count],
             initial: vec![None; count],
             pinned: vec![false; count],
             removed: Vec::new(),
             excluded: Vec::new(),
         };
+
         for group in (0..CAPTURES as usize).filter_map(TxId::capture) {
-            constants.set(group, TxValue::No);
+            constants.set(group, TxValue::Unknown);
         }
         for (id, value) in pinned {
             if let Some(value) = value {
@@ -79,11 +80,11 @@ impl Constants {
         constants
     }
 
-    fn set(&mut self, id: TxId, known: TxValue) {
+    fn set(&mut self, id: TxId, value: TxValue) {
         if self.pinned.get(id.index()) == Some(&false)
-            && let Some(now) = self.now.get_mut(id.index())
+            && let Some(current) = self.current.get_mut(id.index())
         {
-            *now = known;
+            *current = value;
         }
     }
 
@@ -96,8 +97,10 @@ impl Constants {
 
     fn get(&self, target: &Target) -> &TxValue {
         match (&target.selector, target.source) {
-            (Selector::Tx(id), Source::Tx) => self.now.get(id.index()).unwrap_or(&TxValue::No),
-            _ => &TxValue::No,
+            (Selector::Tx(id), Source::Tx) => {
+                self.current.get(id.index()).unwrap_or(&TxValue::Unknown)
+            }
+            _ => &TxValue::Unknown,
         }
     }
 
@@ -116,40 +119,49 @@ impl Constants {
     /// Adds the exclusions of earlier rules.
     pub(super) fn exclude(&self, rule: &mut Rule) {
         for (filter, targets) in &self.excluded {
-            if self.selects(filter, rule)
-                && self
-                    .budget
-                    .spend(targets_cost(targets) * rule.links.len())
-                    .is_ok()
-            {
-                rule.links
-                    .iter_mut()
-                    .for_each(|link| link.excluded.extend_from_slice(targets));
+            if !self.selects(filter, rule) {
+                continue;
             }
+            let cost = targets_cost(targets) * rule.links.len();
+            if self.budget.spend(cost).is_err() {
+                continue;
+            }
+            for link in &mut rule.links {
+                link.excluded.extend_from_slice(targets);
+            }
+        }
+    }
+
+    /// Returns the expansion of a macro, or `None` if it depends on the request.
+    fn expand(&self, target: &Target) -> Option<Vec<u8>> {
+        if target.is_count {
+            return None;
+        }
+        match self.get(target) {
+            TxValue::Value(value) => {
+                self.budget.spend(value.len()).ok()?;
+                Some(value.clone())
+            }
+            TxValue::Absent => Some(Vec::new()),
+            TxValue::Present | TxValue::Unknown => None,
         }
     }
 
     /// Replaces macros whose values are known.
     pub(super) fn fold(&self, link: &mut Link) {
-        let known = |target: &Target| match (target.is_count, self.get(target)) {
-            (false, TxValue::Value(value)) => {
-                self.budget.spend(value.len()).ok().map(|()| value.clone())
-            }
-            (false, TxValue::Absent) => Some(Vec::new()),
-            _ => None,
-        };
+        let expand = |target: &Target| self.expand(target);
         if let Some(parameter) = link.operator.parameter_mut() {
-            parameter.fold(known);
+            parameter.fold(expand);
         }
         for effect in &mut link.effects {
             let Effect::Variable { name, change } = effect else {
                 continue;
             };
             if let VariableName::Template(name) = name {
-                name.fold(known);
+                name.fold(expand);
             }
             if let Change::Set(value) | Change::Add(value) | Change::Subtract(value) = change {
-                value.fold(known);
+                value.fold(expand);
             }
         }
     }
@@ -164,42 +176,52 @@ impl Constants {
             return None;
         }
 
-        let mut values = Vec::new();
+        let mut values: Vec<&[u8]> = Vec::new();
         for target in &link.targets {
-            match (self.get(target), target.is_count) {
-                (TxValue::No, _) | (TxValue::Present, false) => return None,
-                (TxValue::Absent, false) => {}
-                (TxValue::Absent, true) => values.push(Cow::from(&b"0"[..])),
-                (_, true) => values.push(Cow::from(&b"1"[..])),
-                (TxValue::Value(value), false) => values.push(Cow::from(value)),
+            match self.get(target) {
+                TxValue::Absent if target.is_count => values.push(b"0"),
+                TxValue::Present | TxValue::Value(_) if target.is_count => values.push(b"1"),
+                TxValue::Absent => {}
+                TxValue::Value(value) => values.push(value),
+                TxValue::Present | TxValue::Unknown => return None,
             }
         }
-
         if values.is_empty() {
             return Some(false);
         }
-        let parameter = link
-            .operator
-            .parameter()
-            .map_or(Some(&b""[..]), Template::constant)?;
-        let is_match = |value: Cow<'_, [u8]>| {
-            self.budget.spend(value.len() + parameter.len()).ok()?;
-            let value = link.transforms.iter().try_fold(value, |value, transform| {
-                self.budget.spend(value.len()).ok()?;
-                (value.len() <= VALUE_BYTES_MAX).then(|| Cow::from(transform.apply(&value)))
-            })?;
-            let is_match = match &link.operator {
-                Operator::Regex(pattern) => {
-                    self.budget.spend(REGEX_COST).ok()?;
-                    pattern.for_values().ok()?.is_match(&value)
-                }
-                operator => operator.find(&value, parameter).is_some(),
-            };
-            Some(is_match != link.is_negated)
+
+        let parameter: &[u8] = match link.operator.parameter() {
+            Some(template) => template.constant()?,
+            None => b"",
         };
-        values
-            .into_iter()
-            .try_fold(false, |any, value| Some(any | is_match(value)?))
+        let mut has_match = false;
+        for value in values {
+            has_match |= self.compare(link, value, parameter)?;
+        }
+        Some(has_match)
+    }
+
+    /// Returns whether a link matches a known value, or `None` if that is too expensive to compute.
+    fn compare(&self, link: &Link, value: &[u8], parameter: &[u8]) -> Option<bool> {
+        self.budget.spend(value.len() + parameter.len()).ok()?;
+
+        let mut value = Cow::Borrowed(value);
+        for transform in &link.transforms {
+            self.budget.spend(value.len()).ok()?;
+            if value.len() > VALUE_BYTES_MAX {
+                return None;
+            }
+            value = Cow::from(transform.apply(&value));
+        }
+
+        let is_match = match &link.operator {
+            Operator::Regex(pattern) => {
+                self.budget.spend(REGEX_COST).ok()?;
+                pattern.for_values().ok()?.is_match(&value)
+            }
+            operator => operator.find(&value, parameter).is_some(),
+        };
+        Some(is_match != link.is_negated)
     }
 
     /// Records an effect that applies to every request. Returns `false` if it must still run for
@@ -209,33 +231,7 @@ impl Constants {
             Effect::Variable {
                 name: VariableName::Fixed(id),
                 change,
-            } => {
-                let id = *id;
-                if self.pinned.get(id.index()) == Some(&true) {
-                    return true;
-                }
-
-                let before = self.now.get(id.index()).cloned().unwrap_or(TxValue::No);
-                let Some(after) = Self::changed(&before, change) else {
-                    self.set(id, TxValue::No);
-                    return false;
-                };
-
-                // The first assignment becomes the initial value. Later ones run in rule order.
-                let is_first =
-                    before == TxValue::Absent && self.initial.get(id.index()) == Some(&None);
-                match after {
-                    TxValue::Value(value) if is_first => {
-                        self.set_initial(id, value);
-                        true
-                    }
-                    after => {
-                        let is_same = after == before;
-                        self.set(id, after);
-                        is_same
-                    }
-                }
-            }
+            } => self.apply_change(*id, change),
             Effect::Remove(filter) => {
                 self.removed.push(filter.clone());
                 true
@@ -244,33 +240,63 @@ impl Constants {
                 self.excluded.push((filter.clone(), targets.to_vec()));
                 true
             }
-            other => {
-                self.forget(other);
+            _ => {
+                self.forget(effect);
                 false
+            }
+        }
+    }
+
+    /// Records a change of a variable. Returns `false` if it must still run for each request.
+    fn apply_change(&mut self, id: TxId, change: &Change) -> bool {
+        if self.pinned.get(id.index()) == Some(&true) {
+            return true;
+        }
+
+        let before = self
+            .current
+            .get(id.index())
+            .cloned()
+            .unwrap_or(TxValue::Unknown);
+        let Some(after) = Self::changed(&before, change) else {
+            self.set(id, TxValue::Unknown);
+            return false;
+        };
+
+        // The first assignment becomes the initial value. Later ones run in rule order.
+        let is_first = before == TxValue::Absent && self.initial.get(id.index()) == Some(&None);
+        match after {
+            TxValue::Value(value) if is_first => {
+                self.set_initial(id, value);
+                true
+            }
+            after => {
+                let is_same = after == before;
+                self.set(id, after);
+                is_same
             }
         }
     }
 
     /// Returns the value of a variable after a change, or `None` if it depends on the request.
     fn changed(before: &TxValue, change: &Change) -> Option<TxValue> {
-        let value = |template: &Template| template.constant().map(<[u8]>::to_vec);
-        let sum = |template: &Template, sign: i64| {
-            let before = match before {
-                TxValue::No | TxValue::Present => return None,
-                TxValue::Absent => 0,
-                TxValue::Value(value) => number(value),
-            };
-            let sum = before.saturating_add(sign * number(&value(template)?));
-            Some(TxValue::Value(sum.to_string().into_bytes()))
+        let (amount, sign) = match change {
+            Change::Set(template) => {
+                let value = template.constant()?;
+                return (value.len() <= VALUE_BYTES_MAX).then(|| TxValue::Value(value.to_vec()));
+            }
+            Change::Unset => return Some(TxValue::Absent),
+            Change::Add(amount) => (amount, 1),
+            Change::Subtract(amount) => (amount, -1),
         };
-        match change {
-            Change::Set(template) => value(template)
-                .filter(|value| value.len() <= VALUE_BYTES_MAX)
-                .map(TxValue::Value),
-            Change::Add(template) => sum(template, 1),
-            Change::Subtract(template) => sum(template, -1),
-            Change::Unset => Some(TxValue::Absent),
-        }
+
+        let before: i64 = match before {
+            TxValue::Unknown | TxValue::Present => return None,
+            TxValue::Absent => 0,
+            TxValue::Value(value) => number(value),
+        };
+        let sum = before.saturating_add(sign * number(amount.constant()?));
+        Some(TxValue::Value(sum.to_string().into_bytes()))
     }
 
     /// Records an effect that applies only to some requests.
@@ -279,17 +305,22 @@ impl Constants {
             return;
         };
         match name {
-            VariableName::Fixed(id) => self.set(*id, TxValue::No),
-            VariableName::Template(_) if self.budget.spend(self.names.len()).is_err() => {}
+            VariableName::Fixed(id) => self.set(*id, TxValue::Unknown),
             VariableName::Template(template) => {
+                if self.budget.spend(self.names.len()).is_err() {
+                    return;
+                }
+
+                // The macros may expand to any name with this prefix.
                 let prefix = template.prefix().to_ascii_lowercase();
-                let names = self
+                let ids: Vec<_> = self
                     .names
                     .all()
-                    .filter(|(_, name)| name.starts_with(&prefix));
-                let ids: Vec<_> = names.map(|(id, _)| id).collect();
+                    .filter(|(_, name)| name.starts_with(&prefix))
+                    .map(|(id, _)| id)
+                    .collect();
                 for id in ids {
-                    self.set(id, TxValue::No);
+                    self.set(id, TxValue::Unknown);
                 }
             }
         }

@@ -40,6 +40,35 @@ pub(super) enum Change {
     Unset,
 }
 
+impl VariableName {
+    fn template(&self) -> Option<&Template> {
+        match self {
+            Self::Template(name) => Some(name),
+            Self::Fixed(_) => None,
+        }
+    }
+}
+
+impl Change {
+    /// Parses the text after `=`.
+    fn parse(value: &str, names: &mut Names) -> Result<Self, Problem> {
+        if let Some(amount) = value.strip_prefix('+') {
+            Template::parse(amount, names).map(Self::Add)
+        } else if let Some(amount) = value.strip_prefix('-') {
+            Template::parse(amount, names).map(Self::Subtract)
+        } else {
+            Template::parse(value, names).map(Self::Set)
+        }
+    }
+
+    fn template(&self) -> Option<&Template> {
+        match self {
+            Self::Set(value) | Self::Add(value) | Self::Subtract(value) => Some(value),
+            Self::Unset => None,
+        }
+    }
+}
+
 /// Selects rules.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum RuleFilter {
@@ -50,29 +79,28 @@ pub(super) enum RuleFilter {
 impl RuleFilter {
     /// Parses `942100 942200-942299`, with commas or spaces.
     pub(super) fn parse_ids(text: &str) -> Result<Self, Problem> {
-        let range = |part: &str| {
-            let (first, last) = part.split_once('-').unwrap_or((part, part));
-            let range = first
-                .parse()
-                .ok()
-                .zip(last.parse().ok())
-                .map(|(first, last)| first..=last);
-            range.ok_or_else(|| {
-                Problem::new(format!(
+        let mut ranges = Vec::new();
+        for part in text.split([' ', ',']).filter(|part| !part.is_empty()) {
+            let Some(range) = Self::parse_range(part) else {
+                return Err(Problem::new(format!(
                     "{part:?} is no id of a rule, and no range such as 942100-942199"
-                ))
-            })
-        };
-        let parts = text.split([' ', ',']).filter(|part| !part.is_empty());
-        Ok(Self::Ids(parts.map(range).collect::<Result<_, _>>()?))
+                )));
+            };
+            ranges.push(range);
+        }
+        Ok(Self::Ids(ranges))
+    }
+
+    fn parse_range(text: &str) -> Option<RangeInclusive<u32>> {
+        let (first, last) = text.split_once('-').unwrap_or((text, text));
+        Some(first.parse().ok()?..=last.parse().ok()?)
     }
 
     /// Returns the number of ranges and tags with which a rule is compared.
     pub(super) fn size(&self) -> usize {
-        1 + if let Self::Ids(ranges) = self {
-            ranges.len()
-        } else {
-            0
+        match self {
+            Self::Ids(ranges) => 1 + ranges.len(),
+            Self::Tag(_) => 1,
         }
     }
 
@@ -92,29 +120,17 @@ impl RuleFilter {
 impl Effect {
     /// Returns the templates in this effect.
     pub(super) fn templates(&self) -> impl Iterator<Item = &Template> {
-        let (name, change) = match self {
-            Self::Variable { name, change } => (Some(name), Some(change)),
-            _ => (None, None),
+        let templates = match self {
+            Self::Variable { name, change } => [name.template(), change.template()],
+            _ => [None, None],
         };
-        let name = name.and_then(|name| {
-            if let VariableName::Template(name) = name {
-                Some(name)
-            } else {
-                None
-            }
-        });
-        name.into_iter()
-            .chain(change.and_then(|change| match change {
-                Change::Set(value) | Change::Add(value) | Change::Subtract(value) => Some(value),
-                Change::Unset => None,
-            }))
+        templates.into_iter().flatten()
     }
 
     /// Parses `setvar:'tx.score=+5'`.
     pub(super) fn parse_variable(text: &str, names: &mut Names) -> Result<Self, Problem> {
-        let (unset, text) = text
-            .strip_prefix('!')
-            .map_or((false, text), |rest| (true, rest));
+        let is_unset = text.starts_with('!');
+        let text = text.strip_prefix('!').unwrap_or(text);
         let (name, value) = text.split_once('=').unwrap_or((text, "1"));
         let is_tx = |(collection, _): &(&str, &str)| collection.eq_ignore_ascii_case("tx");
         let Some((_, name)) = name.split_once(['.', ':']).filter(is_tx) else {
@@ -127,15 +143,29 @@ impl Effect {
             Some(name) => VariableName::Fixed(names.id(name)),
             None => VariableName::Template(template),
         };
-        let change = match value.as_bytes() {
-            _ if unset => Change::Unset,
-            [b'+', ..] => Change::Add(Template::parse(value.get(1..).unwrap_or_default(), names)?),
-            [b'-', ..] => {
-                Change::Subtract(Template::parse(value.get(1..).unwrap_or_default(), names)?)
-            }
-            _ => Change::Set(Template::parse(value, names)?),
+        let change = if is_unset {
+            Change::Unset
+        } else {
+            Change::parse(value, names)?
         };
         Ok(Self::Variable { name, change })
+    }
+
+    /// Parses the target of `ctl:ruleRemoveTargetById` or `ctl:ruleRemoveTargetByTag`.
+    fn parse_exclusion(
+        filter: RuleFilter,
+        target: &str,
+        names: &mut Names,
+    ) -> Result<Self, Problem> {
+        let target = if target == "XML" {
+            "XML:/*|XML://@*"
+        } else {
+            target
+        };
+        // Some rule sets write `!ARGS:x`, as in other directives.
+        let (mut targets, excluded) = parse_targets(target, names)?;
+        targets.extend(excluded);
+        Ok(Self::Exclude(filter, targets.into()))
     }
 
     /// Parses `ctl:ruleRemoveById=942100`. Returns `None` for settings that the gateway doesn't
@@ -143,22 +173,15 @@ impl Effect {
     pub(super) fn parse_control(text: &str, names: &mut Names) -> Result<Option<Self>, Problem> {
         let (name, value) = text.split_once('=').unwrap_or((text, ""));
         let (filter, target) = value.split_once(';').unwrap_or((value, ""));
-        let target = if target == "XML" {
-            "XML:/*|XML://@*"
-        } else {
-            target
-        };
-        let exclude = |filter, names: &mut Names| {
-            // Some rule sets write `!ARGS:x`, as in other directives.
-            let (mut targets, excluded) = parse_targets(target, names)?;
-            targets.extend(excluded);
-            Ok(Some(Self::Exclude(filter, targets.into())))
-        };
         match name.to_ascii_lowercase().as_str() {
             "ruleremovebyid" => Ok(Some(Self::Remove(RuleFilter::parse_ids(value)?))),
             "ruleremovebytag" => Ok(Some(Self::Remove(RuleFilter::Tag(value.to_owned())))),
-            "ruleremovetargetbyid" => exclude(RuleFilter::parse_ids(filter)?, names),
-            "ruleremovetargetbytag" => exclude(RuleFilter::Tag(filter.to_owned()), names),
+            "ruleremovetargetbyid" => {
+                Self::parse_exclusion(RuleFilter::parse_ids(filter)?, target, names).map(Some)
+            }
+            "ruleremovetargetbytag" => {
+                Self::parse_exclusion(RuleFilter::Tag(filter.to_owned()), target, names).map(Some)
+            }
             "ruleengine" if value.eq_ignore_ascii_case("off") => Ok(Some(Self::Stop)),
             "ruleengine" if value.eq_ignore_ascii_case("detectiononly") => {
                 Ok(Some(Self::OnlyDetect))

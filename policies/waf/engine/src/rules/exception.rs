@@ -19,7 +19,10 @@ const REGEX_BYTES_MAX: usize = 1 << 20;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BuiltInExceptionError {
     /// No built-in rule has this id.
-    #[error("there is no rule {0}, only {ids}", ids = RULES.map(|rule| rule.id.to_string()).join(", "))]
+    #[error(
+        "there is no rule {0}, only {ids}",
+        ids = RULES.map(|rule| rule.id.to_string()).join(", ")
+    )]
     UnknownRule(u32),
     /// No built-in rule has this tag.
     #[error("no rule has the tag {0:?}, only {tags}", tags = RULES.map(|rule| rule.tag).join(", "))]
@@ -48,10 +51,8 @@ impl Exception {
     ///
     /// If the target does not name a request value.
     pub fn for_rules(ids: &[u32], target: Option<&str>) -> Result<Self, Problem> {
-        Self::new(
-            RuleFilter::Ids(ids.iter().map(|id| *id..=*id).collect()),
-            target,
-        )
+        let ranges = ids.iter().map(|id| *id..=*id).collect();
+        Self::new(RuleFilter::Ids(ranges), target)
     }
 
     /// Makes an exception for rules with a tag, such as `attack-rce`.
@@ -75,6 +76,7 @@ impl Exception {
     fn parse(target: &str) -> Result<Target, Problem> {
         let mut names = Names::default();
         names.regex_bytes_max = REGEX_BYTES_MAX;
+
         // `ARGS:` selects the values without a name. Stored configs have this form.
         let unnamed = target
             .strip_suffix(':')
@@ -99,33 +101,41 @@ impl Exception {
     ///
     /// Fails if the built-in rules lack the id or tag, or ignore the target.
     pub fn check_built_in(&self) -> Result<(), BuiltInExceptionError> {
-        let is_unknown = |id: &u32| RULES.iter().all(|rule| rule.id != *id);
-        match (&self.rules, &self.target) {
-            (RuleFilter::Ids(ids), _)
-                if let Some(id) = ids.iter().cloned().flatten().find(is_unknown) =>
-            {
-                Err(BuiltInExceptionError::UnknownRule(id))
+        match &self.rules {
+            RuleFilter::Ids(ranges) => {
+                for id in ranges.iter().cloned().flatten() {
+                    if RULES.iter().all(|rule| rule.id != id) {
+                        return Err(BuiltInExceptionError::UnknownRule(id));
+                    }
+                }
             }
-            (RuleFilter::Tag(tag), _) if RULES.iter().all(|rule| rule.tag != tag.as_str()) => {
-                Err(BuiltInExceptionError::UnknownTag(tag.as_str().to_owned()))
+            RuleFilter::Tag(tag) => {
+                if RULES.iter().all(|rule| rule.tag != tag.as_str()) {
+                    return Err(BuiltInExceptionError::UnknownTag(tag.clone()));
+                }
             }
-            (_, Some(Target { variable, .. })) if !VARIABLES.contains(variable) => {
-                Err(BuiltInExceptionError::IgnoredTarget(variable))
-            }
-            _ => Ok(()),
         }
+
+        if let Some(target) = &self.target
+            && !VARIABLES.contains(&target.variable)
+        {
+            return Err(BuiltInExceptionError::IgnoredTarget(target.variable));
+        }
+        Ok(())
     }
 
     /// True if a built-in rule must ignore this value.
     pub(crate) fn covers(&self, rule: built_in::Rule, list: List, name: &[u8]) -> bool {
-        self.rules.selects(rule.id, &[rule.tag])
-            && match &self.target {
-                None => true,
-                Some(target) if self.has_array_names => {
-                    target.excludes(list, name, &mut WorkMeter::unlimited())
-                }
-                Some(target) => target.lists().contains(&list) && target.selects(name),
+        if !self.rules.selects(rule.id, &[rule.tag]) {
+            return false;
+        }
+        match &self.target {
+            None => true,
+            Some(target) if self.has_array_names => {
+                target.excludes(list, name, &mut WorkMeter::unlimited())
             }
+            Some(target) => target.lists().contains(&list) && target.selects(name),
+        }
     }
 
     pub(super) fn applies_to(&self, rule: &Rule) -> bool {

@@ -54,11 +54,12 @@ impl ConditionSet {
     }
 
     fn intersects(&self, other: &Self) -> bool {
-        self.0
-            .iter()
-            .zip(other.0)
-            .fold(0, |common, (word, other)| common | word & other)
-            != 0
+        // Without an early return, the loop needs no branches.
+        let mut common = 0_u64;
+        for (word, other) in self.0.iter().zip(other.0) {
+            common |= word & other;
+        }
+        common != 0
     }
 
     fn retain(&mut self, other: &Self) {
@@ -72,10 +73,10 @@ impl ConditionSet {
     }
 
     #[inline]
-    pub(super) fn for_each_bit(&self, mut visit: impl FnMut(usize)) {
+    pub(super) fn for_each_bit(&self, mut callback: impl FnMut(usize)) {
         for (index, word) in self.0.iter().enumerate() {
             for bit in bits(*word) {
-                visit(index * 64 + usize::from(bit));
+                callback(index * 64 + usize::from(bit));
             }
         }
     }
@@ -96,7 +97,7 @@ enum Check {
 
 /// Checks all conditions of a program.
 ///
-/// A group is a set of literals, any one of which suffices. The first [`CONDITIONS_MAX`] groups are
+/// A group is a set of alternative literals. The first [`CONDITIONS_MAX`] groups are
 /// the keys of the conditions: a condition is only checked if a literal or byte of its key occurs.
 pub(super) struct Filter {
     searcher: Literals,
@@ -161,16 +162,14 @@ struct LiteralInterner<'a> {
 impl<'a> LiteralInterner<'a> {
     fn add_to_group(&mut self, members: &[&'a [u8]], group: usize) {
         for literal in members {
-            let number = *self.by_literal.entry(literal).or_insert_with(|| {
+            let index = *self.by_literal.entry(literal).or_insert_with(|| {
                 self.literals.push(literal);
                 self.groups.push(Vec::new());
                 self.literals.len() - 1
             });
-            let groups = self
-                .groups
-                .get_mut(number)
-                .filter(|groups| groups.last() != Some(&group));
-            if let Some(groups) = groups {
+            if let Some(groups) = self.groups.get_mut(index)
+                && groups.last() != Some(&group)
+            {
                 groups.push(group);
             }
         }
@@ -178,12 +177,13 @@ impl<'a> LiteralInterner<'a> {
 
     /// Returns the group with these literals.
     fn group(&mut self, members: Vec<&'a [u8]>) -> usize {
-        self.by_members.get(&members).copied().unwrap_or_else(|| {
-            let group = self.group_count();
-            self.add_to_group(&members, group);
-            self.by_members.insert(members, group);
-            group
-        })
+        if let Some(group) = self.by_members.get(&members) {
+            return *group;
+        }
+        let group = self.group_count();
+        self.add_to_group(&members, group);
+        self.by_members.insert(members, group);
+        group
     }
 
     fn group_count(&self) -> usize {
@@ -193,11 +193,12 @@ impl<'a> LiteralInterner<'a> {
 
 impl Filter {
     pub(super) fn new(conditions: &[Condition], budget: &Budget) -> Result<Self, Problem> {
-        let mut numbers = LiteralInterner::default();
+        let mut interner = LiteralInterner::default();
         let checks = conditions
             .iter()
-            .map(|condition| Check::new(condition, &mut numbers))
+            .map(|condition| Check::new(condition, &mut interner))
             .collect();
+
         let mut needs_search = ConditionSet::default();
         let mut has_literal = ConditionSet::default();
         let mut key_bytes = ByteSet::EMPTY;
@@ -212,28 +213,22 @@ impl Filter {
             if condition.has_literal() {
                 has_literal.insert(bit);
             }
-            numbers.add_to_group(&keys, bit);
+            interner.add_to_group(&keys, bit);
             key_bytes = key_bytes.union(bytes);
             for byte in bytes.iter() {
-                by_byte
-                    .get_mut(usize::from(byte))
-                    .into_iter()
-                    .for_each(|bits| bits.insert(bit));
+                if let Some(with_byte) = by_byte.get_mut(usize::from(byte)) {
+                    with_byte.insert(bit);
+                }
             }
         }
 
-        budget.spend(
-            numbers
-                .literals
-                .iter()
-                .map(|literal| literal.len() * PHRASE_BYTE_COST)
-                .sum(),
-        )?;
-
-        let searcher = Literals::new(&numbers.literals)
+        let literal_bytes: usize = interner.literals.iter().map(|literal| literal.len()).sum();
+        budget.spend(literal_bytes * PHRASE_BYTE_COST)?;
+        let searcher = Literals::new(&interner.literals)
             .map_err(|error| Problem::new(format!("the rule set has too many phrases: {error}")))?;
-        let group_count = numbers.group_count();
-        let groups = numbers.groups;
+
+        let group_count = interner.group_count();
+        let groups = interner.groups;
         Ok(Self {
             searcher,
             groups,
@@ -281,10 +276,13 @@ impl Filter {
         if wanted.intersects(&self.needs_search) {
             return None;
         }
+
         let mut candidates = self.candidates(bytes);
         candidates.retain(wanted);
-        (!candidates.intersects(&self.has_literal))
-            .then(|| self.select(&candidates, bytes, &|_| false, work))
+        if candidates.intersects(&self.has_literal) {
+            return None;
+        }
+        Some(self.select(&candidates, bytes, &|_| false, work))
     }
 
     /// Continues the search for the literals in a text.
@@ -296,15 +294,15 @@ impl Filter {
     ) -> Result<(), Yielded> {
         let LiteralSearch { position, groups } = search;
         let mut count = 0;
-        let searched = self.searcher.search(text, position, work, |found| {
+        let searched = self.searcher.search(text, position, work, |occurrence| {
             groups.resize(self.group_count.div_ceil(64), 0);
-            for group in self.groups.get(found.literal).into_iter().flatten() {
-                groups
-                    .get_mut(group / 64)
-                    .into_iter()
-                    .for_each(|word| *word |= 1 << (group % 64));
+            for group in self.groups.get(occurrence.literal).into_iter().flatten() {
+                if let Some(word) = groups.get_mut(group / 64) {
+                    *word |= 1 << (group % 64);
+                }
                 count += 1;
             }
+            // All literals are needed, so the search never ends early.
             false
         });
         work.add(count * GROUP_COST);
@@ -337,10 +335,8 @@ impl Filter {
     ) -> ConditionSet {
         let mut met = ConditionSet::default();
         candidates.for_each_bit(|bit| {
-            if self
-                .checks
-                .get(bit)
-                .is_some_and(|check| check.is_met(bytes, is_found, work))
+            if let Some(check) = self.checks.get(bit)
+                && check.is_met(bytes, is_found, work)
             {
                 met.insert(bit);
             }
@@ -350,17 +346,19 @@ impl Filter {
 }
 
 impl Check {
-    fn new<'a>(condition: &'a Condition, numbers: &mut LiteralInterner<'a>) -> Self {
+    fn new<'a>(condition: &'a Condition, interner: &mut LiteralInterner<'a>) -> Self {
         let alternatives = match condition {
             Condition::Always => return Self::Always,
             Condition::All(inner) => {
-                let mut inner: Vec<_> = inner.iter().map(|one| Self::new(one, numbers)).collect();
+                let mut inner: Vec<_> =
+                    inner.iter().map(|part| Self::new(part, interner)).collect();
                 inner.sort_by_key(Self::size);
                 return Self::All(inner);
             }
             Condition::Any(inner) => inner,
             Condition::Literal(_) | Condition::Byte(_) => std::slice::from_ref(condition),
         };
+
         let mut literals = Vec::new();
         let mut bytes = ByteSet::EMPTY;
         let mut others = Vec::new();
@@ -368,18 +366,20 @@ impl Check {
             match alternative {
                 Condition::Literal(literal) => literals.push(literal.as_slice()),
                 Condition::Byte(set) => bytes = bytes.union(*set),
-                other => others.push(Self::new(other, numbers)),
+                nested => others.push(Self::new(nested, interner)),
             }
         }
 
-        let one = Self::Occurs {
-            bytes,
-            group: (!literals.is_empty()).then(|| numbers.group(literals)),
+        let group = if literals.is_empty() {
+            None
+        } else {
+            Some(interner.group(literals))
         };
+        let occurs = Self::Occurs { bytes, group };
         if others.is_empty() {
-            return one;
+            return occurs;
         }
-        others.insert(0, one);
+        others.insert(0, occurs);
 
         let any = Self::Any(others);
         if any.size() < GUARDED_SIZE_MIN {
@@ -390,13 +390,8 @@ impl Check {
         let mut literals = Vec::new();
         let mut bytes = ByteSet::EMPTY;
         condition.key(&mut literals, &mut bytes);
-        Self::All(vec![
-            Self::Occurs {
-                bytes,
-                group: Some(numbers.group(literals)),
-            },
-            any,
-        ])
+        let group = Some(interner.group(literals));
+        Self::All(vec![Self::Occurs { bytes, group }, any])
     }
 
     /// Estimates the cost of this check.
@@ -410,16 +405,22 @@ impl Check {
     #[inline]
     fn is_met(
         &self,
-        found: ByteSet,
+        present: ByteSet,
         is_found: &impl Fn(usize) -> bool,
         work: &mut WorkMeter,
     ) -> bool {
         work.add(CHECK_COST);
         match self {
             Self::Always => true,
-            Self::Occurs { bytes, group } => bytes.intersects(found) || group.is_some_and(is_found),
-            Self::All(inner) => inner.iter().all(|one| one.is_met(found, is_found, work)),
-            Self::Any(inner) => inner.iter().any(|one| one.is_met(found, is_found, work)),
+            Self::Occurs { bytes, group } => {
+                bytes.intersects(present) || group.is_some_and(is_found)
+            }
+            Self::All(inner) => inner
+                .iter()
+                .all(|check| check.is_met(present, is_found, work)),
+            Self::Any(inner) => inner
+                .iter()
+                .any(|check| check.is_met(present, is_found, work)),
         }
     }
 }

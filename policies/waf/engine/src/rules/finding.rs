@@ -45,22 +45,22 @@ pub(crate) fn format_target(variable: &str, name: &[u8]) -> String {
 
     let is_long = name.len() > NAME_BYTES_MAX;
     let name = name.get(..NAME_BYTES_MAX).unwrap_or(name);
-    let is_changed = |byte: Option<&u8>| matches!(byte, None | Some(b'\'' | b'/'));
-    match std::str::from_utf8(name) {
-        Ok(text) if !is_long && !is_changed(name.first()) && !is_changed(name.last()) => {
-            format!("{variable}:{text}")
-        }
-        _ => {
-            let escape = |byte: &u8| match byte {
-                b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'_' => char::from(*byte).to_string(),
-                _ => format!("\\x{byte:02x}"),
-            };
-            let end = if is_long { "" } else { "$" };
-            format!(
-                "{variable}:/^{}{end}/",
-                name.iter().map(escape).collect::<String>()
-            )
-        }
+    let is_plain_end = |byte: Option<&u8>| !matches!(byte, None | Some(b'\'' | b'/'));
+    let parses_back = !is_long && is_plain_end(name.first()) && is_plain_end(name.last());
+    if parses_back && let Ok(text) = std::str::from_utf8(name) {
+        return format!("{variable}:{text}");
+    }
+
+    let pattern: String = name.iter().copied().map(escape_for_regex).collect();
+    let end = if is_long { "" } else { "$" };
+    format!("{variable}:/^{pattern}{end}/")
+}
+
+fn escape_for_regex(byte: u8) -> String {
+    if byte.is_ascii_alphanumeric() || byte == b'_' {
+        char::from(byte).to_string()
+    } else {
+        format!("\\x{byte:02x}")
     }
 }
 

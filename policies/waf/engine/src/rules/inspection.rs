@@ -25,6 +25,7 @@ pub struct Inspection {
     pub(super) state: State,
     threshold: i64,
     next_step: usize,
+    /// The index after the last step of the current phase.
     end: usize,
 }
 
@@ -64,37 +65,24 @@ impl Inspection {
     /// inspects must not change until the phase is done.
     pub fn advance(&mut self, request: &Request, scratch: &mut Scratch, work: usize) -> Progress {
         scratch.prepare(&self.program);
-        let State {
-            survey,
-            values,
-            texts,
-            ..
-        } = &mut self.state;
-        texts.work.begin_time_slice(work);
+        self.state.texts.work.begin_time_slice(work);
+        self.add_values(request);
 
-        // If adding values yields, the loop below returns early.
-        if values.is_adding() && values.advance(request, texts).is_ok() {
-            survey.prepare(values.len(), &self.program.filter);
-        }
         loop {
-            if self.state.texts.work.is_exhausted() {
+            let state = &mut self.state;
+            if state.texts.work.is_exhausted() {
                 return Progress::TooMuch;
             }
-            if self.state.texts.work.check().is_err() {
+            if state.texts.work.must_yield() {
                 return Progress::More;
             }
 
-            let State {
-                survey,
-                values,
-                texts,
-                ..
-            } = &mut self.state;
-            if let Some(value) = values.get(survey.next_value()) {
-                let _ = survey.add(value, texts, &self.program, scratch);
-            } else if self.next_step < self.end
-                && (!self.state.is_stopped || self.state.is_suspended())
-            {
+            if let Some(value) = state.values.get(state.survey.next_value()) {
+                // If the survey yields, the next round returns.
+                let _ = state
+                    .survey
+                    .add(value, &mut state.texts, &self.program, scratch);
+            } else if self.has_next_step() {
                 self.run_step(scratch);
             } else {
                 return Progress::Done;
@@ -102,17 +90,35 @@ impl Inspection {
         }
     }
 
+    /// Adds the values of the current phase, until they are complete or the time slice ends.
+    fn add_values(&mut self, request: &Request) {
+        let state = &mut self.state;
+        if !state.values.is_adding() {
+            return;
+        }
+        let added = state.values.advance(request, &mut state.texts);
+        if added.is_ok() {
+            state
+                .survey
+                .prepare(state.values.len(), &self.program.filter);
+        }
+    }
+
+    fn has_next_step(&self) -> bool {
+        // A rule that stops the engine still runs to its end.
+        self.next_step < self.end && (!self.state.is_stopped || self.state.is_suspended())
+    }
+
     fn run_step(&mut self, scratch: &mut Scratch) {
         let program = &*self.program;
-        let at = self.next_step;
+        let index = self.next_step;
         self.next_step += 1;
-        let Some(step) = program
-            .steps
-            .get(at)
-            .filter(|step| self.state.may_match(step))
-        else {
+        let Some(step) = program.steps.get(index) else {
             return;
         };
+        if !self.state.may_match(step) {
+            return;
+        }
 
         let mut run = Run {
             state: &mut self.state,
@@ -122,24 +128,20 @@ impl Inspection {
             scratch,
         };
         self.next_step = match run.run() {
-            Ok(true) => step.next.unwrap_or(at + 1),
-            Ok(false) => at + 1,
-            Err(Yielded) => at,
+            Ok(true) => step.next.unwrap_or(index + 1),
+            Ok(false) => index + 1,
+            Err(Yielded) => index,
         };
     }
 
     /// Frees the values, which takes milliseconds for a large body. Only the results can be used
     /// afterwards.
     pub fn release(&mut self) {
-        let State {
-            texts,
-            values,
-            variables,
-            survey,
-            ..
-        } = &mut self.state;
-        *texts = Texts::without_memory(texts.work);
-        (*values, *variables, *survey) = Default::default();
+        let state = &mut self.state;
+        state.texts = Texts::without_memory(state.texts.work);
+        state.values = Default::default();
+        state.variables = Default::default();
+        state.survey = Default::default();
     }
 
     /// True if the request has reached the threshold, or a rule has refused it directly.

@@ -20,6 +20,8 @@ const PREFIXES: [usize; 3] = [3, 4, 6];
 /// The bits of an index into a table.
 const HASH_BITS: u32 = 15;
 const TABLE_BYTES: usize = 1 << HASH_BITS;
+/// 2^64 divided by the golden ratio, for Fibonacci hashing.
+const HASH_FACTOR: u64 = 0x9e37_79b9_7f4a_7c15;
 /// The number of offsets that are hashed before any of them is looked up in the trie.
 const BLOCK: usize = 32;
 /// The number of bytes that are read at each offset.
@@ -47,6 +49,23 @@ pub(super) struct Occurrence {
     pub end: usize,
 }
 
+/// The position of a bit in a hash table.
+#[derive(Debug, Clone, Copy)]
+struct Slot {
+    index: usize,
+    bit: u32,
+}
+
+impl Slot {
+    /// Returns the bit as 0 or 1, so that callers need no branch.
+    #[inline]
+    fn read(self, table: &[u8; TABLE_BYTES]) -> u64 {
+        table
+            .get(self.index)
+            .map_or(0, |flags| (u64::from(*flags) >> self.bit) & 1)
+    }
+}
+
 impl Literals {
     /// Compiles literals. They must not be empty.
     pub(super) fn new(literals: &[impl AsRef<[u8]>]) -> Result<Self, BuildError> {
@@ -55,8 +74,9 @@ impl Literals {
             .prefilter(false)
             .dense_depth(3)
             .build(literals)?;
-        let mut first = Box::new([0; TABLE_BYTES]);
-        let mut second = Box::new([0; TABLE_BYTES]);
+
+        let mut first = Box::new([0_u8; TABLE_BYTES]);
+        let mut second = Box::new([0_u8; TABLE_BYTES]);
         let mut short = ByteSet::EMPTY;
         for literal in literals.iter().map(AsRef::as_ref) {
             let Some(len) = PREFIXES.into_iter().rfind(|len| *len <= literal.len()) else {
@@ -68,17 +88,16 @@ impl Literals {
             };
 
             let window = window(&padded::<WINDOW>(literal));
-            let (index, bit) = first_hash(window);
-            first
-                .get_mut(index)
-                .into_iter()
-                .for_each(|flags| *flags |= if len > 3 { 1 << bit } else { u8::MAX });
+            let slot = first_hash(window);
+            if let Some(flags) = first.get_mut(slot.index) {
+                // Any byte may follow a literal of three bytes.
+                *flags |= if len > 3 { 1 << slot.bit } else { u8::MAX };
+            }
 
-            let (index, bit) = second_hash(window, len);
-            second
-                .get_mut(index)
-                .into_iter()
-                .for_each(|flags| *flags |= 1 << bit);
+            let slot = second_hash(window, len);
+            if let Some(flags) = second.get_mut(slot.index) {
+                *flags |= 1 << slot.bit;
+            }
         }
 
         Ok(Self {
@@ -89,7 +108,7 @@ impl Literals {
         })
     }
 
-    /// Calls `visit` for the literals that begin at `position` or later, in the order of their
+    /// Calls `on_match` for the literals that begin at `position` or later, in the order of their
     /// starts, until it returns true. If the search yields, `position` is the offset at which it
     /// resumes.
     #[inline]
@@ -98,14 +117,16 @@ impl Literals {
         text: &[u8],
         position: &mut usize,
         work: &mut WorkMeter,
-        mut visit: impl FnMut(Occurrence) -> bool,
+        mut on_match: impl FnMut(Occurrence) -> bool,
     ) -> Result<(), Yielded> {
         while let Some(rest) = text.get(*position..).filter(|rest| !rest.is_empty()) {
             work.check()?;
             let len = rest.len().min(BLOCK);
             work.add(len * OFFSET_COST);
             for offset in bits(self.offsets(rest, work)) {
-                if self.follow(text, *position + usize::from(offset), work, &mut visit) {
+                let start = *position + usize::from(offset);
+                let is_ended = self.follow(text, start, work, &mut on_match);
+                if is_ended {
                     return Ok(());
                 }
             }
@@ -124,51 +145,52 @@ impl Literals {
                 &copy
             }
         };
-        let window_at = |offset: usize| {
-            block
-                .get(offset..)
-                .and_then(<[u8]>::first_chunk)
-                .map_or(0, window)
-        };
-        let look_up = |table: &[u8; TABLE_BYTES], (index, bit): (usize, u32)| {
-            table
-                .get(index)
-                .map_or(0, |flags| u64::from(*flags) >> bit & 1)
-        };
-        let add = |offsets: u64, offset| {
-            offsets << 1 | look_up(&self.first, first_hash(window_at(offset)))
+        let len = text.len().min(BLOCK);
+
+        // With a constant length, the compiler unrolls the loop.
+        let candidates = if len == BLOCK {
+            self.candidates(block, BLOCK)
+        } else {
+            self.candidates(block, len)
         };
 
-        // The compiler unrolls the loop for a whole block.
-        let len = text.len().min(BLOCK);
-        let candidates = if len == BLOCK {
-            (0..BLOCK).rev().fold(0, add)
-        } else {
-            (0..len).rev().fold(0, add)
-        };
         let mut offsets = 0;
         for offset in bits(candidates) {
-            let window = window_at(offset.into());
-            offsets |= PREFIXES.iter().fold(0, |found, len| {
-                found | look_up(&self.second, second_hash(window, *len))
-            }) << offset;
+            let window = window_at(block, offset.into());
+            let mut has_prefix = 0_u64;
+            for prefix_len in PREFIXES {
+                has_prefix |= second_hash(window, prefix_len).read(&self.second);
+            }
+            offsets |= has_prefix << offset;
             work.add(CANDIDATE_COST);
         }
+
         if self.short.intersects(ByteSet::ALL) {
-            offsets |= block.iter().take(len).rev().fold(0, |offsets, byte| {
-                offsets << 1 | u64::from(self.short.contains(*byte))
-            });
+            for (offset, byte) in block.iter().take(len).enumerate() {
+                offsets |= u64::from(self.short.contains(*byte)) << offset;
+            }
         }
         offsets
     }
 
-    /// Visits the literals that begin at this offset. Returns true if `visit` has ended the search.
+    /// Returns a bit for each of the first `len` offsets whose hash is in the first table.
+    #[inline(always)]
+    fn candidates(&self, block: &[u8; BLOCK + WINDOW], len: usize) -> u64 {
+        let mut candidates = 0_u64;
+        for offset in (0..len).rev() {
+            let slot = first_hash(window_at(block, offset));
+            candidates = (candidates << 1) | slot.read(&self.first);
+        }
+        candidates
+    }
+
+    /// Visits the literals that begin at this offset. Returns true if `on_match` has ended the search.
     fn follow(
         &self,
         text: &[u8],
         start: usize,
         work: &mut WorkMeter,
-        visit: &mut impl FnMut(Occurrence) -> bool,
+        on_match: &mut impl FnMut(Occurrence) -> bool,
     ) -> bool {
         let Ok(mut state) = self.trie.start_state(Anchored::Yes) else {
             return false;
@@ -180,21 +202,24 @@ impl Literals {
             if self.trie.is_dead(state) {
                 break;
             }
+            if !self.trie.is_match(state) {
+                continue;
+            }
 
-            let count = if self.trie.is_match(state) {
-                self.trie.match_len(state)
-            } else {
-                0
-            };
-            for literal in (0..count).map(|index| self.trie.match_pattern(state, index)) {
+            for index in 0..self.trie.match_len(state) {
+                let literal = self.trie.match_pattern(state, index);
                 work.add(STEP_COST);
                 // A state also lists literals that are only suffixes of the path to it.
-                let found = Occurrence {
+                if self.trie.pattern_len(literal) != len {
+                    continue;
+                }
+
+                let is_ended = on_match(Occurrence {
                     literal: literal.as_usize(),
                     start,
                     end: start + len,
-                };
-                if self.trie.pattern_len(literal) == len && visit(found) {
+                });
+                if is_ended {
                     return true;
                 }
             }
@@ -206,10 +231,9 @@ impl Literals {
 /// Returns the first bytes of a text, padded with zeros.
 fn padded<const LEN: usize>(text: &[u8]) -> [u8; LEN] {
     let mut bytes = [0; LEN];
-    bytes
-        .iter_mut()
-        .zip(text)
-        .for_each(|(to, from)| *to = *from);
+    for (to, from) in bytes.iter_mut().zip(text) {
+        *to = *from;
+    }
     bytes
 }
 
@@ -219,24 +243,32 @@ fn window(bytes: &[u8; WINDOW]) -> u64 {
     u64::from_le_bytes(*bytes) | u64::from_le_bytes([0x20; WINDOW])
 }
 
-/// Returns the index and the bit of a window in the first table.
 #[inline]
-fn first_hash(window: u64) -> (usize, u32) {
-    (
-        second_hash(window, 3).0,
-        u32::from(window.to_le_bytes()[3] % 8),
-    )
+fn window_at(block: &[u8; BLOCK + WINDOW], offset: usize) -> u64 {
+    block
+        .get(offset..)
+        .and_then(<[u8]>::first_chunk)
+        .map_or(0, window)
 }
 
-/// Returns the index and the bit for the first bytes of a window. The factor is shifted so that the
-/// other bytes overflow.
+/// Returns the slot of a window in the first table.
 #[inline]
-fn second_hash(window: u64, len: usize) -> (usize, u32) {
-    let hash = window.wrapping_mul(0x9e37_79b9_7f4a_7c15_u64 << (64 - 8 * len));
-    (
-        (hash >> (64 - HASH_BITS)) as usize,
-        (hash >> (61 - HASH_BITS)) as u32 % 8,
-    )
+fn first_hash(window: u64) -> Slot {
+    Slot {
+        index: second_hash(window, 3).index,
+        bit: u32::from(window.to_le_bytes()[3] % 8),
+    }
+}
+
+/// Returns the slot for the first `len` bytes of a window. The factor is shifted so that the other
+/// bytes overflow.
+#[inline]
+fn second_hash(window: u64, len: usize) -> Slot {
+    let hash = window.wrapping_mul(HASH_FACTOR << (64 - 8 * len));
+    Slot {
+        index: (hash >> (64 - HASH_BITS)) as usize,
+        bit: (hash >> (61 - HASH_BITS)) as u32 % 8,
+    }
 }
 
 #[cfg(test)]
@@ -257,13 +289,13 @@ mod tests {
             let mut position = 0;
             let mut work = WorkMeter::unlimited();
             let mut found = Vec::new();
-            let mut visit = |one| {
+            let mut on_match = |one| {
                 found.push(one);
                 false
             };
             loop {
                 work.begin_time_slice(turn);
-                if searcher.search(text, &mut position, &mut work, &mut visit).is_ok() {
+                if searcher.search(text, &mut position, &mut work, &mut on_match).is_ok() {
                     break;
                 }
             }

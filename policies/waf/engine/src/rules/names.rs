@@ -27,6 +27,7 @@ impl TxId {
     }
 }
 
+/// The number of capture variables, `TX:0` to `TX:9`.
 pub(super) const CAPTURES: u32 = 10;
 
 /// The names of all TX variables that a rule set mentions, in lower case, since case is ignored.
