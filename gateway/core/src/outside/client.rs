@@ -15,7 +15,10 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
 
 use super::Connector;
-use crate::tls::{roots, verify::ServerVerifier};
+use crate::{
+    message::header_map::AppendLine,
+    tls::{roots, verify::ServerVerifier},
+};
 
 /// The maximum number of idle connections to one server.
 const IDLE_MAX: usize = 8;
@@ -94,24 +97,23 @@ impl HttpClient {
         request: Request<Bytes>,
         options: RequestOptions<'_>,
     ) -> io::Result<Response<Bytes>> {
-        let server = Server::new(request.uri(), options.ca);
-        let server = server.ok_or_else(|| {
+        let server = Server::new(request.uri(), options.ca).ok_or_else(|| {
             io::Error::other("the URL needs https:// or http://, and a valid host")
         })?;
 
         // Boxed, because the TLS handshake state makes the future large.
         let sending = Box::pin(self.send_to(&server, to_origin_form(request), options));
-        tokio::time::timeout(options.timeout, sending)
-            .await
-            .unwrap_or_else(|_| {
-                // The server may have moved. A new connection resolves its name again.
-                self.idle.lock().remove(&server);
-                let message = format!(
-                    "{} did not respond within {:?}",
-                    server.address, options.timeout
-                );
-                Err(io::Error::new(io::ErrorKind::TimedOut, message))
-            })
+        if let Ok(result) = tokio::time::timeout(options.timeout, sending).await {
+            return result;
+        }
+
+        // The server may have moved. A new connection resolves its name again.
+        self.idle.lock().remove(&server);
+        let message = format!(
+            "{} did not respond within {:?}",
+            server.address, options.timeout
+        );
+        Err(io::Error::new(io::ErrorKind::TimedOut, message))
     }
 
     async fn send_to(
@@ -120,19 +122,20 @@ impl HttpClient {
         request: Request<Full<Bytes>>,
         options: RequestOptions<'_>,
     ) -> io::Result<Response<Bytes>> {
-        // If the server has just closed the idle connection, the request is sent on a new one.
         if options.is_repeatable
             && let Some(sender) = self.take_idle(server)
-            && let Ok(response) = self
-                .exchange(server, sender, request.clone(), options)
-                .await
         {
-            return Ok(response);
+            let attempt = self.exchange(server, sender, request.clone(), options);
+            // If the server has just closed the idle connection, the request is sent on a new one.
+            if let Ok(response) = attempt.await {
+                return Ok(response);
+            }
         }
 
         let address = &server.address;
-        let sender = self.connect(server).await;
-        let sender = sender
+        let sender = self
+            .connect(server)
+            .await
             .map_err(|error| io::Error::other(format!("can't connect to {address}: {error}")))?;
         let response = self.exchange(server, sender, request, options).await;
         response.map_err(|error| {
@@ -144,7 +147,12 @@ impl HttpClient {
     fn take_idle(&self, server: &Server) -> Option<Sender> {
         let mut idle = self.idle.lock();
         let senders = idle.get_mut(server)?;
-        std::iter::from_fn(|| senders.pop()).find(Sender::is_ready)
+        while let Some(sender) = senders.pop() {
+            if sender.is_ready() {
+                return Some(sender);
+            }
+        }
+        None
     }
 
     fn put_idle(&self, server: &Server, sender: Sender) {
@@ -175,10 +183,8 @@ impl HttpClient {
     }
 
     async fn connect(&self, server: &Server) -> io::Result<Sender> {
-        let stream = self
-            .connector
-            .connect(&server.address, server.tls_name.is_some())
-            .await?;
+        let is_tls = server.tls_name.is_some();
+        let stream = self.connector.connect(&server.address, is_tls).await?;
         let Some(name) = server.tls_name.clone() else {
             return handshake(stream).await;
         };
@@ -190,16 +196,15 @@ impl HttpClient {
 /// Moves the host of the URL into the header `Host` (RFC 9112, section 3.2.1).
 fn to_origin_form(mut request: Request<Bytes>) -> Request<Full<Bytes>> {
     let uri = std::mem::take(request.uri_mut());
-    let host = uri
-        .authority()
-        .and_then(|authority| authority.as_str().rsplit('@').next());
-    let host = host.and_then(|host| HeaderValue::from_str(host).ok());
-    request
-        .headers_mut()
-        .extend(host.map(|host| (header::HOST, host)));
-    *request.uri_mut() = uri
-        .path_and_query()
-        .map_or_else(Uri::default, |path| path.clone().into());
+    if let Some(authority) = uri.authority()
+        && let Some(host) = authority.as_str().rsplit('@').next()
+        && let Ok(host) = HeaderValue::from_str(host)
+    {
+        request.headers_mut().append_line(header::HOST, host);
+    }
+    if let Some(target) = uri.path_and_query() {
+        *request.uri_mut() = target.clone().into();
+    }
     request.map(Full::new)
 }
 
@@ -226,11 +231,12 @@ fn tls_config(ca: Option<&str>) -> io::Result<Arc<ClientConfig>> {
         }
         None => roots::trusted_by_system(),
     };
-    let config = ClientConfig::builder_with_provider(roots::provider())
-        .with_safe_default_protocol_versions();
-    let config = config.map_err(io::Error::other)?.dangerous();
     let verifier = Arc::new(ServerVerifier::new(trusted, Vec::new()));
-    let mut config = config
+
+    let mut config = ClientConfig::builder_with_provider(roots::provider())
+        .with_safe_default_protocol_versions()
+        .map_err(io::Error::other)?
+        .dangerous()
         .with_custom_certificate_verifier(verifier)
         .with_no_client_auth();
     config.alpn_protocols = vec![b"http/1.1".to_vec()];

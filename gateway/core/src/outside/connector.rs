@@ -32,16 +32,26 @@ impl Connector {
     /// Connections without TLS are always direct: the proxy could read them, and most proxies allow
     /// CONNECT only for HTTPS.
     pub fn proxy_for(&self, address: &str, is_tls: bool) -> Option<&HttpProxy> {
-        let host = without_brackets(address.rsplit_once(':')?.0)
+        if !is_tls {
+            return None;
+        }
+
+        let (host, _port) = address.rsplit_once(':')?;
+        let host = without_brackets(host)
             .trim_end_matches('.')
             .to_ascii_lowercase();
-        let is_exception =
-            is_loopback(&host) || self.exceptions.iter().any(|one| one.matches(&host));
-        self.proxy.as_ref().filter(|_| is_tls && !is_exception)
+        if is_loopback(&host) || self.exceptions.iter().any(|entry| entry.matches(&host)) {
+            return None;
+        }
+        self.proxy.as_ref()
     }
 
     /// Connects to `HOST:PORT`. With a proxy, only the proxy resolves the host. The caller must
     /// limit the time, and start TLS if `is_tls` is set.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the name can't be resolved, if the connection fails, or if the proxy refuses it.
     pub async fn connect(&self, address: &str, is_tls: bool) -> io::Result<TcpStream> {
         let Some(proxy) = self.proxy_for(address, is_tls) else {
             return self.resolver.connect(address).await;
@@ -69,21 +79,16 @@ impl HttpProxy {
             return None;
         }
         let uri: Uri = text.trim().parse().ok()?;
-        let authority = uri
-            .authority()
-            .filter(|_| uri.scheme_str() == Some("http") && uri.path() == "/")?;
-        let mut authorization = None;
-        if let Some((credentials, _)) = authority.as_str().rsplit_once('@') {
-            // Unlike in a form, `+` is not a space.
-            let encoded =
-                STANDARD.encode(base::percent::decode_form(&credentials.replace('+', "%2B")));
-            let mut value = HeaderValue::try_from(format!("Basic {encoded}")).ok()?;
-            value.set_sensitive(true);
-            authorization = Some(value);
+        if uri.scheme_str() != Some("http") || uri.path() != "/" {
+            return None;
         }
 
+        let authority = uri.authority()?;
+        let (authorization, address) = match authority.as_str().rsplit_once('@') {
+            Some((credentials, address)) => (Some(basic_authorization(credentials)?), address),
+            None => (None, authority.as_str()),
+        };
         let host = authority.host();
-        let address = authority.as_str().rsplit('@').next()?;
         let port = if address == host {
             80
         } else {
@@ -98,10 +103,8 @@ impl HttpProxy {
     /// Opens a tunnel to `HOST:PORT` (RFC 9110, section 9.3.6).
     async fn open_tunnel(&self, resolver: &Resolver, address: &str) -> io::Result<TcpStream> {
         let mut request = format!("CONNECT {address} HTTP/1.1\r\nHost: {address}\r\n");
-        if let Some(authorization) = self
-            .authorization
-            .as_ref()
-            .and_then(|value| value.to_str().ok())
+        if let Some(value) = &self.authorization
+            && let Ok(authorization) = value.to_str()
         {
             request.push_str(&format!("Proxy-Authorization: {authorization}\r\n"));
         }
@@ -109,14 +112,7 @@ impl HttpProxy {
 
         let mut stream = resolver.connect(&self.address).await?;
         stream.write_all(request.as_bytes()).await?;
-        // One byte at a time, because the bytes after the head belong to the tunnel.
-        let mut head = Vec::new();
-        while !head.ends_with(b"\r\n\r\n") {
-            if head.len() == HEAD_BYTES_MAX {
-                return Err(io::Error::other("the response to CONNECT is too large"));
-            }
-            head.push(stream.read_u8().await?);
-        }
+        let head = read_head(&mut stream).await?;
 
         let status = String::from_utf8_lossy(&head)
             .split_whitespace()
@@ -130,6 +126,28 @@ impl HttpProxy {
             _ => Err(io::Error::other("the response to CONNECT is not HTTP")),
         }
     }
+}
+
+/// Returns the `Proxy-Authorization` for a percent-encoded `USER:PASSWORD`.
+fn basic_authorization(credentials: &str) -> Option<HeaderValue> {
+    // Unlike in a form, `+` is not a space.
+    let escaped = credentials.replace('+', "%2B");
+    let encoded = STANDARD.encode(base::percent::decode_form(&escaped));
+    let mut value = HeaderValue::try_from(format!("Basic {encoded}")).ok()?;
+    value.set_sensitive(true);
+    Some(value)
+}
+
+/// Reads the response to CONNECT one byte at a time, because the next bytes belong to the tunnel.
+async fn read_head(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
+    let mut head = Vec::new();
+    while !head.ends_with(b"\r\n\r\n") {
+        if head.len() == HEAD_BYTES_MAX {
+            return Err(io::Error::other("the response to CONNECT is too large"));
+        }
+        head.push(stream.read_u8().await?);
+    }
+    Ok(head)
 }
 
 /// An entry of the setting `no_proxy`.
@@ -149,11 +167,14 @@ impl ProxyException {
         if let Ok(network) = text.parse() {
             return Some(Self::Network(network));
         }
+
         let domain = text.trim_start_matches("*.").trim_matches('.');
         let is_valid =
             |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
-        (!domain.is_empty() && domain.bytes().all(is_valid))
-            .then(|| Self::Domain(domain.to_ascii_lowercase()))
+        if domain.is_empty() || !domain.bytes().all(is_valid) {
+            return None;
+        }
+        Some(Self::Domain(domain.to_ascii_lowercase()))
     }
 
     fn matches(&self, host: &str) -> bool {

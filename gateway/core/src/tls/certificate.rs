@@ -9,7 +9,7 @@ use rustls::{
     ServerConfig,
     crypto::{CryptoProvider, aws_lc_rs},
     server::{NoServerSessionStorage, ResolvesServerCertUsingSni},
-    sign::{CertifiedKey, SingleCertAndKey},
+    sign::{CertifiedKey, SigningKey, SingleCertAndKey},
     version::{TLS12, TLS13},
 };
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use x509_parser::{
     extensions::GeneralName,
     prelude::{FromDer, X509Certificate},
+    time::ASN1Time,
 };
 
 use super::{
@@ -42,14 +43,12 @@ pub static PROVIDER: LazyLock<Arc<CryptoProvider>> =
 
 /// A configuration without a certificate. Every handshake with it fails with an alert.
 pub static NO_CERTIFICATE: LazyLock<Option<Arc<ServerConfig>>> = LazyLock::new(|| {
-    let config = ServerConfig::builder_with_provider(PROVIDER.clone());
-    let config = config
+    let config = ServerConfig::builder_with_provider(PROVIDER.clone())
         .with_protocol_versions(&[&TLS13, &TLS12])
         .ok()?
-        .with_no_client_auth();
-    Some(Arc::new(config.with_cert_resolver(Arc::new(
-        ResolvesServerCertUsingSni::new(),
-    ))))
+        .with_no_client_auth()
+        .with_cert_resolver(Arc::new(ResolvesServerCertUsingSni::new()));
+    Some(Arc::new(config))
 });
 
 /// Why certificates can't be read. The message completes the sentence "This field …".
@@ -92,30 +91,36 @@ impl CertificateInfo {
     /// # Errors
     /// Fails if the chain is malformed, empty or too long.
     pub fn from_chain(chain: &str) -> Result<Self, ReadCertificateError> {
-        let chain = certificates(chain, CHAIN_MAX)?;
-        Self::from_der(chain.first().ok_or(ReadCertificateError::Empty)?)
+        let (leaf, _chain) = read_chain(chain)?;
+        Ok(leaf)
     }
 
     /// Reads a certificate in DER format.
     pub(crate) fn from_der(der: &CertificateDer<'_>) -> Result<Self, ReadCertificateError> {
         let (_, leaf) = X509Certificate::from_der(der).map_err(ReadCertificateError::Der)?;
-        let names = leaf.subject_alternative_name().ok().flatten();
-        let names = names.iter().flat_map(|names| &names.value.general_names);
+        let extension = leaf.subject_alternative_name().ok().flatten();
+        let names = extension
+            .iter()
+            .flat_map(|names| &names.value.general_names);
         let hosts = names.filter_map(|name| match name {
             GeneralName::DNSName(host) => Some(host.trim_end_matches('.').to_ascii_lowercase()),
             _ => None,
         });
-        let seconds =
-            |time: x509_parser::time::ASN1Time| u64::try_from(time.timestamp()).unwrap_or(0);
+
         Ok(Self {
             subject: distinguished_name::to_text(leaf.subject()),
             issuer: distinguished_name::to_text(leaf.issuer()),
             hosts: hosts.collect(),
-            not_before_s: seconds(leaf.validity().not_before),
-            not_after_s: seconds(leaf.validity().not_after),
+            not_before_s: unix_seconds(leaf.validity().not_before),
+            not_after_s: unix_seconds(leaf.validity().not_after),
             fingerprint: hex::encode(digest::digest(&digest::SHA256, der).as_ref()),
         })
     }
+}
+
+/// Returns the seconds since the Unix epoch, or 0 for an earlier time.
+pub(super) fn unix_seconds(time: ASN1Time) -> u64 {
+    u64::try_from(time.timestamp()).unwrap_or(0)
 }
 
 /// A server certificate that is ready for use.
@@ -171,99 +176,107 @@ impl std::fmt::Debug for ServerCertificate {
     }
 }
 
-/// Prepares a certificate for use. Returns all violations if it is invalid.
+/// Prepares a certificate for use.
+///
+/// # Errors
+///
+/// Returns the violations if the chain, the key, the hosts or the client settings are invalid.
 pub fn compile(
     name: &Name,
     spec: &model::Certificate,
     tickets: &Arc<Tickets>,
 ) -> Result<ServerCertificate, Vec<Violation>> {
-    let at = |field: &str, message: String| Violation {
-        path: format!("certificates.{name}.{field}"),
-        message,
-    };
-    let chain =
-        certificates(&spec.chain, CHAIN_MAX).map_err(|error| at("chain", error.to_string()));
-    let chain = chain.and_then(|chain| match chain.first() {
-        Some(leaf) => Ok((
-            CertificateInfo::from_der(leaf).map_err(|error| at("chain", error.to_string()))?,
-            chain,
-        )),
-        None => Err(at("chain", "contains no certificate".to_owned())),
-    });
-    let key = PrivateKeyDer::from_pem_slice(spec.key.0.as_bytes());
-    let key = key.map_err(|_| {
-        at(
-            "key",
-            "must be an unencrypted private key in PEM format".to_owned(),
-        )
-    });
-    let key = key.and_then(|key| {
-        let loaded = PROVIDER.key_provider.load_private_key(key);
-        loaded.map_err(|_| {
-            at(
-                "key",
-                "must be an RSA, ECDSA (P-256 to P-521) or Ed25519 key".to_owned(),
-            )
-        })
-    });
-    let ((info, chain), key) = match (chain, key) {
-        (Ok(chain), Ok(key)) => (chain, key),
-        (chain, key) => return Err(chain.err().into_iter().chain(key.err()).collect()),
-    };
-    let certified = CertifiedKey::new(chain, key);
-    if certified.keys_match().is_err() {
-        return Err(vec![at(
-            "key",
-            "does not belong to the first certificate of the chain".to_owned(),
-        )]);
-    }
-
+    let (leaf, key) = read_certified_key(name, spec)?;
     let hosts = if spec.hosts.is_empty() {
-        info.hosts
+        leaf.hosts
     } else {
         spec.hosts.clone()
     };
     if hosts.is_empty() && !spec.default {
-        let message = "the certificate contains no host names: set hosts or default".to_owned();
-        return Err(vec![at("hosts", message)]);
+        let message = "the certificate contains no host names: set hosts or default";
+        return Err(vec![violation(name, "hosts", message)]);
     }
 
     let client = spec
         .client
         .as_ref()
         .map(ClientVerification::compile)
-        .transpose();
-    let client = client.map_err(|(field, error)| vec![at(field, error)])?;
-    let (context, forwards_certificate) = client
+        .transpose()
+        .map_err(|(field, message)| vec![violation(name, field, message)])?;
+    let client = client.as_ref();
+    let requires_client = spec
+        .client
         .as_ref()
-        .map_or((ClientAuthContext::NO_CLIENT, false), |it| {
-            (it.context, it.forwards_certificate)
-        });
-    let lists = client.as_ref().map(|it| it.verifier.lists.clone());
-    let tickets = tickets.for_context(client.as_ref().map_or(context, |it| it.ticket_context));
-    let key = Arc::new(certified);
-    let config = server_config(key.clone(), spec.min_version, client, tickets);
-    let config = Arc::new(config.map_err(|error| vec![at("chain", error.to_string())])?);
-    let name = name.clone();
-    let default = spec.default;
-    let not_after_s = info.not_after_s;
+        .is_some_and(|client| client.mode == ClientMode::Required);
+
+    let ticket_context =
+        client.map_or(ClientAuthContext::NO_CLIENT, |client| client.ticket_context);
+    let ticketer = tickets.for_context(ticket_context);
+    let config = server_config(key.clone(), spec.min_version, client, ticketer)
+        .map_err(|error| vec![violation(name, "chain", error.to_string())])?;
+
     Ok(ServerCertificate {
-        name,
+        name: name.clone(),
         hosts,
-        default,
-        not_after_s,
+        default: spec.default,
+        not_after_s: leaf.not_after_s,
         key,
-        context,
-        requires_client: spec
-            .client
-            .as_ref()
-            .is_some_and(|client| client.mode == ClientMode::Required),
-        lists,
-        forwards_certificate,
-        config,
+        context: client.map_or(ClientAuthContext::NO_CLIENT, |client| client.context),
+        requires_client,
+        lists: client.map(|client| client.verifier.lists.clone()),
+        forwards_certificate: client.is_some_and(|client| client.forwards_certificate),
+        config: Arc::new(config),
         handshakes: HandshakeCounts::default(),
         chain: ChainInfo::read(spec),
     })
+}
+
+fn violation(name: &Name, field: &str, message: impl Into<String>) -> Violation {
+    Violation {
+        path: format!("certificates.{name}.{field}"),
+        message: message.into(),
+    }
+}
+
+/// Reads the chain and its private key, and also returns the properties of the leaf. If both are
+/// invalid, both are reported.
+fn read_certified_key(
+    name: &Name,
+    spec: &model::Certificate,
+) -> Result<(CertificateInfo, Arc<CertifiedKey>), Vec<Violation>> {
+    let chain =
+        read_chain(&spec.chain).map_err(|error| violation(name, "chain", error.to_string()));
+    let key = read_private_key(&spec.key.0).map_err(|message| violation(name, "key", message));
+    let (leaf, certified) = match (chain, key) {
+        (Ok((leaf, chain)), Ok(key)) => (leaf, CertifiedKey::new(chain, key)),
+        (Err(chain), Err(key)) => return Err(vec![chain, key]),
+        (Err(error), Ok(_)) | (Ok(_), Err(error)) => return Err(vec![error]),
+    };
+
+    if certified.keys_match().is_err() {
+        let message = "does not belong to the first certificate of the chain";
+        return Err(vec![violation(name, "key", message)]);
+    }
+    Ok((leaf, Arc::new(certified)))
+}
+
+/// Returns the properties of the first certificate, and the whole chain.
+fn read_chain(
+    pem: &str,
+) -> Result<(CertificateInfo, Vec<CertificateDer<'static>>), ReadCertificateError> {
+    let chain = certificates(pem, CHAIN_MAX)?;
+    let leaf = chain.first().ok_or(ReadCertificateError::Empty)?;
+    Ok((CertificateInfo::from_der(leaf)?, chain))
+}
+
+/// Reads a private key. The errors are fixed texts, so they can't reveal a part of the key.
+fn read_private_key(pem: &str) -> Result<Arc<dyn SigningKey>, &'static str> {
+    let der = PrivateKeyDer::from_pem_slice(pem.as_bytes())
+        .map_err(|_| "must be an unencrypted private key in PEM format")?;
+    PROVIDER
+        .key_provider
+        .load_private_key(der)
+        .map_err(|_| "must be an RSA, ECDSA (P-256 to P-521) or Ed25519 key")
 }
 
 /// Reads up to `max` certificates in PEM format.
@@ -284,7 +297,7 @@ pub(super) fn certificates(
 fn server_config(
     key: Arc<CertifiedKey>,
     min_version: TlsVersion,
-    client: Option<ClientVerification>,
+    client: Option<&ClientVerification>,
     tickets: Ticketer,
 ) -> Result<ServerConfig, rustls::Error> {
     let config = ServerConfig::builder_with_provider(PROVIDER.clone());
@@ -293,7 +306,7 @@ fn server_config(
         TlsVersion::V13 => config.with_protocol_versions(&[&TLS13])?,
     };
     let config = match client {
-        Some(client) => config.with_client_cert_verifier(client.verifier),
+        Some(client) => config.with_client_cert_verifier(client.verifier.clone()),
         None => config.with_no_client_auth(),
     };
     let mut config = config.with_cert_resolver(Arc::new(SingleCertAndKey::from(key)));

@@ -88,7 +88,7 @@ impl Certificates {
             served.handshakes.follow(&earlier.handshakes);
         }
 
-        self.remove(&served.name.clone());
+        self.remove(&served.name);
         for host in &served.hosts {
             let (map, key) = self.map_for(host);
             let candidates = add(map.get(key), &served);
@@ -98,7 +98,9 @@ impl Certificates {
         if served.default {
             self.default = Some(add(self.default.as_ref(), &served));
         }
-        self.requesting += usize::from(served.requests_client_certificate());
+        if served.requests_client_certificate() {
+            self.requesting += 1;
+        }
         if let Some(lists) = &served.lists {
             self.lists.insert(lists);
         }
@@ -110,27 +112,26 @@ impl Certificates {
         let Some(served) = self.by_name.remove(name) else {
             return;
         };
-        self.requesting -= usize::from(served.requests_client_certificate());
+        if served.requests_client_certificate() {
+            self.requesting -= 1;
+        }
         if let Some(lists) = &served.lists {
             self.lists.remove(lists);
         }
+
         for host in &served.hosts {
             let (map, key) = self.map_for(host);
-            match map
-                .get(key)
-                .and_then(|candidates| without(candidates, name))
+            if let Some(candidates) = map.get(key)
+                && let Some(remaining) = without(candidates, name)
             {
-                Some(left) => {
-                    map.insert(key.into(), left);
-                }
-                None => {
-                    map.remove(key);
-                    let lost = LostHost {
-                        certificate: name.clone(),
-                        requested_s: AtomicU64::new(0),
-                    };
-                    self.lost.insert(host.clone(), Arc::new(lost));
-                }
+                map.insert(key.into(), remaining);
+            } else {
+                map.remove(key);
+                let lost = LostHost {
+                    certificate: name.clone(),
+                    requested_s: AtomicU64::new(0),
+                };
+                self.lost.insert(host.clone(), Arc::new(lost));
             }
         }
 
@@ -140,6 +141,7 @@ impl Certificates {
             .and_then(|candidates| without(&candidates, name));
     }
 
+    /// Returns the map for a host or wildcard, and its key in that map.
     fn map_for<'h>(&mut self, host: &'h str) -> (&mut Map<Box<str>, Candidates>, &'h str) {
         match host.strip_prefix("*.") {
             Some(suffix) => (&mut self.wildcard, suffix),
@@ -160,13 +162,21 @@ impl Certificates {
     /// Returns the certificates for the host of a handshake. Records the time if the host is lost.
     fn for_request(&self, host: &str) -> Option<&[Arc<ServerCertificate>]> {
         let candidates = self.for_host(host);
-        let wildcard = || self.lost.get(&format!("*.{}", host.split_once('.')?.1));
         if candidates.is_none()
-            && let Some(lost) = self.lost.get(host).or_else(wildcard)
+            && let Some(lost) = self.find_lost(host)
         {
             lost.requested_s.store(Timestamp::now().as_secs(), Relaxed);
         }
         candidates
+    }
+
+    /// Returns the record of this lost host, or of a lost wildcard that covered it.
+    fn find_lost(&self, host: &str) -> Option<&Arc<LostHost>> {
+        if let Some(lost) = self.lost.get(host) {
+            return Some(lost);
+        }
+        let (_, suffix) = host.split_once('.')?;
+        self.lost.get(&format!("*.{suffix}"))
     }
 
     /// Returns the lost hosts that no certificate covers, and that a client has asked for since
@@ -182,10 +192,8 @@ impl Certificates {
     /// requests for a host that requires a client certificate.
     pub(crate) fn may_serve(&self, host: &str, context: ClientAuthContext) -> bool {
         let candidates = self.mtls_candidates(host);
-        candidates.iter().any(|served| served.context == context)
-            || candidates
-                .iter()
-                .all(|served| !served.requests_client_certificate())
+        !requests_client_certificate(candidates)
+            || candidates.iter().any(|served| served.context == context)
     }
 
     /// True if this host verifies client certificates with these requirements.
@@ -210,7 +218,7 @@ impl Certificates {
         self.for_host(host).or(self.defaults()).unwrap_or_default()
     }
 
-    /// True if a list of any server certificate revokes the client's certificate, or one of its
+    /// True if a list of any server certificate revokes the client's certificate, or any of its
     /// issuers. The host does not matter, because a revocation is a statement of the CA.
     pub fn is_revoked(&self, chain: &ClientChain) -> bool {
         self.lists.revokes(chain)
@@ -245,50 +253,53 @@ impl Certificates {
 
     /// Returns how the certificate for this SNI name matches.
     pub fn best_match(&self, host: Option<&str>) -> Option<CertificateMatch> {
-        let named = host.and_then(|host| self.specificity(host).zip(self.for_host(host)));
-        let (specificity, candidates) = named.or_else(|| Some((0, self.defaults()?)))?;
+        if let Some(host) = host
+            && let Some(specificity) = self.specificity(host)
+            && let Some(candidates) = self.for_host(host)
+        {
+            return Some(CertificateMatch {
+                specificity,
+                is_generated: is_generated(candidates),
+            });
+        }
         Some(CertificateMatch {
-            specificity,
-            is_generated: is_generated(candidates),
+            specificity: 0,
+            is_generated: is_generated(self.defaults()?),
         })
     }
 
     /// True if a certificate from `gwctl` has this host, also if one from Kubernetes is more
     /// specific.
     pub fn has_own_for(&self, host: &str) -> bool {
-        let wildcard = host
-            .split_once('.')
-            .and_then(|(_, suffix)| self.wildcard.get(suffix));
-        self.exact
-            .get(host)
-            .into_iter()
-            .chain(wildcard)
-            .any(|candidates| !is_generated(candidates))
+        let is_own = |candidates: &Candidates| !is_generated(candidates);
+        self.exact.get(host).is_some_and(is_own) || self.wildcard_for(host).is_some_and(is_own)
     }
 
+    /// Returns the certificates for a host, or `None` if neither a name nor a wildcard matches.
     fn for_host(&self, host: &str) -> Option<&[Arc<ServerCertificate>]> {
-        let suffix = || {
-            host.split_once('.')
-                .and_then(|(_, suffix)| self.wildcard.get(suffix))
-        };
-        let found = preferred(self.exact.get(host).or_else(suffix)?);
-        if self.requesting == 0 || !is_generated(found) {
-            return Some(found);
+        let closest = preferred(self.exact.get(host).or_else(|| self.wildcard_for(host))?);
+        if self.requesting == 0 || !is_generated(closest) {
+            return Some(closest);
         }
 
         // A certificate from Kubernetes must not turn off mTLS for a host.
-        let wider = suffix()
-            .into_iter()
-            .chain(&self.default)
-            .find(|wider| !is_generated(wider));
-        let wider = wider.map(|wider| preferred(wider));
-        wider
-            .filter(|wider| {
-                wider
-                    .iter()
-                    .any(|served| served.requests_client_certificate())
-            })
-            .or(Some(found))
+        match self.own_fallback(host) {
+            Some(fallback) if requests_client_certificate(fallback) => Some(fallback),
+            _ => Some(closest),
+        }
+    }
+
+    /// Returns the certificates from `gwctl` that cover a host by a wildcard, or else as the
+    /// default.
+    fn own_fallback(&self, host: &str) -> Option<&[Arc<ServerCertificate>]> {
+        let mut fallbacks = self.wildcard_for(host).into_iter().chain(&self.default);
+        let own = fallbacks.find(|candidates| !is_generated(candidates))?;
+        Some(preferred(own))
+    }
+
+    fn wildcard_for(&self, host: &str) -> Option<&Candidates> {
+        let (_, suffix) = host.split_once('.')?;
+        self.wildcard.get(suffix)
     }
 
     fn defaults(&self) -> Option<&[Arc<ServerCertificate>]> {
@@ -318,6 +329,13 @@ impl Certificates {
     }
 }
 
+/// True if any of these candidates requests a client certificate.
+fn requests_client_certificate(candidates: &[Arc<ServerCertificate>]) -> bool {
+    candidates
+        .iter()
+        .any(|served| served.requests_client_certificate())
+}
+
 /// True if all these candidates are from Kubernetes.
 fn is_generated(candidates: &[Arc<ServerCertificate>]) -> bool {
     candidates
@@ -333,17 +351,19 @@ fn preferred(candidates: &[Arc<ServerCertificate>]) -> &[Arc<ServerCertificate>]
     }
 }
 
+/// Returns the first candidate whose key fits the client's signature schemes, or else the first.
 fn choose<'c>(
     candidates: &'c [Arc<ServerCertificate>],
     schemes: &[SignatureScheme],
 ) -> Option<&'c Arc<ServerCertificate>> {
     let fits = |served: &&Arc<ServerCertificate>| served.key.key.choose_scheme(schemes).is_some();
     match candidates {
-        [one] => Some(one),
+        [only] => Some(only),
         several => several.iter().find(fits).or(several.first()),
     }
 }
 
+/// Returns the candidates with one more certificate, in the order of [`Candidates`].
 fn add(candidates: Option<&Candidates>, served: &Arc<ServerCertificate>) -> Candidates {
     let mut all: Vec<_> = candidates
         .into_iter()
@@ -352,6 +372,7 @@ fn add(candidates: Option<&Candidates>, served: &Arc<ServerCertificate>) -> Cand
     // A certificate may contain a host twice.
     all.retain(|other| other.name != served.name);
     all.push(served.clone());
+
     all.sort_by(|a, b| {
         b.not_after_s
             .cmp(&a.not_after_s)
@@ -361,6 +382,7 @@ fn add(candidates: Option<&Candidates>, served: &Arc<ServerCertificate>) -> Cand
     all.into()
 }
 
+/// Returns the candidates without this certificate, or `None` if none is left.
 fn without(candidates: &Candidates, name: &Name) -> Option<Candidates> {
     let left: Candidates = candidates
         .iter()

@@ -41,7 +41,7 @@ impl ChainInfo {
             links_to_issuer: parsed
                 .extensions()
                 .iter()
-                .any(|one| one.oid == OID_PKIX_AUTHORITY_INFO_ACCESS),
+                .any(|extension| extension.oid == OID_PKIX_AUTHORITY_INFO_ACCESS),
             is_for_servers: usage.is_none_or(|usage| usage.value.server_auth || usage.value.any),
         })
     }
@@ -80,8 +80,8 @@ impl ChainInfo {
         } else if !self.is_for_servers && old.is_some_and(|old| old.is_for_servers) {
             Some("its extended key usage lacks serverAuth")
         } else if self.is_self_signed() {
-            old.filter(|old| !old.is_self_signed())
-                .map(|_| "it is self-signed, unlike the one before")
+            let was_issued_by_ca = old.is_some_and(|old| !old.is_self_signed());
+            was_issued_by_ca.then_some("it is self-signed, unlike the one before")
         } else if self.others.is_empty() && needs_issuer {
             Some("its chain has no intermediate certificate. Use fullchain.pem, not cert.pem")
         } else {

@@ -53,30 +53,43 @@ pub enum ChallengeAnswer {
 pub struct Challenges {
     /// False while there are no answers, so that other requests cost nothing.
     has_answers: AtomicBool,
-    answers: Mutex<HashMap<String, (Instant, ChallengeAnswer)>>,
+    /// The answers, by the path of an HTTP challenge or the host of a TLS challenge.
+    answers: Mutex<HashMap<String, StoredAnswer>>,
+}
+
+#[derive(Debug)]
+struct StoredAnswer {
+    added_at: Instant,
+    answer: ChallengeAnswer,
+}
+
+impl StoredAnswer {
+    fn is_fresh(&self) -> bool {
+        self.added_at.elapsed() < ANSWER_TTL
+    }
 }
 
 impl Challenges {
     /// Remembers an answer for an hour.
     pub fn add(&self, answer: ChallengeAnswer) {
         let mut answers = self.answers.lock();
-        answers.retain(|_, (added, _)| added.elapsed() < ANSWER_TTL);
+        answers.retain(|_, stored| stored.is_fresh());
+
         let name = match &answer {
             ChallengeAnswer::Http { token, .. } => format!("{PATH}{token}"),
             ChallengeAnswer::Tls { host, .. } => host.clone(),
         };
         if answers.len() < ANSWERS_MAX {
-            answers.insert(name, (Instant::now(), answer));
+            let added_at = Instant::now();
+            answers.insert(name, StoredAnswer { added_at, answer });
             self.has_answers.store(true, Relaxed);
         }
     }
 
     fn find(&self, name: &str) -> Option<ChallengeAnswer> {
         let answers = self.answers.lock();
-        answers
-            .get(name)
-            .filter(|(added, _)| added.elapsed() < ANSWER_TTL)
-            .map(|(_, answer)| answer.clone())
+        let stored = answers.get(name)?;
+        stored.is_fresh().then(|| stored.answer.clone())
     }
 
     /// Returns the content for this path, if it is the path of a challenge.
@@ -107,12 +120,11 @@ impl Challenges {
             vec![CertificateDer::from(certificate)],
             PROVIDER.key_provider.load_private_key(key).ok()?,
         );
-        let config = ServerConfig::builder_with_provider(PROVIDER.clone());
-        let config = config
+        let mut config = ServerConfig::builder_with_provider(PROVIDER.clone())
             .with_safe_default_protocol_versions()
             .ok()?
-            .with_no_client_auth();
-        let mut config = config.with_cert_resolver(Arc::new(SingleCertAndKey::from(certified)));
+            .with_no_client_auth()
+            .with_cert_resolver(Arc::new(SingleCertAndKey::from(certified)));
         config.alpn_protocols = vec![PROTOCOL.to_vec()];
         Some(Arc::new(config))
     }

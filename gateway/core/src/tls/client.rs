@@ -127,23 +127,29 @@ fn hash(prefix: &[u8], text: &str) -> ClientAuthContext {
     ClientAuthContext(context)
 }
 
+/// Returns the verifier for this ticket context from [`VERIFIERS`], or builds and adds it.
 fn shared_verifier(
     spec: &ClientAuth,
     id: ClientAuthContext,
 ) -> Result<Arc<ClientVerifier>, FieldError> {
-    let known = VERIFIERS
-        .lock()
-        .iter()
-        .filter(|(of, _)| *of == id)
-        .find_map(|(_, known)| known.upgrade());
-    if let Some(known) = known {
-        return Ok(known);
+    if let Some(verifier) = find_verifier(id) {
+        return Ok(verifier);
     }
+
+    // Parsing the lists can be slow, so the lock is not held for that.
     let verifier = Arc::new(build_verifier(spec)?);
-    let mut all = VERIFIERS.lock();
-    all.retain(|(_, known)| known.strong_count() > 0);
-    all.push((id, Arc::downgrade(&verifier)));
+    let mut verifiers = VERIFIERS.lock();
+    verifiers.retain(|(_, verifier)| verifier.strong_count() > 0);
+    verifiers.push((id, Arc::downgrade(&verifier)));
     Ok(verifier)
+}
+
+fn find_verifier(id: ClientAuthContext) -> Option<Arc<ClientVerifier>> {
+    let verifiers = VERIFIERS.lock();
+    verifiers
+        .iter()
+        .filter(|(context, _)| *context == id)
+        .find_map(|(_, verifier)| verifier.upgrade())
 }
 
 fn build_verifier(spec: &ClientAuth) -> Result<ClientVerifier, FieldError> {
@@ -151,28 +157,25 @@ fn build_verifier(spec: &ClientAuth) -> Result<ClientVerifier, FieldError> {
         certificates(&spec.ca, ROOTS_MAX).map_err(|error| ("client.ca", error.to_string()))?;
     let mut roots = RootCertStore::empty();
     for authority in &authorities {
-        let added = roots.add(authority.clone());
-        added.map_err(|error| {
-            (
-                "client.ca",
-                format!("a certificate authority is not valid: {error}"),
-            )
-        })?;
+        if let Err(error) = roots.add(authority.clone()) {
+            let message = format!("a certificate authority is not valid: {error}");
+            return Err(("client.ca", message));
+        }
     }
 
     let trusted = Trusted {
         roots: Arc::new(roots),
         single: authorities.into(),
     };
-    let lists = RevocationLists::read(&spec.crl, &trusted.single, &trusted.roots);
-    let lists = lists.map_err(|error| ("client.crl", error))?;
-    let verifier =
+    let lists = RevocationLists::read(&spec.crl, &trusted.single, &trusted.roots)
+        .map_err(|error| ("client.crl", error))?;
+
+    let mut builder =
         WebPkiClientVerifier::builder_with_provider(trusted.roots.clone(), PROVIDER.clone());
-    let verifier = match spec.mode {
-        ClientMode::Required => verifier,
-        ClientMode::Optional => verifier.allow_unauthenticated(),
-    };
-    let signed = verifier
+    if spec.mode == ClientMode::Optional {
+        builder = builder.allow_unauthenticated();
+    }
+    let signed = builder
         .build()
         .map_err(|error| ("client.ca", error.to_string()))?;
     Ok(ClientVerifier {
@@ -206,44 +209,27 @@ impl ClientCertificate {
             .iter_common_name()
             .next()
             .and_then(|name| name.as_str().ok());
-        let alternatives = parsed.subject_alternative_name().ok().flatten();
-        let alternatives = alternatives
-            .iter()
-            .flat_map(|names| &names.value.general_names);
-        let names: Vec<String> = alternatives
-            .filter_map(|name| match name {
-                GeneralName::DNSName(host) => Some(format!("dns:{}", host.to_ascii_lowercase())),
-                GeneralName::URI(uri) => Some(format!("uri:{uri}")),
-                GeneralName::RFC822Name(email) => Some(format!("email:{email}")),
-                _ => None,
-            })
-            .collect();
-        let mut headers = Vec::with_capacity(4);
+        let names = alternative_names(&parsed);
+
+        let encoded_names: Vec<String> = names.iter().map(|name| list_item(name)).collect();
+        let encoded_certificate = if forwards_certificate {
+            format!(":{}:", STANDARD.encode(der))
+        } else {
+            String::new()
+        };
         let texts = [
             (SUBJECT, distinguished_name::to_ascii(&info.subject)),
-            (
-                NAMES,
-                names
-                    .iter()
-                    .map(|name| list_item(name))
-                    .collect::<Vec<_>>()
-                    .join(", "),
-            ),
+            (NAMES, encoded_names.join(", ")),
             (FINGERPRINT, info.fingerprint.clone()),
-            (
-                CLIENT_CERT,
-                if forwards_certificate {
-                    format!(":{}:", STANDARD.encode(der))
-                } else {
-                    String::new()
-                },
-            ),
+            (CLIENT_CERT, encoded_certificate),
         ];
+        let mut headers = Vec::with_capacity(texts.len());
         for (name, text) in texts {
             if !text.is_empty() && text.len() <= VALUE_BYTES_MAX {
                 headers.push((name, HeaderValue::try_from(text).ok()?));
             }
         }
+
         Some(Self {
             common_name: common_name.map(str::to_owned),
             names,
@@ -259,6 +245,24 @@ impl ClientCertificate {
             headers.insert(name, value.clone());
         }
     }
+}
+
+/// Returns the subject alternative names, in the form of [`ClientCertificate::names`].
+fn alternative_names(certificate: &X509Certificate<'_>) -> Vec<String> {
+    let Ok(Some(extension)) = certificate.subject_alternative_name() else {
+        return Vec::new();
+    };
+    extension
+        .value
+        .general_names
+        .iter()
+        .filter_map(|name| match name {
+            GeneralName::DNSName(host) => Some(format!("dns:{}", host.to_ascii_lowercase())),
+            GeneralName::URI(uri) => Some(format!("uri:{uri}")),
+            GeneralName::RFC822Name(email) => Some(format!("email:{email}")),
+            _ => None,
+        })
+        .collect()
 }
 
 /// Encodes a name for a comma-separated list: `%`, `,` and all bytes that are not printable ASCII

@@ -23,10 +23,12 @@ use x509_parser::{
         OID_X509_EXT_ISSUER_DISTRIBUTION_POINT,
     },
     prelude::{CertificateRevocationList, FromDer, X509Certificate},
-    time::ASN1Time,
 };
 
-use super::{certificate::PROVIDER, distinguished_name};
+use super::{
+    certificate::{PROVIDER, unix_seconds},
+    distinguished_name,
+};
 
 /// The maximum number of lists of a server certificate.
 const LISTS_MAX: usize = 100;
@@ -88,6 +90,33 @@ struct ListVersion {
 }
 
 impl ListVersion {
+    /// Reads the fields of a list. Fails for a delta list, and for a list without an expiry date.
+    fn read(list: &CertificateRevocationList<'_>) -> Result<Self, String> {
+        let content = &list.tbs_cert_list;
+        let issuer = distinguished_name::to_text(list.issuer());
+        let delta_indicator = content.find_extension(&OID_X509_EXT_DELTA_CRL_INDICATOR);
+        if delta_indicator.is_some() {
+            return Err(format!(
+                "is a delta list: use the complete list of {issuer}"
+            ));
+        }
+        let next_update = list
+            .next_update()
+            .ok_or("has no nextUpdate: issue it with an expiry date")?;
+
+        let scope = content.find_extension(&OID_X509_EXT_ISSUER_DISTRIBUTION_POINT);
+        Ok(Self {
+            scope: scope.map(|extension| extension.value.to_vec()),
+            number: list.crl_number().cloned(),
+            info: CrlInfo {
+                issuer,
+                revoked: content.revoked_certificates.len(),
+                this_update_s: unix_seconds(list.last_update()),
+                next_update_s: unix_seconds(next_update),
+            },
+        })
+    }
+
     /// True if this list covers the certificates of `old`, and is not older.
     fn supersedes(&self, old: &Self) -> bool {
         if self.scope.is_some() && self.scope != old.scope {
@@ -117,8 +146,15 @@ struct Issued {
 #[derive(Debug)]
 pub struct ClientChain {
     presented: Vec<Issued>,
-    /// The version of the lists in the last check, and whether they revoke the client.
-    verdict: Cell<(u64, bool)>,
+    last_check: Cell<RevocationCheck>,
+}
+
+/// The cached result of a search in the revocation lists.
+#[derive(Debug, Clone, Copy, Default)]
+struct RevocationCheck {
+    /// The [`AllLists::version`] for which the result holds.
+    version: u64,
+    is_revoked: bool,
 }
 
 impl ClientChain {
@@ -130,7 +166,7 @@ impl ClientChain {
             .collect();
         Self {
             presented,
-            verdict: Cell::new((0, false)),
+            last_check: Cell::default(),
         }
     }
 }
@@ -159,32 +195,35 @@ impl AllLists {
         self.version = NEXT_VERSION.fetch_add(1, Relaxed);
     }
 
-    /// True if a list revokes the client's certificate, or one of its issuers. Only the first call
+    /// True if a list revokes the client's certificate, or any of its issuers. Only the first call
     /// for a chain and a version searches the lists.
     pub(super) fn revokes(&self, chain: &ClientChain) -> bool {
-        let (version, was_revoked) = chain.verdict.get();
-        if version == self.version {
-            return was_revoked;
+        let last_check = chain.last_check.get();
+        if last_check.version == self.version {
+            return last_check.is_revoked;
         }
-        let is_listed = |issued: &Issued| {
-            self.shared
-                .values()
-                .any(|(lists, _)| lists.contains(issued))
-        };
-        let is_revoked = chain.presented.iter().any(is_listed);
-        chain.verdict.set((self.version, is_revoked));
+
+        let is_revoked = chain.presented.iter().any(|issued| self.contains(issued));
+        chain.last_check.set(RevocationCheck {
+            version: self.version,
+            is_revoked,
+        });
         is_revoked
+    }
+
+    fn contains(&self, issued: &Issued) -> bool {
+        self.shared
+            .values()
+            .any(|(lists, _)| lists.contains(issued))
     }
 }
 
 impl Issued {
     fn read(der: &[u8]) -> Option<Self> {
         let (_, parsed) = X509Certificate::from_der(der).ok()?;
-        let issuer = parsed.issuer().as_raw().into();
-        let serial = parsed.raw_serial().into();
         Some(Self {
-            issuer,
-            serial,
+            issuer: parsed.issuer().as_raw().into(),
+            serial: parsed.raw_serial().into(),
             der: der.into(),
         })
     }
@@ -211,9 +250,10 @@ impl Authority {
     }
 
     fn revokes(&self, issued: &Issued) -> bool {
-        if *self.name != *issued.issuer
-            || !(self.is_revoked || self.serials.contains(&issued.serial))
-        {
+        if *self.name != *issued.issuer {
+            return false;
+        }
+        if !self.is_revoked && !self.serials.contains(&issued.serial) {
             return false;
         }
 
@@ -222,15 +262,19 @@ impl Authority {
         };
         // A CA often has the same serial number as the first certificate that it has issued.
         let is_itself = *parsed.public_key().subject_public_key.data == *self.key;
+        if is_itself {
+            return false;
+        }
 
         // Only the signature tells CAs with the same name apart. A certificate in `client.ca` may
         // have one with SHA-1, which can't be verified.
-        !is_itself
-            && (parsed.signature_algorithm.algorithm == OID_PKCS1_SHA1WITHRSA
-                || self.has_signed(
-                    parsed.tbs_certificate.as_ref(),
-                    &parsed.signature_value.data,
-                ))
+        if parsed.signature_algorithm.algorithm == OID_PKCS1_SHA1WITHRSA {
+            return true;
+        }
+        self.has_signed(
+            parsed.tbs_certificate.as_ref(),
+            &parsed.signature_value.data,
+        )
     }
 }
 
@@ -263,11 +307,12 @@ impl RevocationLists {
 
         let trusted: Vec<_> = trusted
             .iter()
-            .filter_map(|der| Some(X509Certificate::from_der(der).ok()?.1))
+            .filter_map(|der| X509Certificate::from_der(der).ok())
+            .map(|(_, certificate)| certificate)
             .collect();
-        trusted
-            .iter()
-            .for_each(|certificate| lists.add_authority(certificate));
+        for certificate in &trusted {
+            lists.add_authority(certificate);
+        }
         for (index, der) in all.iter().enumerate() {
             lists
                 .add_list(der, roots)
@@ -281,13 +326,10 @@ impl RevocationLists {
         if self.authority_of(certificate).is_some() {
             return;
         }
-        let name = certificate.subject().as_raw().to_vec();
-        let key = certificate.public_key().subject_public_key.data.to_vec();
-        let parent = certificate.issuer().as_raw().to_vec();
         self.authorities.push(Authority {
-            name,
-            key,
-            parent,
+            name: certificate.subject().as_raw().to_vec(),
+            key: certificate.public_key().subject_public_key.data.to_vec(),
+            parent: certificate.issuer().as_raw().to_vec(),
             lists: Vec::new(),
             is_revoked: false,
             serials: HashSet::new(),
@@ -305,80 +347,34 @@ impl RevocationLists {
 
     /// Adds a list to the index.
     fn add_list(&mut self, der: &[u8], roots: &Arc<RootCertStore>) -> Result<(), String> {
-        let Ok((rest, list)) = CertificateRevocationList::from_der(der) else {
-            return Err(
-                "is not a revocation list: check it with `openssl crl -noout -text`".to_owned(),
-            );
-        };
-        if !rest.is_empty() {
-            return Err(
-                "is followed by more data: a DER file has one list, so use PEM for several"
-                    .to_owned(),
-            );
-        }
+        let list = parse_list(der)?;
+        let version = ListVersion::read(&list)?;
 
-        let issuer = distinguished_name::to_text(list.issuer());
-        if list
-            .tbs_cert_list
-            .find_extension(&OID_X509_EXT_DELTA_CRL_INDICATOR)
-            .is_some()
-        {
-            return Err(format!(
-                "is a delta list: use the complete list of {issuer}"
-            ));
-        }
-
-        let next_update = list
-            .next_update()
-            .ok_or("has no nextUpdate: issue it with an expiry date")?;
         let signer = self.authorities.iter_mut().find(|authority| {
             *authority.name == *list.issuer().as_raw()
                 && authority.has_signed(list.tbs_cert_list.as_ref(), &list.signature_value.data)
         });
         let Some(signer) = signer else {
+            let issuer = &version.info.issuer;
             return Err(format!(
                 "has no valid signature of a CA in client.ca (SHA-1 is not accepted). Add its \
                  issuer {issuer} to client.ca, or replace the lists (--client-crl), or remove \
                  them (--no-client-crl)"
             ));
         };
-        signer.serials.extend(
-            list.iter_revoked_certificates()
-                .map(|entry| Box::from(entry.raw_serial())),
-        );
 
-        let seconds = |time: ASN1Time| u64::try_from(time.timestamp()).unwrap_or(0);
-        let info = CrlInfo {
-            issuer,
-            revoked: list.tbs_cert_list.revoked_certificates.len(),
-            this_update_s: seconds(list.last_update()),
-            next_update_s: seconds(next_update),
-        };
-        self.info.push(info.clone());
-
-        let scope = list
-            .tbs_cert_list
-            .find_extension(&OID_X509_EXT_ISSUER_DISTRIBUTION_POINT);
-        let scope = scope.map(|extension| extension.value.to_vec());
-        signer.lists.push(ListVersion {
-            scope,
-            number: list.crl_number().cloned(),
-            info,
-        });
+        for entry in list.iter_revoked_certificates() {
+            signer.serials.insert(Box::from(entry.raw_serial()));
+        }
+        self.info.push(version.info.clone());
+        signer.lists.push(version);
 
         // `openssl ca -gencrl` writes no extensions without `crlnumber`. rustls can't read such a
         // list.
         if list.extensions().is_empty() {
             return Ok(());
         }
-        // rustls refuses the extensions that change the meaning of a list.
-        let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), PROVIDER.clone());
-        let checked = verifier
-            .with_crls([CertificateRevocationListDer::from(der.to_vec())])
-            .build();
-        checked
-            .map(drop)
-            .map_err(|error| format!("is not supported ({error}): use a complete, direct list"))
+        check_extensions(der, roots)
     }
 
     /// Marks the trusted CAs that a list revokes, and the trusted CAs below them. Their clients
@@ -389,7 +385,8 @@ impl RevocationLists {
             .filter_map(|parsed| Some((parsed, Issued::read(parsed.as_raw())?)))
             .collect();
         while let Some(index) = valid.iter().position(|(_, issued)| self.contains(issued)) {
-            if let Some(authority) = self.authority_of(valid.swap_remove(index).0) {
+            let (revoked, _) = valid.swap_remove(index);
+            if let Some(authority) = self.authority_of(revoked) {
                 authority.is_revoked = true;
             }
         }
@@ -402,10 +399,12 @@ impl RevocationLists {
         trusted: &[&CertificateDer<'_>],
     ) -> Option<&CrlInfo> {
         for authority in &self.authorities {
-            let others = remaining.iter().flat_map(|lists| &lists.authorities);
-            let same =
-                others.filter(|other| other.name == authority.name && other.key == authority.key);
-            let kept: Vec<&ListVersion> = same.flat_map(|other| &other.lists).collect();
+            let kept: Vec<&ListVersion> = remaining
+                .iter()
+                .flat_map(|lists| &lists.authorities)
+                .filter(|other| other.name == authority.name && other.key == authority.key)
+                .flat_map(|other| &other.lists)
+                .collect();
 
             let lost = authority
                 .lists
@@ -431,6 +430,25 @@ impl RevocationLists {
         !self.authorities.is_empty()
             && Issued::read(der).is_some_and(|issued| self.contains(&issued))
     }
+}
+
+fn parse_list(der: &[u8]) -> Result<CertificateRevocationList<'_>, &'static str> {
+    let Ok((rest, list)) = CertificateRevocationList::from_der(der) else {
+        return Err("is not a revocation list: check it with `openssl crl -noout -text`");
+    };
+    if !rest.is_empty() {
+        return Err("is followed by more data: a DER file has one list, so use PEM for several");
+    }
+    Ok(list)
+}
+
+/// Lets rustls read a list, because it refuses the extensions that change the meaning of a list.
+fn check_extensions(der: &[u8], roots: &Arc<RootCertStore>) -> Result<(), String> {
+    WebPkiClientVerifier::builder_with_provider(roots.clone(), PROVIDER.clone())
+        .with_crls([CertificateRevocationListDer::from(der.to_vec())])
+        .build()
+        .map_err(|error| format!("is not supported ({error}): use a complete, direct list"))?;
+    Ok(())
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Distinguished names in the string format of RFC 4514: `CN=api,O=Acme`. Each name has one
 //! canonical string, so names can be compared as strings.
 
-use std::fmt::Write;
+use std::{fmt::Write, str::Chars};
 
 use x509_parser::{
     asn1_rs::ToDer,
@@ -27,11 +27,14 @@ const TYPES: [(&str, &str); 15] = [
     ("emailAddress", "1.2.840.113549.1.9.1"),
 ];
 
+/// The characters that end a value: `,` before another RDN, and `+` within an RDN.
+const SEPARATORS: [char; 2] = [',', '+'];
+
 /// Formats a certificate's subject or issuer.
 pub(super) fn to_text(name: &X509Name<'_>) -> String {
     let mut parts: Vec<String> = name
         .iter_rdn()
-        .map(|part| join(part.iter().map(attribute).collect()))
+        .map(|part| join(part.iter().map(format_attribute).collect()))
         .collect();
     // The string begins with the last RDN of the name (section 2.1).
     parts.reverse();
@@ -45,15 +48,15 @@ pub fn canonical(text: &str) -> Option<String> {
     let mut parts = Vec::new();
     let mut attributes = Vec::new();
     loop {
-        let (attribute, end, tail) = read_attribute(rest)?;
+        let (attribute, tail) = read_attribute(rest)?;
         attributes.push(attribute);
-        if end != Some('+') {
+        if !tail.starts_with('+') {
             parts.push(join(std::mem::take(&mut attributes)));
         }
-        if end.is_none() {
-            return Some(parts.join(","));
+        match tail.strip_prefix(SEPARATORS) {
+            Some(next) => rest = next,
+            None => return Some(parts.join(",")),
         }
-        rest = tail;
     }
 }
 
@@ -63,11 +66,11 @@ fn join(mut attributes: Vec<String>) -> String {
     attributes.join("+")
 }
 
-fn attribute(attribute: &AttributeTypeAndValue<'_>) -> String {
+fn format_attribute(attribute: &AttributeTypeAndValue<'_>) -> String {
     let oid = attribute.attr_type().to_id_string();
     let short = TYPES
         .iter()
-        .find(|(_, known)| *known == oid)
+        .find(|(_, type_oid)| *type_oid == oid)
         .map(|(name, _)| *name);
     match (short, attribute.as_str()) {
         (Some(name), Ok(value)) => format!("{name}={}", escape(value)),
@@ -81,12 +84,12 @@ fn attribute(attribute: &AttributeTypeAndValue<'_>) -> String {
 /// Escapes a value as required by section 2.4. Control characters become hexadecimal pairs.
 fn escape(value: &str) -> String {
     let mut text = String::with_capacity(value.len());
-    for (at, character) in value.char_indices() {
-        let is_last = at + character.len_utf8() == value.len();
+    for (offset, character) in value.char_indices() {
+        let is_last = offset + character.len_utf8() == value.len();
         match character {
             '"' | '+' | ',' | ';' | '<' | '>' | '\\' => text.extend(['\\', character]),
-            '#' if at == 0 => text.push_str("\\#"),
-            ' ' if at == 0 || is_last => text.push_str("\\ "),
+            '#' if offset == 0 => text.push_str("\\#"),
+            ' ' if offset == 0 || is_last => text.push_str("\\ "),
             _ if character.is_control() => push_pairs(&mut text, character),
             _ => text.push(character),
         }
@@ -114,84 +117,79 @@ fn push_pairs(text: &mut String, character: char) {
     }
 }
 
-/// Reads `TYPE=VALUE` up to the next separator. Returns the normalised attribute, the separator,
-/// and the rest of the text.
-fn read_attribute(text: &str) -> Option<(String, Option<char>, &str)> {
+/// Reads `TYPE=VALUE`. Returns the normalised attribute, and the text from the next separator on.
+fn read_attribute(text: &str) -> Option<(String, &str)> {
     let (name, rest) = text.split_once('=')?;
     let name = name.trim_matches(' ');
-    let known = TYPES
-        .iter()
-        .find(|(short, oid)| short.eq_ignore_ascii_case(name) || *oid == name);
     let rest = rest.trim_start_matches(' ');
+    let short_name = TYPES
+        .iter()
+        .find(|(short, oid)| short.eq_ignore_ascii_case(name) || *oid == name)
+        .map(|(short, _)| *short);
+
     if let Some(rest) = rest.strip_prefix('#') {
-        let end = rest.find([',', '+']).unwrap_or(rest.len());
-        let digits = rest[..end].trim_end_matches(' ');
-        let is_oid = name
-            .bytes()
-            .all(|byte| byte.is_ascii_digit() || byte == b'.')
-            && name.contains('.');
-        let name = known.map(|(short, _)| *short).or(is_oid.then_some(name))?;
-        let is_hex = !digits.is_empty()
-            && digits.len() % 2 == 0
-            && digits.bytes().all(|b| b.is_ascii_hexdigit());
-        let tail = rest.get(end + 1..).unwrap_or_default();
-        return is_hex.then(|| {
-            (
-                format!("{name}=#{}", digits.to_ascii_lowercase()),
-                rest[end..].chars().next(),
-                tail,
-            )
-        });
+        let name = match short_name {
+            Some(short_name) => short_name,
+            None if is_oid(name) => name,
+            None => return None,
+        };
+        let (digits, tail) = read_hex_value(rest)?;
+        return Some((format!("{name}=#{digits}"), tail));
     }
-    let (value, end, tail) = read_value(rest)?;
-    Some((format!("{}={}", known?.0, escape(&value)), end, tail))
+
+    let (value, tail) = read_value(rest)?;
+    Some((format!("{}={}", short_name?, escape(&value)), tail))
 }
 
-/// Reads a value up to the next separator, and removes its escapes.
-fn read_value(text: &str) -> Option<(String, Option<char>, &str)> {
+fn is_oid(name: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_digit() || byte == b'.';
+    name.contains('.') && name.bytes().all(is_allowed)
+}
+
+/// Reads hexadecimal pairs. Returns them in lower case, and the text from the next separator on.
+fn read_hex_value(text: &str) -> Option<(String, &str)> {
+    let (value, tail) = text.split_at(text.find(SEPARATORS).unwrap_or(text.len()));
+    let digits = value.trim_end_matches(' ');
+    let is_valid = !digits.is_empty()
+        && digits.len().is_multiple_of(2)
+        && digits.bytes().all(|byte| byte.is_ascii_hexdigit());
+    is_valid.then(|| (digits.to_ascii_lowercase(), tail))
+}
+
+/// Reads a value. Returns it without its escapes, and the text from the next separator on.
+fn read_value(text: &str) -> Option<(String, &str)> {
     let mut value = Vec::new();
     // Spaces at the end belong to the value only if they are escaped.
     let mut end_of_value = 0;
-    let mut characters = text.char_indices();
-    let mut end = None;
-    while let Some((at, character)) = characters.next() {
+    let mut characters = text.chars();
+    while !characters.as_str().starts_with(SEPARATORS)
+        && let Some(character) = characters.next()
+    {
         match character {
-            ',' | '+' => {
-                end = Some((at, character));
-                break;
-            }
             '"' | ';' | '<' | '>' | '\0' => return None,
-            '\\' => {
-                let (_, next) = characters.next()?;
-                if let Some(high) = next.to_digit(16) {
-                    let low = characters.next()?.1.to_digit(16)?;
-                    value.push(u8::try_from(high << 4 | low).ok()?);
-                } else if matches!(
-                    next,
-                    '"' | '+' | ',' | ';' | '<' | '>' | '\\' | ' ' | '#' | '='
-                ) {
-                    value.push(u8::try_from(next).ok()?);
-                } else {
-                    return None;
-                }
-                end_of_value = value.len();
-            }
-            _ => {
-                value.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
-                if character != ' ' {
-                    end_of_value = value.len();
-                }
-            }
+            '\\' => value.push(read_escape(&mut characters)?),
+            _ => value.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes()),
+        }
+        if character != ' ' {
+            end_of_value = value.len();
         }
     }
 
     value.truncate(end_of_value);
-    let tail = end.map_or("", |(at, _)| &text[at + 1..]);
-    Some((
-        String::from_utf8(value).ok()?,
-        end.map(|(_, character)| character),
-        tail,
-    ))
+    Some((String::from_utf8(value).ok()?, characters.as_str()))
+}
+
+/// Reads the hexadecimal pair or the special character after a backslash.
+fn read_escape(characters: &mut Chars<'_>) -> Option<u8> {
+    let first = characters.next()?;
+    match first {
+        '"' | '+' | ',' | ';' | '<' | '>' | '\\' | ' ' | '#' | '=' => u8::try_from(first).ok(),
+        _ => {
+            let high = first.to_digit(16)?;
+            let low = characters.next()?.to_digit(16)?;
+            u8::try_from(high << 4 | low).ok()
+        }
+    }
 }
 
 #[cfg(test)]
@@ -273,8 +271,9 @@ mod tests {
             let text = format!("CN={}", escape(&value));
             prop_assert_eq!(canonical(&text), Some(text.clone()));
             prop_assert_eq!(canonical(&to_ascii(&text)), Some(text));
-            let (read, end, _) = read_value(&escape(&value)).unwrap();
-            prop_assert_eq!((read, end), (value, None));
+            let escaped = escape(&value);
+            let (read, rest) = read_value(&escaped).unwrap();
+            prop_assert_eq!((read, rest), (value, ""));
         }
 
         #[test]

@@ -43,6 +43,7 @@ pub fn read_trusted(pem: &str) -> Result<Trusted, ReadTrustedError> {
                 error,
             })?;
     }
+
     if roots.is_empty() {
         return Err(ReadTrustedError::Empty);
     }
@@ -65,12 +66,12 @@ pub fn trusted_by_system() -> Trusted {
 pub fn system_roots() -> &'static Arc<RootCertStore> {
     static ROOTS: OnceLock<Arc<RootCertStore>> = OnceLock::new();
     ROOTS.get_or_init(|| {
-        let found = rustls_native_certs::load_native_certs();
-        for error in &found.errors {
+        let native = rustls_native_certs::load_native_certs();
+        for error in &native.errors {
             tracing::warn!(%error, "can't read some of the certificates that the system trusts");
         }
         let mut roots = RootCertStore::empty();
-        let (added, ignored) = roots.add_parsable_certificates(found.certs);
+        let (added, ignored) = roots.add_parsable_certificates(native.certs);
         tracing::debug!(
             added,
             ignored,

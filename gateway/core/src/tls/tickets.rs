@@ -113,6 +113,7 @@ impl Ticketer {
         let mut salt = [0; SALT_BYTES];
         rand::fill(&mut salt).ok()?;
         let key = self.tickets.key(self.context, period, &salt)?;
+
         let mut ticket = Vec::with_capacity(PERIOD_BYTES + SALT_BYTES + session.len() + TAG_BYTES);
         ticket.extend_from_slice(&period);
         ticket.extend_from_slice(&salt);
@@ -132,12 +133,13 @@ impl Ticketer {
         if ticket.len() > TICKET_BYTES_MAX {
             return None;
         }
-        let (created, rest) = ticket.split_first_chunk::<PERIOD_BYTES>()?;
 
+        let (created, rest) = ticket.split_first_chunk::<PERIOD_BYTES>()?;
         // Accepts the next period too, because the clock of another node can be ahead.
         if u32::from_be_bytes(*created).abs_diff(period) > 1 {
             return None;
         }
+
         let (salt, sealed) = rest.split_at_checked(SALT_BYTES)?;
         let key = self.tickets.key(self.context, *created, salt)?;
         let mut session = sealed.to_vec();

@@ -42,10 +42,14 @@ impl Trusted {
         certificate: &CertificateDer<'_>,
         now: UnixTime,
     ) -> Option<Result<(), Error>> {
-        self.single.iter().find(|single| *single == certificate)?;
+        let is_pinned = self.single.iter().any(|pinned| pinned == certificate);
+        if !is_pinned {
+            return None;
+        }
         let Ok((_, parsed)) = X509Certificate::from_der(certificate) else {
             return Some(Err(CertificateError::BadEncoding.into()));
         };
+
         let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
         let validity = parsed.validity();
         Some(if now < validity.not_before.timestamp() {
@@ -77,18 +81,23 @@ impl ExpectedName {
     }
 
     fn is_in(&self, certificate: &CertificateDer<'_>, parsed: &ParsedCertificate<'_>) -> bool {
-        let uri = match self {
-            Self::Server(name) => return verify_server_name(parsed, name).is_ok(),
-            Self::Uri(uri) => uri,
-        };
-        let Ok((_, certificate)) = X509Certificate::from_der(certificate) else {
-            return false;
-        };
-        let names = certificate.subject_alternative_name().ok().flatten();
-        let is_uri =
-            |name: &GeneralName<'_>| matches!(name, GeneralName::URI(found) if *found == &**uri);
-        names.is_some_and(|names| names.value.general_names.iter().any(is_uri))
+        match self {
+            Self::Server(name) => verify_server_name(parsed, name).is_ok(),
+            Self::Uri(uri) => has_uri(certificate, uri),
+        }
     }
+}
+
+/// True if this URI is a subject alternative name of the certificate.
+fn has_uri(certificate: &CertificateDer<'_>, uri: &str) -> bool {
+    let Ok((_, certificate)) = X509Certificate::from_der(certificate) else {
+        return false;
+    };
+    let Ok(Some(extension)) = certificate.subject_alternative_name() else {
+        return false;
+    };
+    let mut names = extension.value.general_names.iter();
+    names.any(|name| matches!(name, GeneralName::URI(listed) if *listed == uri))
 }
 
 /// Accepts the certificate of a server if it is trusted and has an expected name.
@@ -101,7 +110,7 @@ pub struct ServerVerifier {
 }
 
 impl ServerVerifier {
-    /// Accepts a trusted certificate with one of `names`, or with the SNI name if there are none.
+    /// Accepts a trusted certificate with any of `names`, or with the SNI name if there are none.
     pub fn new(trusted: Trusted, names: Vec<ExpectedName>) -> Self {
         Self {
             trusted: Some(trusted),
@@ -145,13 +154,10 @@ impl ServerCertVerifier for ServerVerifier {
             }
         }
 
+        let is_in_certificate = |name: &ExpectedName| name.is_in(certificate, &parsed);
         if self.names.is_empty() {
             verify_server_name(&parsed, sent_name)?;
-        } else if !self
-            .names
-            .iter()
-            .any(|name| name.is_in(certificate, &parsed))
-        {
+        } else if !self.names.iter().any(is_in_certificate) {
             return Err(CertificateError::NotValidForName.into());
         }
         Ok(ServerCertVerified::assertion())
@@ -228,6 +234,7 @@ impl ClientCertVerifier for ClientVerifier {
                 "the client sent more than {CLIENT_CHAIN_MAX} certificates"
             )));
         }
+
         let verified = match self.trusted.check_pinned(certificate, now) {
             Some(checked) => checked.map(|()| ClientCertVerified::assertion())?,
             None => self.signed.verify_client_cert(certificate, others, now)?,

@@ -147,7 +147,10 @@ fn the_lists_of_all_certificates_apply_to_the_clients_of_their_ca() {
     all.insert(&verifier.lists);
     all.insert(&verifier.lists);
     assert!(all.revokes(&lost) && !all.revokes(&other));
-    other.verdict.set((all.version, true));
+    other.last_check.set(RevocationCheck {
+        version: all.version,
+        is_revoked: true,
+    });
     assert!(
         all.revokes(&other),
         "the same version is not searched again"
