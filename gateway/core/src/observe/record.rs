@@ -8,7 +8,7 @@ use std::{cell::RefCell, sync::Arc};
 use compact_str::CompactString;
 use http::{HeaderMap, HeaderName};
 
-pub(crate) use self::trail::Attempt;
+pub(crate) use self::trail::Round;
 pub use self::trail::{Trail, TrailBuffers};
 use super::{
     access::{Condition, PolicyFields, StepRequest},

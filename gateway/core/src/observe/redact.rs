@@ -36,32 +36,38 @@ pub(super) fn path(path: &str) -> Cow<'_, str> {
 /// Encoded delimiters count too, because a target may decode them.
 fn without_parameter_values(segment: &str) -> &str {
     let bytes = segment.as_bytes();
-    let skip_past = |from: usize, plain: u8, encoded: &[u8]| {
-        (from + 1..=bytes.len()).find(|&end| {
-            bytes[end - 1] == plain
-                || bytes[end.saturating_sub(3)..end].eq_ignore_ascii_case(encoded)
-        })
-    };
-    let value_start =
-        skip_past(0, b';', b"%3B").and_then(|name_start| skip_past(name_start, b'=', b"%3D"));
-    &segment[..value_start.unwrap_or(segment.len())]
+    if let Some(name_start) = skip_past(bytes, 0, b';', b"%3B")
+        && let Some(value_start) = skip_past(bytes, name_start, b'=', b"%3D")
+    {
+        return &segment[..value_start];
+    }
+    segment
+}
+
+/// Returns the offset after the first delimiter from `start` on, in its plain or encoded form.
+fn skip_past(bytes: &[u8], start: usize, plain: u8, encoded: &[u8]) -> Option<usize> {
+    (start + 1..=bytes.len()).find(|&end| {
+        let tail = &bytes[end.saturating_sub(encoded.len())..end];
+        bytes[end - 1] == plain || tail.eq_ignore_ascii_case(encoded)
+    })
 }
 
 /// Returns the value of a header without credentials. `is_credential` is the result of
 /// [`is_credential()`] for its name.
 pub(super) fn header<'v>(name: &HeaderName, value: &'v str, is_credential: bool) -> Cow<'v, str> {
     let scheme = value.split_once(' ').map_or("", |(scheme, _)| scheme);
-    let has_scheme = ["basic", "bearer"]
-        .iter()
-        .any(|known| known.eq_ignore_ascii_case(scheme));
-    if is_credential || has_scheme || name == header::HOST && has_user(value) {
+    let has_auth_scheme =
+        scheme.eq_ignore_ascii_case("basic") || scheme.eq_ignore_ascii_case("bearer");
+    let is_host_with_user = name == header::HOST && has_user(value);
+    if is_credential || has_auth_scheme || is_host_with_user {
         return HIDDEN.into();
     }
-    let is_path = value.trim_start_matches('<').starts_with('/');
-    if !is_path && !value.contains("://") && name != header::LOCATION && name != header::REFRESH {
-        return value.into();
+
+    let looks_like_url = value.trim_start_matches('<').starts_with('/') || value.contains("://");
+    if looks_like_url || name == header::LOCATION || name == header::REFRESH {
+        return urls(value).into();
     }
-    urls(value).into()
+    value.into()
 }
 
 /// Returns URLs, separated by spaces, without user information, query and values of path
@@ -83,15 +89,10 @@ fn url(url: &str) -> String {
     let mut shown = parts.next().unwrap_or_default().to_owned();
     for part in parts {
         let (authority, rest) = part.split_at(part.find('/').unwrap_or(part.len()));
-        let user = if has_user(authority) { "<hidden>@" } else { "" };
-        shown.extend([
-            "://",
-            user,
-            authority
-                .rsplit_once('@')
-                .map_or(authority, |(_, host)| host),
-            rest,
-        ]);
+        match authority.rsplit_once('@') {
+            Some((_user, host)) => shown.extend(["://", HIDDEN, "@", host, rest]),
+            None => shown.extend(["://", part]),
+        }
     }
     path(&shown).into_owned()
 }

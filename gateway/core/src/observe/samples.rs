@@ -29,6 +29,8 @@ const COPIES_MAX: u32 = 20;
 /// The target number of requests per second that are counted for their group. Such a count needs no
 /// allocation, so the rate can be high enough for exact shares of a short burst.
 const GROUP_COUNTS_PER_S: u32 = 1_000;
+/// The interval at which the sampling rates are adjusted.
+const ADJUST_INTERVAL_MS: u64 = 1_000;
 
 /// The samples of all workers.
 #[derive(Default)]
@@ -114,21 +116,21 @@ impl Sampler {
         if rate.samples() < COPIES_MAX {
             self.groups.borrow_mut().copy(head, route);
         }
-        let unrouted_path = route.is_none().then(|| path_shape(head.path));
-        self.taken.borrow_mut().push(Sample {
+
+        let sample = Sample {
             requests: rate.take(),
             client,
-            unrouted_path,
-        });
+            unrouted_path: route.is_none().then(|| path_shape(head.path)),
+        };
+        self.taken.borrow_mut().push(sample);
     }
 
     /// Counts a request for its group. Call this when `grouped` reports that a sample is due, and
     /// after [`take`](Self::take), so that no request is copied twice.
     #[cold]
     pub fn count(&self, head: &Head<'_>, route: Option<&Name>) {
-        self.groups
-            .borrow_mut()
-            .count(head, route, self.grouped.take());
+        let requests = self.grouped.take();
+        self.groups.borrow_mut().count(head, route, requests);
     }
 
     /// Moves the samples to the shared collection, and adjusts the rates once a second.
@@ -136,23 +138,20 @@ impl Sampler {
         let taken = self.taken.take();
         let mut groups = self.groups.borrow_mut();
         if !taken.is_empty() || !groups.is_empty() {
-            let SampleStore { counts, recent } = &mut *self.to.store.lock();
-            for Sample {
-                requests,
-                client,
-                unrouted_path,
-            } in taken
-            {
-                counts.addresses.add(&client_key(client), requests);
-                if let Some(path) = unrouted_path {
-                    counts.paths.add(&path, requests);
+            let mut store = self.to.store.lock();
+            let SampleStore { counts, recent } = &mut *store;
+            for sample in taken {
+                let client = client_key(sample.client);
+                counts.addresses.add(&client, sample.requests);
+                if let Some(path) = sample.unrouted_path {
+                    counts.paths.add(&path, sample.requests);
                 }
             }
             groups.flush(recent, Timestamp::now().as_secs());
         }
 
         let elapsed_ms = timer::now_ms().saturating_sub(self.adjusted_at_ms.get());
-        if elapsed_ms >= 1_000 {
+        if elapsed_ms >= ADJUST_INTERVAL_MS {
             self.adjusted_at_ms.set(timer::now_ms());
             for rate in [&self.routed, &self.unrouted, &self.grouped] {
                 rate.adjust(elapsed_ms);

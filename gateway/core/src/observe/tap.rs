@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
 pub(crate) use self::capture::Capture;
-use self::capture::CapturedMessage;
+use self::capture::CapturedExchange;
 use super::access::{Condition, Fields, Line, LogField};
 use crate::support::{
     memory::Memory,
@@ -93,7 +93,7 @@ pub struct Tap {
     id: String,
     filter: TapFilter,
     when: Option<Condition>,
-    seen: SegQueue<QueuedRequest>,
+    queue: SegQueue<QueuedRequest>,
     memory: Arc<Memory>,
     skipped: AtomicU64,
     /// The current second of [`timer::now_ms`] in the high bits, its request count in the low bits.
@@ -107,8 +107,7 @@ pub struct Tap {
 struct QueuedRequest {
     /// The log line, as JSON.
     line: Vec<u8>,
-    /// The request and the response.
-    messages: Option<[CapturedMessage; 2]>,
+    messages: Option<CapturedExchange>,
     _memory: Permit,
 }
 
@@ -140,6 +139,10 @@ impl Taps {
 
     /// Returns the tap with this id and keeps it alive, or creates it. Compiling a condition can be
     /// slow, so that runs on another thread, for one tap at a time.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the condition is invalid, if the node has too many taps, or if it is stopping.
     pub async fn open(
         self: Arc<Self>,
         id: String,
@@ -148,6 +151,7 @@ impl Taps {
         if let Some(tap) = self.keep_alive(&id) {
             return Ok(tap);
         }
+
         let turn = self
             .compiling
             .clone()
@@ -202,6 +206,7 @@ impl Taps {
         let _changing = self.changing.lock();
         let mut all = Vec::clone(&self.all.load_full());
         let result = change(&mut all);
+
         let is_active = !all.is_empty();
         self.all.store(Arc::new(all));
         self.is_active.store(is_active, Relaxed);
@@ -214,24 +219,14 @@ impl Taps {
     /// unless `may_show_bodies`.
     pub fn capture(&self, headers: &HeaderMap, may_show_bodies: bool) -> Option<Box<Capture>> {
         let all = self.all.load();
-        let filters = all
+        let wanted_bytes = all
             .iter()
-            .map(|tap| &tap.filter)
-            .filter(|filter| filter.shows_content());
-        let body_bytes = filters
-            .map(|filter| {
-                if may_show_bodies {
-                    filter.body_bytes
-                } else {
-                    0
-                }
-            })
+            .filter(|tap| tap.filter.shows_content())
+            .map(|tap| tap.filter.body_bytes)
             .max()?;
-        Some(Box::new(Capture::new(
-            headers,
-            body_bytes,
-            &self.body_memory,
-        )))
+        let body_bytes = if may_show_bodies { wanted_bytes } else { 0 };
+        let capture = Capture::new(headers, body_bytes, &self.body_memory);
+        Some(Box::new(capture))
     }
 
     /// Gives a finished request to the taps that want it.
@@ -244,32 +239,24 @@ impl Taps {
     }
 }
 
+fn compile_condition(text: &str, policy_fields: &[LogField]) -> Result<Condition, TapError> {
+    if text.matches("matches").count() > PATTERNS_MAX {
+        let message = format!("a tap may use `matches` at most {PATTERNS_MAX} times");
+        return Err(TapError::Invalid(message));
+    }
+    Condition::new(text, policy_fields, COST_MAX).map_err(|problems| {
+        let messages: Vec<String> = problems.iter().map(ToString::to_string).collect();
+        TapError::Invalid(messages.join("; "))
+    })
+}
+
 impl Tap {
     fn new(id: &str, filter: &TapFilter, policy_fields: &[LogField]) -> Result<Self, TapError> {
-        if filter
-            .when
-            .as_ref()
-            .is_some_and(|text| text.matches("matches").count() > PATTERNS_MAX)
-        {
-            return Err(TapError::Invalid(format!(
-                "a tap may use `matches` at most {PATTERNS_MAX} times"
-            )));
-        }
+        let when = match &filter.when {
+            Some(text) => Some(compile_condition(text, policy_fields)?),
+            None => None,
+        };
 
-        let when = filter
-            .when
-            .as_ref()
-            .map(|text| Condition::new(text, policy_fields, COST_MAX))
-            .transpose();
-        let when = when.map_err(|problems| {
-            TapError::Invalid(
-                problems
-                    .iter()
-                    .map(ToString::to_string)
-                    .collect::<Vec<_>>()
-                    .join("; "),
-            )
-        })?;
         timer::refresh();
         Ok(Self {
             id: id.to_owned(),
@@ -278,7 +265,7 @@ impl Tap {
                 ..filter.clone()
             },
             when,
-            seen: SegQueue::new(),
+            queue: SegQueue::new(),
             memory: Memory::new(MEMORY_BYTES),
             skipped: AtomicU64::new(0),
             rate: AtomicU64::new(0),
@@ -290,51 +277,45 @@ impl Tap {
         if self.when.as_ref().is_some_and(|when| !when.takes(line)) {
             return;
         }
-        match self
-            .is_within_rate(timer::now_ms() / 1_000)
-            .then(|| self.copy(line))
-            .flatten()
-        {
-            Some(seen) => self.seen.push(seen),
-            None => {
-                self.skipped.fetch_add(1, Relaxed);
-            }
+
+        let is_admitted = self.admit(timer::now_ms() / 1_000);
+        if is_admitted && let Some(request) = self.copy(line) {
+            self.queue.push(request);
+        } else {
+            self.skipped.fetch_add(1, Relaxed);
         }
     }
 
     /// Counts a request in this second. Returns `false` if the rate limit is exceeded.
-    fn is_within_rate(&self, second: u64) -> bool {
-        let count = |rate: u64| {
+    fn admit(&self, second: u64) -> bool {
+        let increment = |rate: u64| {
+            // A new second begins with a count of 0.
             let rate = rate.max(second << 32);
-            ((rate & u64::from(u32::MAX)) < u64::from(TapFilter::REQUESTS_PER_S_MAX))
-                .then_some(rate + 1)
+            let count = rate & u64::from(u32::MAX);
+            (count < u64::from(TapFilter::REQUESTS_PER_S_MAX)).then_some(rate + 1)
         };
-        self.rate.fetch_update(Relaxed, Relaxed, count).is_ok()
+        self.rate.fetch_update(Relaxed, Relaxed, increment).is_ok()
     }
 
     /// Returns `None` if the memory of the tap is full.
     fn copy(&self, line: &Line<'_>) -> Option<QueuedRequest> {
         let mut json = Vec::new();
         line.write_json(Fields::ALL, &[], usize::MAX, &mut json);
-        let capture = line
-            .details
-            .capture
-            .as_ref()
-            .filter(|_| self.filter.shows_content());
-        let messages = capture.map(|capture| capture.messages(&self.filter));
-        let bytes = messages
-            .iter()
-            .flatten()
-            .map(CapturedMessage::bytes)
-            .sum::<usize>();
+        let messages = match &line.details.capture {
+            Some(capture) if self.filter.shows_content() => Some(capture.messages(&self.filter)),
+            _ => None,
+        };
+
+        let message_bytes = messages.as_ref().map_or(0, CapturedExchange::bytes);
         let mut memory = self.memory.reserve(None);
-        memory
-            .grow(size_of::<QueuedRequest>() + json.capacity() + bytes)
-            .then(|| QueuedRequest {
-                line: json,
-                messages,
-                _memory: memory,
-            })
+        if !memory.grow(size_of::<QueuedRequest>() + json.capacity() + message_bytes) {
+            return None;
+        }
+        Some(QueuedRequest {
+            line: json,
+            messages,
+            _memory: memory,
+        })
     }
 
     /// Takes the queued requests. `credentials` are headers to redact besides the well-known ones.
@@ -343,31 +324,28 @@ impl Tap {
         let mut requests = Vec::new();
         let mut bytes = 0;
         while bytes < READ_BYTES_MAX
-            && let Some(QueuedRequest { line, messages, .. }) = self.seen.pop()
+            && let Some(QueuedRequest { line, messages, .. }) = self.queue.pop()
         {
             bytes += line.len();
-            let mut show = |message: CapturedMessage| {
-                bytes += message.bytes();
-                let shown = message.show(self.filter.body_bytes, credentials);
-                bytes += shown.body.len();
-                shown
-            };
-            let (request, response) = messages
-                .map(|[request, response]| (show(request), show(response)))
-                .unzip();
-            let line = serde_json::from_slice(&line).unwrap_or_default();
-            requests.push(TappedRequest {
-                line,
-                request,
-                response,
+            let mut tapped = TappedRequest {
+                line: serde_json::from_slice(&line).unwrap_or_default(),
                 ..TappedRequest::default()
-            });
+            };
+            if let Some(messages) = messages {
+                bytes += messages.bytes();
+                let request = messages.request.show(self.filter.body_bytes, credentials);
+                let response = messages.response.show(self.filter.body_bytes, credentials);
+                bytes += request.body.len() + response.body.len();
+                tapped.request = Some(request);
+                tapped.response = Some(response);
+            }
+            requests.push(tapped);
         }
 
         TapBatch {
             requests,
             skipped: self.skipped.swap(0, Relaxed),
-            waiting: self.seen.len() as u64,
+            waiting: self.queue.len() as u64,
         }
     }
 }
@@ -411,7 +389,7 @@ mod tests {
             taps.record(&Line::new(&record, &outcome).unwrap());
         }
 
-        let waiting = tap.seen.len();
+        let waiting = tap.queue.len();
         assert!(
             (200..=MEMORY_BYTES / TapFilter::BODY_BYTES_MAX).contains(&waiting),
             "{waiting}"
@@ -434,10 +412,7 @@ mod tests {
         assert_eq!(taps.begin("e", &filter).unwrap_err(), TapError::TooMany);
         // The clock of another worker can be a little behind.
         for (second, taken) in [(7, 100), (7, 0), (6, 0), (8, 100)] {
-            assert_eq!(
-                (0..150).filter(|_| all[0].is_within_rate(second)).count(),
-                taken
-            );
+            assert_eq!((0..150).filter(|_| all[0].admit(second)).count(), taken);
         }
     }
 

@@ -1,5 +1,7 @@
 //! The trace context of a request (W3C Trace Context).
 
+use std::ops::Range;
+
 use base::random;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use traffic::otlp::{SpanId, TraceId};
@@ -10,6 +12,11 @@ const TRACESTATE: HeaderName = HeaderName::from_static("tracestate");
 const RANDOM_BITS: u32 = 56;
 /// A longer `tracestate` is left out of spans (W3C Trace Context, section 3.3.1.5).
 const STATE_BYTES_MAX: usize = 512;
+
+// The positions of the fields in `traceparent`.
+const TRACE_ID_DIGITS: Range<usize> = 3..35;
+const SPAN_ID_DIGITS: Range<usize> = 36..52;
+const SAMPLED_DIGIT: usize = 54;
 
 /// A span from another service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,26 +49,23 @@ impl Trace {
     /// Continues the trace of a trusted proxy, or begins a new one, and propagates it to the
     /// target. `percent` of all new traces are recorded.
     pub fn begin(headers: &mut HeaderMap, is_trusted: bool, percent: f64) -> Self {
-        let remote = read(headers);
-        let parent = remote.filter(|_| is_trusted);
-        if parent.is_none() {
+        let remote = read_traceparent(headers);
+        let parent = if is_trusted { remote } else { None };
+        let link = if is_trusted { None } else { remote };
+        let state = if parent.is_some() {
+            headers.get(TRACESTATE)
+        } else {
             headers.remove(TRACESTATE);
-        }
+            None
+        };
 
         let mut trace = Self {
-            id: parent.map_or_else(
-                || {
-                    (u128::from(random::number()) << 64 | u128::from(random::number() | 1))
-                        .to_be_bytes()
-                },
-                |parent| parent.trace,
-            ),
-            request: span(),
-            target: span(),
+            id: parent.map_or_else(new_trace_id, |parent| parent.trace),
+            request: new_span_id(),
+            target: new_span_id(),
             parent,
-            link: remote.filter(|_| !is_trusted),
-            state: parent
-                .and_then(|_| headers.get(TRACESTATE))
+            link,
+            state: state
                 .filter(|state| state.len() <= STATE_BYTES_MAX)
                 .cloned(),
             is_recorded: false,
@@ -74,9 +78,11 @@ impl Trace {
     /// Sets this span as the parent of a target's spans.
     fn set_parent(&self, span: SpanId, headers: &mut HeaderMap) {
         let mut value = *b"00-00000000000000000000000000000000-0000000000000000-00";
-        value[3..35].copy_from_slice(&hex::<32>(&self.id));
-        value[36..52].copy_from_slice(&hex::<16>(&span));
-        value[54] += u8::from(self.is_recorded);
+        value[TRACE_ID_DIGITS].copy_from_slice(&hex::<32>(&self.id));
+        value[SPAN_ID_DIGITS].copy_from_slice(&hex::<16>(&span));
+        if self.is_recorded {
+            value[SAMPLED_DIGIT] = b'1';
+        }
         if let Ok(value) = HeaderValue::from_bytes(&value) {
             headers.insert(TRACEPARENT, value);
         }
@@ -87,7 +93,7 @@ impl Trace {
     pub(crate) fn replace_parent(&self, span: SpanId, headers: &mut HeaderMap) {
         let id = headers
             .get(TRACEPARENT)
-            .and_then(|value| value.as_bytes().get(3..35));
+            .and_then(|value| value.as_bytes().get(TRACE_ID_DIGITS));
         if id.is_some_and(|id| *id == hex::<32>(&self.id)) {
             self.set_parent(span, headers);
         }
@@ -106,7 +112,7 @@ impl Trace {
         (u64::from_be_bytes(self.target) ^ ((number as u64) << 1)).to_be_bytes()
     }
 
-    /// Returns the span of a step of a composition, or of one of the step's requests.
+    /// Returns the span of a step of a composition, or of a request of that step.
     pub(crate) fn span_of_step(&self, step: usize, request: Option<usize>) -> SpanId {
         let request = request.map_or(0, |number| number as u64 + 1);
         // The last bit stays set, so the id is never zero.
@@ -129,49 +135,71 @@ impl Trace {
 #[inline]
 pub(crate) fn hex<const N: usize>(bytes: &[u8]) -> [u8; N] {
     let mut digits = [0; N];
-    for (pair, byte) in digits.as_chunks_mut::<2>().0.iter_mut().zip(bytes) {
-        *pair = [byte >> 4, byte & 15].map(|half| half + if half < 10 { b'0' } else { b'a' - 10 });
+    let (pairs, _) = digits.as_chunks_mut::<2>();
+    for (pair, byte) in pairs.iter_mut().zip(bytes) {
+        *pair = [hex_digit(byte >> 4), hex_digit(byte & 0xf)];
     }
     digits
 }
 
-fn span() -> SpanId {
+#[inline]
+fn hex_digit(nibble: u8) -> u8 {
+    if nibble < 10 {
+        b'0' + nibble
+    } else {
+        b'a' + (nibble - 10)
+    }
+}
+
+/// Returns a random id. Its last bit is set, because zero is invalid.
+fn new_trace_id() -> TraceId {
+    let high = u128::from(random::number());
+    let low = u128::from(random::number() | 1);
+    (high << 64 | low).to_be_bytes()
+}
+
+/// Returns a random id. Its last bit is set, because zero is invalid.
+fn new_span_id() -> SpanId {
     (random::number() | 1).to_be_bytes()
 }
 
 /// Reads `traceparent`. Returns `None` if there is no valid one.
-fn read(headers: &HeaderMap) -> Option<RemoteSpan> {
+fn read_traceparent(headers: &HeaderMap) -> Option<RemoteSpan> {
     let mut values = headers.get_all(TRACEPARENT).iter();
-    let text = values
-        .next()
-        .filter(|_| values.next().is_none())?
-        .to_str()
-        .ok()?;
-    let mut parts = text.split('-');
-    let version = number(parts.next()?, 2)?;
-    let trace = number(parts.next()?, 32)?.to_be_bytes();
-    let span = u64::try_from(number(parts.next()?, 16)?)
-        .ok()?
-        .to_be_bytes();
-    let flags = number(parts.next()?, 2)?;
+    let text = values.next()?.to_str().ok()?;
+    if values.next().is_some() {
+        return None;
+    }
 
-    // Later versions may add parts.
-    let is_valid = version != 0xff
-        && (version > 0 || parts.next().is_none())
-        && trace != [0; 16]
-        && span != [0; 8];
-    is_valid.then_some(RemoteSpan {
-        trace,
-        span,
+    let mut parts = text.split('-');
+    let version = parse_hex(parts.next()?, 2)?;
+    let trace = parse_hex(parts.next()?, 32)?;
+    let span = parse_hex(parts.next()?, 16)?;
+    let flags = parse_hex(parts.next()?, 2)?;
+
+    let is_valid_version = match version {
+        0 => parts.next().is_none(),
+        0xff => false,
+        // Later versions may add parts.
+        _ => true,
+    };
+    if !is_valid_version || trace == 0 || span == 0 {
+        return None;
+    }
+    Some(RemoteSpan {
+        trace: trace.to_be_bytes(),
+        span: u64::try_from(span).ok()?.to_be_bytes(),
         is_sampled: flags & 1 == 1,
     })
 }
 
 /// Reads a number with this many lower-case hexadecimal digits.
-fn number(text: &str, digits: usize) -> Option<u128> {
+fn parse_hex(text: &str, digits: usize) -> Option<u128> {
     let is_digit = |byte: u8| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte);
-    (text.len() == digits && text.bytes().all(is_digit))
-        .then(|| u128::from_str_radix(text, 16).ok())?
+    if text.len() != digits || !text.bytes().all(is_digit) {
+        return None;
+    }
+    u128::from_str_radix(text, 16).ok()
 }
 
 #[cfg(test)]
@@ -234,7 +262,7 @@ mod tests {
             "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01-more",
             "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-1",
         ] {
-            assert_eq!(read(&headers(invalid)), None, "{invalid}");
+            assert_eq!(read_traceparent(&headers(invalid)), None, "{invalid}");
             assert!(
                 Trace::begin(&mut headers(invalid), true, 100.0)
                     .parent
@@ -242,7 +270,7 @@ mod tests {
             );
         }
         assert!(
-            read(&headers(
+            read_traceparent(&headers(
                 "01-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01-more"
             ))
             .is_some()
@@ -252,7 +280,7 @@ mod tests {
         twice
             .try_append(TRACEPARENT, SENT.parse().unwrap())
             .unwrap();
-        assert_eq!(read(&twice), None);
+        assert_eq!(read_traceparent(&twice), None);
     }
 
     #[test]

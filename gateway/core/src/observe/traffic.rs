@@ -39,7 +39,8 @@ struct WorkerRecorder {
     /// The ids of upstreams.
     key_ids: RefCell<NameIds>,
     to: SyncSender<Batch>,
-    given_at_ms: Cell<u64>,
+    /// When the worker last tried to send a batch.
+    sent_at_ms: Cell<u64>,
     /// The time, updated on each tick of the worker.
     now: Cell<Timestamp>,
 }
@@ -103,21 +104,19 @@ impl Traffic {
             route_ids: RefCell::default(),
             key_ids: RefCell::default(),
             to,
-            given_at_ms: Cell::default(),
+            sent_at_ms: Cell::default(),
             now: Cell::new(Timestamp::now()),
         }))
     }
 
     /// Returns the label under which the requests and attempts of a route count.
     pub fn route_label(&self, route: &Name) -> RouteLabel {
-        let Some(counting) = &self.0 else {
+        let Some(worker) = &self.0 else {
             return RouteLabel::default();
         };
-        let mut recorder = counting.recorder.borrow_mut();
-        let id = counting
-            .route_ids
-            .borrow_mut()
-            .get(route, &mut recorder, Recorder::route_id);
+        let mut recorder = worker.recorder.borrow_mut();
+        let mut route_ids = worker.route_ids.borrow_mut();
+        let id = route_ids.get(route, &mut recorder, Recorder::route_id);
         RouteLabel {
             epoch: recorder.epoch(),
             id,
@@ -127,55 +126,39 @@ impl Traffic {
     /// Counts a finished request. Its `latency` is the time from the end of the request to the
     /// response head, which a slow client can't change.
     pub fn count(&self, trail: &Trail, outcome: &Outcome, latency: Duration) {
-        let Some(counting) = &self.0 else { return };
-        let Outcome {
-            status,
-            reason,
-            bytes_in,
-            bytes_out,
-            cost,
-            ..
-        } = outcome;
-        let code = match reason {
-            Some(reason) => {
-                u8::try_from(reason.index() + 1).map_or(0, |number| RESPOND_CODE + number)
-            }
-            None if trail.is_fixed_response && status.as_u16() >= 400 => RESPOND_CODE,
-            None => 0,
+        let Some(worker) = &self.0 else { return };
+        let revision = if trail.has_new_targets {
+            0
+        } else {
+            trail.revision.0
         };
-        counting.record(|recorder| {
+        let consumer = trail.get(&trail.consumer);
+        let upstream = trail.get(&trail.upstream);
+        let policy = trail.responsible_policy(outcome, latency);
+
+        worker.record(|recorder| {
             let record = Record {
-                ended_at: counting.now.get(),
+                ended_at: worker.now.get(),
                 duration: latency,
-                bytes_in: *bytes_in,
-                bytes_out: *bytes_out,
-                cost: cost.unwrap_or_default(),
-                revision: if trail.has_new_targets {
-                    0
-                } else {
-                    trail.revision.0
-                },
+                bytes_in: outcome.bytes_in,
+                bytes_out: outcome.bytes_out,
+                cost: outcome.cost.unwrap_or_default(),
+                revision,
                 route: trail.route_label.id,
-                consumer: trail
-                    .get(&trail.consumer)
-                    .map_or(0, |name| recorder.consumer_id(name)),
-                upstream: trail
-                    .get(&trail.upstream)
-                    .map_or(0, |name| recorder.key_id(name)),
-                policy: trail
-                    .responsible_policy(outcome, latency)
-                    .map_or(0, |name| recorder.key_id(name)),
+                consumer: consumer.map_or(0, |name| recorder.consumer_id(name)),
+                upstream: upstream.map_or(0, |name| recorder.key_id(name)),
+                policy: policy.map_or(0, |name| recorder.key_id(name)),
                 address: trail.client.map(address::network),
                 fault: outcome.fault(),
                 is_preflight: trail.text(&trail.method) == "OPTIONS",
                 verdict: trail.verdict,
                 side: trail.side,
-                status: status.as_u16(),
-                code,
+                status: outcome.status.as_u16(),
+                code: record_code(trail, outcome),
                 grpc_status: trail.grpc_status,
                 is_past_deadline: trail.is_past_deadline,
                 is_incomplete: matches!(
-                    reason,
+                    outcome.reason,
                     Some(Reason::ResponseIncomplete | Reason::ResponseTimeout)
                 ),
             };
@@ -192,13 +175,11 @@ impl Traffic {
         status: Option<StatusCode>,
         latency: Duration,
     ) {
-        let Some(counting) = &self.0 else { return };
+        let Some(worker) = &self.0 else { return };
         let response = status.map(|status| (status.as_u16(), latency));
-        counting.record(|recorder| {
-            let upstream = counting
-                .key_ids
-                .borrow_mut()
-                .get(upstream, recorder, Recorder::key_id);
+        worker.record(|recorder| {
+            let mut key_ids = worker.key_ids.borrow_mut();
+            let upstream = key_ids.get(upstream, recorder, Recorder::key_id);
             recorder.record_attempt((route.epoch, route.id), upstream, target, response);
         });
     }
@@ -206,11 +187,21 @@ impl Traffic {
     /// Sends the batch if it is due. If the receiver is behind, the requests are carried over to
     /// the next batch, so none is lost.
     pub fn flush(&self) {
-        let Some(counting) = &self.0 else { return };
-        counting.now.set(Timestamp::now());
-        if timer::now_ms().saturating_sub(counting.given_at_ms.get()) >= INTERVAL_MS {
-            counting.try_send_batch(&mut counting.recorder.borrow_mut());
+        let Some(worker) = &self.0 else { return };
+        worker.now.set(Timestamp::now());
+        if timer::now_ms().saturating_sub(worker.sent_at_ms.get()) >= INTERVAL_MS {
+            worker.try_send_batch(&mut worker.recorder.borrow_mut());
         }
+    }
+}
+
+/// Returns the [`Record::code`] of a request, or 0 if the gateway itself has not answered it with
+/// an error.
+fn record_code(trail: &Trail, outcome: &Outcome) -> u8 {
+    match outcome.reason {
+        Some(reason) => u8::try_from(reason.index() + 1).map_or(0, |number| RESPOND_CODE + number),
+        None if trail.is_fixed_response && outcome.status.as_u16() >= 400 => RESPOND_CODE,
+        None => 0,
     }
 }
 
@@ -225,10 +216,12 @@ impl WorkerRecorder {
 
     #[cold]
     fn try_send_batch(&self, recorder: &mut Recorder) {
-        self.given_at_ms.set(timer::now_ms());
-        if !recorder.is_empty()
-            && let Err(TrySendError::Full(batch)) = self.to.try_send(recorder.take())
-        {
+        self.sent_at_ms.set(timer::now_ms());
+        if recorder.is_empty() {
+            return;
+        }
+        let batch = recorder.take();
+        if let Err(TrySendError::Full(batch)) = self.to.try_send(batch) {
             recorder.put_back(batch);
         }
     }

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     message::reason::Reason,
-    observe::{record::Attempt, trace::Trace},
+    observe::{record::Round, trace::Trace},
     support::timer,
 };
 
@@ -40,8 +40,8 @@ pub(super) fn write_spans(line: &Line<'_>, trace: &Trace, to: &mut Vec<u8>) -> u
     };
     write_request(line, trace, &now, to);
     let mut count = 1;
-    for (number, (first, deciding)) in line.trail.rounds().enumerate() {
-        write_attempt(line, number, first.began, deciding, trace, &now, to);
+    for (number, round) in line.trail.rounds().enumerate() {
+        write_attempt(line, number, &round, trace, &now, to);
         count += 1;
     }
     count + steps::write_spans(line, trace, &now, to)
@@ -162,13 +162,13 @@ fn write_request(line: &Line<'_>, trace: &Trace, now: &Now, to: &mut Vec<u8>) {
 fn write_attempt(
     line: &Line<'_>,
     number: usize,
-    began: Instant,
-    attempt: &Attempt,
+    round: &Round<'_>,
     trace: &Trace,
     now: &Now,
     to: &mut Vec<u8>,
 ) {
     let (name, method) = method_names(line.text(Field::Method));
+    let attempt = round.deciding;
     let ending = line.outcome.reason.unwrap_or(Reason::ClientGone);
     let outcome = attempt.outcome.unwrap_or(Err(ending));
     let error = match &outcome {
@@ -183,7 +183,7 @@ fn write_attempt(
         name: &[name],
         kind: SpanKind::Client,
         is_error: error.is_some(),
-        ..now.span(trace, began, attempt.ended)
+        ..now.span(trace, round.began, attempt.ended)
     };
 
     span.write(to, |attributes| {

@@ -112,15 +112,42 @@ impl Attempt {
     }
 }
 
+/// The first attempt or a retry, together with its hedges.
+pub(crate) struct Round<'t> {
+    pub(crate) began: Instant,
+    /// The attempt whose result counts: the first one, unless a hedge has ended the race.
+    pub(crate) deciding: &'t Attempt,
+}
+
+impl<'t> Round<'t> {
+    fn from_race(race: &'t [Attempt]) -> Option<Self> {
+        let first = race.first()?;
+        let winner = race.iter().find(|attempt| attempt.ends_race);
+        Some(Self {
+            began: first.began,
+            deciding: winner.unwrap_or(first),
+        })
+    }
+}
+
 /// The unused buffers for the trails of one worker.
 #[derive(Debug, Default)]
-pub struct TrailBuffers(RefCell<Vec<(String, Vec<Attempt>)>>);
+pub struct TrailBuffers(RefCell<Vec<SpareBuffers>>);
+
+#[derive(Debug, Default)]
+struct SpareBuffers {
+    texts: String,
+    attempts: Vec<Attempt>,
+}
 
 impl TrailBuffers {
     /// Begins the trail of a client's request in spare buffers.
     #[inline]
     pub fn begin(&self, trail: &mut Trail, id: &HeaderValue, client: IpAddr, revision: Revision) {
-        (trail.texts, trail.attempts) = self.0.borrow_mut().pop().unwrap_or_default();
+        let spare = self.0.borrow_mut().pop().unwrap_or_default();
+        trail.texts = spare.texts;
+        trail.attempts = spare.attempts;
+
         trail.id = trail.push(as_text(id));
         trail.client = Some(client.to_canonical());
         trail.revision = revision;
@@ -133,7 +160,10 @@ impl TrailBuffers {
         if spare.len() < SPARE_MAX {
             trail.texts.clear();
             trail.attempts.clear();
-            spare.push((mem::take(&mut trail.texts), mem::take(&mut trail.attempts)));
+            spare.push(SpareBuffers {
+                texts: mem::take(&mut trail.texts),
+                attempts: mem::take(&mut trail.attempts),
+            });
         }
     }
 }
@@ -201,7 +231,10 @@ impl Trail {
 
     /// Returns the scheme of the request, or `None` if its head was invalid.
     pub(crate) fn scheme(&self) -> Option<&'static str> {
-        (!self.method.is_empty()).then_some(if self.is_https { "https" } else { "http" })
+        if self.method.is_empty() {
+            return None;
+        }
+        Some(if self.is_https { "https" } else { "http" })
     }
 
     /// Returns the name of the request's route.
@@ -278,10 +311,12 @@ impl Trail {
     #[inline]
     pub(crate) fn responsible_policy(&self, outcome: &Outcome, latency: Duration) -> Option<&str> {
         if self.has_failed(outcome) {
-            return self.get(&self.policy);
+            self.get(&self.policy)
+        } else if self.policy_wait > latency / 2 {
+            self.get(&self.slowest_policy)
+        } else {
+            None
         }
-        self.get(&self.slowest_policy)
-            .filter(|_| self.policy_wait > latency / 2)
     }
 
     /// Records the upstream that the route has chosen.
@@ -321,10 +356,8 @@ impl Trail {
     /// nothing after a race of hedges.
     #[inline]
     pub fn end_attempt(&mut self, outcome: Result<StatusCode, Reason>) {
-        if let Some(attempt) = self
-            .attempts
-            .last_mut()
-            .filter(|attempt| attempt.ended.is_none())
+        if let Some(attempt) = self.attempts.last_mut()
+            && attempt.ended.is_none()
         {
             attempt.end(outcome);
         }
@@ -357,25 +390,16 @@ impl Trail {
         self.hedge_won = hedge_won;
     }
 
-    /// Returns the first attempt and each retry. Each comes with the attempt that has decided its
-    /// result, which is the same one unless a hedge has.
-    pub(crate) fn rounds(&self) -> impl DoubleEndedIterator<Item = (&Attempt, &Attempt)> {
+    /// Returns the first attempt and each retry.
+    pub(crate) fn rounds(&self) -> impl DoubleEndedIterator<Item = Round<'_>> {
         self.attempts
             .chunk_by(|_, next| next.is_hedge)
-            .filter_map(|race| {
-                let first = race.first()?;
-                Some((
-                    first,
-                    race.iter()
-                        .find(|attempt| attempt.ends_race)
-                        .unwrap_or(first),
-                ))
-            })
+            .filter_map(Round::from_race)
     }
 
     /// Returns the attempt that has responded, or else the last one.
     pub(crate) fn last_attempt(&self) -> Option<&Attempt> {
-        self.rounds().next_back().map(|(_, deciding)| deciding)
+        self.rounds().next_back().map(|round| round.deciding)
     }
 
     /// Returns the number of hedges.
@@ -388,10 +412,8 @@ impl Trail {
 
     /// Returns the number of attempts after the first one, without hedges.
     pub fn retries(&self) -> u32 {
-        self.attempts
-            .iter()
-            .skip(1)
-            .map(|attempt| u32::from(!attempt.is_hedge))
-            .sum()
+        let later = self.attempts.iter().skip(1);
+        let retries = later.filter(|attempt| !attempt.is_hedge).count();
+        u32::try_from(retries).unwrap_or(u32::MAX)
     }
 }

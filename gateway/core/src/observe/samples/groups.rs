@@ -19,12 +19,23 @@ const COPIED_GROUPS_MAX: usize = 50;
 /// The copies and counts that a worker has not flushed yet. The sampling rates limit their number.
 pub(super) struct PendingGroups {
     hasher: RandomState,
-    /// The copies, each with its route and the key of its group.
-    copies: Vec<(Option<Name>, u64, RecentRequest)>,
-    /// The route and the number of requests, by the key of the group.
-    counts: HashMap<u64, (Option<Name>, u64), RandomState>,
+    copies: Vec<PendingCopy>,
+    /// The counts, by the key of the group.
+    counts: HashMap<u64, PendingCount, RandomState>,
     /// The keys of the groups with a copy from this second.
     copied: HashSet<u64, RandomState>,
+}
+
+struct PendingCopy {
+    route: Option<Name>,
+    /// The key of the request's group.
+    key: u64,
+    request: RecentRequest,
+}
+
+struct PendingCount {
+    route: Option<Name>,
+    requests: u64,
 }
 
 impl PendingGroups {
@@ -50,18 +61,25 @@ impl PendingGroups {
     pub(super) fn copy(&mut self, head: &Head<'_>, route: Option<&Name>) {
         let key = self.key(head, route);
         self.copied.insert(key);
-        self.copies
-            .extend(RecentRequest::new(head).map(|request| (route.cloned(), key, request)));
+        if let Some(request) = RecentRequest::new(head) {
+            self.copies.push(PendingCopy {
+                route: route.cloned(),
+                key,
+                request,
+            });
+        }
     }
 
     /// Counts a sample that stands for this number of requests. Also copies the first request of a
     /// group, because a plan can't route a count without a copy.
     pub(super) fn count(&mut self, head: &Head<'_>, route: Option<&Name>, requests: u64) {
         let key = self.key(head, route);
-        self.counts
-            .entry(key)
-            .or_insert_with(|| (route.cloned(), 0))
-            .1 += requests;
+        let count = self.counts.entry(key).or_insert_with(|| PendingCount {
+            route: route.cloned(),
+            requests: 0,
+        });
+        count.requests += requests;
+
         if self.copied.len() < COPIED_GROUPS_MAX && !self.copied.contains(&key) {
             self.copy(head, route);
         }
@@ -73,11 +91,11 @@ impl PendingGroups {
 
     /// Moves the copies and counts to the node's collection.
     pub(super) fn flush(&mut self, to: &mut RecentRequests, now_s: u64) {
-        for (route, key, request) in std::mem::take(&mut self.copies) {
-            to.add(route, key, request, now_s);
+        for copy in std::mem::take(&mut self.copies) {
+            to.add(copy.route, copy.key, copy.request, now_s);
         }
-        for (key, (route, requests)) in self.counts.drain() {
-            to.count(&route, key, requests, now_s);
+        for (key, count) in self.counts.drain() {
+            to.count(&count.route, key, count.requests, now_s);
         }
     }
 

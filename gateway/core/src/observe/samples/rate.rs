@@ -58,13 +58,11 @@ impl SamplingRate {
         self.samples.set(self.samples.get() + 1);
         self.requests
             .set(self.requests.get().saturating_add(stride));
+
         // A sudden flood must not be sampled at the rate of the quiet second before.
         let is_flooded = self.samples.get().is_multiple_of(2 * self.samples_per_s);
-        self.set_stride(if is_flooded {
-            stride.saturating_mul(2)
-        } else {
-            stride
-        });
+        let factor = if is_flooded { 2 } else { 1 };
+        self.set_stride(stride.saturating_mul(factor));
         stride
     }
 
@@ -79,6 +77,8 @@ impl SamplingRate {
     /// could always miss some clients if their requests alternate.
     fn set_stride(&self, stride: u64) {
         self.stride.set(stride);
+
+        // A uniform number in (0, 1], with the 53 bits of precision that an `f64` has.
         let chance = ((random::number() >> 11) + 1) as f64 / (1_u64 << 53) as f64;
         #[expect(
             clippy::cast_possible_truncation,

@@ -1,11 +1,11 @@
 //! Copies of recent requests, with which `gwctl plan` shows the effect of a route change.
 
 use std::{
+    cmp::Reverse,
     collections::{BTreeMap, BTreeSet, VecDeque},
     sync::Arc,
 };
 
-use base::percent;
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
 use model::{Config, Name, credential::is_credential, route::Listener};
 use serde::{Deserialize, Serialize};
@@ -14,6 +14,7 @@ use traffic::path_shape;
 use crate::message::{
     forwarded::X_FORWARDED_PROTO,
     matcher::{Arrival, Head},
+    query_edit,
 };
 
 /// The maximum number of requests that a node keeps.
@@ -58,31 +59,33 @@ impl MatchedNames {
         names.headers.insert(X_FORWARDED_PROTO.as_str().to_owned());
         let routes = configs.iter().flat_map(|config| config.routes.values());
         for matcher in routes.flat_map(|route| &route.spec.matches) {
-            names
-                .headers
-                .extend(matcher.headers.keys().map(|name| name.to_ascii_lowercase()));
+            let headers = matcher.headers.keys().map(|name| name.to_ascii_lowercase());
+            names.headers.extend(headers);
             names.parameters.extend(matcher.query.keys().cloned());
         }
         names
     }
 }
 
-/// Returns the raw and the decoded name of a query parameter (`name=value`).
-fn parameter_name(pair: &str) -> (&str, String) {
-    let name = pair.split_once('=').map_or(pair, |(name, _)| name);
-    (
-        name,
-        String::from_utf8_lossy(&percent::decode_form(name)).into_owned(),
-    )
+/// Removes the value from a pair of a query (`name=value`) if it is a credential.
+fn without_credential(pair: &str) -> &str {
+    match pair.split_once('=') {
+        Some((name, _)) if is_credential(&query_edit::name(pair)) => name,
+        _ => pair,
+    }
+}
+
+fn copy_header(name: &HeaderName, value: &[u8]) -> (String, String) {
+    let value = String::from_utf8_lossy(value).into_owned();
+    (name.as_str().to_owned(), value)
 }
 
 impl RecentRequest {
     /// Copies a request. Returns `None` if it is too large.
     pub(super) fn new(head: &Head<'_>) -> Option<Self> {
         let query = head.query.unwrap_or_default();
-        let mut room =
-            REQUEST_BYTES_MAX.checked_sub(head.host.len() + head.path.len() + query.len())?;
-        room = room.checked_sub(head.method.as_str().len())?;
+        let url_bytes = head.host.len() + head.path.len() + query.len();
+        let mut room = REQUEST_BYTES_MAX.checked_sub(head.method.as_str().len() + url_bytes)?;
 
         let mut headers = Vec::new();
         for (name, value) in head.headers {
@@ -92,53 +95,34 @@ impl RecentRequest {
                 value.as_bytes()
             };
             room = room.checked_sub(HEADER_BYTES + name.as_str().len() + value.len())?;
-            headers.push((
-                name.as_str().to_owned(),
-                String::from_utf8_lossy(value).into_owned(),
-            ));
+            headers.push(copy_header(name, value));
         }
 
-        let pairs = query.split('&').map(|pair| match parameter_name(pair) {
-            (name, decoded) if is_credential(&decoded) => name,
-            _ => pair,
-        });
-        Some(Self::from_parts(
-            head,
-            pairs.collect::<Vec<_>>().join("&"),
-            headers,
-        ))
+        let pairs: Vec<&str> = query.split('&').map(without_credential).collect();
+        Some(Self::from_parts(head, pairs.join("&"), headers))
     }
 
     /// Creates a request that no client has sent, so it keeps all values. Its weight is 0.
     pub fn invented(head: &Head<'_>) -> Self {
-        let headers = head.headers.iter().map(|(name, value)| {
-            (
-                name.as_str().to_owned(),
-                String::from_utf8_lossy(value.as_bytes()).into_owned(),
-            )
-        });
-        Self::from_parts(
-            head,
-            head.query.unwrap_or_default().to_owned(),
-            headers.collect(),
-        )
+        let query = head.query.unwrap_or_default().to_owned();
+        let headers = head
+            .headers
+            .iter()
+            .map(|(name, value)| copy_header(name, value.as_bytes()))
+            .collect();
+        Self::from_parts(head, query, headers)
     }
 
     fn from_parts(head: &Head<'_>, query: String, headers: Vec<(String, String)>) -> Self {
-        let Arrival {
-            listener,
-            port,
-            is_trusted,
-        } = head.arrival;
         Self {
             method: head.method.as_str().to_owned(),
             host: head.host.to_owned(),
             path: head.path.to_owned(),
             query,
             headers,
-            listener,
-            port,
-            is_trusted,
+            listener: head.arrival.listener,
+            port: head.arrival.port,
+            is_trusted: head.arrival.is_trusted,
             weight: 0.0,
         }
     }
@@ -146,15 +130,13 @@ impl RecentRequest {
     /// Returns the placeholder for the requests of routes without a copy. It has no method, so it
     /// is never routed, and only adds to the total weight.
     fn placeholder() -> Self {
-        let headers = &HeaderMap::new();
-        let arrival = Arrival::PLAIN;
         let head = Head {
             method: &Method::GET,
             host: "",
             path: "",
             query: None,
-            headers,
-            arrival,
+            headers: &HeaderMap::new(),
+            arrival: Arrival::PLAIN,
         };
         Self {
             method: String::new(),
@@ -179,7 +161,7 @@ impl RecentRequest {
         let pairs = self
             .query
             .split('&')
-            .filter(|pair| names.parameters.contains(&parameter_name(pair).1));
+            .filter(|pair| names.parameters.contains(&*query_edit::name(pair)));
         request.query = pairs.collect::<Vec<_>>().join("&");
         request
     }
@@ -194,10 +176,9 @@ impl RecentRequest {
         let method = Method::from_bytes(self.method.as_bytes()).ok()?;
         let mut headers = HeaderMap::new();
         for (name, value) in &self.headers {
-            if let (Ok(name), Ok(value)) = (
-                HeaderName::from_bytes(name.as_bytes()),
-                HeaderValue::from_bytes(value.as_bytes()),
-            ) {
+            if let Ok(name) = HeaderName::from_bytes(name.as_bytes())
+                && let Ok(value) = HeaderValue::from_bytes(value.as_bytes())
+            {
                 headers.try_append(name, value).ok()?;
             }
         }
@@ -270,36 +251,46 @@ struct RouteRequests {
 }
 
 impl RouteRequests {
+    /// Returns the number of requests of a group in this hour and the last.
+    fn group_requests(&self, group: u64, now_s: u64) -> u64 {
+        self.groups
+            .get(&group)
+            .map_or(0, |counter| counter.total(now_s))
+    }
+
+    /// Removes the oldest copy among the groups with the fewest requests.
+    fn remove_rarest(&mut self, now_s: u64) -> Option<StoredRequest> {
+        // The newest copy has not been counted yet.
+        let candidates = (self.copies.len() - 1).max(1);
+        let index = (0..candidates)
+            .min_by_key(|index| self.group_requests(self.copies[*index].group, now_s))?;
+        self.copies.remove(index)
+    }
+
     /// Returns the copies of the last day with their weights. The copies of a group share its
     /// count. All copies share the requests of the groups that have no copy.
     fn weigh(&self, now_s: u64) -> Vec<(Arc<RecentRequest>, f64)> {
         let recent: Vec<_> = self
             .copies
             .iter()
-            .filter(|kept| kept.at_s + RECENT_S > now_s)
+            .filter(|copy| copy.at_s + RECENT_S > now_s)
             .collect();
         let mut sizes = BTreeMap::<u64, u32>::new();
-        recent
-            .iter()
-            .for_each(|kept| *sizes.entry(kept.group).or_default() += 1);
+        for copy in &recent {
+            *sizes.entry(copy.group).or_default() += 1;
+        }
 
-        let requests = |group: &u64| {
-            self.groups
-                .get(group)
-                .map_or(0, |counter| counter.total(now_s))
-        };
-        let rest = self
-            .all
-            .total(now_s)
-            .saturating_sub(sizes.keys().map(requests).sum());
-        let weighted = recent.iter().map(|kept| {
-            let own = requests(&kept.group) as f64 / f64::from(sizes[&kept.group]);
-            (
-                kept.request.clone(),
-                own + rest as f64 / recent.len() as f64,
-            )
-        });
-        weighted.collect()
+        let represented = sizes.keys().map(|group| self.group_requests(*group, now_s));
+        let rest = self.all.total(now_s).saturating_sub(represented.sum());
+
+        let mut weighted = Vec::with_capacity(recent.len());
+        for copy in &recent {
+            let requests = self.group_requests(copy.group, now_s);
+            let share_of_group = requests as f64 / f64::from(sizes[&copy.group]);
+            let share_of_rest = rest as f64 / recent.len() as f64;
+            weighted.push((copy.request.clone(), share_of_group + share_of_rest));
+        }
+        weighted
     }
 }
 
@@ -323,12 +314,13 @@ impl RecentRequests {
         now_s: u64,
     ) {
         let RouteRequests { copies, groups, .. } = self.by_route.entry(route).or_default();
-        if copies.iter().filter(|kept| kept.group == group).count() >= SIMILAR_MAX
-            && let Some(oldest) = copies.iter().position(|kept| kept.group == group)
+        if copies.iter().filter(|copy| copy.group == group).count() >= SIMILAR_MAX
+            && let Some(oldest) = copies.iter().position(|copy| copy.group == group)
         {
             copies.remove(oldest);
             self.copies -= 1;
         }
+
         copies.push_back(StoredRequest {
             at_s: now_s,
             group,
@@ -353,41 +345,23 @@ impl RecentRequests {
         }
     }
 
-    /// Evicts a copy of the route with the most copies: the oldest one of the groups with the
-    /// fewest requests. So invented paths don't displace real traffic.
+    /// Evicts a copy of a rare request from the route that has the highest number of copies. So
+    /// invented paths don't displace real traffic.
     fn evict_one(&mut self, now_s: u64) {
         let longest = self.by_route.iter_mut().max_by_key(|(_, route)| {
-            (
-                route.copies.len(),
-                std::cmp::Reverse(route.copies.front().map(|kept| kept.at_s)),
-            )
+            let oldest_s = route.copies.front().map(|copy| copy.at_s);
+            (route.copies.len(), Reverse(oldest_s))
         });
         let Some((name, route)) = longest else { return };
-
-        let requests = |kept: &StoredRequest| {
-            route
-                .groups
-                .get(&kept.group)
-                .map_or(0, |one| one.total(now_s))
-        };
-
-        // The newest copy has not been counted yet.
-        let older = route
-            .copies
-            .iter()
-            .enumerate()
-            .take((route.copies.len() - 1).max(1));
-        let chosen = older
-            .min_by_key(|(_, kept)| requests(kept))
-            .map(|(index, _)| index);
-        let Some(evicted) = chosen.and_then(|index| route.copies.remove(index)) else {
+        let Some(evicted) = route.remove_rarest(now_s) else {
             return;
         };
+
         self.copies -= 1;
         if route.copies.is_empty() {
             let name = name.clone();
             self.by_route.remove(&name);
-        } else if route.copies.iter().all(|kept| kept.group != evicted.group) {
+        } else if route.copies.iter().all(|copy| copy.group != evicted.group) {
             route.groups.remove(&evicted.group);
         }
     }
@@ -399,8 +373,8 @@ impl RecentRequests {
             .values()
             .flat_map(|route| route.weigh(now_s))
             .collect();
-        let rest =
-            self.all.total(now_s) as f64 - list.iter().map(|(_, weight)| weight).sum::<f64>();
+        let represented: f64 = list.iter().map(|(_, weight)| weight).sum();
+        let rest = self.all.total(now_s) as f64 - represented;
         // A smaller rest is a rounding error.
         if rest > 0.5 {
             list.push((Arc::new(RecentRequest::placeholder()), rest));

@@ -13,6 +13,8 @@ use crate::{
 
 /// A compressed body is not shown if it expands to more than this many bytes.
 const DECODED_BYTES_MAX: usize = 256 << 10;
+/// The memory that a header needs besides its name and value.
+const HEADER_OVERHEAD_BYTES: usize = 64;
 
 /// Copies of a running request and its response. They are dropped if no tap wants the request in
 /// the end.
@@ -20,8 +22,23 @@ const DECODED_BYTES_MAX: usize = 256 << 10;
 pub struct Capture {
     request_headers: HeaderMap,
     response_headers: HeaderMap,
-    /// The bodies of the request and the response, if a tap wants them.
-    bodies: Option<[Rc<BodyCopy>; 2]>,
+    /// `None` if no tap wants the bodies.
+    request_body: Option<Rc<BodyCopy>>,
+    response_body: Option<Rc<BodyCopy>>,
+}
+
+/// A captured request with its response.
+#[derive(Debug)]
+pub(super) struct CapturedExchange {
+    pub(super) request: CapturedMessage,
+    pub(super) response: CapturedMessage,
+}
+
+impl CapturedExchange {
+    /// Returns the approximate memory usage of both messages.
+    pub(super) fn bytes(&self) -> usize {
+        self.request.bytes() + self.response.bytes()
+    }
 }
 
 /// A captured message, before its credentials are redacted.
@@ -36,17 +53,18 @@ pub(super) struct CapturedMessage {
 impl Capture {
     pub(super) fn new(headers: &HeaderMap, body_bytes: usize, memory: &Arc<Memory>) -> Self {
         let copy = || Rc::new(BodyCopy::new(body_bytes, memory.reserve(None)));
-        let bodies = (body_bytes > 0).then(|| [copy(), copy()]);
+        let wants_bodies = body_bytes > 0;
         Self {
             request_headers: headers.clone(),
             response_headers: HeaderMap::new(),
-            bodies,
+            request_body: wants_bodies.then(copy),
+            response_body: wants_bodies.then(copy),
         }
     }
 
     /// Returns the buffer for the body of the request.
     pub fn request_body(&self) -> Option<&Rc<BodyCopy>> {
-        self.bodies.as_ref().map(|[request, _]| request)
+        self.request_body.as_ref()
     }
 
     #[cold]
@@ -56,42 +74,53 @@ impl Capture {
 
     #[cold]
     pub(crate) fn copy_response_body(&self, part: &[u8]) {
-        if let Some([_, response]) = &self.bodies {
-            response.add(part);
+        if let Some(body) = &self.response_body {
+            body.add(part);
         }
     }
 
     /// Returns the parts of the request and the response that a tap shows.
-    pub(super) fn messages(&self, filter: &TapFilter) -> [CapturedMessage; 2] {
-        [(0, &self.request_headers), (1, &self.response_headers)].map(
-            |(at, headers): (usize, _)| {
-                let bodies = self.bodies.as_ref().filter(|_| filter.body_bytes > 0);
-                let (body, is_cut) = bodies
-                    .map(|bodies| bodies[at].beginning(filter.body_bytes))
-                    .unwrap_or_default();
-                let shown = headers.iter().filter(|_| filter.headers);
-                let shown = shown.map(|(name, value)| {
-                    (
-                        name.clone(),
-                        String::from_utf8_lossy(value.as_bytes()).into_owned(),
-                    )
-                });
-                CapturedMessage {
-                    headers: shown.collect(),
-                    encoding: BodyEncoding::from_headers(headers),
-                    body,
-                    is_cut,
-                }
-            },
-        )
+    pub(super) fn messages(&self, filter: &TapFilter) -> CapturedExchange {
+        let request_body = self.request_body.as_deref();
+        let response_body = self.response_body.as_deref();
+        CapturedExchange {
+            request: CapturedMessage::new(&self.request_headers, request_body, filter),
+            response: CapturedMessage::new(&self.response_headers, response_body, filter),
+        }
     }
 }
 
 impl CapturedMessage {
+    fn new(headers: &HeaderMap, body: Option<&BodyCopy>, filter: &TapFilter) -> Self {
+        let (body, is_cut) = match body {
+            Some(body) if filter.body_bytes > 0 => body.beginning(filter.body_bytes),
+            _ => (Vec::new(), false),
+        };
+
+        let mut shown_headers = Vec::new();
+        if filter.headers {
+            for (name, value) in headers {
+                let value = String::from_utf8_lossy(value.as_bytes()).into_owned();
+                shown_headers.push((name.clone(), value));
+            }
+        }
+
+        Self {
+            headers: shown_headers,
+            encoding: BodyEncoding::from_headers(headers),
+            body,
+            is_cut,
+        }
+    }
+
     /// Returns the approximate memory usage of the message.
     pub(super) fn bytes(&self) -> usize {
-        let header = |(name, value): &(HeaderName, String)| 64 + name.as_str().len() + value.len();
-        self.body.len() + self.headers.iter().map(header).sum::<usize>()
+        let header_bytes: usize = self
+            .headers
+            .iter()
+            .map(|(name, value)| HEADER_OVERHEAD_BYTES + name.as_str().len() + value.len())
+            .sum();
+        self.body.len() + header_bytes
     }
 
     /// Redacts credentials, including the `credentials` headers, and decodes up to `body_bytes`.
@@ -102,27 +131,20 @@ impl CapturedMessage {
         };
         for (name, value) in self.headers {
             let value = redact::header(&name, &value, redact::is_credential(&name, credentials));
-            shown
-                .headers
-                .entry(name.as_str().to_owned())
-                .or_default()
-                .push(value.into_owned());
+            let values = shown.headers.entry(name.as_str().to_owned()).or_default();
+            values.push(value.into_owned());
         }
 
         if self.body.is_empty() {
             return shown;
         }
-        let decoded = self
-            .encoding
-            .decode(self.body.into(), DECODED_BYTES_MAX)
-            .ok();
-        shown.body_cut |= decoded
-            .as_ref()
-            .is_some_and(|decoded| decoded.len() > body_bytes);
-        match decoded
-            .as_ref()
-            .and_then(|decoded| as_text(&decoded[..decoded.len().min(body_bytes)]))
-        {
+        let Ok(decoded) = self.encoding.decode(self.body.into(), DECODED_BYTES_MAX) else {
+            shown.body_binary = true;
+            return shown;
+        };
+
+        shown.body_cut |= decoded.len() > body_bytes;
+        match as_text(&decoded[..decoded.len().min(body_bytes)]) {
             Some(text) => text.clone_into(&mut shown.body),
             None => shown.body_binary = true,
         }
@@ -133,15 +155,14 @@ impl CapturedMessage {
 /// Returns the bytes if they are text. The last character may be incomplete.
 fn as_text(bytes: &[u8]) -> Option<&str> {
     let text = match std::str::from_utf8(bytes) {
+        Ok(text) => text,
         Err(error) if error.error_len().is_none() => {
-            std::str::from_utf8(&bytes[..error.valid_up_to()])
+            std::str::from_utf8(&bytes[..error.valid_up_to()]).ok()?
         }
-        other => other,
+        Err(_) => return None,
     };
-    text.ok().filter(|text| {
-        text.bytes()
-            .all(|byte| byte >= b' ' || byte.is_ascii_whitespace())
-    })
+    let is_printable = |byte: u8| byte >= b' ' || byte.is_ascii_whitespace();
+    text.bytes().all(is_printable).then_some(text)
 }
 
 #[cfg(test)]
