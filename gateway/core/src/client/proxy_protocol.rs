@@ -326,18 +326,34 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_source_address_is_parsed(v6 in any::<bool>(), octets in any::<[u8; 16]>(), port in any::<u16>()) {
-            let ip: IpAddr = if v6 { octets.into() } else { [octets[0], octets[1], octets[2], octets[3]].into() };
+        fn every_source_address_is_parsed(
+            v6 in any::<bool>(),
+            octets in any::<[u8; 16]>(),
+            port in any::<u16>(),
+        ) {
+            let ip: IpAddr = if v6 {
+                octets.into()
+            } else {
+                [octets[0], octets[1], octets[2], octets[3]].into()
+            };
             let kind = if v6 { "TCP6" } else { "TCP4" };
             let line = format!("PROXY {kind} {ip} {ip} {port} {port}\r\n");
             let source = Some(SocketAddr::new(ip, port));
-            prop_assert_eq!(parse(line.as_bytes(), ProxyProtocol::Any), Ok(Parsed::Header(line.len(), source)));
+            prop_assert_eq!(
+                parse(line.as_bytes(), ProxyProtocol::Any),
+                Ok(Parsed::Header(line.len(), source))
+            );
         }
 
         /// A header may arrive in any number of pieces.
         #[test]
         fn later_bytes_do_not_change_a_parsed_header(
-            begin in prop_oneof![Just(&b"PROXY "[..]), Just(&b"PROXY TCP4 "[..]), Just(&V2_SIGNATURE[..]), Just(&b""[..])],
+            begin in prop_oneof![
+                Just(&b"PROXY "[..]),
+                Just(&b"PROXY TCP4 "[..]),
+                Just(&V2_SIGNATURE[..]),
+                Just(&b""[..]),
+            ],
             rest in prop::collection::vec(any::<u8>(), 0..64),
             cut in 0..64_usize,
         ) {

@@ -478,12 +478,19 @@ mod tests {
 
     proptest! {
         #[test]
-        fn normalising_twice_changes_nothing(path in "/(([ab.%/;]|%2[eEfF5]|%3[bB]|%[26]1|%C[03]|%AF|\\.\\.|//){0,12})") {
+        fn normalising_twice_changes_nothing(
+            path in "/(([ab.%/;]|%2[eEfF5]|%3[bB]|%[26]1|%C[03]|%AF|\\.\\.|//){0,12})",
+        ) {
             if let Ok(once) = normalise(&path) {
                 let twice = normalise(&once);
                 prop_assert_eq!(twice.as_deref(), Ok(&*once));
                 prop_assert!(once.starts_with('/') && !once.contains("//") && once.is_ascii());
-                prop_assert!(once.split('/').all(|segment| segment != "." && segment != ".."), "{}", once);
+                prop_assert!(
+                    once.split('/')
+                        .all(|segment| segment != "." && segment != ".."),
+                    "{}",
+                    once
+                );
                 prop_assert!(!once.contains("/..;") && !once.contains("/.;"), "{}", once);
                 if once == path {
                     prop_assert!(matches!(decode(path.as_bytes()), Ok(decoded) if decoded == path));

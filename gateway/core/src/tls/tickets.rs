@@ -231,7 +231,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn forged_tickets_are_rejected(bytes in prop::collection::vec(any::<u8>(), 0..200), at in 0..200_usize) {
+        fn forged_tickets_are_rejected(
+            bytes in prop::collection::vec(any::<u8>(), 0..200),
+            at in 0..200_usize,
+        ) {
             let tickets = ticketer(1);
             prop_assert_eq!(tickets.decrypt(&bytes), None);
             let mut ticket = tickets.encrypt(&bytes).unwrap();

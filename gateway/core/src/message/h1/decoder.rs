@@ -268,7 +268,11 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_chunked_body_is_decoded(body in prop::collection::vec(any::<u8>(), 0..200), chunk in 1_usize..50, step in 1_usize..50) {
+        fn every_chunked_body_is_decoded(
+            body in prop::collection::vec(any::<u8>(), 0..200),
+            chunk in 1_usize..50,
+            step in 1_usize..50,
+        ) {
             let mut text = Vec::new();
             for piece in body.chunks(chunk) {
                 text.extend_from_slice(format!("{:x}\r\n", piece.len()).as_bytes());

@@ -377,7 +377,12 @@ mod tests {
         ) {
             let text = text.as_bytes();
             let whole = read(text);
-            let limits = Limits { head_bytes_max: 8192, target_bytes_max: 64, headers_max: 4, ..Limits::default() };
+            let limits = Limits {
+                head_bytes_max: 8192,
+                target_bytes_max: 64,
+                headers_max: 4,
+                ..Limits::default()
+            };
             let mut reader = Reader::default();
             let mut buf = BytesMut::from(&text[..cut.min(text.len())]);
             let mut pieces = reader.read(&mut buf, &limits);
@@ -386,8 +391,13 @@ mod tests {
                 pieces = reader.read(&mut buf, &limits);
             }
             match (whole, pieces) {
-                (Ok(Some(whole)), Ok(Some(pieces))) => prop_assert_eq!(whole.parts.headers, pieces.parts.headers),
-                (whole, pieces) => prop_assert_eq!(whole.map(|head| head.is_some()), pieces.map(|head| head.is_some())),
+                (Ok(Some(whole)), Ok(Some(pieces))) => {
+                    prop_assert_eq!(whole.parts.headers, pieces.parts.headers)
+                }
+                (whole, pieces) => prop_assert_eq!(
+                    whole.map(|head| head.is_some()),
+                    pieces.map(|head| head.is_some())
+                ),
             }
         }
     }

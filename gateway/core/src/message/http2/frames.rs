@@ -149,13 +149,22 @@ mod tests {
     proptest! {
         #[test]
         fn frames_with_a_payload_are_counted_and_unchanged_however_they_arrive(
-            frames in prop::collection::vec((any::<u8>(), any::<u8>(), prop::collection::vec(0..2_u8, 1..20)), 0..20),
+            frames in prop::collection::vec(
+                (any::<u8>(), any::<u8>(), prop::collection::vec(0..2_u8, 1..20)),
+                0..20,
+            ),
             read_bytes in 1..40_usize,
         ) {
-            let sent: Vec<u8> = frames.iter().flat_map(|(kind, flags, data)| frame(*kind, *flags, data)).collect();
+            let sent: Vec<u8> = frames
+                .iter()
+                .flat_map(|(kind, flags, data)| frame(*kind, *flags, data))
+                .collect();
             let mut scanner = FrameScanner::after_preface(0);
             let mut bytes = sent.clone();
-            let counted: usize = bytes.chunks_mut(read_bytes).map(|read| scanner.scan(read)).sum();
+            let counted: usize = bytes
+                .chunks_mut(read_bytes)
+                .map(|read| scanner.scan(read))
+                .sum();
             prop_assert_eq!((counted, bytes), (frames.len(), sent));
         }
     }

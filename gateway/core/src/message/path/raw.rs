@@ -338,9 +338,15 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_equivalent_path_has_the_same_text_in_each_segment(path in "/([ab.;]|/|%2[fF5eE]|%5[cC]|%61|%[cC]3%[aA]9){0,12}") {
+        fn the_equivalent_path_has_the_same_text_in_each_segment(
+            path in "/([ab.;]|/|%2[fF5eE]|%5[cC]|%61|%[cC]3%[aA]9){0,12}",
+        ) {
             if let Ok(raw) = RawPath::read(&path) {
-                let decoded = |path: &str| path.split('/').map(|part| decode_segment(part).into_owned()).collect::<Vec<_>>();
+                let decoded = |path: &str| {
+                    path.split('/')
+                        .map(|part| decode_segment(part).into_owned())
+                        .collect::<Vec<_>>()
+                };
                 prop_assert_eq!(decoded(&path), decoded(&raw.equivalent));
                 prop_assert_eq!(&RawPath::read(&raw.equivalent), &Ok(raw.clone()));
                 prop_assert_eq!(original_position(&path, raw.equivalent.len()), path.len());

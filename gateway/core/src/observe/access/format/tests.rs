@@ -177,13 +177,18 @@ fn a_line_has_the_last_attempt_even_if_it_is_still_running() {
 
 proptest! {
     #[test]
-    fn no_value_can_end_a_line_or_begin_a_field(text in "([\\x00-\\xa0\\u{2028}\\u{1f600}]|\",\"route\":\"| route=){0,20}") {
+    fn no_value_can_end_a_line_or_begin_a_field(
+        text in "([\\x00-\\xa0\\u{2028}\\u{1f600}]|\",\"route\":\"| route=){0,20}",
+    ) {
         let record = record_with(&text);
         let line = as_text(&record);
         let harmless = as_text(&record_with("a"));
         prop_assert!(is_printable(&line) && !line.contains('"'));
         prop_assert_eq!(line.matches('=').count(), harmless.matches('=').count());
-        prop_assert_eq!(line.split_whitespace().count(), harmless.split_whitespace().count());
+        prop_assert_eq!(
+            line.split_whitespace().count(),
+            harmless.split_whitespace().count()
+        );
 
         let line = as_json(&record, Fields::ALL);
         prop_assert!(is_printable(&line));
@@ -194,7 +199,13 @@ proptest! {
 
         let mut message = Vec::new();
         let headers = [header::USER_AGENT];
-        syslog::write_line(&text, &Line::at_epoch(&record, &OUTCOME), Fields::ALL, &headers, &mut message);
+        syslog::write_line(
+            &text,
+            &Line::at_epoch(&record, &OUTCOME),
+            Fields::ALL,
+            &headers,
+            &mut message,
+        );
         let message = String::from_utf8(message).unwrap();
         prop_assert!(is_printable(&message));
         prop_assert_eq!(message.splitn(9, ' ').last(), Some(&*line));
@@ -204,11 +215,25 @@ proptest! {
     fn dates_are_correct(seconds in 0..253_402_300_800_u64) {
         // "Sun, 06 Nov 1994 08:49:37 GMT"
         let want = httpdate::fmt_http_date(SystemTime::UNIX_EPOCH + Duration::from_secs(seconds));
-        let months = ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
-        let month = months.iter().position(|month| *month == &want[8..11]).unwrap() + 1;
-        let want = format!("{}-{month:02}-{}T{}.012Z", &want[12..16], &want[5..7], &want[17..25]);
+        let months = [
+            "Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec",
+        ];
+        let month = months
+            .iter()
+            .position(|month| *month == &want[8..11])
+            .unwrap()
+            + 1;
+        let want = format!(
+            "{}-{month:02}-{}T{}.012Z",
+            &want[12..16],
+            &want[5..7],
+            &want[17..25]
+        );
         let mut text = Vec::new();
-        write_timestamp(Timestamp::from_micros(seconds * 1_000_000 + 12_999), &mut text);
+        write_timestamp(
+            Timestamp::from_micros(seconds * 1_000_000 + 12_999),
+            &mut text,
+        );
         prop_assert_eq!(String::from_utf8(text).unwrap(), want);
     }
 
