@@ -1,0 +1,286 @@
+//! Warns about policies that offer an operation at a second, less protected address: at another
+//! path, or both as a gRPC call and as a JSON request.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use gateway_core::message::pattern::Address;
+use http::{HeaderMap, HeaderValue, Method, header::CONTENT_TYPE};
+use model::{Name, Route};
+use policy::{Operations, Stage};
+
+use super::{HOSTS_MAX, ROUTES_MAX, hosts_to_examine, runs};
+use crate::plan::{Matched, Plan, affected::Affected};
+
+/// Returns the warnings for all policies with operations. `routed` returns the Plan with the new
+/// routes, which is built only if it is needed.
+pub(super) fn warnings<'p>(affected: &Affected<'_>, routed: impl Fn() -> &'p Plan) -> Vec<String> {
+    if affected.routes.is_empty() {
+        return Vec::new();
+    }
+
+    let mut warnings = Vec::new();
+    for name in affected.kinds.config.policies.keys() {
+        // Only a policy that changes messages can offer operations.
+        let stage = affected.kinds.get(name).map(|kind| kind.stage);
+        if stage == Some(Stage::Transform)
+            && let Some(policy) = affected.policy(name)
+            && let Some(operations) = policy.for_groups(&[]).inner().operations()
+        {
+            let search = Search {
+                plan: routed(),
+                affected,
+                changed: affected.routes.iter().map(|(route, _)| *route).collect(),
+                policy: name,
+                operations,
+            };
+            warnings.extend(search.run());
+        }
+    }
+    warnings
+}
+
+/// Finds the ways in which clients can use the operations of one policy to avoid other policies.
+struct Search<'s, 'c> {
+    plan: &'s Plan,
+    affected: &'s Affected<'c>,
+    /// The routes that are worth a warning.
+    changed: BTreeSet<&'s Name>,
+    policy: &'s Name,
+    operations: &'s dyn Operations,
+}
+
+/// An invented request for an operation, with its route.
+struct Probe<'p> {
+    /// The kind of request, for messages: `gRPC calls` or `JSON requests`.
+    label: &'static str,
+    matched: Matched<'p>,
+    host: &'p str,
+    path: &'p str,
+}
+
+impl Search<'_, '_> {
+    fn run(&self) -> Vec<String> {
+        let config = &self.plan.config;
+        let required_hosts: BTreeSet<&str> = config
+            .requirements
+            .values()
+            .flat_map(|entry| entry.spec.listed_shares())
+            .map(|share| share.host)
+            .take(HOSTS_MAX)
+            .collect();
+        let routes = config
+            .routes
+            .iter()
+            .filter(|(_, route)| config.policies_of(&route.spec).contains(self.policy));
+
+        let mut warnings = Vec::new();
+        for (route, entry) in routes.take(ROUTES_MAX) {
+            if self.changed.contains(route) {
+                warnings.extend(self.find_bypassed_policies(route, &entry.spec));
+            }
+
+            let hosts = hosts_to_examine(config, &entry.spec);
+            for host in hosts.into_iter().take(HOSTS_MAX) {
+                let mut grpc_hosts = [&host].into_iter().chain(&required_hosts);
+                let gap = grpc_hosts.find_map(|grpc| self.find_protocol_gap(route, host, grpc));
+                warnings.extend(gap);
+
+                for (operation, addresses) in self.operations.addresses() {
+                    if let Some(sentence) = self.find_less_protected_address(host, addresses) {
+                        warnings.push(format!("{operation} {sentence}"));
+                    }
+                }
+            }
+        }
+        warnings
+    }
+
+    /// Describes the policies of a route that the operations get around.
+    fn find_bypassed_policies(&self, name: &Name, route: &Route) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for other in self.plan.config.policies_of(route).names() {
+            if let Some(policy) = self.affected.policy(other)
+                && let Some(sentence) = self.operations.describe_bypass(other, policy.declaration())
+            {
+                warnings.push(format!("route {name}: {sentence}"));
+            }
+        }
+        warnings
+    }
+
+    /// Describes an address of an operation whose route lacks a policy that guards another address.
+    fn find_less_protected_address(&self, host: &str, addresses: &[Address]) -> Option<String> {
+        if addresses.len() < 2 {
+            return None;
+        }
+
+        let mut routes: Vec<(&Address, Matched<'_>)> = Vec::new();
+        for address in addresses {
+            let Some(new) = self.route_address(host, address) else {
+                continue;
+            };
+            let is_listed = routes
+                .iter()
+                .any(|(_, old)| Arc::ptr_eq(old.route, new.route) && old.exempt == new.exempt);
+            if !is_listed {
+                routes.push((address, new));
+            }
+        }
+
+        for &(weak_at, weak) in &routes {
+            if !runs(weak, self.policy) {
+                continue;
+            }
+            for &(strong_at, strong) in &routes {
+                if self.is_either_changed(&weak.route.name, &strong.route.name)
+                    && let Some(missing) = strong.policies().find(|name| !runs(weak, name))
+                {
+                    return Some(format!(
+                        "has policy {missing} at {} (route {}), but not at {} (route {}): clients \
+                         can choose the path. Give both paths the policy",
+                        strong_at.paths, strong.route.name, weak_at.paths, weak.route.name
+                    ));
+                }
+            }
+        }
+        None
+    }
+
+    /// Describes an operation whose gRPC calls and whose JSON requests on `route` reach the same
+    /// upstream with different access control.
+    fn find_protocol_gap(&self, route: &Name, json_host: &str, grpc_host: &str) -> Option<String> {
+        let content_type = HeaderValue::from_static("application/grpc");
+        let headers = HeaderMap::from_iter([(CONTENT_TYPE, content_type)]);
+        let plan = self.plan;
+
+        for (operation, addresses) in self.operations.addresses() {
+            let Some(matched) = plan.route_for(grpc_host, &Method::POST, operation, &headers)
+            else {
+                continue;
+            };
+            let grpc_route = &matched.route.name;
+            if !self.is_either_changed(route, grpc_route) || !self.share_upstream(route, grpc_route)
+            {
+                continue;
+            }
+
+            let grpc = Probe {
+                label: "gRPC calls",
+                matched,
+                host: grpc_host,
+                path: operation,
+            };
+            for address in addresses {
+                if let Some(json) = self.json_probe(route, json_host, address)
+                    && let Some(sentence) = self.compare(&grpc, &json)
+                {
+                    return Some(format!("{operation} {sentence}"));
+                }
+            }
+        }
+        None
+    }
+
+    /// Returns the JSON request for an address, if `route` gets it and runs the policy.
+    fn json_probe<'p>(
+        &'p self,
+        route: &Name,
+        host: &'p str,
+        address: &'p Address,
+    ) -> Option<Probe<'p>> {
+        let matched = self.route_address(host, address)?;
+        if matched.route.name != *route || !runs(matched, self.policy) {
+            return None;
+        }
+        Some(Probe {
+            label: "JSON requests",
+            matched,
+            host,
+            path: &address.paths,
+        })
+    }
+
+    /// Describes a policy that guards only the gRPC call, or a required policy that guards only the
+    /// JSON request.
+    fn compare(&self, grpc: &Probe<'_>, json: &Probe<'_>) -> Option<String> {
+        // A catch-all route for JSON requests also gets the gRPC path. Then only a requirement for
+        // that path shows that the operator wants to protect the method.
+        let is_catch_all = runs(grpc.matched, self.policy);
+        for missing in self.extra_guards(grpc, json) {
+            let requirement = self.required_by(grpc, missing, grpc.path);
+            let is_for_method =
+                requirement.is_some() && self.required_by(grpc, missing, "/").is_none();
+            if !is_catch_all || is_for_method {
+                return Some(describe_gap(missing, grpc, json, requirement));
+            }
+        }
+
+        // The route for JSON requests itself refuses calls that would avoid a requirement.
+        if is_catch_all {
+            return None;
+        }
+        for missing in self.extra_guards(json, grpc) {
+            if let Some(requirement) = self.required_by(json, missing, json.path) {
+                return Some(describe_gap(missing, json, grpc, Some(requirement)));
+            }
+        }
+        None
+    }
+
+    /// Returns the access policies that run for `guarded`, but not for `open`.
+    fn extra_guards<'p>(&self, guarded: &Probe<'p>, open: &Probe<'_>) -> Vec<&'p Name> {
+        let is_extra = |name: &&Name| {
+            let stage = self.affected.kinds.enforcing_stage(name);
+            stage.is_some_and(Stage::controls_access) && !runs(open.matched, name)
+        };
+        guarded.matched.policies().filter(is_extra).collect()
+    }
+
+    fn required_by(&self, probe: &Probe<'_>, policy: &Name, path: &str) -> Option<Name> {
+        self.plan
+            .required_by(probe.matched, policy, probe.host, path)
+    }
+
+    fn route_address(&self, host: &str, address: &Address) -> Option<Matched<'_>> {
+        let method = address.method.as_ref().unwrap_or(&Method::POST);
+        self.plan
+            .route_for(host, method, &address.paths, &HeaderMap::new())
+    }
+
+    fn is_either_changed(&self, first: &Name, second: &Name) -> bool {
+        self.changed.contains(first) || self.changed.contains(second)
+    }
+
+    /// True if two routes of the config call the same upstream.
+    fn share_upstream(&self, first: &Name, second: &Name) -> bool {
+        let routes = &self.plan.config.routes;
+        let Some(first) = routes.get(first) else {
+            return false;
+        };
+        let Some(second) = routes.get(second) else {
+            return false;
+        };
+        first
+            .spec
+            .calls()
+            .any(|call| second.spec.calls().any(|other| other == call))
+    }
+}
+
+fn describe_gap(
+    missing: &Name,
+    guarded: &Probe<'_>,
+    open: &Probe<'_>,
+    requirement: Option<Name>,
+) -> String {
+    let path = open.path;
+    let cause = match requirement {
+        Some(name) => format!(", because requirement {name} does not cover {path}"),
+        None => String::new(),
+    };
+    format!(
+        "has policy {missing} for {} (route {}), but not for {} (route {}){cause}: clients can \
+         choose the protocol. Require the policy for {path} on all hosts",
+        guarded.label, guarded.matched.route.name, open.label, open.matched.route.name
+    )
+}
