@@ -59,7 +59,7 @@ pub struct Settings {
     pub access_log: Option<AccessLog>,
     /// The access log of routes that enable it while `access_log` is `None`.
     pub route_log: AccessLog,
-    /// The audit log for sinks. It must be empty on all nodes except the one that sends it.
+    /// The audit log for sinks. It must be empty on all nodes except the sending node.
     pub audit_log: watch::Receiver<AuditLog>,
     /// How far this gateway has sent the audit log.
     pub audit_delivered: watch::Sender<AuditPositions>,

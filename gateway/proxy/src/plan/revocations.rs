@@ -47,13 +47,15 @@ impl Revocations {
 
     /// True if a revocation refuses this token.
     pub(crate) fn refuse(&self, token: &AccessToken) -> bool {
-        let is_refused = |group: &TokenGroup| {
-            let entries = self.0.get(group).into_iter().flatten();
-            entries
-                .into_iter()
-                .any(|entry| token.issued_at.as_secs() < entry.issued_before_s)
-        };
-        !self.0.is_empty() && token.groups.iter().any(is_refused)
+        if self.0.is_empty() {
+            return false;
+        }
+        token
+            .groups
+            .iter()
+            .filter_map(|group| self.0.get(group))
+            .flatten()
+            .any(|entry| token.issued_at.as_secs() < entry.issued_before_s)
     }
 }
 

@@ -121,10 +121,9 @@ impl CompiledResponse {
         // Validation in `model` rejects any further headers.
         for (name, value) in spec.headers.iter().take(header_map::CONFIGURED_MAX) {
             let location = format!("{path}.respond.headers.{name}");
-            headers.extend(
-                changes::header(name, value, location, violations)
-                    .map(|(name, value)| (Some(name), value)),
-            );
+            if let Some((name, value)) = changes::header(name, value, location, violations) {
+                headers.insert(name, value);
+            }
         }
 
         let status = StatusCode::from_u16(spec.status).ok()?;
@@ -147,19 +146,7 @@ impl CompiledRoute {
         let spec = &entry.spec;
         let path = format!("routes.{name}");
         let mut violations = Violations::default();
-        let mut matches = SmallVec::<[CompiledMatch; 1]>::with_capacity(spec.matches.len().max(1));
-        for (index, one) in spec.matches_or_any().enumerate() {
-            let location = format!("{path}.match[{index}]");
-            let scheme = spec.scheme(one);
-            let is_raw = spec.raw_path;
-            matches.extend(CompiledMatch::compile(
-                one,
-                scheme,
-                is_raw,
-                &location,
-                &mut violations,
-            ));
-        }
+        let matches = compile_matches(spec, &path, &mut violations);
 
         let secrets = &kinds.config.secrets;
         let [request, response] = compile_headers(
@@ -171,23 +158,17 @@ impl CompiledRoute {
         );
         let mut rare =
             RareParts::compile(spec, &path, [&request, &response], kinds, &mut violations);
+
         let effective = RoutePolicies::new(spec, requirements);
         kinds.check_list(&spec.policies, &format!("{path}.policies"), &mut violations);
-
         let policies = kinds.sort(effective.names());
         let partial = PartialRequirements::compile(&effective, &path, kinds, &mut violations);
-        if policies
-            .iter()
-            .filter_map(|name| kinds.get(name))
-            .any(|kind| kind.stage == Stage::Cache)
-        {
+
+        let policy_types = || policies.iter().filter_map(|name| kinds.get(name));
+        if policy_types().any(|kind| kind.stage == Stage::Cache) {
             rare.get_or_insert_default().version = version(spec, &effective);
         }
-        if policies
-            .iter()
-            .filter_map(|name| kinds.get(name))
-            .any(|kind| kind.reads_received_request)
-        {
+        if policy_types().any(|kind| kind.reads_received_request) {
             rare.get_or_insert_default().keeps_received_request = true;
         }
         if spec.kubernetes.is_some() {
@@ -227,14 +208,13 @@ impl CompiledRoute {
 
     /// Returns what the parts of messages that the route computes depend on, besides the URL.
     pub(crate) fn dependence(&self) -> Dependence {
-        match (&self.action, &self.rare) {
-            (Action::Compose(composition), None) => composition.dependence,
-            (Action::Compose(composition), Some(rare)) => {
-                composition.dependence.max(rare.dependence)
-            }
-            (_, rare) => rare
-                .as_ref()
-                .map_or(Dependence::None, |rare| rare.dependence),
+        let of_changes = match &self.rare {
+            Some(rare) => rare.dependence,
+            None => Dependence::None,
+        };
+        match &self.action {
+            Action::Compose(composition) => composition.dependence.max(of_changes),
+            _ => of_changes,
         }
     }
 
@@ -293,7 +273,7 @@ impl CompiledRoute {
         self.rare.as_ref()?.canary.as_deref()
     }
 
-    /// Returns what is specific to the entry of `upstreams` with this index, if anything.
+    /// Returns the changes that apply only to the entry of `upstreams` with this index.
     pub(crate) fn split_changes(&self, index: usize) -> Option<&SplitChanges> {
         self.rare.as_ref()?.splits.get(index)
     }
@@ -373,7 +353,11 @@ impl CompiledRoute {
     /// True if a match has a condition for this request header, a step sends it, or it is the
     /// key of the canary.
     pub(crate) fn names_header(&self, name: &HeaderName) -> bool {
-        let mut matched = self.spec.matches.iter().flat_map(|one| one.headers.keys());
+        let mut matched = self
+            .spec
+            .matches
+            .iter()
+            .flat_map(|matcher| matcher.headers.keys());
         matched.any(|text| text.eq_ignore_ascii_case(name.as_str()))
             || self.canary().is_some_and(|canary| canary.is_keyed_by(name))
             || self.steps().iter().any(|step| step.send.contains(name))
@@ -424,18 +408,35 @@ impl CompiledRoute {
         !self.policies.is_empty() || self.steps().iter().any(|step| !step.policies.is_empty())
     }
 
-    /// Replaces the names of upstreams by shared copies from `known`, which are more likely to be
-    /// in the CPU cache.
-    pub(crate) fn share_names(&mut self, known: impl Fn(&Name) -> Option<Name>) {
+    /// Replaces the names of upstreams by shared copies, which are more likely to be in the CPU
+    /// cache.
+    pub(crate) fn share_names(&mut self, find_shared: impl Fn(&Name) -> Option<Name>) {
         let Action::Forward(weighted) = &mut self.action else {
             return;
         };
         for name in weighted.all_mut() {
-            if let Some(known) = known(name) {
-                *name = known;
+            if let Some(shared) = find_shared(name) {
+                *name = shared;
             }
         }
     }
+}
+
+/// Compiles the matches of the route at `path`. A route without matches gets one for all requests.
+fn compile_matches(
+    spec: &Route,
+    path: &str,
+    violations: &mut Violations,
+) -> SmallVec<[CompiledMatch; 1]> {
+    let mut matches = SmallVec::<[CompiledMatch; 1]>::with_capacity(spec.matches.len().max(1));
+    for (index, matcher) in spec.matches_or_any().enumerate() {
+        let location = format!("{path}.match[{index}]");
+        let scheme = spec.scheme(matcher);
+        let compiled =
+            CompiledMatch::compile(matcher, scheme, spec.raw_path, &location, violations);
+        matches.extend(compiled);
+    }
+    matches
 }
 
 /// Returns the version of everything in a route that can change its responses.
@@ -443,7 +444,7 @@ fn version(spec: &Route, policies: &RoutePolicies<'_>) -> u64 {
     let required: Vec<_> = policies
         .requirements
         .iter()
-        .map(|one| (&one.spec.policies, one.is_partial))
+        .map(|required| (&required.spec.policies, required.is_partial))
         .collect();
     let upstreams = spec.upstreams.iter().map(|choice| {
         (
@@ -477,20 +478,20 @@ impl Action {
         let forward = spec.upstream.is_some() || !spec.upstreams.is_empty();
         match (forward, &spec.redirect, &spec.respond, &spec.compose) {
             (true, None, None, None) => Some(Self::Forward(Weighted::compile(spec))),
-            (false, Some(redirect), None, None) => CompiledRedirect::compile(
-                redirect,
-                spec.raw_path,
-                &format!("{path}.redirect"),
-                violations,
-            )
-            .map(|redirect| Self::Redirect(Box::new(redirect))),
-            (false, None, None, Some(compose)) => {
-                Composition::compile(compose, spec, &format!("{path}.compose"), kinds, violations)
-                    .map(|composition| Self::Compose(Box::new(composition)))
+            (false, Some(redirect), None, None) => {
+                let path = format!("{path}.redirect");
+                let redirect =
+                    CompiledRedirect::compile(redirect, spec.raw_path, &path, violations)?;
+                Some(Self::Redirect(Box::new(redirect)))
             }
             (false, None, Some(respond), None) => {
-                CompiledResponse::compile(respond, path, violations)
-                    .map(|fixed| Self::Respond(Box::new(fixed)))
+                let fixed = CompiledResponse::compile(respond, path, violations)?;
+                Some(Self::Respond(Box::new(fixed)))
+            }
+            (false, None, None, Some(compose)) => {
+                let path = format!("{path}.compose");
+                let composition = Composition::compile(compose, spec, &path, kinds, violations)?;
+                Some(Self::Compose(Box::new(composition)))
             }
             _ => {
                 let message =

@@ -61,7 +61,7 @@ struct Host {
     shapes: SmallVec<[(Shape, u32); 2]>,
 }
 
-/// One match of a route, for one of the route's hosts.
+/// One match of a route, combined with one host of the route.
 #[derive(Clone)]
 struct Candidate {
     route: Arc<CompiledRoute>,
@@ -85,6 +85,33 @@ impl Host {
             own_routes: 0,
             shapes: SmallVec::new(),
         }
+    }
+
+    fn add_pattern(&mut self, shape: Shape) {
+        match self.find_shape(shape) {
+            Ok(index) => {
+                let (_, count) = &mut self.shapes[index];
+                *count += 1;
+            }
+            Err(index) => self.shapes.insert(index, (shape, 1)),
+        }
+    }
+
+    fn remove_pattern(&mut self, shape: Shape) {
+        let Ok(index) = self.find_shape(shape) else {
+            return;
+        };
+        let (_, count) = &mut self.shapes[index];
+        *count -= 1;
+        if *count == 0 {
+            self.shapes.remove(index);
+        }
+    }
+
+    /// Returns the index of a shape, or else the index at which to insert it.
+    fn find_shape(&self, shape: Shape) -> Result<usize, usize> {
+        self.shapes
+            .binary_search_by_key(&shape, |(shape, _)| *shape)
     }
 }
 
@@ -116,8 +143,8 @@ impl Bucket {
 
     fn insert(&mut self, candidate: Candidate) {
         match self {
-            Self::One(one) => {
-                let mut several = vec![one.clone()];
+            Self::One(only) => {
+                let mut several = vec![only.clone()];
                 insert_sorted(&mut several, candidate);
                 *self = Self::Several(Arc::new(several));
             }
@@ -129,13 +156,14 @@ impl Bucket {
     /// empty bucket.
     fn remove(&mut self, route: &Arc<CompiledRoute>) -> usize {
         match self {
-            Self::One(one) => usize::from(!one.belongs_to(route)),
+            Self::One(only) if only.belongs_to(route) => 0,
+            Self::One(_) => 1,
             Self::Several(several) => {
                 let several = Arc::make_mut(several);
                 several.retain(|candidate| !candidate.belongs_to(route));
                 let left = several.len();
-                if let [one] = &several[..] {
-                    *self = Self::One(one.clone());
+                if let [only] = &several[..] {
+                    *self = Self::One(only.clone());
                 }
                 left
             }
@@ -193,13 +221,16 @@ impl Router {
     ) -> Option<(&Arc<CompiledRoute>, usize)> {
         let segments = Segments::new(head.path);
         let find = |key: &str| self.find(self.host(key)?, head, reading, &segments);
-        let candidate = find(if head.host.starts_with('.') {
+
+        // A host with a leading dot must not be taken for the key of a wildcard.
+        let exact = if head.host.starts_with('.') {
             ""
         } else {
             head.host
-        })
-        .or_else(|| self.suffixes(head.host).find_map(find))
-        .or_else(|| find(""))?;
+        };
+        let candidate = find(exact)
+            .or_else(|| self.suffixes(head.host).find_map(find))
+            .or_else(|| find(""))?;
         Some((&candidate.route, candidate.index.into()))
     }
 
@@ -216,27 +247,20 @@ impl Router {
 
     /// Returns the suffixes of a host, longest first. Skips label counts that no wildcard has.
     fn suffixes<'h>(&self, host: &'h str) -> impl Iterator<Item = &'h str> {
-        let any = self.wildcard_count > 0;
-        let dots = if any {
-            host.bytes().filter(|byte| *byte == b'.').count()
-        } else {
-            0
-        };
-        let positions = host
-            .bytes()
-            .enumerate()
-            .filter(|(position, byte)| *byte == b'.' && *position > 0);
+        // Without wildcards, the host need not be scanned at all.
+        let host = if self.wildcard_count > 0 { host } else { "" };
+        let dots = (0..host.len()).filter(move |position| host.as_bytes()[*position] == b'.');
 
-        // A dot at the beginning of the host is not in `positions`.
-        let skipped = usize::from(host.starts_with('.'));
-        positions
-            .take(if any { usize::MAX } else { 0 })
-            .enumerate()
-            .filter(move |(index, _)| {
-                let labels = dots.saturating_sub(index + skipped);
-                self.wildcards.get(labels).is_some_and(|count| *count > 0)
-            })
-            .map(|(_, (position, _))| &host[position..])
+        // A suffix has as many labels as dots.
+        let label_counts = (1..=dots.clone().count()).rev();
+        dots.zip(label_counts)
+            .filter(move |(position, labels)| *position > 0 && self.has_wildcard(*labels))
+            .map(move |(position, _)| &host[position..])
+    }
+
+    /// True if any wildcard host has this many labels after its `*`.
+    fn has_wildcard(&self, labels: usize) -> bool {
+        self.wildcards.get(labels).is_some_and(|count| *count > 0)
     }
 
     fn host(&self, key: &str) -> Option<&Host> {
@@ -245,6 +269,8 @@ impl Router {
             .find(|host| host.name == *key)
     }
 
+    /// Returns the best candidate of one host pattern. The shapes are in the order of precedence,
+    /// so the first hit wins, except that regular expressions also compete with prefixes.
     fn find<'t>(
         &'t self,
         host: &'t Host,
@@ -252,7 +278,7 @@ impl Router {
         reading: &Reading,
         segments: &Segments<'_>,
     ) -> Option<&'t Candidate> {
-        let takes = |candidate: &&Candidate| {
+        let is_match = |candidate: &&Candidate| {
             let matcher = candidate.matcher();
             candidate.host == host.id
                 && matcher.path.matches(head.path)
@@ -263,27 +289,27 @@ impl Router {
             let hash = self.probe(host.id, *shape, segments)?;
             self.buckets
                 .get(hash)
-                .find_map(|bucket| bucket.candidates().iter().find(takes))
+                .find_map(|bucket| bucket.candidates().iter().find(is_match))
         };
 
         let first_regex = host
             .shapes
             .partition_point(|(shape, _)| !matches!(shape, Shape::Regex(_)));
         let (others, regexes) = host.shapes.split_at(first_regex);
-        let Some(found) = others.iter().find_map(look_up) else {
+        let Some(best) = others.iter().find_map(look_up) else {
             return regexes.iter().find_map(look_up);
         };
 
         // A regular expression wins against a prefix that is no longer than its literal beginning.
-        let Some(prefix) = found.matcher().path.prefix() else {
-            return Some(found);
+        let Some(prefix) = best.matcher().path.prefix() else {
+            return Some(best);
         };
         let tie = Shape::regex(prefix);
         regexes
             .iter()
             .take_while(|(shape, _)| *shape <= tie)
             .find_map(look_up)
-            .or(Some(found))
+            .or(Some(best))
     }
 
     /// Returns the hash that a matching pattern of this shape would have, or `None` if no pattern
@@ -335,7 +361,10 @@ impl Router {
             let Some(host) = self.hosts.get_mut(hash, |host| host.name == key) else {
                 continue;
             };
-            host.own_routes += u32::from(route.kubernetes().is_none());
+            if route.kubernetes().is_none() {
+                host.own_routes += 1;
+            }
+
             for (index, matcher) in (0u16..).zip(&route.matches) {
                 let candidate = Candidate {
                     route: route.clone(),
@@ -343,13 +372,7 @@ impl Router {
                     index,
                 };
                 let (shape, hash) = pattern_hash(&self.hasher, host.id, matcher);
-                match host
-                    .shapes
-                    .binary_search_by_key(&shape, |(shape, _)| *shape)
-                {
-                    Ok(at) => host.shapes[at].1 += 1,
-                    Err(at) => host.shapes.insert(at, (shape, 1)),
-                }
+                host.add_pattern(shape);
                 match self.buckets.get_mut(hash, |_| true) {
                     Some(bucket) => bucket.insert(candidate),
                     None => self.buckets.insert(hash, Bucket::One(candidate)),
@@ -366,25 +389,17 @@ impl Router {
             let Some(host) = self.hosts.get_mut(hash, |host| host.name == key) else {
                 continue;
             };
-            host.own_routes = host
-                .own_routes
-                .saturating_sub(route.kubernetes().is_none().into());
+            if route.kubernetes().is_none() {
+                host.own_routes = host.own_routes.saturating_sub(1);
+            }
+
             for matcher in &route.matches {
                 let (shape, hash) = pattern_hash(&self.hasher, host.id, matcher);
-                if let Ok(at) = host
-                    .shapes
-                    .binary_search_by_key(&shape, |(shape, _)| *shape)
-                {
-                    host.shapes[at].1 -= 1;
-                    if host.shapes[at].1 == 0 {
-                        host.shapes.remove(at);
-                    }
-                }
-
-                let left = self
-                    .buckets
-                    .get_mut(hash, |_| true)
-                    .map_or(1, |bucket| bucket.remove(route));
+                host.remove_pattern(shape);
+                let Some(bucket) = self.buckets.get_mut(hash, |_| true) else {
+                    continue;
+                };
+                let left = bucket.remove(route);
                 if left == 0 {
                     self.buckets.remove(hash, |_| true);
                 }
@@ -408,8 +423,8 @@ impl Router {
 }
 
 fn insert_sorted(candidates: &mut Vec<Candidate>, candidate: Candidate) {
-    let at = candidates.partition_point(|other| other.order(&candidate).is_lt());
-    candidates.insert(at, candidate);
+    let index = candidates.partition_point(|other| other.order(&candidate).is_lt());
+    candidates.insert(index, candidate);
 }
 
 fn host_hash(hasher: &RandomState, key: &str) -> u64 {

@@ -14,71 +14,67 @@ pub(super) fn warnings(
     after: &Config,
     changed: &BTreeSet<(Kind, &Name)>,
 ) -> Vec<String> {
-    let members = |name: &Name| -> Vec<Name> {
-        let references = after
-            .policies
-            .get(name)
-            .and_then(|entry| catalog.references(&entry.spec));
-        references
-            .into_iter()
-            .flatten()
-            .filter(|one| one.kind == Kind::Policy)
-            .map(|one| one.name)
-            .collect()
-    };
-
-    // A policy with members leaves the check of a key to them.
-    let key_use = |name: &Name| -> Option<CredentialUse> {
-        let declared = catalog.credentials(name, &after.policies.get(name)?.spec)?;
-        (declared.accepts_api_keys && members(name).is_empty()).then_some(declared)
-    };
-    if !changed
+    let changes_key_policy = changed
         .iter()
-        .any(|(kind, name)| *kind == Kind::Policy && key_use(name).is_some())
-    {
+        .any(|(kind, name)| *kind == Kind::Policy && key_use(catalog, after, name).is_some());
+    if !changes_key_policy {
         return Vec::new();
     }
 
     let accepting: Vec<(&Name, CredentialUse)> = after
         .policies
         .keys()
-        .filter_map(|name| Some((name, key_use(name)?)))
+        .filter_map(|name| Some((name, key_use(catalog, after, name)?)))
         .collect();
-    let kinds = PolicyKinds {
-        catalog,
-        config: after,
-    };
+    let is_guarded = guarded_policies(catalog, after);
+
+    let mut warnings = Vec::new();
+    for (name, declared) in &accepting {
+        let is_open = declared.accepts_all_consumers && is_guarded.get(*name) != Some(&true);
+        if is_open && let Some((other, _)) = accepting.iter().find(|(other, _)| other != name) {
+            warnings.push(format!(
+                "policy {name} accepts the API keys of all consumers, also the keys meant for \
+                 policy {other}: name its callers in `allow`"
+            ));
+        }
+    }
+    warnings
+}
+
+/// Returns how a policy uses credentials, if the policy itself checks API keys.
+fn key_use(catalog: &Catalog, config: &Config, policy: &Name) -> Option<CredentialUse> {
+    let spec = &config.policies.get(policy)?.spec;
+    let declared = catalog.credentials(policy, spec)?;
+    if !declared.accepts_api_keys {
+        return None;
+    }
+
+    // A policy with members leaves the check of a key to them.
+    let mut references = catalog.references(spec).into_iter().flatten();
+    let has_members = references.any(|reference| reference.kind == Kind::Policy);
+    (!has_members).then_some(declared)
+}
+
+/// Maps each policy in use to `true` if all its routes also decide which callers may pass.
+fn guarded_policies(catalog: &Catalog, config: &Config) -> BTreeMap<Name, bool> {
+    let kinds = PolicyKinds::new(catalog, config);
     let authorizes = |name: &Name| kinds.enforcing_stage(name) == Some(Stage::Authorize);
 
-    // For each policy of a route: true if all its routes also decide which callers may pass.
     let mut is_guarded: BTreeMap<Name, bool> = BTreeMap::new();
-    let mut dependencies = Dependencies::new(after, catalog);
-    for (route, entry) in &after.routes {
-        let policies = after.policies_of(&entry.spec);
+    let mut dependencies = Dependencies::new(config, catalog);
+    for (route, entry) in &config.routes {
+        let policies = config.policies_of(&entry.spec);
         let has_rules = policies
             .names()
             .into_iter()
             .any(|name| authorizes(name) && policies.always_runs(name));
-        let objects = dependencies.objects_of(route.as_str());
-        for (_, name) in objects
-            .into_iter()
-            .filter(|(kind, _)| *kind == Kind::Policy)
-        {
-            *is_guarded.entry(name).or_insert(true) &= has_rules;
+        for (kind, name) in dependencies.objects_of(route.as_str()) {
+            if kind == Kind::Policy {
+                *is_guarded.entry(name).or_insert(true) &= has_rules;
+            }
         }
     }
-
-    let open = accepting.iter().filter(|(name, declared)| {
-        declared.accepts_all_consumers && is_guarded.get(*name) != Some(&true)
-    });
-    open.filter_map(|(name, _)| {
-        let (other, _) = accepting.iter().find(|(other, _)| other != name)?;
-        Some(format!(
-            "policy {name} accepts the API keys of all consumers, also the keys meant for policy \
-             {other}: name its callers in `allow`"
-        ))
-    })
-    .collect()
+    is_guarded
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ pub(super) fn warnings(
     let is_shared = |name: &Name| {
         affected
             .policy(name)
-            .is_some_and(|one| one.declaration().is_shared_limit)
+            .is_some_and(|policy| policy.declaration().is_shared_limit)
     };
 
     // One route is enough as an example for each limit.

@@ -106,36 +106,23 @@ impl Sinks {
         policy_fields: &[LogField],
         violations: &mut Violations,
     ) -> Self {
-        let old = |name: &Name| {
-            self.all
-                .iter()
-                .find(|sink| sink.name == *name)
-                .map(|sink| &**sink)
-        };
-        let webhooks = config
-            .sinks
-            .iter()
-            .filter(|(_, entry)| entry.spec.kind == SinkType::Webhook);
-        let webhooks: Arc<[Webhook]> = webhooks
-            .filter_map(|(name, entry)| {
-                compile_webhook(name, entry.created, &entry.spec, config, violations)
-            })
-            .collect();
-        let sinks = config
-            .sinks
-            .iter()
-            .filter(|(_, entry)| entry.spec.kind != SinkType::Webhook);
-        let sinks = sinks.filter_map(|(name, entry)| {
-            compile(
-                name,
-                &entry.spec,
-                config,
-                policy_fields,
-                old(name),
-                violations,
-            )
-        });
-        let all: Arc<[_]> = sinks.map(Arc::new).collect();
+        let mut webhooks = Vec::new();
+        for (name, entry) in &config.sinks {
+            if entry.spec.kind == SinkType::Webhook {
+                let webhook = compile_webhook(name, entry.created, &entry.spec, config, violations);
+                webhooks.extend(webhook);
+            }
+        }
+
+        let mut all: Vec<Arc<CompiledSink>> = Vec::new();
+        for (name, entry) in &config.sinks {
+            if entry.spec.kind != SinkType::Webhook {
+                let old = self.get(name);
+                let sink = compile(name, &entry.spec, config, policy_fields, old, violations);
+                all.extend(sink.map(Arc::new));
+            }
+        }
+
         let percents = all
             .iter()
             .filter_map(|sink| Some(sink.rules.traces.as_ref()?.percent));
@@ -144,18 +131,23 @@ impl Sinks {
         let mut headers: Vec<HeaderName> = lines()
             .flat_map(|rule| rule.headers.iter().cloned())
             .collect();
-        headers.sort_by(|one, other| one.as_str().cmp(other.as_str()));
+        headers.sort_by(|a, b| a.as_str().cmp(b.as_str()));
         headers.dedup();
 
         let wants_requests = trace_percent.is_some() || lines().next().is_some();
         Self {
-            all,
-            webhooks,
+            all: all.into(),
+            webhooks: webhooks.into(),
             wants_requests,
             trace_percent,
             headers: headers.into(),
             hidden_headers: Arc::default(),
         }
+    }
+
+    fn get(&self, name: &Name) -> Option<&CompiledSink> {
+        let sink = self.all.iter().find(|sink| sink.name == *name)?;
+        Some(sink)
     }
 
     /// Finds the wanted headers that hold credentials. Policies read credentials from
@@ -181,6 +173,7 @@ fn compile(
     let path = format!("sinks.{name}");
     let before = violations.len();
     check_fields(spec, &path, violations);
+
     let traces = spec.traces.as_ref().and_then(|traces| {
         let always = Condition::compile(
             &traces.always,
@@ -198,6 +191,7 @@ fn compile(
         .as_ref()
         .map(|logs| compile_lines(logs, policy_fields, &format!("{path}.logs"), violations));
     let headers = compile_headers(spec, config, &path, violations);
+
     let prefix = resolve_path(spec, config, &path, violations)?;
     let uri = |end: &str| parse_path(&format!("{}{end}", prefix.trim_end_matches('/')));
     let Some((traces_uri, logs_uri)) = uri("/v1/traces").zip(uri("/v1/logs")) else {
@@ -241,28 +235,26 @@ fn compile_webhook(
 ) -> Option<Webhook> {
     let path = format!("sinks.{name}");
     check_fields(spec, &path, violations);
-    let known: Vec<&str> = ProblemKind::ALL
+
+    let valid_names: Vec<&str> = ProblemKind::ALL
         .iter()
         .map(|kind| kind.as_str())
         .chain([sink::REVERTED])
         .collect();
-    for (at, problem) in spec.ignore.iter().enumerate() {
-        if !known.contains(&problem.as_str()) {
+    for (index, problem) in spec.ignore.iter().enumerate() {
+        if !valid_names.contains(&problem.as_str()) {
             let message = format!(
                 "there is no problem {problem:?}. The problems are {}",
-                known.join(", ")
+                valid_names.join(", ")
             );
-            violations.add(format!("{path}.ignore[{at}]"), message);
+            violations.add(format!("{path}.ignore[{index}]"), message);
         }
     }
 
     let headers = compile_headers(spec, config, &path, violations);
     let target = resolve_path(spec, config, &path, violations)?;
-    let Some(uri) = parse_path(if target.is_empty() {
-        "/"
-    } else {
-        target.as_str()
-    }) else {
+    let target = if target.is_empty() { "/" } else { &target };
+    let Some(uri) = parse_path(target) else {
         let message =
             "must be a path that begins with a slash, as /alerts, without spaces or line breaks";
         violations.add(format!("{path}.path"), message.to_owned());
@@ -293,10 +285,10 @@ fn resolve_path(
 }
 
 fn parse_path(path: &str) -> Option<Uri> {
-    path.parse::<PathAndQuery>()
-        .ok()
-        .filter(|_| path.starts_with('/'))
-        .map(Uri::from)
+    if !path.starts_with('/') {
+        return None;
+    }
+    path.parse::<PathAndQuery>().ok().map(Uri::from)
 }
 
 /// Checks that the fields are valid for the sink's type.
@@ -306,37 +298,46 @@ fn check_fields(spec: &Sink, path: &str, violations: &mut Violations) {
         violations.add(path.to_owned(), "needs traces, logs or audit".to_owned());
     }
 
-    let is_syslog = spec.kind == SinkType::Syslog;
-    let only_otlp = "only sinks of the type otlp have it";
-    let not_syslog = "only sinks of the types otlp and webhook have it";
-    let not_webhook = "a webhook gets only notifications: use a sink of another type";
-    let only_webhook = "only sinks of the type webhook have it";
-    for (field, is_wrong, message) in [
-        (
-            "traces",
-            spec.kind != SinkType::Otlp && spec.traces.is_some(),
-            only_otlp,
-        ),
-        ("logs", is_webhook && spec.logs.is_some(), not_webhook),
-        ("audit", is_webhook && spec.audit, not_webhook),
-        ("spool", is_webhook && spec.spool > 0, not_webhook),
-        ("format", !is_webhook && spec.format.is_some(), only_webhook),
-        (
-            "ignore",
-            !is_webhook && !spec.ignore.is_empty(),
-            only_webhook,
-        ),
-        ("path", is_syslog && spec.has_path(), not_syslog),
-        ("headers", is_syslog && !spec.headers.is_empty(), not_syslog),
-        (
-            "spool",
-            !is_webhook && (1..SPOOL_BYTES_MIN).contains(&spec.spool),
-            "must be at least 1MiB",
-        ),
-    ] {
-        if is_wrong {
-            violations.add(format!("{path}.{field}"), message.to_owned());
+    let mut refuse = |field: &str, message: &str| {
+        violations.add(format!("{path}.{field}"), message.to_owned());
+    };
+    if spec.kind != SinkType::Otlp && spec.traces.is_some() {
+        refuse("traces", "only sinks of the type otlp have it");
+    }
+
+    if is_webhook {
+        let message = "a webhook gets only notifications: use a sink of another type";
+        if spec.logs.is_some() {
+            refuse("logs", message);
         }
+        if spec.audit {
+            refuse("audit", message);
+        }
+        if spec.spool > 0 {
+            refuse("spool", message);
+        }
+        return;
+    }
+
+    let only_webhook = "only sinks of the type webhook have it";
+    if spec.format.is_some() {
+        refuse("format", only_webhook);
+    }
+    if !spec.ignore.is_empty() {
+        refuse("ignore", only_webhook);
+    }
+
+    if spec.kind == SinkType::Syslog {
+        let message = "only sinks of the types otlp and webhook have it";
+        if spec.has_path() {
+            refuse("path", message);
+        }
+        if !spec.headers.is_empty() {
+            refuse("headers", message);
+        }
+    }
+    if (1..SPOOL_BYTES_MIN).contains(&spec.spool) {
+        refuse("spool", "must be at least 1MiB");
     }
 }
 
@@ -349,31 +350,33 @@ fn compile_lines(
     let when = spec.when.as_ref().and_then(|when| {
         Condition::compile(when, policy_fields, &format!("{path}.when"), violations)
     });
+
     let mut fields = Fields::ALL;
     let mut omitted = Vec::new();
     let added = || policy_fields.iter().map(|field| field.name());
-    for (at, name) in spec.omit.iter().enumerate() {
+    for (index, name) in spec.omit.iter().enumerate() {
         if let Some(field) = Field::from_name(name) {
             fields = fields.without(field);
         } else if let Some(name) = added().find(|added| *added == name.as_str()) {
             omitted.push(name);
         } else {
-            let known: Vec<&str> = Field::ALL
+            let valid_names: Vec<&str> = Field::ALL
                 .iter()
                 .map(|field| field.name())
                 .chain(added())
                 .collect();
             let message = format!(
                 "a log line has no field {name:?}. Its fields are {}",
-                known.join(", ")
+                valid_names.join(", ")
             );
-            violations.add(format!("{path}.omit[{at}]"), message);
+            violations.add(format!("{path}.omit[{index}]"), message);
         }
     }
 
     let mut headers = Vec::new();
-    for (at, name) in spec.headers.iter().enumerate() {
-        let mut refuse = |message: String| violations.add(format!("{path}.headers[{at}]"), message);
+    for (index, name) in spec.headers.iter().enumerate() {
+        let mut refuse =
+            |message: String| violations.add(format!("{path}.headers[{index}]"), message);
         match HeaderName::try_from(name.as_str()).ok() {
             Some(name) if CREDENTIALS.contains(&name.as_str()) => {
                 refuse(format!(
@@ -403,12 +406,12 @@ fn compile_headers(
     let mut headers = HeaderMap::new();
     for (name, value) in spec.headers.iter().take(sink::HEADERS_MAX) {
         let path = format!("{path}.headers.{name}");
-        let Some(name) = HeaderName::try_from(name.as_str())
-            .ok()
-            .filter(|name| !RESERVED.contains(name))
-        else {
-            violations.add(path, "can't be set".to_owned());
-            continue;
+        let name = match HeaderName::try_from(name.as_str()) {
+            Ok(name) if !RESERVED.contains(&name) => name,
+            _ => {
+                violations.add(path, "can't be set".to_owned());
+                continue;
+            }
         };
         if let Some(mut value) =
             secrets::fixed_header_value(value, &config.secrets, &path, violations)

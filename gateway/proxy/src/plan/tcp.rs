@@ -39,15 +39,11 @@ impl CompiledTcpRoute {
         entry: &model::Entry<model::TcpRoute>,
         old: Option<&Self>,
     ) -> Self {
+        let upstreams = entry.spec.weighted_upstreams();
         Self {
             name: name.clone(),
             spec: entry.spec.clone(),
-            to: Weighted::new(
-                entry
-                    .spec
-                    .weighted_upstreams()
-                    .map(|(upstream, weight)| (Some(upstream), weight.into())),
-            ),
+            to: Weighted::new(upstreams.map(|(name, weight)| (Some(name), weight.into()))),
             state: old.map_or_else(Arc::default, |old| old.state.clone()),
         }
     }
@@ -160,10 +156,8 @@ impl TcpRoutes {
             });
             for key in route.spec.host_patterns().map(host_key) {
                 let mut routes = listener.by_host.remove(key).unwrap_or_default();
-                routes.insert(
-                    routes.partition_point(|other| other.rank() < route.rank()),
-                    route.clone(),
-                );
+                let index = routes.partition_point(|other| other.rank() < route.rank());
+                routes.insert(index, route.clone());
                 listener.by_host.insert(key.into(), routes);
             }
             self.listeners.insert(name.into(), listener);
@@ -176,8 +170,8 @@ impl TcpRoutes {
         let Some(route) = self.by_name.remove(name) else {
             return;
         };
-        for on in route.spec.listener_names() {
-            let Some(mut listener) = self.listeners.remove(on) else {
+        for listener_name in route.spec.listener_names() {
+            let Some(mut listener) = self.listeners.remove(listener_name) else {
                 continue;
             };
             for key in route.spec.host_patterns().map(host_key) {
@@ -188,7 +182,7 @@ impl TcpRoutes {
                 }
             }
             if !listener.by_host.is_empty() {
-                self.listeners.insert(on.into(), listener);
+                self.listeners.insert(listener_name.into(), listener);
             }
         }
     }
@@ -231,7 +225,10 @@ impl TcpRoutes {
 impl Listener {
     /// True if the gateway must read the ClientHello to select a route.
     pub(crate) fn reads_hello(&self) -> bool {
-        self.by_host.len() > usize::from(self.any().is_some())
+        match self.any() {
+            Some(_) => self.by_host.len() > 1,
+            None => !self.by_host.is_empty(),
+        }
     }
 
     /// Returns the route for this server name (SNI), or for a client that sends none.
@@ -251,28 +248,21 @@ impl Listener {
         let exact = (!host.is_empty()).then_some((host, EXACT));
         let wildcards = host
             .match_indices('.')
-            .map(|(at, _)| (&host[at..], host.len() - at - 1));
-        exact
-            .into_iter()
-            .chain(wildcards)
-            .chain([(ANY, 0)])
-            .find_map(|(key, specificity)| {
-                let route = self
-                    .by_host
-                    .get(key)?
-                    .iter()
-                    .find(|route| route.is_attached(host))?;
-                Some((route, specificity))
-            })
+            .map(|(dot, _)| (&host[dot..], host.len() - dot - 1));
+        for (key, specificity) in exact.into_iter().chain(wildcards).chain([(ANY, 0)]) {
+            if let Some(routes) = self.by_host.get(key)
+                && let Some(route) = routes.iter().find(|route| route.is_attached(host))
+            {
+                return Some((route, specificity));
+            }
+        }
+        None
     }
 }
 
 /// Normalises a host name: lower case, without a final dot.
-pub(crate) fn normalise_host(named: &str) -> String {
-    named
-        .strip_suffix('.')
-        .unwrap_or(named)
-        .to_ascii_lowercase()
+pub(crate) fn normalise_host(host: &str) -> String {
+    host.strip_suffix('.').unwrap_or(host).to_ascii_lowercase()
 }
 
 #[cfg(test)]

@@ -33,27 +33,25 @@ impl Plan {
             .collect();
         let variables = self
             .declarations(matched)
-            .flat_map(|one| &one.variables)
+            .flat_map(|policy| &policy.variables)
             .chain(route.variables());
-        let keys = variables
+        let mut keys: Vec<&str> = variables
             .filter(|name| name.as_str() == "request.headers")
-            .filter_map(|name| name.key());
-        let keys: Vec<&str> = keys
-            .chain(
-                route
-                    .upstreams()
-                    .filter_map(|name| self.hashed_header(name)),
-            )
+            .filter_map(|name| name.key())
             .collect();
-        let is_dropped = |name: &&HeaderName| {
-            headers::has_punctuation(name.as_str())
-                && !read.contains(name)
-                && !route.names_header(name)
-                && !keys
-                    .iter()
-                    .any(|key| key.eq_ignore_ascii_case(name.as_str()))
+        for upstream in route.upstreams() {
+            keys.extend(self.hashed_header(upstream));
+        }
+
+        let is_named = |name: &HeaderName| {
+            let is_key = |key: &&str| key.eq_ignore_ascii_case(name.as_str());
+            read.contains(name) || route.names_header(name) || keys.iter().any(is_key)
         };
-        let dropped: Vec<HeaderName> = headers.keys().filter(is_dropped).cloned().collect();
+        let dropped: Vec<HeaderName> = headers
+            .keys()
+            .filter(|name| headers::has_punctuation(name.as_str()) && !is_named(name))
+            .cloned()
+            .collect();
         for name in &dropped {
             headers.remove(name);
         }

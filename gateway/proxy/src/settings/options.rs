@@ -86,11 +86,10 @@ fn check(options: &Options, reader: &mut Reader) {
 fn name_server() -> Parser<SocketAddr> {
     Parser::new("ADDR[:PORT]", |text| {
         let text = text.trim();
-        let address = text
-            .parse()
-            .map(|ip: IpAddr| SocketAddr::new(ip, DNS_PORT))
-            .or_else(|_| text.parse());
-        address
+        if let Ok(ip) = text.parse::<IpAddr>() {
+            return Ok(SocketAddr::new(ip, DNS_PORT));
+        }
+        text.parse()
             .map_err(|_| format!("{text:?} is not ADDRESS or ADDRESS:PORT, for example 10.0.0.2"))
     })
 }

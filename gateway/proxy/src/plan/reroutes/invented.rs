@@ -39,22 +39,15 @@ const RARE_VALUE: &str = "x-1.y";
 pub(super) fn for_each(before: &Config, after: &Config, mut visit: impl FnMut(&RecentRequest)) {
     let routes = touched_routes(before, after);
     // Both versions of a route usually get the same requests.
-    let has_same_requests = |one: &&Route, other: &&Route| {
-        one.hosts == other.hosts && one.matches_or_any().eq(other.matches_or_any())
-    };
+    let has_same_requests =
+        |a: &&Route, b: &&Route| a.hosts == b.hosts && a.matches_or_any().eq(b.matches_or_any());
     for route in routes.chunk_by(has_same_requests).filter_map(<[_]>::first) {
         visit_route(route, None, None, &mut visit);
     }
 
     // The policies of a route change at the borders of its partial requirements.
     let shares = routes.iter().flat_map(|&route| {
-        let requirements = [before, after]
-            .into_iter()
-            .flat_map(move |config| config.policies_of(route).requirements);
-        let partial = requirements
-            .filter(|one| one.is_partial)
-            .map(|one| one.spec);
-        let shares: BTreeSet<Share<'_>> = partial.flat_map(|spec| spec.listed_shares()).collect();
+        let shares = partial_shares(route, [before, after]);
         shares.into_iter().map(move |share| (route, share))
     });
     for (route, Share { host, prefix }) in shares.take(SHARES_MAX) {
@@ -63,6 +56,19 @@ pub(super) fn for_each(before: &Config, after: &Config, mut visit: impl FnMut(&R
             visit_route(route, host, prefix, &mut visit);
         }
     }
+}
+
+/// Returns the shares of the requirements that cover only a part of the route in either config.
+fn partial_shares<'c>(route: &'c Route, configs: [&'c Config; 2]) -> BTreeSet<Share<'c>> {
+    let mut shares = BTreeSet::new();
+    for config in configs {
+        for required in config.policies_of(route).requirements {
+            if required.is_partial {
+                shares.extend(required.spec.listed_shares());
+            }
+        }
+    }
+    shares
 }
 
 /// Returns both versions of the changed routes, and the routes with changed policies or
@@ -81,13 +87,9 @@ fn touched_routes<'c>(before: &'c Config, after: &'c Config) -> Vec<&'c Route> {
     let requirements = required::changed(before, after);
     if !policies.is_empty() || !requirements.is_empty() {
         for (name, entry) in &before.routes {
-            if requirements.iter().any(|one| one.concerns(&entry.spec))
-                || before
-                    .policies_of(&entry.spec)
-                    .names()
-                    .into_iter()
-                    .any(|own| policies.contains(own))
-            {
+            let used = before.policies_of(&entry.spec).names();
+            let has_changed_policy = used.into_iter().any(|policy| policies.contains(policy));
+            if has_changed_policy || requirements.iter().any(|spec| spec.concerns(&entry.spec)) {
                 names.insert(name);
             }
         }
@@ -95,10 +97,12 @@ fn touched_routes<'c>(before: &'c Config, after: &'c Config) -> Vec<&'c Route> {
 
     let mut routes = Vec::new();
     for name in names {
-        let [old, new] =
-            [before, after].map(|config| config.routes.get(name).map(|entry| &*entry.spec));
+        let old = before.routes.get(name).map(|entry| &*entry.spec);
+        let new = after.routes.get(name).map(|entry| &*entry.spec);
         routes.extend(old);
-        routes.extend(new.filter(|_| new != old));
+        if new != old {
+            routes.extend(new);
+        }
     }
     routes
 }
@@ -120,25 +124,27 @@ fn visit_route(
         let Some((headers, query, arrival)) = meet_conditions(matcher) else {
             continue;
         };
-        let paths = prefix.map_or_else(|| matching_paths(matcher.path.as_ref()), paths_with_prefix);
+        let paths = match prefix {
+            Some(prefix) => paths_with_prefix(prefix),
+            None => matching_paths(matcher.path.as_ref()),
+        };
         let methods = matcher
             .methods
             .iter()
             .filter_map(|method| Method::from_bytes(method.as_bytes()).ok());
         for method in methods.chain(matcher.methods.is_empty().then_some(Method::GET)) {
-            for (host, path) in hosts
-                .iter()
-                .flat_map(|host| paths.iter().map(move |path| (host, path)))
-            {
-                let head = Head {
-                    method: &method,
-                    host,
-                    path,
-                    query: Some(&query),
-                    headers: &headers,
-                    arrival,
-                };
-                visit(&RecentRequest::invented(&head));
+            for host in &hosts {
+                for path in &paths {
+                    let head = Head {
+                        method: &method,
+                        host,
+                        path,
+                        query: Some(&query),
+                        headers: &headers,
+                        arrival,
+                    };
+                    visit(&RecentRequest::invented(&head));
+                }
             }
         }
     }
@@ -176,12 +182,16 @@ pub(in crate::plan) fn varied_paths(condition: Option<&PathMatch>) -> Vec<String
         paths.extend([rare, deep]);
     }
 
-    let mut seen = BTreeSet::new();
-    paths.retain(|path| seen.insert(path.clone()));
-    paths
+    let mut distinct = Vec::new();
+    for path in paths {
+        if !distinct.contains(&path) {
+            distinct.push(path);
+        }
+    }
+    distinct
 }
 
-/// Replaces the invented values in a path, which can equal the literals of a route by chance.
+/// Replaces the invented values in a path, which can collide with the literals of a route.
 pub(in crate::plan) fn with_rare_values(path: &str) -> String {
     let segments = path.split('/').map(|segment| {
         if segment == ANY_VALUE {
@@ -213,10 +223,8 @@ fn regex_paths(regex: &str, variants: usize) -> Vec<String> {
 /// Returns the prefix and a path below it, because an exact route may take the prefix itself.
 pub(in crate::plan) fn paths_with_prefix(prefix: &str) -> Vec<String> {
     let prefix = prefix.trim_end_matches('/');
-    vec![
-        if prefix.is_empty() { "/" } else { prefix }.to_owned(),
-        format!("{prefix}/{ANY_VALUE}"),
-    ]
+    let itself = if prefix.is_empty() { "/" } else { prefix };
+    vec![itself.to_owned(), format!("{prefix}/{ANY_VALUE}")]
 }
 
 /// Returns headers, a query and a connection that meet the conditions of a match, or `None` if no
@@ -226,26 +234,24 @@ pub(in crate::plan) fn meet_conditions(matcher: &Match) -> Option<(HeaderMap, St
     for (name, condition) in &matcher.headers {
         if let Some(value) = matching_value(condition)? {
             let name = HeaderName::from_bytes(name.as_bytes()).ok()?;
-            headers
-                .try_append(name, HeaderValue::from_bytes(value.as_bytes()).ok()?)
-                .ok()?;
+            let value = HeaderValue::from_bytes(value.as_bytes()).ok()?;
+            headers.try_append(name, value).ok()?;
         }
     }
 
     let mut pairs = Vec::new();
     for (name, condition) in &matcher.query {
-        pairs.extend(
-            matching_value(condition)?
-                .map(|value| format!("{}={}", encode_component(name), encode_component(&value))),
-        );
+        if let Some(value) = matching_value(condition)? {
+            let name = encode_component(name);
+            pairs.push(format!("{name}={}", encode_component(&value)));
+        }
     }
 
-    let is_plain = matcher.scheme == Some(Scheme::Http);
-    let listener = matcher.listener.unwrap_or(if is_plain {
-        Listener::Proxy
-    } else {
-        Listener::ProxyTls
-    });
+    let listener = match matcher.listener {
+        Some(listener) => listener,
+        None if matcher.scheme == Some(Scheme::Http) => Listener::Proxy,
+        None => Listener::ProxyTls,
+    };
 
     // With a trusted proxy, each scheme is possible on each listener.
     if let Some(scheme) = matcher.scheme {

@@ -77,10 +77,8 @@ impl CompiledCanary {
             if plan.has_session(self.upstream(), headers) {
                 return Variant::Canary;
             }
-            if self
-                .stable
-                .as_ref()
-                .is_some_and(|stable| plan.has_session(stable, headers))
+            if let Some(stable) = &self.stable
+                && plan.has_session(stable, headers)
             {
                 return Variant::Stable;
             }
@@ -132,10 +130,8 @@ impl CompiledCanary {
             ..secret
         };
         let hash = |key: &Key| key.hash(secret, headers, query, || client);
-        hash(&self.key)
-            .or_else(|| hash(&Key::Address))
-            .unwrap_or_default()
-            % 100
+        let client_hash = hash(&self.key).or_else(|| hash(&Key::Address));
+        client_hash.unwrap_or_default() % 100
     }
 }
 

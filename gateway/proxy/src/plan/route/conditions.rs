@@ -26,20 +26,18 @@ impl UpstreamConditions {
         if spec.upstreams.iter().all(|split| split.when.is_none()) {
             return None;
         }
+
         let mut conditions = Vec::new();
         let mut fallback = Candidates::default();
-        for (at, split) in spec.upstreams.iter().enumerate() {
-            match split
-                .when
-                .as_deref()
-                .map(|text| Program::compile(text, facts::body_scope()))
-            {
+        for (index, split) in spec.upstreams.iter().enumerate() {
+            let when = split.when.as_deref();
+            match when.map(|text| Program::compile(text, facts::body_scope())) {
                 Some(Err(problems)) => {
-                    violations.add_problems(&format!("{path}.upstreams[{at}].when"), &problems)
+                    violations.add_problems(&format!("{path}.upstreams[{index}].when"), &problems)
                 }
                 _ if split.weight == 0 => {}
-                Some(Ok(program)) => conditions.push((at, program)),
-                None => fallback.insert(at),
+                Some(Ok(program)) => conditions.push((index, program)),
+                None => fallback.insert(index),
             }
         }
 
@@ -68,9 +66,10 @@ impl UpstreamConditions {
                 selected.insert(*index);
             }
         }
-        Ok([selected, self.fallback]
-            .into_iter()
-            .find(|candidates| !candidates.is_empty()))
+        if selected.is_empty() {
+            selected = self.fallback;
+        }
+        Ok((!selected.is_empty()).then_some(selected))
     }
 }
 

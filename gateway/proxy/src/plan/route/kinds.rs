@@ -30,27 +30,23 @@ impl<'k> PolicyKinds<'k> {
 
     /// Returns the stage of a policy's type, or `None` if the policy is unknown or in shadow mode.
     pub(crate) fn enforcing_stage(&self, policy: &Name) -> Option<Stage> {
-        let spec = &self
-            .config
-            .policies
-            .get(policy)
-            .filter(|entry| !entry.spec.is_shadow())?
-            .spec;
+        let spec = &self.config.policies.get(policy)?.spec;
+        if spec.is_shadow() {
+            return None;
+        }
         Some(self.catalog.get(&spec.kind)?.stage)
     }
 
     /// Reports the policies that do not exist. `path` is the path of the list in the config.
     pub(crate) fn check_list(&self, names: &[Name], path: &str, violations: &mut Violations) {
         // An unknown type is reported as a violation of the policy.
-        for (index, name) in names
-            .iter()
-            .enumerate()
-            .filter(|(_, name)| self.name(name).is_none())
-        {
-            violations.add(
-                format!("{path}[{index}]"),
-                format!("there is no policy {name}"),
-            );
+        for (index, name) in names.iter().enumerate() {
+            if self.name(name).is_none() {
+                violations.add(
+                    format!("{path}[{index}]"),
+                    format!("there is no policy {name}"),
+                );
+            }
         }
     }
 
@@ -77,7 +73,11 @@ impl<'k> PolicyKinds<'k> {
     /// Returns these policies in the order of the catalog. Policies of the same type keep their
     /// order.
     pub(crate) fn sort(&self, mut names: Vec<&Name>) -> Box<[Name]> {
-        let position = |kind: &str| self.catalog.iter().position(|one| one.name == kind);
+        let position = |kind: &str| {
+            self.catalog
+                .iter()
+                .position(|registered| registered.name == kind)
+        };
         names.sort_by_cached_key(|name| self.name(name).and_then(position));
         names.into_iter().cloned().collect()
     }
@@ -87,13 +87,13 @@ impl<'k> PolicyKinds<'k> {
     pub(crate) fn conflicts<'n>(&self, names: &[&'n Name]) -> Vec<(&'k str, &'n Name, &'n Name)> {
         let role_of = |name: &Name| self.get(name)?.one_per_route;
         let mut pairs = Vec::new();
-        for (at, &one) in names.iter().enumerate() {
-            let Some(role) = role_of(one) else { continue };
-            let others = names[at + 1..]
-                .iter()
-                .copied()
-                .filter(|other| role_of(other) == Some(role));
-            pairs.extend(others.map(|other| (role, one, other)));
+        for (index, &first) in names.iter().enumerate() {
+            let Some(role) = role_of(first) else { continue };
+            for &second in &names[index + 1..] {
+                if role_of(second) == Some(role) {
+                    pairs.push((role, first, second));
+                }
+            }
         }
         pairs
     }

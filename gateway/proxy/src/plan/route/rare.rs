@@ -109,97 +109,49 @@ impl RareParts {
             &format!("{path}.access_log"),
             violations,
         );
-        let redirected = spec
-            .redirect
-            .as_ref()
-            .and_then(|redirect| redirect.path.as_ref());
-        let target = NewTarget::compile(
-            &spec.request,
-            spec.raw_path,
-            secrets,
-            &format!("{path}.request"),
-            violations,
-        );
-        let redirect_path = redirected.and_then(|to| {
-            let location = format!("{path}.redirect.path");
-            NewPathTemplate::compile(
-                to,
+        let location = format!("{path}.request");
+        let mut parts = Self {
+            log_condition,
+            target: NewTarget::compile(
+                &spec.request,
                 spec.raw_path,
-                facts::head_scope(),
+                secrets,
                 &location,
                 violations,
-            )
-        });
-        let has_splits = spec.upstreams.iter().any(SplitChanges::is_needed_for);
-        let splits = spec
-            .upstreams
-            .iter()
-            .enumerate()
-            .filter(|_| has_splits)
-            .map(|(at, split)| {
-                SplitChanges::compile(
-                    split,
-                    spec.raw_path,
-                    secrets,
-                    &format!("{path}.upstreams[{at}]"),
-                    violations,
-                )
-            });
-        let splits = splits.collect();
-        let public_urls = spec.response.public_urls;
-        let mut parts = Self {
-            target,
-            redirect_path,
-            log_condition,
-            public_urls,
-            splits,
+            ),
+            redirect_path: compile_redirect_path(spec, path, violations),
+            splits: compile_splits(spec, secrets, path, violations),
+            mirrors: compile_mirrors(spec, secrets, path, violations),
+            conditions: UpstreamConditions::compile(spec, path, violations),
+            public_urls: spec.response.public_urls,
             ..Self::default()
         };
-        let has_mirror_changes = spec
-            .mirror
-            .iter()
-            .any(|mirror| mirror.request != Default::default());
-        let mirrors = spec
-            .mirror
-            .iter()
-            .enumerate()
-            .filter(|_| has_mirror_changes)
-            .map(|(at, mirror)| {
-                let changes = &mirror.request.headers;
-                let location = format!("{path}.mirror[{at}].request.headers");
-                CompiledHeaders::compile(
-                    changes,
-                    facts::head_scope(),
-                    Some(secrets),
-                    &location,
-                    violations,
-                )
-            });
-        parts.mirrors = mirrors.collect();
-        parts.conditions = UpstreamConditions::compile(spec, path, violations);
+
         parts.facts = parts.facts_read(headers);
         parts.dependence = Dependence::from_names(parts.variables(headers));
-
         let no_changes = CompiledHeaders::default();
         parts.selects_by_request =
             Dependence::from_names(parts.variables([&no_changes; 2])) == Dependence::Request;
+
         let [request, _] = headers;
         parts.secrets.record(request, &parts.target.query);
         for split in &parts.splits {
             parts.secrets.record(&split.request, &split.target.query);
         }
 
-        let has_parts = parts.target.path.is_some()
-            || parts.target.host.is_some()
-            || !parts.target.query.is_empty()
-            || parts.log_condition.is_some()
-            || parts.facts.is_some()
-            || parts.conditions.is_some()
-            || !parts.secrets.is_empty()
-            || public_urls.is_some()
-            || has_mirror_changes
-            || has_splits;
-        has_parts.then(|| Box::new(parts))
+        parts.is_needed().then(|| Box::new(parts))
+    }
+
+    /// True if [`Self::compile`] has found any part.
+    fn is_needed(&self) -> bool {
+        let target = &self.target;
+        let changes_target =
+            target.path.is_some() || target.host.is_some() || !target.query.is_empty();
+        let has_expressions =
+            self.log_condition.is_some() || self.facts.is_some() || self.conditions.is_some();
+        let differs_by_upstream = !self.splits.is_empty() || !self.mirrors.is_empty();
+        let changes_response_urls = !self.secrets.is_empty() || self.public_urls.is_some();
+        changes_target || has_expressions || differs_by_upstream || changes_response_urls
     }
 
     /// Returns the request facts that the expressions read, or `None` if there are no expressions.
@@ -221,7 +173,7 @@ impl RareParts {
         has_expressions.then(|| FactSet::of(self.url_names().chain(of_headers)))
     }
 
-    /// Returns the variables that the expressions read, except those of mirrors. `headers` are the
+    /// Returns the variables that the expressions read, except in mirrors. `headers` are the
     /// route's own changes.
     pub(super) fn variables<'r>(
         &'r self,
@@ -262,6 +214,76 @@ impl RareParts {
     }
 }
 
+fn compile_redirect_path(
+    spec: &Route,
+    path: &str,
+    violations: &mut Violations,
+) -> Option<NewPathTemplate> {
+    let rewrite = spec.redirect.as_ref()?.path.as_ref()?;
+    let location = format!("{path}.redirect.path");
+    let scope = facts::head_scope();
+    NewPathTemplate::compile(rewrite, spec.raw_path, scope, &location, violations)
+}
+
+/// Returns the changes of each entry of `upstreams`, or an empty list if no entry has any.
+fn compile_splits(
+    spec: &Route,
+    secrets: &Secrets,
+    path: &str,
+    violations: &mut Violations,
+) -> Box<[SplitChanges]> {
+    if !spec.upstreams.iter().any(SplitChanges::is_needed_for) {
+        return Box::default();
+    }
+
+    let mut splits = Vec::with_capacity(spec.upstreams.len());
+    for (index, split) in spec.upstreams.iter().enumerate() {
+        let location = format!("{path}.upstreams[{index}]");
+        let changes = SplitChanges::compile(split, spec.raw_path, secrets, &location, violations);
+        splits.push(changes);
+    }
+    splits.into()
+}
+
+/// Returns the header changes of each mirror, or an empty list if no mirror has any.
+fn compile_mirrors(
+    spec: &Route,
+    secrets: &Secrets,
+    path: &str,
+    violations: &mut Violations,
+) -> Box<[CompiledHeaders]> {
+    let has_changes = spec
+        .mirror
+        .iter()
+        .any(|mirror| mirror.request != Default::default());
+    if !has_changes {
+        return Box::default();
+    }
+
+    let mut mirrors = Vec::with_capacity(spec.mirror.len());
+    for (index, mirror) in spec.mirror.iter().enumerate() {
+        mirrors.push(CompiledHeaders::compile(
+            &mirror.request.headers,
+            facts::head_scope(),
+            Some(secrets),
+            &format!("{path}.mirror[{index}].request.headers"),
+            violations,
+        ));
+    }
+    mirrors.into()
+}
+
+fn compile_host(host: &str, location: &str, violations: &mut Violations) -> Option<HeaderValue> {
+    if host.parse::<http::uri::Authority>().is_ok()
+        && let Ok(value) = HeaderValue::from_str(host)
+    {
+        return Some(value);
+    }
+    let message = format!("{host:?} is not a valid host");
+    violations.add(format!("{location}.host"), message);
+    None
+}
+
 /// Compiles the changes to request headers and to response headers of the route or split at
 /// `location`.
 pub(super) fn compile_headers(
@@ -271,24 +293,21 @@ pub(super) fn compile_headers(
     location: &str,
     violations: &mut Violations,
 ) -> [CompiledHeaders; 2] {
-    [
-        (
-            &request.headers,
-            facts::head_scope(),
-            Some(secrets),
-            "request",
-        ),
-        (&response.headers, &*RESPONSE_SCOPE, None, "response"),
-    ]
-    .map(|(changes, scope, secrets, part)| {
-        CompiledHeaders::compile(
-            changes,
-            scope,
-            secrets,
-            &format!("{location}.{part}.headers"),
-            violations,
-        )
-    })
+    let request = CompiledHeaders::compile(
+        &request.headers,
+        facts::head_scope(),
+        Some(secrets),
+        &format!("{location}.request.headers"),
+        violations,
+    );
+    let response = CompiledHeaders::compile(
+        &response.headers,
+        &RESPONSE_SCOPE,
+        None,
+        &format!("{location}.response.headers"),
+        violations,
+    );
+    [request, response]
 }
 
 impl NewTarget {
@@ -308,18 +327,10 @@ impl NewTarget {
                     .map(NewPath::Text)
             }
         });
-        let host = spec.host.as_deref().and_then(|host| {
-            let value = HeaderValue::from_str(host)
-                .ok()
-                .filter(|_| host.parse::<http::uri::Authority>().is_ok());
-            if value.is_none() {
-                violations.add(
-                    format!("{location}.host"),
-                    format!("{host:?} is not a valid host"),
-                );
-            }
-            value
-        });
+        let host = spec
+            .host
+            .as_deref()
+            .and_then(|host| compile_host(host, location, violations));
         let location = format!("{location}.query");
         let query = CompiledQuery::compile(
             &spec.query,

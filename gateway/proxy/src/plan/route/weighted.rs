@@ -8,12 +8,20 @@ use crate::plan::Plan;
 
 /// Describes an entry that has `respond` instead of an upstream.
 pub(super) const FIXED_RESPONSE: &str = "a fixed response";
+/// 2⁶⁴ divided by the golden ratio, the factor of Fibonacci hashing.
+const GOLDEN_RATIO: u64 = 0x9E37_79B9_7F4A_7C15;
 
 /// Upstreams with weights.
 #[derive(Debug)]
 pub struct Weighted {
-    /// Each upstream with its cumulative weight. An entry with a fixed response has no upstream.
-    choices: SmallVec<[(Option<Name>, u32); 1]>,
+    choices: SmallVec<[Choice; 1]>,
+}
+
+#[derive(Debug)]
+struct Choice {
+    /// `None` for a fixed response.
+    upstream: Option<Name>,
+    weight: u32,
 }
 
 /// The entries of a route's `upstreams` that may get a request, as one bit for each index. A route
@@ -51,14 +59,18 @@ impl Weighted {
 
     /// Creates the list from names and weights.
     pub(crate) fn new<'n>(shares: impl Iterator<Item = (Option<&'n Name>, u32)>) -> Self {
-        let mut sum = 0u32;
-        let choices = shares.map(|(name, weight)| {
-            sum = sum.saturating_add(weight);
-            (name.cloned(), sum)
-        });
-        Self {
-            choices: choices.collect(),
+        let mut choices = SmallVec::<[Choice; 1]>::new();
+        let mut total = 0_u32;
+        for (name, weight) in shares {
+            // The sum of all weights must not overflow.
+            let weight = weight.min(u32::MAX - total);
+            total += weight;
+            choices.push(Choice {
+                upstream: name.cloned(),
+                weight,
+            });
         }
+        Self { choices }
     }
 
     /// Describes the destination.
@@ -77,19 +89,21 @@ impl Weighted {
 
     /// Returns all upstreams.
     pub(super) fn all(&self) -> impl Iterator<Item = &Name> {
-        self.choices.iter().filter_map(|(name, _)| name.as_ref())
+        self.choices
+            .iter()
+            .filter_map(|choice| choice.upstream.as_ref())
     }
 
     pub(super) fn all_mut(&mut self) -> impl Iterator<Item = &mut Name> {
         self.choices
             .iter_mut()
-            .filter_map(|(name, _)| name.as_mut())
+            .filter_map(|choice| choice.upstream.as_mut())
     }
 
     /// Returns the upstream of an entry, or `None` if the entry has a fixed response.
     #[inline]
     pub(crate) fn upstream(&self, index: usize) -> Option<&Name> {
-        self.choices.get(index)?.0.as_ref()
+        self.choices.get(index)?.upstream.as_ref()
     }
 
     /// Returns the upstreams with a weight above 0.
@@ -111,16 +125,11 @@ impl Weighted {
 
     /// Returns the indexes of the candidates, or else of all entries, with their weights.
     fn shares(&self, candidates: Option<Candidates>) -> impl Iterator<Item = (usize, u32)> {
-        let mut before = 0;
         self.choices
             .iter()
+            .map(|choice| choice.weight)
             .enumerate()
-            .filter_map(move |(index, (_, sum))| {
-                let weight = *sum - std::mem::replace(&mut before, *sum);
-                candidates
-                    .is_none_or(|candidates| candidates.contains(index))
-                    .then_some((index, weight))
-            })
+            .filter(move |(index, _)| candidates.is_none_or(|set| set.contains(*index)))
     }
 
     /// Selects an upstream. `turn` is a counter that increases by one for each request. Returns
@@ -159,26 +168,31 @@ impl Weighted {
         None
     }
 
-    /// Like [`pick`](Self::pick), but returns the index of the entry, and selects one of the
+    /// Like [`pick`](Self::pick), but returns the index of the entry, and selects among the
     /// candidates if there are any.
     #[inline]
     pub(crate) fn pick_among(&self, candidates: Option<Candidates>, turn: u64) -> Option<usize> {
-        if let ([(_, 1..)], None) = (&*self.choices, candidates) {
+        if let [only] = &*self.choices
+            && only.weight > 0
+            && candidates.is_none()
+        {
             return Some(0);
         }
-        let point = spread(
-            turn,
-            self.shares(candidates).map(|(_, weight)| weight).sum(),
-        );
+
+        let total = self.shares(candidates).map(|(_, weight)| weight).sum();
+        let point = spread(turn, total);
         let mut sum = 0;
-        self.shares(candidates).find_map(|(index, weight)| {
+        for (index, weight) in self.shares(candidates) {
             sum += u64::from(weight);
-            (point < sum).then_some(index)
-        })
+            if point < sum {
+                return Some(index);
+            }
+        }
+        None
     }
 }
 
 /// Maps successive turns evenly to the numbers below `total`.
 fn spread(turn: u64, total: u32) -> u64 {
-    ((turn.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32) * u64::from(total)) >> 32
+    ((turn.wrapping_mul(GOLDEN_RATIO) >> 32) * u64::from(total)) >> 32
 }

@@ -32,11 +32,8 @@ impl Router {
             .chain([""]);
         for host in keys.filter_map(|key| self.host(key)) {
             for (candidate, of_path) in self.overlapping(host, &address.paths).iter() {
-                match candidate
-                    .matcher()
-                    .coverage(address.method.as_ref(), head)
-                    .min(*of_path)
-                {
+                let of_conditions = candidate.matcher().coverage(address.method.as_ref(), head);
+                match of_conditions.min(*of_path) {
                     Coverage::None => {}
                     _ if !candidate.route.is_attached(head) => {}
                     _ if !candidate.belongs_to(route) => return false,
@@ -49,27 +46,27 @@ impl Router {
     }
 
     fn overlapping(&self, host: &Host, paths: &str) -> Overlapping {
-        let known = self.overlaps.read();
-        if let Some(found) = known.get(&host.id).and_then(|by_paths| by_paths.get(paths)) {
-            return found.clone();
+        let cache = self.overlaps.read();
+        if let Some(overlapping) = cache.get(&host.id).and_then(|by_paths| by_paths.get(paths)) {
+            return overlapping.clone();
         }
-        drop(known);
+        drop(cache);
 
         let candidates = self.buckets.iter().flat_map(Bucket::candidates);
-        let mut found: Vec<(Candidate, Coverage)> = candidates
+        let mut overlapping: Vec<(Candidate, Coverage)> = candidates
             .filter(|candidate| candidate.host == host.id)
             .map(|candidate| (candidate, candidate.matcher().path.coverage(paths)))
             .filter(|(_, coverage)| *coverage != Coverage::None)
             .map(|(candidate, coverage)| (candidate.clone(), coverage))
             .collect();
-        found.sort_by(|(a, _), (b, _)| a.order(b));
+        overlapping.sort_by(|(a, _), (b, _)| a.order(b));
 
-        let found = Overlapping::from(found);
-        let mut known = self.overlaps.write();
-        known
+        let overlapping = Overlapping::from(overlapping);
+        let mut cache = self.overlaps.write();
+        cache
             .entry(host.id)
             .or_default()
-            .insert(paths.into(), found.clone());
-        found
+            .insert(paths.into(), overlapping.clone());
+        overlapping
     }
 }

@@ -37,13 +37,13 @@ struct Slot<T> {
     value: T,
 }
 
-/// Splits the hash space into `of` equal ranges. Returns the index of this hash's range, and its
+/// Splits the hash space into equal ranges. Returns the index of this hash's range, and its
 /// position within that range, rescaled to a full hash.
-fn part(hash: u64, of: usize) -> (usize, u64) {
-    let product = u128::from(hash) * of as u128;
+fn part(hash: u64, ranges: usize) -> (usize, u64) {
+    let product = u128::from(hash) * ranges as u128;
     #[expect(
         clippy::cast_possible_truncation,
-        reason = "the upper half is below `of`, and the lower half is 64 bits"
+        reason = "the upper half is below `ranges`, and the lower half is 64 bits"
     )]
     let halves = ((product >> u64::BITS) as usize, product as u64);
     halves
@@ -93,25 +93,25 @@ impl<T: Clone> Table<T> {
             return (&[], 0);
         };
 
-        let (mut at, _) = part(rest, leaf.len());
-        while at > 0 && leaf[at - 1].hash >= hash {
-            at -= 1;
+        let (mut index, _) = part(rest, leaf.len());
+        while index > 0 && leaf[index - 1].hash >= hash {
+            index -= 1;
         }
-        while at < leaf.len() && leaf[at].hash < hash {
-            at += 1;
+        while index < leaf.len() && leaf[index].hash < hash {
+            index += 1;
         }
-        (leaf, at)
+        (leaf, index)
     }
 
     /// Returns the value with this hash that satisfies the condition. Copies data that is shared
     /// with clones.
-    pub(super) fn get_mut(&mut self, hash: u64, is: impl Fn(&T) -> bool) -> Option<&mut T> {
+    pub(super) fn get_mut(&mut self, hash: u64, condition: impl Fn(&T) -> bool) -> Option<&mut T> {
         let (leaf, begin) = self.find(hash);
         let mut same = leaf[begin..].iter().take_while(|slot| slot.hash == hash);
-        let at = begin + same.position(|slot| is(&slot.value))?;
+        let index = begin + same.position(|slot| condition(&slot.value))?;
         self.leaf_mut(hash)
             .as_mut()
-            .map(|leaf| &mut Arc::make_mut(leaf)[at].value)
+            .map(|leaf| &mut Arc::make_mut(leaf)[index].value)
     }
 
     /// Adds a value.
@@ -119,8 +119,8 @@ impl<T: Clone> Table<T> {
         if self.len >= self.root.len() * LEAVES * LEAF_MEAN_MAX {
             self.grow();
         }
-        let (old, at) = self.find(hash);
-        let (before, behind) = old.split_at(at);
+        let (old, index) = self.find(hash);
+        let (before, behind) = old.split_at(index);
         let new = before
             .iter()
             .cloned()
@@ -134,13 +134,13 @@ impl<T: Clone> Table<T> {
     /// Removes the values with this hash that satisfy the condition.
     pub(super) fn remove(&mut self, hash: u64, condition: impl Fn(&T) -> bool) {
         let (old, _) = self.find(hash);
-        let goes = |slot: &Slot<T>| slot.hash == hash && condition(&slot.value);
-        let gone = old.iter().filter(|slot| goes(slot)).count();
-        if gone > 0 {
-            let mut new = Vec::with_capacity(old.len() - gone);
-            new.extend(old.iter().filter(|slot| !goes(slot)).cloned());
-            *self.leaf_mut(hash) = Some(new.into()).filter(|new: &Leaf<T>| !new.is_empty());
-            self.len -= gone;
+        let is_removed = |slot: &Slot<T>| slot.hash == hash && condition(&slot.value);
+        let removed = old.iter().filter(|slot| is_removed(slot)).count();
+        if removed > 0 {
+            let mut new = Vec::with_capacity(old.len() - removed);
+            new.extend(old.iter().filter(|slot| !is_removed(slot)).cloned());
+            *self.leaf_mut(hash) = into_leaf(new);
+            self.len -= removed;
         }
     }
 
@@ -148,31 +148,39 @@ impl<T: Clone> Table<T> {
         let (branch, rest) = part(hash, self.root.len());
         let branch = &mut Arc::make_mut(&mut self.root)[branch];
         let leaves = branch.get_or_insert_with(|| Arc::new(array::from_fn(|_| None)));
-        &mut Arc::make_mut(leaves)[part(rest, LEAVES).0]
+        let (leaf, _) = part(rest, LEAVES);
+        &mut Arc::make_mut(leaves)[leaf]
     }
 
     /// Doubles the number of branches. Each new branch gets half of the leaves of an old one, and
     /// each of these leaves is split.
     fn grow(&mut self) {
-        let half = |branch: &Branch<T>, half: usize| {
-            let leaves = array::from_fn(|at| {
-                let leaf = branch[(half * LEAVES + at) / 2].as_ref()?;
-                let is_upper =
-                    |slot: &Slot<T>| part(part(slot.hash, 2 * self.root.len()).1, LEAVES).0 % 2;
-                let part: Leaf<T> = leaf
-                    .iter()
-                    .filter(|slot| is_upper(slot) == at % 2)
-                    .cloned()
-                    .collect();
-                Some(part).filter(|part| !part.is_empty())
-            });
-            Arc::new(leaves)
-        };
-        let halves = |branch: &Option<Branch<T>>| {
-            [0, 1].map(|at| branch.as_ref().map(|branch| half(branch, at)))
-        };
-        self.root = self.root.iter().flat_map(halves).collect();
+        let branches = 2 * self.root.len();
+        self.root = (0..branches)
+            .map(|index| {
+                let old = self.root[index / 2].as_ref()?;
+                Some(split_branch(old, index % 2, branches))
+            })
+            .collect();
     }
+}
+
+/// Returns the lower (0) or upper (1) half of a branch, for a table with this many branches.
+fn split_branch<T: Clone>(old: &Branch<T>, half: usize, branches: usize) -> Branch<T> {
+    Arc::new(array::from_fn(|index| {
+        let old_leaf = old[(half * LEAVES + index) / 2].as_ref()?;
+        let slots = old_leaf.iter().filter(|slot| {
+            let (_, rest) = part(slot.hash, branches);
+            let (leaf, _) = part(rest, LEAVES);
+            leaf % 2 == index % 2
+        });
+        into_leaf(slots.cloned().collect())
+    }))
+}
+
+/// Returns `None` for an empty list, because a leaf has at least one value.
+fn into_leaf<T>(slots: Vec<Slot<T>>) -> Option<Leaf<T>> {
+    (!slots.is_empty()).then(|| slots.into())
 }
 
 #[cfg(test)]
