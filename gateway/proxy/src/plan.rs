@@ -248,11 +248,7 @@ impl Plan {
             None
         };
         let (route, index) = own.or_else(|| self.router.route(head, reading))?;
-        Some(Matched {
-            route,
-            index,
-            exempt: 0,
-        })
+        Some(Matched::new(route, index))
     }
 
     /// Returns the upstream with this name.

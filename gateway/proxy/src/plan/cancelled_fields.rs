@@ -253,14 +253,7 @@ mod tests {
         ] {
             let ops = [put(kind, "x", &spec)];
             let config = before.with_ops(&ops);
-            let affected = Affected::new(
-                PolicyKinds {
-                    catalog: &catalog,
-                    config: &config,
-                },
-                &ops,
-                None,
-            );
+            let affected = Affected::new(PolicyKinds::new(&catalog, &config), &ops, None);
             let found =
                 warnings(&affected, &ops.iter().map(Op::target).collect(), Some(1024)).concat();
             assert!(

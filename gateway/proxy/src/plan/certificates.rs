@@ -94,14 +94,7 @@ pub fn certificate_warnings(catalog: &Catalog, before: &Config, ops: &[Op]) -> V
     }
 
     let after = before.with_ops(ops);
-    let affected = Affected::new(
-        PolicyKinds {
-            catalog,
-            config: &after,
-        },
-        &[],
-        None,
-    );
+    let affected = Affected::new(PolicyKinds::new(catalog, &after), &[], None);
     let mut warnings = mtls::review(before, &affected, ops).warnings;
 
     let now = Timestamp::now();

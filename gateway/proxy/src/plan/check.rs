@@ -105,14 +105,7 @@ pub fn check_applied(
     check_users_of_secrets(catalog, after, change, &mut violations);
     check_routes_of_policies(catalog, config, after, change, &mut violations);
 
-    let affected = Affected::new(
-        PolicyKinds {
-            catalog,
-            config: after,
-        },
-        &change.ops,
-        None,
-    );
+    let affected = Affected::new(PolicyKinds::new(catalog, after), &change.ops, None);
     certificates::check(config, &affected, change, &mut violations);
     combinations::check(config, &affected, &mut violations);
 
@@ -289,13 +282,7 @@ fn check_routes_of_policies(
         return;
     }
 
-    required::check(
-        &PolicyKinds {
-            catalog,
-            config: after,
-        },
-        violations,
-    );
+    required::check(&PolicyKinds::new(catalog, after), violations);
     if let Err(more) = OwnRoutes::compile(catalog, after) {
         violations.extend(more);
     }

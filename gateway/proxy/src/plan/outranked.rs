@@ -64,19 +64,13 @@ impl LostRequests {
 impl Plan {
     /// Returns the requests that the selected routes lose, or take from other routes.
     pub fn lost_requests(&self, selected: &BTreeSet<&Name>) -> Vec<LostRequests> {
-        let kinds = PolicyKinds {
-            catalog: &self.catalog,
-            config: &self.config,
-        };
+        let kinds = PolicyKinds::new(&self.catalog, &self.config);
         find(self, &Affected::new(kinds, &[], Some(self)), selected)
     }
 
     /// Like [`Plan::lost_requests`], but looks only for lost protections, which is much faster.
     pub fn unprotected_requests(&self, selected: &BTreeSet<&Name>) -> Vec<LostRequests> {
-        let kinds = PolicyKinds {
-            catalog: &self.catalog,
-            config: &self.config,
-        };
+        let kinds = PolicyKinds::new(&self.catalog, &self.config);
         let policies = Affected::new(kinds, &[], Some(self));
         let mut search = Search {
             plan: self,

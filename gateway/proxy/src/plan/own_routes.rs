@@ -45,7 +45,7 @@ impl OwnRoutes {
                 };
 
                 // These routes are exempt from requirements. Otherwise nobody could log in.
-                let kinds = PolicyKinds { catalog, config };
+                let kinds = PolicyKinds::new(catalog, config);
                 let route = CompiledRoute::compile(name, &entry, &Objects::default(), &kinds)
                     .map(Arc::new)
                     .map_err(|violations| attribute_to_policy(violations, name))?;
@@ -77,11 +77,7 @@ impl Plan {
         self.own_routes.limited.route(head, &Reading::default())?;
 
         let (route, index) = self.router.route(head, &Reading::default())?;
-        let matched = Matched {
-            route,
-            index,
-            exempt: 0,
-        };
+        let matched = Matched::new(route, index);
         let exempted = matched.with_exemptions(head.host, head.path);
         Some(exempted.unwrap_or(matched))
     }

@@ -538,10 +538,8 @@ mod tests {
             Some((model::Kind::Policy, name.as_str(), doc))
         });
         let config = testkit::config(&policies.collect::<Vec<_>>());
-        let kinds = PolicyKinds {
-            catalog: &policies_standard::standard(),
-            config: &config,
-        };
+        let catalog = policies_standard::standard();
+        let kinds = PolicyKinds::new(&catalog, &config);
         CompiledRoute::compile(
             &Name::new("r").unwrap(),
             &entry,

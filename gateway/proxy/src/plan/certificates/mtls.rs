@@ -44,14 +44,7 @@ pub(super) fn review(before: &Config, affected: &Affected<'_>, ops: &[Op]) -> Pr
         return problems;
     }
 
-    let old_policies = Affected::new(
-        PolicyKinds {
-            catalog: affected.kinds.catalog,
-            config: before,
-        },
-        &[],
-        None,
-    );
+    let old_policies = Affected::new(PolicyKinds::new(affected.kinds.catalog, before), &[], None);
     let old = Side::new(&old_policies);
     let new = Side::new(affected);
     let is_rotation = rotates_ca(before, new.config);

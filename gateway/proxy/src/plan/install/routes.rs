@@ -27,13 +27,7 @@ impl Plan {
         if changed.is_empty() {
             return;
         }
-        required::check(
-            &PolicyKinds {
-                catalog: &self.catalog,
-                config,
-            },
-            violations,
-        );
+        required::check(&PolicyKinds::new(&self.catalog, config), violations);
         for (name, entry) in &config.routes {
             // New routes were just compiled.
             if old.contains_key(name) && changed.iter().any(|spec| spec.concerns(&entry.spec)) {
@@ -45,13 +39,7 @@ impl Plan {
     /// Compiles routes again after an upstream or policy that they refer to was deleted, or after a
     /// policy got a new type or stage.
     pub(super) fn install_dependents(&mut self, config: &Config, violations: &mut Violations) {
-        required::check(
-            &PolicyKinds {
-                catalog: &self.catalog,
-                config,
-            },
-            violations,
-        );
+        required::check(&PolicyKinds::new(&self.catalog, config), violations);
         for (name, entry) in &config.routes {
             let Some(route) = self.routes.get(name) else {
                 continue;
@@ -180,7 +168,7 @@ pub(crate) fn compile_route(
     config: &Config,
 ) -> Result<CompiledRoute, Vec<Violation>> {
     crate::test_faults::trigger_while_compiling(name);
-    let kinds = PolicyKinds { catalog, config };
+    let kinds = PolicyKinds::new(catalog, config);
     let mut route = CompiledRoute::compile(name, entry, &config.requirements, &kinds)?;
 
     let mut violations = Violations::default();

@@ -61,11 +61,7 @@ impl<'p> Claim<'p> {
     }
 
     pub(super) fn matched(&self) -> Matched<'p> {
-        Matched {
-            route: self.route,
-            index: self.index,
-            exempt: 0,
-        }
+        Matched::new(self.route, self.index)
     }
 
     fn matcher(&self) -> &'p CompiledMatch {

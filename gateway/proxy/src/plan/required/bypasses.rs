@@ -257,10 +257,7 @@ fn by_required_policy<'p>(
     plan: &Plan,
     probes: &'p [Probe<'p>],
 ) -> BTreeMap<(Name, &'p Name), Vec<&'p Probe<'p>>> {
-    let kinds = PolicyKinds {
-        catalog: &plan.catalog,
-        config: &plan.config,
-    };
+    let kinds = PolicyKinds::new(&plan.catalog, &plan.config);
 
     // A client gains nothing if it avoids a cache or compression.
     let protects = |name: &&Name| {
