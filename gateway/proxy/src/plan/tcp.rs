@@ -428,14 +428,18 @@ mod tests {
             let patterns: Vec<_> = patterns.into_iter().collect();
             let mut all = TcpRoutes::new(RandomState::new());
             for (at, pattern) in patterns.iter().enumerate() {
-                all.insert(&compiled(&format!("r{at}"), &format!(r#"{{"hosts":["{pattern}"],"upstream":"u"}}"#)));
+                all.insert(&compiled(
+                    &format!("r{at}"),
+                    &format!(r#"{{"hosts":["{pattern}"],"upstream":"u"}}"#),
+                ));
             }
             let takes = |pattern: &&String| match pattern.strip_prefix('*') {
                 Some(suffix) => host.len() > suffix.len() && host.ends_with(suffix),
                 None => **pattern == host,
             };
             let best = patterns.iter().filter(takes).max_by_key(|p| (!p.starts_with('*'), p.len()));
-            let best = best.map(|best| format!("r{}", patterns.iter().position(|p| p == best).unwrap()));
+            let best =
+                best.map(|best| format!("r{}", patterns.iter().position(|p| p == best).unwrap()));
             prop_assert_eq!(route_for(&all, PROXY_TLS, Some(&host)), best.as_deref());
         }
     }

@@ -199,7 +199,9 @@ mod tests {
     proptest! {
         #[test]
         fn every_order_lets_all_steps_run_and_only_one_write(
-            random in proptest::collection::vec((any::<u32>(), any::<u32>(), any::<bool>(), any::<bool>()), 1..=32),
+            random in proptest::collection::vec(
+                (any::<u32>(), any::<u32>(), any::<bool>(), any::<bool>()), 1..=32,
+            ),
         ) {
             let earlier = |step: usize| StepSet::single(step).0 - 1;
             let facts: Vec<_> = random
@@ -215,7 +217,8 @@ mod tests {
             let mut done = StepSet::EMPTY;
             let mut rounds = 0;
             while done.iter().count() < facts.len() {
-                let ready = (0..facts.len()).filter(|step| !done.contains(*step) && order[*step].is_subset(done));
+                let ready = (0..facts.len())
+                    .filter(|step| !done.contains(*step) && order[*step].is_subset(done));
                 let ready: Vec<_> = ready.collect();
                 prop_assert!(!ready.is_empty(), "stuck after {done:?}");
                 prop_assert!(ready.iter().filter(|step| facts[**step].writes).count() <= 1);

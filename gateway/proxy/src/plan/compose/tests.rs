@@ -343,11 +343,14 @@ proptest! {
     /// Fields with any content, as people mistype them.
     #[test]
     fn no_composition_causes_a_panic(
-        steps in proptest::collection::btree_map("[a-c{.é' ]{0,3}", (0..12_usize, text(), text()), 0..40),
+        steps in proptest::collection::btree_map(
+            "[a-c{.é' ]{0,3}", (0..12_usize, text(), text()), 0..40,
+        ),
         status in text(),
     ) {
         const FIELDS: [&str; 12] = [
-            "path", "body", "when", "method", "upstream", "add", "in", "as", "query", "headers", "after", "pick",
+            "path", "body", "when", "method", "upstream", "add", "in", "as",
+            "query", "headers", "after", "pick",
         ];
         let step = |(name, (field, one, other)): (&String, &(usize, String, String))| {
             let mut step = json!({

@@ -191,8 +191,13 @@ proptest! {
     #[test]
     fn a_request_has_a_policy_exactly_if_its_requirement_holds(
         (included, except) in (shares(), shares()),
-        (route_hosts, kind) in (select(vec!["", "a.x", "*.x", "b.a.x y"]), select(vec!["prefix", "exact"])),
-        (start, rest) in (path(&["a", "b", "A", "a%2Fb", "a;x"]), path(&["a", "B", "", ";x", "b;x", "%61", "a%2fb"])),
+        (route_hosts, kind) in (
+            select(vec!["", "a.x", "*.x", "b.a.x y"]), select(vec!["prefix", "exact"]),
+        ),
+        (start, rest) in (
+            path(&["a", "b", "A", "a%2Fb", "a;x"]),
+            path(&["a", "B", "", ";x", "b;x", "%61", "a%2fb"]),
+        ),
         host in select(vec!["a.x", "b.x", "b.a.x", "y"]),
     ) {
         let hosts: Vec<&str> = route_hosts.split_whitespace().collect();
@@ -208,7 +213,8 @@ proptest! {
         let plan = Plan::empty().install(&config(json!({"r": route}), json!({"q": spec}))).unwrap();
         for sent in [pattern.to_owned(), format!("{start}{rest}/")] {
             if let Some(found) = policies(&plan, &format!("http://{host}{sent}")) {
-                let holds = with_readings(&sent, |readings| requirement.holds(host, readings)).unwrap();
+                let holds =
+                    with_readings(&sent, |readings| requirement.holds(host, readings)).unwrap();
                 prop_assert_eq!(found, if holds { "ip:q" } else { "" }, "{}", sent);
             }
         }

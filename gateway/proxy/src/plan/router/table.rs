@@ -204,7 +204,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_table_behaves_like_an_ordered_map(changes in prop::collection::vec((any::<bool>(), hash(), 0..3u8), 0..200)) {
+        fn the_table_behaves_like_an_ordered_map(
+            changes in prop::collection::vec((any::<bool>(), hash(), 0..3u8), 0..200),
+        ) {
             let mut table = Table::<(u8, u32)>::new();
             let mut list = BTreeMap::<(u64, u8), u32>::new();
             let mut versions = Vec::new();
@@ -229,7 +231,11 @@ mod tests {
                     let mut have: Vec<_> = table.get(*hash).copied().collect();
                     have.sort_unstable();
                     let want = list.range((*hash, 0)..=(*hash, u8::MAX));
-                    prop_assert_eq!(have, want.map(|((_, name), times)| (*name, *times)).collect::<Vec<_>>());
+                    prop_assert_eq!(
+                        have,
+                        want.map(|((_, name), times)| (*name, *times))
+                            .collect::<Vec<_>>()
+                    );
                     prop_assert_eq!(table.get(hash ^ 1 << 40).count(), 0);
                 }
             }

@@ -332,7 +332,9 @@ fn route() -> impl Strategy<Value = Route> {
 proptest! {
     #[test]
     fn the_router_agrees_with_the_simple_implementation(
-        changes in prop::collection::vec((0..8u8, 1..4u64, prop::option::weighted(0.8, route())), 1..20),
+        changes in prop::collection::vec(
+            (0..8u8, 1..4u64, prop::option::weighted(0.8, route())), 1..20,
+        ),
         requests in prop::collection::vec(
             (
                 any::<bool>(),
@@ -349,7 +351,9 @@ proptest! {
         for (name, created, route) in changes {
             let name = format!("r{name}");
             match route {
-                Some(route) => put(&mut config, &name, created, &serde_json::to_string(&route).unwrap()),
+                Some(route) => {
+                    put(&mut config, &name, created, &serde_json::to_string(&route).unwrap())
+                }
                 None => {
                     config.remove(Kind::Route, &Name::new(&name).unwrap());
                 }
@@ -367,9 +371,19 @@ proptest! {
             }
             let method = if get { Method::GET } else { Method::POST };
             let arrival = Arrival { listener, port: 80, is_trusted: false };
-            let head = Head { method: &method, host, path: &path, query: None, headers: &map, arrival };
+            let head = Head {
+                method: &method,
+                host,
+                path: &path,
+                query: None,
+                headers: &map,
+                arrival,
+            };
             let want = naive(&config, &head);
-            let name = |plan: &Plan| plan.route(&head).map(|matched| matched.route.name.to_string());
+            let name = |plan: &Plan| {
+                plan.route(&head)
+                    .map(|matched| matched.route.name.to_string())
+            };
             prop_assert_eq!(&name(&complete), &want, "complete {} {}", host, path);
             prop_assert_eq!(&name(&incremental), &want, "incremental {} {}", host, path);
         }

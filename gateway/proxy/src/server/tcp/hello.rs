@@ -217,7 +217,10 @@ mod tests {
             }
             let stream = in_records(&hello, size);
             let HelloOutcome{server_name:whole,bytes_read:read} = read_pieces([&stream[..]]);
-            let HelloOutcome{server_name:again,bytes_read:read_again} = read_pieces(stream.chunks(piece));
+            let HelloOutcome {
+                server_name: again,
+                bytes_read: read_again,
+            } = read_pieces(stream.chunks(piece));
             prop_assert_eq!(&again, &whole);
             // An invalid ClientHello may be recognized before all of it has arrived.
             prop_assert!(whole.is_err() || read_again == read);
