@@ -2,7 +2,7 @@
 
 use crate::{
     Name,
-    code::{Code, Loop, LoopKind},
+    code::{Code, ListElement, Loop, LoopKind, ObjectMember},
     syntax::Relation,
     value::Operation,
 };
@@ -38,7 +38,7 @@ const ACCEPT_NULL: [&str; 5] = [
     "type",
 ];
 
-/// What is statically known about a value.
+/// The result of the analysis for one value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Presence {
     Value,
@@ -58,18 +58,18 @@ pub(crate) fn effect(
     names: &[Name],
     absence: &dyn Fn(&Name) -> Option<Absence>,
 ) -> AbsenceEffect {
-    let mut check = AbsenceAnalysis {
+    let mut analysis = AbsenceAnalysis {
         names,
         absence,
         variables: Vec::new(),
         asks: false,
         is_guarded: false,
     };
-    let found = check.value(code);
+    let presence = analysis.value(code);
     AbsenceEffect {
-        fails: found.is_err(),
-        is_null: matches!(found, Ok(Presence::Null | Presence::Nothing)),
-        asks: check.asks,
+        fails: presence.is_err(),
+        is_null: matches!(presence, Ok(Presence::Null | Presence::Nothing)),
+        asks: analysis.asks,
     }
 }
 
@@ -102,17 +102,18 @@ impl AbsenceAnalysis<'_> {
             }
             Code::Variable(index) if !self.is_guarded => self.variables[*index],
             Code::Variable(_) => Presence::Value,
-            Code::Member(of, ..) => match self.value(of)? {
+            Code::Member(parent, ..) => match self.value(parent)? {
                 Presence::Null => return Err(WouldFail),
                 Presence::Nothing => Presence::Nothing,
                 _ => Presence::Value,
             },
             Code::Index(parts, _) => {
-                self.value(&parts.1)?;
-                match self.value(&parts.0)? {
+                let (parent, key) = &**parts;
+                self.value(key)?;
+                match self.value(parent)? {
                     Presence::Null => return Err(WouldFail),
                     Presence::NullElements => Presence::Null,
-                    found => found,
+                    presence => presence,
                 }
             }
             Code::Optional(member) if self.check_presence_test(member)? => Presence::Nothing,
@@ -122,58 +123,69 @@ impl AbsenceAnalysis<'_> {
                 Presence::Value
             }
             Code::Not(operand, _) | Code::Negative(operand, _) => self.check_non_null(operand)?,
-            Code::Matches(parts, _) => self.check_non_null(&parts.0)?,
+            Code::Matches(search, _) => self.check_non_null(&search.input)?,
             Code::All(parts, _) | Code::Any(parts, _) => self.check_logical(parts)?,
             Code::Chain(first, rest, _) => self.chain(first, rest)?,
             Code::Compare(relation, operands, _) => {
-                self.compare(*relation, &operands.0, &operands.1)?
+                let (left, right) = &**operands;
+                self.compare(*relation, left, right)?
             }
             Code::Choice(parts, _) => {
-                let asks = self.check_condition(&parts.0)?;
-                let yes = self.check_guarded(asks, &parts.1)?;
-                let no = self.check_guarded(asks, &parts.2)?;
+                let (condition, yes, no) = &**parts;
+                let asks = self.check_condition(condition)?;
+                let yes = self.check_guarded(asks, yes)?;
+                let no = self.check_guarded(asks, no)?;
                 if yes == Presence::Value { no } else { yes }
             }
-            Code::List(elements, _) => {
-                let mut found = Presence::Value;
-                for (element, is_optional) in elements {
-                    if self.value(element)? == Presence::Null && !is_optional {
-                        found = Presence::NullElements;
-                    }
-                }
-                found
-            }
-            Code::Object(members, _) => {
-                for (key, value, _) in members {
-                    self.check_non_null(key)?;
-                    self.value(value)?;
-                }
-                Presence::Value
-            }
-            Code::Call(function, arguments, _) => {
-                for (index, argument) in arguments.iter().enumerate() {
-                    let is_null = self.value(argument)? == Presence::Null;
-                    let needs_value = index == 0 || function.name == "merge";
-                    if is_null && needs_value && !ACCEPT_NULL.contains(&function.name) {
-                        return Err(WouldFail);
-                    }
-                }
-                if function.name == "hasValue" {
-                    self.asks = true;
-                }
-                Presence::Value
-            }
+            Code::List(elements, _) => self.check_list(elements)?,
+            Code::Object(members, _) => self.check_object(members)?,
+            Code::Call(function, arguments, _) => self.check_call(function.name, arguments)?,
             Code::Loop(repeat) => self.repeat(repeat)?,
             Code::Bind(parts) => {
-                let value = self.value(&parts.0)?;
-                self.check_with_variables(&[value], |check| check.value(&parts.1))?
+                let (value, result) = &**parts;
+                let presence = self.value(value)?;
+                self.check_with_variables(&[presence], |analysis| analysis.value(result))?
             }
             Code::BindOptional(parts, ..) => {
-                let found = self.value(&parts.0)?;
-                self.check_with_variables(&[Presence::Value], |check| check.value(&parts.1))?;
-                found
+                let (optional, result) = &**parts;
+                let presence = self.value(optional)?;
+                self.check_with_variables(&[Presence::Value], |analysis| analysis.value(result))?;
+                presence
             }
         })
+    }
+
+    fn check_list(&mut self, elements: &[ListElement]) -> Result<Presence, WouldFail> {
+        let mut presence = Presence::Value;
+        for element in elements {
+            if self.value(&element.value)? == Presence::Null && !element.is_optional {
+                presence = Presence::NullElements;
+            }
+        }
+        Ok(presence)
+    }
+
+    fn check_object(&mut self, members: &[ObjectMember]) -> Result<Presence, WouldFail> {
+        for member in members {
+            self.check_non_null(&member.key)?;
+            self.value(&member.value)?;
+        }
+        Ok(Presence::Value)
+    }
+
+    fn check_call(&mut self, function: &str, arguments: &[Code]) -> Result<Presence, WouldFail> {
+        for (index, argument) in arguments.iter().enumerate() {
+            let is_null = self.value(argument)? == Presence::Null;
+            let needs_value = index == 0 || function == "merge";
+            if is_null && needs_value && !ACCEPT_NULL.contains(&function) {
+                return Err(WouldFail);
+            }
+        }
+
+        if function == "hasValue" {
+            self.asks = true;
+        }
+        Ok(Presence::Value)
     }
 
     fn absence(&self, index: usize) -> Option<Absence> {
@@ -201,10 +213,11 @@ impl AbsenceAnalysis<'_> {
                 self.value(key)?;
                 Ok(self.absence(*index).is_some())
             }
-            Code::Member(of, ..) | Code::Optional(of) => self.check_presence_test(of),
+            Code::Member(parent, ..) | Code::Optional(parent) => self.check_presence_test(parent),
             Code::Index(parts, _) => {
-                self.value(&parts.1)?;
-                self.check_presence_test(&parts.0)
+                let (parent, key) = &**parts;
+                self.value(key)?;
+                self.check_presence_test(parent)
             }
             _ => Ok(self.value(member)? != Presence::Value),
         }
@@ -212,20 +225,20 @@ impl AbsenceAnalysis<'_> {
 
     /// Checks a condition. Returns true if it tests for the presence of a value.
     fn check_condition(&mut self, condition: &Code) -> Result<bool, WouldFail> {
-        let before = std::mem::take(&mut self.asks);
+        let asked_before = std::mem::take(&mut self.asks);
         let checked = self.check_non_null(condition);
         let asks = self.asks;
-        self.asks |= before;
+        self.asks |= asked_before;
         checked.map(|_| asks)
     }
 
     /// Checks code that is guarded by a condition, which may be a presence test.
     fn check_guarded(&mut self, asks: bool, code: &Code) -> Result<Presence, WouldFail> {
-        let before = self.is_guarded;
+        let was_guarded = self.is_guarded;
         self.is_guarded |= asks;
-        let found = self.value(code);
-        self.is_guarded = before;
-        found
+        let presence = self.value(code);
+        self.is_guarded = was_guarded;
+        presence
     }
 
     /// Checks the operands of `&&` or `||`. A failing operand is ignored if another one decides the
@@ -249,12 +262,12 @@ impl AbsenceAnalysis<'_> {
     fn chain(&mut self, first: &Code, rest: &[(Operation, Code)]) -> Result<Presence, WouldFail> {
         let mut sum = self.value(first)?;
         for (_, code) in rest {
-            let found = self.value(code)?;
-            if sum == Presence::Null || found == Presence::Null {
+            let presence = self.value(code)?;
+            if sum == Presence::Null || presence == Presence::Null {
                 return Err(WouldFail);
             }
-            if found != Presence::Value {
-                sum = found;
+            if presence != Presence::Value {
+                sum = presence;
             }
         }
         Ok(sum)
@@ -266,16 +279,16 @@ impl AbsenceAnalysis<'_> {
         left: &Code,
         right: &Code,
     ) -> Result<Presence, WouldFail> {
-        let left_found = self.value(left)?;
-        let right_found = self.value(right)?;
+        let left_presence = self.value(left)?;
+        let right_presence = self.value(right)?;
         let is_null = |code: &Code| matches!(code, Code::Constant(value) if value.is_null());
         match relation {
             Relation::Equal | Relation::NotEqual => {
-                self.asks |= (is_null(left) && right_found == Presence::Null)
-                    || (is_null(right) && left_found == Presence::Null);
+                self.asks |= (is_null(left) && right_presence == Presence::Null)
+                    || (is_null(right) && left_presence == Presence::Null);
             }
-            Relation::In if right_found != Presence::Null => {}
-            _ if left_found == Presence::Null || right_found == Presence::Null => {
+            Relation::In if right_presence != Presence::Null => {}
+            _ if left_presence == Presence::Null || right_presence == Presence::Null => {
                 return Err(WouldFail);
             }
             _ => {}
@@ -300,33 +313,46 @@ impl AbsenceAnalysis<'_> {
         } else {
             &both[1..]
         };
-        self.check_with_variables(variables, |check| {
-            let mut asks = false;
-            if let Some(condition) = &repeat.condition {
-                asks = check.check_condition(condition)?;
-            }
-
-            let before = check.is_guarded;
-            check.is_guarded |= asks;
-            let has_nulls = match repeat.purpose {
-                LoopKind::Map => check
-                    .value(&repeat.result)
-                    .map(|result| result == Presence::Null),
-                LoopKind::Values | LoopKind::Entries => check.value(&repeat.result).map(|_| false),
-                LoopKind::Filter | LoopKind::SortBy => check
-                    .check_condition(&repeat.result)
-                    .map(|asks| element == Presence::Null && !asks),
-                LoopKind::All | LoopKind::Exists | LoopKind::ExistsOne => {
-                    check.check_condition(&repeat.result).map(|_| false)
-                }
+        self.check_with_variables(variables, |analysis| {
+            let asks = match &repeat.condition {
+                Some(condition) => analysis.check_condition(condition)?,
+                None => false,
             };
-            check.is_guarded = before;
-            Ok(if has_nulls? {
-                Presence::NullElements
-            } else {
-                Presence::Value
-            })
+
+            let was_guarded = analysis.is_guarded;
+            analysis.is_guarded |= asks;
+            let presence = analysis.check_loop_result(repeat, element);
+            analysis.is_guarded = was_guarded;
+            presence
         })
+    }
+
+    /// Checks the code that a loop runs for each element. Returns the presence of the loop's value.
+    fn check_loop_result(
+        &mut self,
+        repeat: &Loop,
+        element: Presence,
+    ) -> Result<Presence, WouldFail> {
+        let has_nulls = match repeat.purpose {
+            LoopKind::Map => self.value(&repeat.result)? == Presence::Null,
+            LoopKind::Values | LoopKind::Entries => {
+                self.value(&repeat.result)?;
+                false
+            }
+            LoopKind::Filter | LoopKind::SortBy => {
+                let asks = self.check_condition(&repeat.result)?;
+                element == Presence::Null && !asks
+            }
+            LoopKind::All | LoopKind::Exists | LoopKind::ExistsOne => {
+                self.check_condition(&repeat.result)?;
+                false
+            }
+        };
+        if has_nulls {
+            Ok(Presence::NullElements)
+        } else {
+            Ok(Presence::Value)
+        }
     }
 
     /// Checks code that may use these additional variables. Presence tests on these variables imply
@@ -336,13 +362,13 @@ impl AbsenceAnalysis<'_> {
         variables: &[Presence],
         check: impl FnOnce(&mut Self) -> Result<Presence, WouldFail>,
     ) -> Result<Presence, WouldFail> {
-        let before = self.variables.len();
+        let outer_variables = self.variables.len();
         let asks = self.asks;
         self.variables.extend(variables);
-        let found = check(self);
-        self.variables.truncate(before);
+        let presence = check(self);
+        self.variables.truncate(outer_variables);
         self.asks = asks;
-        found
+        presence
     }
 }
 

@@ -14,31 +14,67 @@ pub(crate) enum Code {
     Entry(usize, Box<Code>, Span),
     /// A loop variable, by its position on the stack of variables.
     Variable(usize),
+    /// `a.b`
     Member(Box<Code>, Box<str>, Span),
+    /// `a[b]`
     Index(Box<(Code, Code)>, Span),
     /// `a.?b`: the member as an optional value.
     Optional(Box<Code>),
     /// `has(a.b)`
     Has(Box<Code>),
+    /// `!a`
     Not(Box<Code>, Span),
+    /// `-a`
     Negative(Box<Code>, Span),
+    /// `a && b && c`
     All(Box<[Code]>, Span),
+    /// `a || b || c`
     Any(Box<[Code]>, Span),
+    /// `a + b - c`, from left to right.
     Chain(Box<Code>, Box<[(Operation, Code)]>, Span),
+    /// `a < b`, or `a in b`.
     Compare(Relation, Box<(Code, Code)>, Span),
+    /// `condition ? yes : no`
     Choice(Box<(Code, Code, Code)>, Span),
-    /// Elements, and whether they are optional.
-    List(Box<[(Code, bool)]>, Span),
-    /// Keys, values, and whether they are optional.
-    Object(Box<[(Code, Code, bool)]>, Span),
+    /// `[a, ?b]`
+    List(Box<[ListElement]>, Span),
+    /// `{'a': b, ?'c': d}`
+    Object(Box<[ObjectMember]>, Span),
+    /// A function and its arguments. The receiver of a method is the first argument.
     Call(&'static Function, Box<[Code]>, Span),
-    /// The input string, the regex, and its cost in ticks per 16 bytes.
-    Matches(Box<(Code, Regex, u64)>, Span),
+    /// `a.matches('regex')`
+    Matches(Box<RegexSearch>, Span),
     Loop(Box<Loop>),
     /// `cel.bind(name, value, result)`
     Bind(Box<(Code, Code)>),
     /// `optional.optMap(name, result)`, and whether the result is optional itself.
     BindOptional(Box<(Code, Code)>, bool, Span),
+}
+
+/// An element of a list literal.
+#[derive(Debug)]
+pub(crate) struct ListElement {
+    pub(crate) value: Code,
+    /// True for `?value`, which is left out if the optional is empty.
+    pub(crate) is_optional: bool,
+}
+
+/// A member of an object literal.
+#[derive(Debug)]
+pub(crate) struct ObjectMember {
+    pub(crate) key: Code,
+    pub(crate) value: Code,
+    /// True for `?key: value`, which is left out if the optional is empty.
+    pub(crate) is_optional: bool,
+}
+
+/// A search for a regular expression in a string.
+#[derive(Debug)]
+pub(crate) struct RegexSearch {
+    pub(crate) input: Code,
+    pub(crate) regex: Regex,
+    /// The estimated cost of searching 16 bytes of the input.
+    pub(crate) ticks_for_16_bytes: u64,
 }
 
 /// A macro that evaluates code for each element of a list or member of an object.

@@ -11,7 +11,7 @@ pub(crate) use hint::{looks_like_unquoted_string, quoting_hint};
 
 use crate::{
     Name, Scope, Value,
-    code::Code,
+    code::{Code, ListElement, ObjectMember},
     cost::Cost,
     failure::Span,
     syntax::{Element, Form, Relation, SourceError, Tree},
@@ -33,24 +33,21 @@ pub(crate) fn compile(
     embedding: Embedding,
     scope: &Scope,
 ) -> Result<(Code, Vec<Name>), Vec<SourceError>> {
-    let names = Vec::new();
-    let variables = Vec::new();
-    let errors = Vec::new();
     let mut compiler = Compiler {
         text,
         embedding,
         scope,
-        names,
-        variables,
+        names: Vec::new(),
+        variables: Vec::new(),
         loops: 0,
-        errors,
+        errors: Vec::new(),
     };
     let code = compiler.code(tree);
     if compiler.errors.is_empty() {
         return Ok((code, compiler.names));
     }
-    compiler.errors.sort_by_key(|error| error.offset);
 
+    compiler.errors.sort_by_key(|error| error.offset);
     // Both names in `blue-pen` are unknown, but they get one error.
     compiler.errors.dedup_by(|a, b| a.message == b.message);
     Err(compiler.errors)
@@ -74,6 +71,11 @@ impl<'c> Compiler<'c> {
     fn report_error(&mut self, at: Span, message: impl Into<String>) -> Code {
         self.errors.push(SourceError::new(at.start.into(), message));
         Code::Constant(Value::null())
+    }
+
+    /// True for a loop variable, or the first part of a name in the scope.
+    fn is_defined(&self, root: &str) -> bool {
+        self.variables.contains(&root) || self.scope.names().iter().any(|name| name.root() == root)
     }
 
     fn boxed(&mut self, tree: &'c Tree) -> Box<Code> {
@@ -102,13 +104,11 @@ impl<'c> Compiler<'c> {
             Form::Any(parts) => Code::Any(self.all(parts), at),
             Form::Chain(first, rest) => {
                 let first = self.boxed(first);
-                Code::Chain(
-                    first,
-                    rest.iter()
-                        .map(|(operation, tree)| (*operation, self.code(tree)))
-                        .collect(),
-                    at,
-                )
+                let rest = rest
+                    .iter()
+                    .map(|(operation, tree)| (*operation, self.code(tree)))
+                    .collect();
+                Code::Chain(first, rest, at)
             }
             Form::Compare(relation, operands) => {
                 let [left, right] = &**operands;
@@ -129,12 +129,16 @@ impl<'c> Compiler<'c> {
 
     /// Compiles a list. A list of constants becomes a constant, so that runs don't build it again.
     fn list(&mut self, elements: &'c [Element], at: Span) -> Code {
-        let elements: Vec<(Code, bool)> = elements
+        let elements: Vec<ListElement> = elements
             .iter()
-            .map(|element| (self.code(&element.value), element.is_optional))
+            .map(|element| ListElement {
+                value: self.code(&element.value),
+                is_optional: element.is_optional,
+            })
             .collect();
-        let constants = elements.iter().map(|(code, is_optional)| match code {
-            Code::Constant(value) if !is_optional => Some(value.clone()),
+
+        let constants = elements.iter().map(|element| match &element.value {
+            Code::Constant(value) if !element.is_optional => Some(value.clone()),
             _ => None,
         });
         match constants.collect::<Option<Vec<Value>>>() {
@@ -155,15 +159,21 @@ impl<'c> Compiler<'c> {
                 }
                 keys.push(key_value.clone());
             }
-            compiled.push((code, self.code(&element.value), element.is_optional));
+            compiled.push(ObjectMember {
+                key: code,
+                value: self.code(&element.value),
+                is_optional: element.is_optional,
+            });
         }
 
-        let constants = compiled.iter().map(|member| match member {
-            (Code::Constant(key), Code::Constant(value), false) => {
-                Some((key.clone(), value.clone()))
-            }
-            _ => None,
-        });
+        let constants = compiled
+            .iter()
+            .map(|member| match (&member.key, &member.value) {
+                (Code::Constant(key), Code::Constant(value)) if !member.is_optional => {
+                    Some((key.clone(), value.clone()))
+                }
+                _ => None,
+            });
         match constants.collect::<Option<Vec<_>>>() {
             Some(constants) => Code::Constant(Value::from_members(constants)),
             None => Code::Object(compiled.into(), at),
@@ -173,19 +183,18 @@ impl<'c> Compiler<'c> {
     /// Compiles a member key. Users often forget its quotes.
     fn key(&mut self, tree: &'c Tree) -> Code {
         if let Form::Name(name) = &tree.form
-            && !self.variables.contains(&name.as_str())
-            && !self.scope.names().iter().any(|known| known.root() == name)
+            && !self.is_defined(name)
         {
             return self.report_error(tree.at, format!("names of members need quotes: '{name}'"));
         }
+
         let code = self.code(tree);
-        match &code {
-            Code::Constant(value) if value.is_key(&mut Cost::unlimited()) != Ok(true) => self
-                .report_error(
-                    tree.at,
-                    "the name of a member must be a text, an integer or a boolean",
-                ),
-            _ => code,
+        if let Code::Constant(value) = &code
+            && value.is_key(&mut Cost::unlimited()) != Ok(true)
+        {
+            let message = "the name of a member must be a text, an integer or a boolean";
+            return self.report_error(tree.at, message);
         }
+        code
     }
 }

@@ -65,6 +65,9 @@ pub(crate) struct Cost<'f> {
 }
 
 const TICKS_PER_UNIT: u64 = 8;
+const ALLOCATED_BYTES_PER_TICK: u64 = 8;
+const READ_BYTES_PER_TICK: u64 = 32;
+const SEARCHED_ENTRIES_PER_TICK: u64 = 4;
 /// A run checks for cancellation after this many ticks, about once per millisecond.
 const TICKS_BETWEEN_CHECKS: u64 = 40_000;
 /// A run reserves memory once it has counted this many bytes.
@@ -143,7 +146,7 @@ impl<'f> Cost<'f> {
     /// grow.
     #[inline]
     pub(crate) fn spend_fixed_memory(&mut self, bytes: usize) -> Result<(), Failure> {
-        self.spend(bytes as u64 / 8 + 1)?;
+        self.spend(bytes as u64 / ALLOCATED_BYTES_PER_TICK + 1)?;
         self.unreserved_bytes = self.unreserved_bytes.saturating_add(bytes);
         if self.unreserved_bytes < BYTES_BETWEEN_CHECKS {
             Ok(())
@@ -152,15 +155,17 @@ impl<'f> Cost<'f> {
         }
     }
 
+    /// Reserves the counted memory with the supervisor. A refusal uses up the budget.
     #[cold]
     fn reserve(&mut self) -> Result<(), Failure> {
         let bytes = std::mem::take(&mut self.unreserved_bytes);
-        if self
-            .supervisor
-            .is_none_or(|supervisor| supervisor.reserve(bytes))
-        {
+        let Some(supervisor) = self.supervisor else {
+            return Ok(());
+        };
+        if supervisor.reserve(bytes) {
             return Ok(());
         }
+
         self.ticks = 0;
         self.rest = 0;
         Err(Failure::cost())
@@ -169,12 +174,18 @@ impl<'f> Cost<'f> {
     /// Charges for comparing or searching bytes: one unit per 256 bytes.
     #[inline]
     pub(crate) fn spend_reading(&mut self, bytes: usize) -> Result<(), Failure> {
-        self.spend(bytes as u64 / 32)
+        self.spend(bytes as u64 / READ_BYTES_PER_TICK)
     }
 
     /// Charges for searching members or elements: one unit per 32 of them.
     #[inline]
     pub(crate) fn spend_search(&mut self, count: usize) -> Result<(), Failure> {
-        self.spend(count as u64 / 4)
+        self.spend(count as u64 / SEARCHED_ENTRIES_PER_TICK)
     }
+}
+
+/// Returns the ticks for searching `count` members, whose compared names have `bytes` bytes.
+#[inline]
+pub(crate) fn search_ticks(count: usize, bytes: usize) -> u64 {
+    count as u64 / SEARCHED_ENTRIES_PER_TICK + bytes as u64 / READ_BYTES_PER_TICK
 }

@@ -35,7 +35,8 @@ impl Edit {
     ///
     /// If the path is malformed or ends with `[]`.
     pub fn remove(&mut self, path: &str) -> Result<(), Problem> {
-        let path = self.record(member(path)?);
+        let path = parse_member_path(path)?;
+        self.record(&path);
         self.removed.push(path);
         Ok(())
     }
@@ -48,10 +49,10 @@ impl Edit {
     /// If the path is malformed or ends with `[]`, or the new name is a path. A name with special
     /// characters is written as `['e.mail']`.
     pub fn rename(&mut self, path: &str, name: &str) -> Result<(), Problem> {
-        let path = member(path)?;
+        let path = parse_member_path(path)?;
         match &*parse(name)? {
             [Step::Member(name)] => {
-                let path = self.record(path);
+                self.record(&path);
                 self.edited
                     .entry(path[..path.len() - 1].to_vec())
                     .or_default()
@@ -79,20 +80,20 @@ impl Edit {
     /// If the path is malformed or ends with `[]`.
     pub fn set(&mut self, path: &str, value: Program) -> Result<(), Problem> {
         add_names(&mut self.names, &value);
-        let path = self.record(member(path)?);
+        let path = parse_member_path(path)?;
+        self.record(&path);
         self.set.push((path, value));
         Ok(())
     }
 
-    /// Records that the members at a path are changed, and returns the path.
-    fn record(&mut self, path: Vec<Step>) -> Vec<Step> {
-        if let [object @ .., Step::Member(name)] = &*path {
+    /// Records that the members at a path are changed.
+    fn record(&mut self, path: &[Step]) {
+        if let [object @ .., Step::Member(name)] = path {
             self.edited
                 .entry(object.to_vec())
                 .or_default()
                 .push(name.clone());
         }
-        path
     }
 
     /// Returns the names of the scope that the expressions read, each once.
@@ -144,16 +145,8 @@ impl Edit {
         cost: &mut Cost<'_>,
     ) -> Result<Vec<u8>, Failure> {
         let mut draft = Draft::new(document);
-        let remove_lookalikes =
-            |draft: &mut Draft<'_>, cost: &mut Cost<'_>| -> Result<(), Failure> {
-                let Some(spelling) = spelling else {
-                    return Ok(());
-                };
-                self.edited.iter().try_for_each(|(path, names)| {
-                    draft.remove_lookalikes(path, names, spelling, cost)
-                })
-            };
-        remove_lookalikes(&mut draft, cost)?;
+        self.remove_lookalikes(&mut draft, spelling, cost)?;
+
         for path in &self.removed {
             draft.remove(path, cost)?;
         }
@@ -164,19 +157,37 @@ impl Edit {
             let value = program.run_within(facts, cost)?;
             draft.set(path, &value, cost)?;
         }
+
         if !self.renamed.is_empty() || self.set.len() > 1 {
             // A rename may have moved a client's object onto the path of another edit.
-            remove_lookalikes(&mut draft, cost)?;
+            self.remove_lookalikes(&mut draft, spelling, cost)?;
         }
 
-        let mut json = Vec::with_capacity(document.view().map_or(0, |view| view.raw().len()) + 64);
+        let original_size = document.view().map_or(0, |view| view.raw().len());
+        let mut json = Vec::with_capacity(original_size + 64);
         draft.write(&mut json);
         Ok(json)
+    }
+
+    /// Removes variant spellings of the edited members. Trusted documents have no `spelling`.
+    fn remove_lookalikes(
+        &self,
+        draft: &mut Draft<'_>,
+        spelling: Option<Spelling>,
+        cost: &mut Cost<'_>,
+    ) -> Result<(), Failure> {
+        let Some(spelling) = spelling else {
+            return Ok(());
+        };
+        for (path, names) in &self.edited {
+            draft.remove_lookalikes(path, names, spelling, cost)?;
+        }
+        Ok(())
     }
 }
 
 /// Parses a path that ends with the name of a member.
-fn member(path: &str) -> Result<Vec<Step>, Problem> {
+fn parse_member_path(path: &str) -> Result<Vec<Step>, Problem> {
     let steps = parse(path)?;
     if steps.last() == Some(&Step::Each) {
         let message = "the path must end with the name of a member, as items[].price";

@@ -11,7 +11,7 @@ mod optional;
 mod text;
 mod time;
 
-use std::borrow::Cow;
+use std::{borrow::Cow, ops::RangeInclusive};
 
 pub(crate) use list::sort_by_keys;
 
@@ -27,8 +27,8 @@ pub(crate) struct Function {
     /// The name, with its namespace: `size`, `math.ceil`.
     pub(crate) name: &'static str,
     style: Style,
-    /// The minimum and maximum number of arguments, not counting the receiver.
-    pub(crate) counts: (usize, usize),
+    /// The allowed numbers of arguments, not counting the receiver.
+    pub(crate) argument_counts: RangeInclusive<usize>,
     /// The implementation. A method gets its receiver as the first argument.
     pub(crate) run: Run,
 }
@@ -44,21 +44,29 @@ enum Style {
 type Run = fn(&[Value], &mut Cost<'_>) -> Result<Value, Failure>;
 
 /// Returns a function that is called as `value.name(…)`.
-const fn method_function(name: &'static str, min: usize, max: usize, run: Run) -> Function {
+const fn method_function(
+    name: &'static str,
+    argument_counts: RangeInclusive<usize>,
+    run: Run,
+) -> Function {
     Function {
         name,
         style: Style::Method,
-        counts: (min, max),
+        argument_counts,
         run,
     }
 }
 
 /// Returns a function that is called as `name(…)`.
-const fn free_function(name: &'static str, min: usize, max: usize, run: Run) -> Function {
+const fn free_function(
+    name: &'static str,
+    argument_counts: RangeInclusive<usize>,
+    run: Run,
+) -> Function {
     Function {
         name,
         style: Style::Global,
-        counts: (min, max),
+        argument_counts,
         run,
     }
 }
@@ -146,8 +154,8 @@ fn to_integer(value: &Value, cost: &mut Cost<'_>) -> Result<i64, Failure> {
 
 /// Reads an index into a string or list. The index may equal the length.
 fn position(value: &Value, length: usize, cost: &mut Cost<'_>) -> Result<usize, Failure> {
-    let position = usize::try_from(to_integer(value, cost)?)
-        .ok()
-        .filter(|position| *position <= length);
-    position.ok_or_else(|| Failure::invalid("a position is outside the text or list"))
+    match usize::try_from(to_integer(value, cost)?) {
+        Ok(position) if position <= length => Ok(position),
+        _ => Err(Failure::invalid("a position is outside the text or list")),
+    }
 }

@@ -3,7 +3,7 @@
 mod document;
 mod text;
 
-pub(crate) use document::{Children, Document, View};
+pub(crate) use document::{Children, Document, MemberSearch, View};
 pub use text::write_json_text;
 pub(crate) use text::{RawText, decode, text_size, write_text};
 
@@ -76,7 +76,7 @@ pub(crate) fn scan(json: &[u8]) -> Result<Vec<Token>, InvalidJson> {
     let tokens = Vec::with_capacity(count);
     let mut scanner = Scanner {
         json,
-        at: 0,
+        offset: 0,
         tokens,
         open: Vec::with_capacity(8),
     };
@@ -86,7 +86,7 @@ pub(crate) fn scan(json: &[u8]) -> Result<Vec<Token>, InvalidJson> {
 
 struct Scanner<'j> {
     json: &'j [u8],
-    at: usize,
+    offset: usize,
     tokens: Vec<Token>,
     /// The start tokens of the lists and objects that are still open.
     open: Vec<usize>,
@@ -96,9 +96,11 @@ impl Scanner<'_> {
     fn document(&mut self) -> Result<(), InvalidJson> {
         loop {
             // A value must follow. After `[` or `{`, the loop continues with the first value.
-            if !self.value()? {
+            let has_ended = self.value()?;
+            if !has_ended {
                 continue;
             }
+
             // A value has ended. Closes any lists and objects that end here too.
             loop {
                 let byte = self.skip_space();
@@ -113,7 +115,7 @@ impl Scanner<'_> {
                 let is_object = self.json[self.tokens[open].start as usize] == b'{';
                 match byte {
                     Some(b',') => {
-                        self.at += 1;
+                        self.offset += 1;
                         if is_object {
                             self.name()?;
                         }
@@ -151,9 +153,11 @@ impl Scanner<'_> {
         if self.open.len() == JSON_LEVELS_MAX {
             return Err(self.error("too many levels of lists and objects"));
         }
+
         self.open.push(self.tokens.len());
-        self.push(self.at, 0);
-        self.at += 1;
+        self.push(self.offset, 0);
+        self.offset += 1;
+
         if self.skip_space() == Some(end) {
             self.close();
             return Ok(true);
@@ -165,8 +169,8 @@ impl Scanner<'_> {
     }
 
     fn close(&mut self) {
-        self.push(self.at, 0);
-        self.at += 1;
+        self.push(self.offset, 0);
+        self.offset += 1;
         if let Some(open) = self.open.pop() {
             self.tokens[open].info = position(self.tokens.len());
         }
@@ -181,23 +185,21 @@ impl Scanner<'_> {
         if self.skip_space() != Some(b':') {
             return Err(self.error("expected a colon"));
         }
-        self.at += 1;
+        self.offset += 1;
         Ok(())
     }
 
     /// Reads a string, whose token gets these flags.
     fn text(&mut self, mut flags: u32) -> Result<(), InvalidJson> {
-        let start = self.at;
-        self.at += 1;
+        let start = self.offset;
+        self.offset += 1;
         loop {
-            while self
-                .json
-                .get(self.at)
-                .is_some_and(|byte| IS_PLAIN[usize::from(*byte)])
+            while let Some(&byte) = self.json.get(self.offset)
+                && IS_PLAIN[usize::from(byte)]
             {
-                self.at += 1;
+                self.offset += 1;
             }
-            match self.json.get(self.at) {
+            match self.json.get(self.offset) {
                 Some(b'"') => break,
                 Some(b'\\') => {
                     flags |= ESCAPED;
@@ -208,16 +210,16 @@ impl Scanner<'_> {
             }
         }
 
-        self.at += 1;
-        self.push(start, position(self.at - start) | flags);
+        self.offset += 1;
+        self.push(start, position(self.offset - start) | flags);
         Ok(())
     }
 
     fn escape(&mut self) -> Result<(), InvalidJson> {
-        let length = match self.json.get(self.at + 1) {
+        let length = match self.json.get(self.offset + 1) {
             Some(b'"' | b'\\' | b'/' | b'b' | b'f' | b'n' | b'r' | b't') => 2,
             Some(b'u') => {
-                let digits = self.json.get(self.at + 2..self.at + 6);
+                let digits = self.json.get(self.offset + 2..self.offset + 6);
                 if !digits.is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit)) {
                     return Err(self.error("invalid escape"));
                 }
@@ -225,37 +227,44 @@ impl Scanner<'_> {
             }
             _ => return Err(self.error("invalid escape")),
         };
-        self.at += length;
+        self.offset += length;
         Ok(())
     }
 
     fn scan_number(&mut self) -> Result<(), InvalidJson> {
-        let start = self.at;
-        self.at += usize::from(self.json[start] == b'-');
-        if self.json.get(self.at) == Some(&b'0') {
-            self.at += 1;
+        let start = self.offset;
+        if self.json[start] == b'-' {
+            self.offset += 1;
+        }
+        if self.json.get(self.offset) == Some(&b'0') {
+            self.offset += 1;
         } else {
             self.digits()?;
         }
-        if self.json.get(self.at) == Some(&b'.') {
-            self.at += 1;
+
+        if self.json.get(self.offset) == Some(&b'.') {
+            self.offset += 1;
             self.digits()?;
         }
-        if let Some(b'e' | b'E') = self.json.get(self.at) {
-            self.at += 1;
-            self.at += usize::from(matches!(self.json.get(self.at), Some(b'+' | b'-')));
+
+        if let Some(b'e' | b'E') = self.json.get(self.offset) {
+            self.offset += 1;
+            if let Some(b'+' | b'-') = self.json.get(self.offset) {
+                self.offset += 1;
+            }
             self.digits()?;
         }
-        self.push(start, position(self.at - start));
+
+        self.push(start, position(self.offset - start));
         Ok(())
     }
 
     fn digits(&mut self) -> Result<(), InvalidJson> {
-        let start = self.at;
-        while self.json.get(self.at).is_some_and(u8::is_ascii_digit) {
-            self.at += 1;
+        let start = self.offset;
+        while self.json.get(self.offset).is_some_and(u8::is_ascii_digit) {
+            self.offset += 1;
         }
-        if self.at == start {
+        if self.offset == start {
             Err(self.error("expected a digit"))
         } else {
             Ok(())
@@ -263,22 +272,22 @@ impl Scanner<'_> {
     }
 
     fn literal(&mut self, text: &'static [u8]) -> Result<(), InvalidJson> {
-        if !self.json[self.at..].starts_with(text) {
+        if !self.json[self.offset..].starts_with(text) {
             return Err(self.error("expected a value"));
         }
-        self.push(self.at, position(text.len()));
-        self.at += text.len();
+        self.push(self.offset, position(text.len()));
+        self.offset += text.len();
         Ok(())
     }
 
     /// Skips white space, and returns the byte after it.
     fn skip_space(&mut self) -> Option<u8> {
         loop {
-            let byte = *self.json.get(self.at)?;
+            let byte = *self.json.get(self.offset)?;
             if !matches!(byte, b' ' | b'\n' | b'\r' | b'\t') {
                 return Some(byte);
             }
-            self.at += 1;
+            self.offset += 1;
         }
     }
 
@@ -291,7 +300,7 @@ impl Scanner<'_> {
 
     fn error(&self, message: &'static str) -> InvalidJson {
         InvalidJson {
-            offset: self.at,
+            offset: self.offset,
             message,
         }
     }

@@ -49,18 +49,20 @@ impl Program {
         text: &str,
         scope: &Scope,
     ) -> Result<Self, Vec<Problem>> {
-        let problem = |error: SourceError| error.into_problem(text);
-        let compiled = parse(text)
-            .map_err(|error| {
-                vec![if embedding == Embedding::Field {
-                    explain(error, text, scope)
-                } else {
-                    error
-                }]
-            })
-            .and_then(|tree| compile(&tree, text, embedding, scope));
-        let (code, names) =
-            compiled.map_err(|errors| errors.into_iter().map(problem).collect::<Vec<_>>())?;
+        let tree = parse(text).map_err(|error| {
+            let error = match embedding {
+                Embedding::Field => add_syntax_hint(error, text, scope),
+                Embedding::Braces => error,
+            };
+            vec![error.into_problem(text)]
+        })?;
+        let (code, names) = compile(&tree, text, embedding, scope).map_err(|errors| {
+            errors
+                .into_iter()
+                .map(|error| error.into_problem(text))
+                .collect::<Vec<_>>()
+        })?;
+
         Ok(Self(Arc::new(Compiled {
             text: text.into(),
             code,
@@ -121,6 +123,7 @@ impl Program {
             Kind::Optional(inner) => inner.map_or(Value::null(), |value| (*value).clone()),
             kind => Value(kind),
         };
+
         let counted = value.measure(cost).and_then(|size| cost.spend_memory(size));
         counted.map_err(|failure| self.explain(failure))?;
         Ok(value)
@@ -187,7 +190,7 @@ impl Program {
 }
 
 /// Adds a hint to a syntax error.
-fn explain(error: SourceError, text: &str, scope: &Scope) -> SourceError {
+fn add_syntax_hint(error: SourceError, text: &str, scope: &Scope) -> SourceError {
     let trimmed = text.trim();
     let inner = trimmed
         .strip_prefix('{')

@@ -6,12 +6,11 @@ mod write;
 
 use std::{cmp::Ordering, sync::Arc};
 
-use regex::Regex;
 use smallvec::SmallVec;
 
 use crate::{
     Facts, Failure, Name, Value,
-    code::Code,
+    code::{Code, ListElement, ObjectMember, RegexSearch},
     cost::Cost,
     failure::Span,
     function::Function,
@@ -49,76 +48,77 @@ impl Run<'_, '_> {
             Code::Variable(index) => Ok(self.variables[*index].clone()),
             Code::Fact(index, at) => self.fact(*index)?.ok_or_else(|| self.missing(code, *at)),
             Code::Entry(_, _, at) => self.find(code)?.ok_or_else(|| self.missing(code, *at)),
-            Code::Member(of, name, at) => {
+            Code::Member(parent, name, at) => {
                 // Fast path for the most common form in loops: a member of the loop variable.
-                if let Code::Variable(index) = **of
+                if let Code::Variable(index) = **parent
                     && !self.variables[index].has_strict_members()
-                    && let (Some(found), ticks) =
-                        self.variables[index].find(RawText::plain(name.as_bytes()))
                 {
-                    self.cost.spend(ticks)?;
-                    return Ok(found);
+                    let search = self.variables[index].find(RawText::plain(name.as_bytes()));
+                    if let Some(member) = search.member {
+                        self.cost.spend(search.ticks)?;
+                        return Ok(member);
+                    }
                 }
-                let of = self.value(of)?;
-                self.member(&of, Key::Name(name))?
+
+                let parent = self.value(parent)?;
+                self.member(&parent, Key::Name(name))?
                     .ok_or_else(|| self.missing(code, *at))
             }
             Code::Index(parts, at) => {
-                let of = self.value(&parts.0)?;
-                let key = self.value(&parts.1)?;
-                self.member(&of, Key::Value(&key))?
+                let (parent, key) = &**parts;
+                let parent = self.value(parent)?;
+                let key = self.value(key)?;
+                self.member(&parent, Key::Value(&key))?
                     .ok_or_else(|| self.missing(code, *at))
             }
             Code::Optional(member) => Ok(Value::optional(self.find(member)?)),
             Code::Has(member) => Ok(self.find(member)?.is_some().into()),
             Code::Not(operand, at) => Ok((!self.boolean(operand, *at)?).into()),
-            Code::Negative(operand, at) => {
-                let operand = self.value(operand)?;
-                let number = operand
-                    .read_number(self.cost)?
-                    .ok_or("only numbers can be negative");
-                let number = number.and_then(Number::negate);
-                number
-                    .map(Value::from)
-                    .map_err(|message| Failure::invalid(message).at(*at))
-            }
+            Code::Negative(operand, at) => self.negate(operand, *at),
             Code::All(parts, at) => self.short_circuit(parts, false, *at),
             Code::Any(parts, at) => self.short_circuit(parts, true, *at),
             Code::Chain(first, rest, at) => self.chain(first, rest, *at),
             Code::Compare(relation, operands, at) => {
-                let left = self.value(&operands.0)?;
-                let right = self.value(&operands.1)?;
+                let (left, right) = &**operands;
+                let left = self.value(left)?;
+                let right = self.value(right)?;
                 let result = compare(*relation, &left, &right, self.cost);
                 result.map(Value::from).map_err(|failure| failure.at(*at))
             }
             Code::Choice(parts, at) => {
-                let is_yes = self.boolean(&parts.0, *at)?;
-                self.value(if is_yes { &parts.1 } else { &parts.2 })
+                let (condition, yes, no) = &**parts;
+                let is_true = self.boolean(condition, *at)?;
+                self.value(if is_true { yes } else { no })
             }
             Code::List(elements, at) => self.list(elements, *at),
             Code::Object(members, at) => self.object(members, *at),
             Code::Call(function, arguments, at) => self.call(function, arguments, *at),
-            Code::Matches(parts, at) => self.matches(parts, *at),
+            Code::Matches(search, at) => self.matches(search, *at),
             Code::Loop(repeat) => self.repeat(repeat).map_err(|failure| failure.at(repeat.at)),
             Code::Bind(parts) => {
-                let value = self.value(&parts.0)?;
-                self.with(value, &parts.1)
+                let (value, result) = &**parts;
+                let value = self.value(value)?;
+                self.bind(value, result)
             }
-            Code::BindOptional(parts, is_flat, at) => match self.value(&parts.0)?.0 {
-                Kind::Optional(None) => Ok(Value::optional(None)),
-                Kind::Optional(Some(value)) => {
-                    let result = self.with((*value).clone(), &parts.1)?;
-                    Ok(if *is_flat {
-                        result
-                    } else {
-                        Value::optional(Some(result))
-                    })
+            Code::BindOptional(parts, is_flat, at) => {
+                let (optional, result) = &**parts;
+                match self.bind_optional(optional, result, *at)? {
+                    Some(result) if *is_flat => Ok(result),
+                    result => Ok(Value::optional(result)),
                 }
-                _ => {
-                    Err(Failure::invalid("expected an optional value, such as body.?note").at(*at))
-                }
-            },
+            }
         }
+    }
+
+    fn negate(&mut self, operand: &Code, at: Span) -> Result<Value, Failure> {
+        let operand = self.value(operand)?;
+        let Some(number) = operand.read_number(self.cost)? else {
+            return Err(Failure::invalid("only numbers can be negative").at(at));
+        };
+        number
+            .negate()
+            .map(Value::from)
+            .map_err(|message| Failure::invalid(message).at(at))
     }
 
     fn call(
@@ -134,24 +134,39 @@ impl Run<'_, '_> {
         (function.run)(&values, self.cost).map_err(|failure| failure.at(at))
     }
 
-    fn matches(&mut self, parts: &(Code, Regex, u64), at: Span) -> Result<Value, Failure> {
-        let (text, regex, ticks_for_16_bytes) = parts;
-        let value = self.value(text)?;
+    fn matches(&mut self, search: &RegexSearch, at: Span) -> Result<Value, Failure> {
+        let value = self.value(&search.input)?;
         let Some(text) = value.read_text(self.cost)? else {
             return Err(Failure::invalid("only texts can match a regular expression").at(at));
         };
-        self.cost
-            .spend((text.len() as u64).saturating_mul(*ticks_for_16_bytes) / 16)?;
-        Ok(regex.is_match(&text).into())
+
+        let ticks = (text.len() as u64).saturating_mul(search.ticks_for_16_bytes) / 16;
+        self.cost.spend(ticks)?;
+        Ok(search.regex.is_match(&text).into())
     }
 
     /// Evaluates code that may use one more variable.
-    fn with(&mut self, value: Value, code: &Code) -> Result<Value, Failure> {
-        let before = self.variables.len();
+    fn bind(&mut self, value: Value, code: &Code) -> Result<Value, Failure> {
+        let outer_variables = self.variables.len();
         self.variables.push(value);
         let result = self.value(code);
-        self.variables.truncate(before);
+        self.variables.truncate(outer_variables);
         result
+    }
+
+    /// Evaluates `result` with the content of an optional as a variable, unless the optional is
+    /// empty.
+    fn bind_optional(
+        &mut self,
+        optional: &Code,
+        result: &Code,
+        at: Span,
+    ) -> Result<Option<Value>, Failure> {
+        match self.value(optional)?.0 {
+            Kind::Optional(None) => Ok(None),
+            Kind::Optional(Some(value)) => self.bind((*value).clone(), result).map(Some),
+            _ => Err(Failure::invalid("expected an optional value, such as body.?note").at(at)),
+        }
     }
 
     fn boolean(&mut self, code: &Code, at: Span) -> Result<bool, Failure> {
@@ -178,17 +193,21 @@ impl Run<'_, '_> {
                 Err(error) => failure = failure.or(Some(error)),
             }
         }
-        failure.map_or(Ok((!decisive).into()), Err)
+
+        match failure {
+            Some(failure) => Err(failure),
+            None => Ok((!decisive).into()),
+        }
     }
 
     /// Returns a member or element, or `None` if it is missing. Members of an optional value are
     /// optional too.
-    fn member(&mut self, of: &Value, key: Key<'_>) -> Result<Option<Value>, Failure> {
-        if let Kind::Optional(of) = &of.0 {
-            let found = of.as_ref().map(|of| self.select(of, key));
-            return Ok(Some(Value::optional(found.transpose()?.flatten())));
+    fn member(&mut self, parent: &Value, key: Key<'_>) -> Result<Option<Value>, Failure> {
+        match &parent.0 {
+            Kind::Optional(None) => Ok(Some(Value::optional(None))),
+            Kind::Optional(Some(inner)) => Ok(Some(Value::optional(self.select(inner, key)?))),
+            _ => self.select(parent, key),
         }
-        self.select(of, key)
     }
 
     /// Returns the failure for a missing value, with the scope name that it belongs to.
@@ -197,7 +216,7 @@ impl Run<'_, '_> {
         let mut root = code;
         loop {
             root = match root {
-                Code::Member(of, ..) | Code::Optional(of) => of,
+                Code::Member(parent, ..) | Code::Optional(parent) => parent,
                 Code::Index(parts, _) => &parts.0,
                 Code::Fact(index, _) | Code::Entry(index, ..) => {
                     let name = std::slice::from_ref(&self.names[*index]);
@@ -209,39 +228,39 @@ impl Run<'_, '_> {
     }
 
     /// Returns a member or element, or `None` if it is missing.
-    fn select(&mut self, of: &Value, key: Key<'_>) -> Result<Option<Value>, Failure> {
+    fn select(&mut self, parent: &Value, key: Key<'_>) -> Result<Option<Value>, Failure> {
         let key = match key {
             Key::Name(name) => {
                 let name = RawText::plain(name.as_bytes());
-                of.check_member(name, self.cost)?;
-                let (found, ticks) = of.find(name);
-                self.cost.spend(ticks)?;
-                return Ok(found);
+                parent.check_member(name, self.cost)?;
+                let search = parent.find(name);
+                self.cost.spend(search.ticks)?;
+                return Ok(search.member);
             }
             Key::Value(key) => key,
         };
-        let Some(mut elements) = of.list() else {
-            return of.entry(key, self.cost);
+        let Some(mut elements) = parent.list() else {
+            return parent.entry(key, self.cost);
         };
 
         let index = key.read_number(self.cost)?.and_then(Number::to_int);
         let Some(index) = index.and_then(|index| usize::try_from(index).ok()) else {
             return Ok(None);
         };
-        if let Kind::List(elements) = &of.0 {
+        if let Kind::List(elements) = &parent.0 {
             return Ok(elements.get(index).cloned());
         }
 
-        let found = elements.nth(index);
-        let searched = if found.is_some() {
+        let element = elements.nth(index);
+        let searched = if element.is_some() {
             index
         } else {
-            of.list().map_or(0, |elements| elements.size())
+            parent.list().map_or(0, |elements| elements.size())
         };
 
         // Each skipped element can cause a cache miss.
         self.cost.spend(searched as u64)?;
-        Ok(found)
+        Ok(element)
     }
 
     fn fact(&mut self, index: usize) -> Result<Option<Value>, Failure> {
@@ -274,6 +293,7 @@ impl Run<'_, '_> {
                 let Some(key) = key.read_text(self.cost)? else {
                     return Err(Failure::invalid("names must be texts").at(*at));
                 };
+
                 let name = &self.names[*index];
                 self.cost
                     .spend_reading(self.facts.search_size(name) + key.len())?;
@@ -283,33 +303,36 @@ impl Run<'_, '_> {
                     .map_err(|failure| failure.at(*at))?;
                 self.charge_new_value(entry)
             }
-            Code::Member(of, name, _) => {
-                let of = self.find(of)?;
-                self.find_in(of, Key::Name(name))
+            Code::Member(parent, name, _) => {
+                let parent = self.find(parent)?;
+                self.find_in(parent, Key::Name(name))
             }
             Code::Index(parts, _) => {
-                let of = self.find(&parts.0)?;
-                let key = self.value(&parts.1)?;
-                self.find_in(of, Key::Value(&key))
+                let (parent, key) = &**parts;
+                let parent = self.find(parent)?;
+                let key = self.value(key)?;
+                self.find_in(parent, Key::Value(&key))
             }
             Code::Optional(member) => self.find(member),
             _ => self.value(code).map(Some),
         }
     }
 
-    fn find_in(&mut self, of: Option<Value>, key: Key<'_>) -> Result<Option<Value>, Failure> {
-        match of {
+    fn find_in(&mut self, parent: Option<Value>, key: Key<'_>) -> Result<Option<Value>, Failure> {
+        match parent {
             None | Some(Value(Kind::Optional(None))) => Ok(None),
-            Some(Value(Kind::Optional(Some(of)))) => self.select(&of, key),
-            Some(of) => self.select(&of, key),
+            Some(Value(Kind::Optional(Some(parent)))) => self.select(&parent, key),
+            Some(parent) => self.select(&parent, key),
         }
     }
 
-    fn list(&mut self, elements: &[(Code, bool)], at: Span) -> Result<Value, Failure> {
+    fn list(&mut self, elements: &[ListElement], at: Span) -> Result<Value, Failure> {
         self.cost.spend_memory(size_of_val(elements))?;
         let mut values = Vec::with_capacity(elements.len());
-        for (code, is_optional) in elements {
-            values.extend(self.element(code, *is_optional, at)?);
+        for element in elements {
+            if let Some(value) = self.element(&element.value, element.is_optional, at)? {
+                values.push(value);
+            }
         }
         Ok(values.into())
     }
@@ -322,34 +345,37 @@ impl Run<'_, '_> {
         at: Span,
     ) -> Result<Option<Value>, Failure> {
         let value = self.value(code)?;
-        match (is_optional, value.0) {
-            (false, kind) => Ok(Some(Value(kind))),
-            (true, Kind::Optional(value)) => Ok(value.map(|value| (*value).clone())),
-            (true, _) => {
-                Err(Failure::invalid("`?` needs an optional value, such as body.?note").at(at))
-            }
+        if !is_optional {
+            return Ok(Some(value));
+        }
+        match value.0 {
+            Kind::Optional(inner) => Ok(inner.map(|value| (*value).clone())),
+            _ => Err(Failure::invalid("`?` needs an optional value, such as body.?note").at(at)),
         }
     }
 
-    fn object(&mut self, members: &[(Code, Code, bool)], at: Span) -> Result<Value, Failure> {
+    fn object(&mut self, members: &[ObjectMember], at: Span) -> Result<Value, Failure> {
         self.cost
             .spend_memory(members.len() * 2 * size_of::<Value>())?;
+
         let mut values: Vec<(Value, Value)> = Vec::with_capacity(members.len());
-        for (key, code, is_optional) in members {
-            let is_fixed = matches!(key, Code::Constant(_));
-            let key = self.value(key)?;
+        for member in members {
+            let key = self.value(&member.key)?;
             if !key.is_key(self.cost)? {
                 return Err(Failure::invalid("the name of a member must be a text").at(at));
             }
 
             // The compiler has already checked constant keys for duplicates.
-            for (other, _) in values.iter().filter(|_| !is_fixed) {
-                self.cost.spend(1)?;
-                if other.equals(&key, self.cost)? {
-                    return Err(Failure::invalid("a member occurs twice").at(at));
+            if !matches!(member.key, Code::Constant(_)) {
+                for (earlier_key, _) in &values {
+                    self.cost.spend(1)?;
+                    if earlier_key.equals(&key, self.cost)? {
+                        return Err(Failure::invalid("a member occurs twice").at(at));
+                    }
                 }
             }
-            if let Some(value) = self.element(code, *is_optional, at)? {
+
+            if let Some(value) = self.element(&member.value, member.is_optional, at)? {
                 values.push((key, value));
             }
         }
@@ -372,6 +398,7 @@ fn compare(
         Relation::Greater => Ordering::is_gt,
         Relation::GreaterOrEqual => Ordering::is_ge,
     };
+
     match (left.sortable(cost)?, right.sortable(cost)?) {
         (Some(left), Some(right)) if left.is_comparable(&right) => {
             cost.spend_reading(left.work_to_order(&right))?;
@@ -389,22 +416,23 @@ fn compare(
 }
 
 /// Returns true if a list contains a value, or an object has a member with this name.
-fn contains(of: &Value, wanted: &Value, cost: &mut Cost<'_>) -> Result<bool, Failure> {
-    if of.is_object() {
-        return Ok(of.entry(wanted, cost)?.is_some());
+fn contains(collection: &Value, wanted: &Value, cost: &mut Cost<'_>) -> Result<bool, Failure> {
+    if collection.is_object() {
+        return Ok(collection.entry(wanted, cost)?.is_some());
     }
-    let Some(elements) = of.list() else {
-        let hint = if of.raw_text().is_some() {
+    let Some(elements) = collection.list() else {
+        let hint = if collection.raw_text().is_some() {
             "; write text.contains(part)"
         } else {
             ""
         };
         let message = format!(
             "`in` needs a list or an object, not {}{hint}",
-            of.describe()
+            collection.describe()
         );
         return Err(Failure::invalid(message));
     };
+
     for element in elements {
         cost.spend(2)?;
         if element.equals(wanted, cost)? {

@@ -43,7 +43,11 @@ impl Name {
 /// compiled.
 ///
 /// ```
-/// let scope = expression::Scope::new().request().value("body").value("caller.id").value("caller.claims");
+/// let scope = expression::Scope::new()
+///     .request()
+///     .value("body")
+///     .value("caller.id")
+///     .value("caller.claims");
 /// ```
 #[derive(Debug, Clone, Default)]
 pub struct Scope {
@@ -90,26 +94,19 @@ impl Scope {
     /// `headers`, `params` and `cookies`.
     #[must_use]
     pub fn request(self) -> Self {
-        let values = [
-            "request.method",
-            "request.scheme",
-            "request.host",
-            "request.port",
-            "request.authority",
-            "request.path",
-            "request.query_string",
-            "request.address",
-            "request.id",
-        ];
-        let lookups = [
-            "request.query",
-            "request.headers",
-            "request.params",
-            "request.cookies",
-        ];
-        lookups
-            .into_iter()
-            .fold(values.into_iter().fold(self, Self::value), Self::lookup)
+        self.value("request.method")
+            .value("request.scheme")
+            .value("request.host")
+            .value("request.port")
+            .value("request.authority")
+            .value("request.path")
+            .value("request.query_string")
+            .value("request.address")
+            .value("request.id")
+            .lookup("request.query")
+            .lookup("request.headers")
+            .lookup("request.params")
+            .lookup("request.cookies")
     }
 
     /// Adds `response.status`, and a lookup for `response.headers`.

@@ -21,31 +21,22 @@ impl Spelling {
     /// True if some targets treat the client's name `sent` as `name`. Takes time linear in the
     /// length of both.
     pub fn matches(self, sent: &str, name: &str) -> bool {
-        let is_separator = |character: char| match character {
-            '_' | '-' => true,
-            '.' | ' ' | '[' | ']' => self == Self::Parameter,
-            _ => false,
-        };
         let mut rest = self.without_prefix(sent);
+        // Leading separators are significant. Only separators after the first letter are skipped.
         let mut is_inner = false;
         for wanted in self.without_prefix(name).chars() {
-            if is_inner && is_separator(wanted) {
-                continue;
+            if is_inner {
+                if self.is_separator(wanted) {
+                    continue;
+                }
+                rest = rest.trim_start_matches(|character| self.is_separator(character));
             }
-            let mut characters = if is_inner {
-                rest.trim_start_matches(is_separator)
-            } else {
-                rest
-            }
-            .chars();
-            let is_same = |found| {
-                fold(found) == fold(wanted) || (is_separator(found) && is_separator(wanted))
-            };
-            if !characters.next().is_some_and(is_same) {
+
+            let Some(after) = rest.strip_prefix(|first| self.is_equivalent(first, wanted)) else {
                 return sent == name;
-            }
-            rest = characters.as_str();
-            is_inner |= !is_separator(wanted);
+            };
+            rest = after;
+            is_inner |= !self.is_separator(wanted);
         }
 
         match rest.chars().next() {
@@ -54,6 +45,19 @@ impl Spelling {
             Some('[' | ']') if self == Self::Parameter => true,
             Some(_) => sent.chars().map(fold).eq(name.chars().map(fold)),
         }
+    }
+
+    fn is_separator(self, character: char) -> bool {
+        match character {
+            '_' | '-' => true,
+            '.' | ' ' | '[' | ']' => self == Self::Parameter,
+            _ => false,
+        }
+    }
+
+    /// True for the same letter in any case, and for any two separators.
+    fn is_equivalent(self, a: char, b: char) -> bool {
+        fold(a) == fold(b) || (self.is_separator(a) && self.is_separator(b))
     }
 
     /// Returns a name without the prefix that some targets ignore.
@@ -83,13 +87,14 @@ fn fold(character: char) -> char {
     if character.is_ascii() {
         return character.to_ascii_lowercase();
     }
-    let mut upper = character.to_uppercase();
-    let upper = if upper.len() == 1 { upper.next() } else { None };
-    upper
-        .unwrap_or(character)
-        .to_lowercase()
-        .next()
-        .unwrap_or(character)
+
+    // An uppercase form with several letters, such as `SS` for `ß`, is not used.
+    let mut uppercase = character.to_uppercase();
+    let upper = match (uppercase.next(), uppercase.next()) {
+        (Some(upper), None) => upper,
+        _ => character,
+    };
+    upper.to_lowercase().next().unwrap_or(character)
 }
 
 #[cfg(test)]

@@ -1,24 +1,32 @@
 //! Finds the name that the author of an expression probably meant.
 
+/// The number of characters of a name that are compared.
+const COMPARED_LENGTH_MAX: usize = 64;
+
 /// Returns the candidate that differs in the fewest characters, if it is similar enough.
 pub(crate) fn nearest<'c>(
     name: &str,
     candidates: impl IntoIterator<Item = &'c str>,
 ) -> Option<&'c str> {
-    let normalize = |text: &str| -> String { text.to_lowercase().chars().take(64).collect() };
     let wanted = normalize(name);
     let allowed = (wanted.chars().count() / 3).clamp(1, 3);
+
     candidates
         .into_iter()
         .map(|candidate| {
-            (
-                strsim::levenshtein(&wanted, &normalize(candidate)),
-                candidate,
-            )
+            let distance = strsim::levenshtein(&wanted, &normalize(candidate));
+            (distance, candidate)
         })
         .filter(|(distance, candidate)| *distance <= allowed && *distance < candidate.len())
         .min_by_key(|(distance, _)| *distance)
         .map(|(_, candidate)| candidate)
+}
+
+fn normalize(name: &str) -> String {
+    name.to_lowercase()
+        .chars()
+        .take(COMPARED_LENGTH_MAX)
+        .collect()
 }
 
 #[cfg(test)]

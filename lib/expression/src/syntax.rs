@@ -53,13 +53,13 @@ pub(crate) enum Form {
     Name(String),
     /// `a.b`, or `a.?b`.
     Member {
-        of: Box<Tree>,
+        parent: Box<Tree>,
         name: String,
         is_optional: bool,
     },
     /// `a[b]`, or `a[?b]`.
     Index {
-        of: Box<Tree>,
+        parent: Box<Tree>,
         key: Box<Tree>,
         is_optional: bool,
     },

@@ -40,14 +40,15 @@ impl Template {
         let mut names = Vec::new();
         let mut problems = Vec::new();
         let mut literal = String::new();
-        let mut at = 0;
-        while let Some(brace) = text[at..].find(['{', '}']).map(|found| at + found) {
-            literal.push_str(&text[at..brace]);
+        let mut offset = 0;
+        while let Some(distance) = text[offset..].find(['{', '}']) {
+            let brace = offset + distance;
+            literal.push_str(&text[offset..brace]);
             let sign = &text[brace..=brace];
-            at = brace + 1;
-            if text[at..].starts_with(sign) {
+            offset = brace + 1;
+            if text[offset..].starts_with(sign) {
                 literal.push_str(sign);
-                at += 1;
+                offset += 1;
                 continue;
             }
             if sign == "}" {
@@ -57,31 +58,31 @@ impl Template {
                 ));
             }
 
-            let end = find_closing_brace(&text[at..])
-                .map_err(|error| problem(at + error.offset, &error.message))?;
+            let length = find_closing_brace(&text[offset..])
+                .map_err(|error| problem(offset + error.offset, &error.message))?;
             if !literal.is_empty() {
                 parts.push(Part::Literal(std::mem::take(&mut literal).into()));
             }
-            match Program::compile_at(Embedding::Braces, &text[at..at + end], scope) {
+            match Program::compile_at(Embedding::Braces, &text[offset..offset + length], scope) {
                 Ok(program) => {
                     add_names(&mut names, &program);
                     parts.push(Part::Value(program));
                 }
                 Err(inner) => {
-                    let before = text[..at].chars().count();
+                    let before = text[..offset].chars().count();
                     problems.extend(inner.into_iter().map(|inner| Problem {
                         column: before + inner.column,
                         ..inner
                     }));
                 }
             }
-            at += end + 1;
+            offset += length + 1;
         }
 
         if !problems.is_empty() {
             return Err(problems);
         }
-        literal.push_str(&text[at..]);
+        literal.push_str(&text[offset..]);
         if !literal.is_empty() {
             parts.push(Part::Literal(literal.into()));
         }
@@ -95,12 +96,9 @@ impl Template {
 
     /// Returns the expressions in their order.
     pub fn programs(&self) -> impl Iterator<Item = &Program> {
-        self.parts.iter().filter_map(|part| {
-            if let Part::Value(program) = part {
-                Some(program)
-            } else {
-                None
-            }
+        self.parts.iter().filter_map(|part| match part {
+            Part::Value(program) => Some(program),
+            Part::Literal(_) => None,
         })
     }
 
@@ -129,13 +127,7 @@ impl Template {
     ///
     /// If an expression fails, or its value is null, a list or an object.
     pub fn render(&self, facts: &dyn Facts, cost_max: impl CostLimit) -> Result<String, Failure> {
-        self.fill(
-            facts,
-            cost_max,
-            |text, value| text.push_str(value),
-            &mut |_, _| {},
-            &|_| None,
-        )
+        self.fill(facts, cost_max, String::push_str, &mut |_, _| {}, &|_| None)
     }
 
     /// Returns the query of a URL. Each value is percent-encoded, so that it stays within its name
@@ -182,24 +174,9 @@ impl Template {
         let mut values = Vec::new();
         let mut report = |range, program| values.push((range, program));
         let path = self.fill(facts, cost_max, push_encoded, &mut report, part)?;
-        let bytes = path.as_bytes();
+
         for (range, program) in values {
-            // Only the nearest bytes count, because longer segments are never `.` or `..`.
-            let before = bytes[..range.start]
-                .iter()
-                .rev()
-                .take(3)
-                .take_while(|byte| **byte != b'/')
-                .count();
-            let after = bytes[range.end..]
-                .iter()
-                .take(3)
-                .take_while(|byte| **byte != b'/')
-                .count();
-            if matches!(
-                &bytes[range.start - before..range.end + after],
-                b"" | b"." | b".."
-            ) {
+            if is_empty_or_dot_segment(path.as_bytes(), range) {
                 let message = "an expression makes a segment of the path empty, `.` or `..`";
                 return Err(program.explain(Failure::invalid(message)));
             }
@@ -223,31 +200,33 @@ impl Template {
             return Ok(vec![self.render(facts, cost_max)?]);
         };
         let value = program.run(facts, cost_max)?;
+        if value.is_null() {
+            return Ok(Vec::new());
+        }
         match value.list() {
-            _ if value.is_null() => Ok(Vec::new()),
             Some(elements) => elements.map(|element| to_text(&element, program)).collect(),
             None => Ok(vec![to_text(&value, program)?]),
         }
     }
 
-    /// Renders the template, and reports the range of each value. `push` appends a value. `part`
-    /// can substitute a path fragment for a value, whose range is not reported.
+    /// Renders the template, and reports the range of each value. `push` appends a value.
+    /// `substitute` can replace a value with a path fragment, whose range is not reported.
     fn fill<'t>(
         &'t self,
         facts: &dyn Facts,
         cost_max: impl CostLimit,
         push: fn(&mut String, &str),
         report: &mut dyn FnMut(Range<usize>, &'t Program),
-        part: &dyn Fn(&Program) -> Option<String>,
+        substitute: &dyn Fn(&Program) -> Option<String>,
     ) -> Result<String, Failure> {
         Cost::limit(cost_max, &facts, |cost| {
             let mut text = String::new();
-            for one in &self.parts {
-                match one {
+            for part in &self.parts {
+                match part {
                     Part::Literal(literal) => text.push_str(literal),
                     Part::Value(program) => {
-                        if let Some(part) = part(program) {
-                            text.push_str(&part);
+                        if let Some(fragment) = substitute(program) {
+                            text.push_str(&fragment);
                             continue;
                         }
                         let start = text.len();
@@ -260,6 +239,19 @@ impl Template {
             Ok(text)
         })
     }
+}
+
+/// True if the path segment that contains the range `value` is empty, `.` or `..`.
+fn is_empty_or_dot_segment(path: &[u8], value: Range<usize>) -> bool {
+    let before = distance_to_slash(path[..value.start].iter().rev());
+    let after = distance_to_slash(path[value.end..].iter());
+    let segment = &path[value.start - before..value.end + after];
+    matches!(segment, b"" | b"." | b"..")
+}
+
+/// Counts the bytes before a slash. Stops at 3, because such a segment is never `.` or `..`.
+fn distance_to_slash<'p>(bytes: impl Iterator<Item = &'p u8>) -> usize {
+    bytes.take(3).take_while(|byte| **byte != b'/').count()
 }
 
 /// Adds the names that a program reads, each once.

@@ -16,6 +16,7 @@ use std::{borrow::Cow, sync::Arc};
 
 use bytes::Bytes;
 
+pub(crate) use change::MemberFilter;
 pub(crate) use compare::Sortable;
 pub(crate) use index::Index;
 pub(crate) use members::{Elements, Members};
@@ -186,14 +187,16 @@ impl Value {
     /// Returns an object's member, or `None` if it is missing or this is not an object. The last
     /// duplicate wins.
     pub fn member(&self, name: &str) -> Option<Value> {
-        self.find(RawText::plain(name.as_bytes())).0
+        self.find(RawText::plain(name.as_bytes())).member
     }
 
     /// Returns the names and values of an object in their order, or `None` for other types.
     pub fn members(&self) -> Option<Vec<(String, Value)>> {
-        let name = |key: Value| key.to_text().unwrap_or_default().into_owned();
-        self.object_members()
-            .map(|members| members.map(|(key, value)| (name(key), value)).collect())
+        let members = self.object_members()?.map(|(key, value)| {
+            let name = key.to_text().unwrap_or_default().into_owned();
+            (name, value)
+        });
+        Some(members.collect())
     }
 
     /// Returns the value's type in the expression language.
@@ -215,7 +218,7 @@ impl Value {
                 b'[' => Type::List,
                 b'{' => Type::Map,
                 // A longer number can't be a 64-bit integer.
-                _ if View::new(document, *index).raw().len() > 20 => Type::Double,
+                _ if View::new(document, *index).raw().len() > number::DIGITS_MAX => Type::Double,
                 _ => self
                     .number()
                     .map_or(Type::Double, |number| Self::from(number).type_of()),
@@ -278,13 +281,19 @@ impl From<Number> for Value {
 
 impl From<&str> for Value {
     fn from(text: &str) -> Self {
-        Self(Short::new(text).map_or_else(|| Kind::Long(Arc::new(text.to_owned())), Kind::Short))
+        match Short::new(text) {
+            Some(short) => Self(Kind::Short(short)),
+            None => Self(Kind::Long(Arc::new(text.to_owned()))),
+        }
     }
 }
 
 impl From<String> for Value {
     fn from(text: String) -> Self {
-        Self(Short::new(&text).map_or_else(|| Kind::Long(Arc::new(text)), Kind::Short))
+        match Short::new(&text) {
+            Some(short) => Self(Kind::Short(short)),
+            None => Self(Kind::Long(Arc::new(text))),
+        }
     }
 }
 

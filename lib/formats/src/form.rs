@@ -77,6 +77,7 @@ impl Form {
         for (name, value) in form_urlencoded::parse(form) {
             members.add(name, value);
         }
+
         let mut json = Vec::with_capacity(form.len() * 2);
         let Ok(()) = members.write(&self.shape, &mut json, |value, shape, _, json| {
             shape.scalar.write(&value, json);
@@ -94,29 +95,41 @@ impl Form {
         let mut form = String::new();
         for (name, value) in value.iter_members().ok_or(FormError::NoObject)? {
             let name = name.to_text().unwrap_or_default();
-            let mut add = |value: Value| {
-                if value.is_null() {
-                    return Ok(());
-                }
-                let text = value.to_text().ok_or(FormError::Nested)?;
-                let start = form.len();
-                form.extend((start > 0).then_some("&"));
-                form.extend(form_urlencoded::byte_serialize(name.as_bytes()));
-                form.push('=');
-                form.extend(form_urlencoded::byte_serialize(text.as_bytes()));
-                if form.len() > bytes_max {
-                    Err(FormError::TooLarge)
-                } else {
-                    Ok(())
-                }
+            let Some(elements) = value.iter_elements() else {
+                append_field(&mut form, &name, &value, bytes_max)?;
+                continue;
             };
-            match value.iter_elements() {
-                Some(mut elements) => elements.try_for_each(add)?,
-                None => add(value.clone())?,
+            for element in elements {
+                append_field(&mut form, &name, &element, bytes_max)?;
             }
         }
         Ok(form.into_bytes())
     }
+}
+
+/// Appends `name=value` to a form, unless the value is null.
+fn append_field(
+    form: &mut String,
+    name: &str,
+    value: &Value,
+    bytes_max: usize,
+) -> Result<(), FormError> {
+    if value.is_null() {
+        return Ok(());
+    }
+    let text = value.to_text().ok_or(FormError::Nested)?;
+
+    if !form.is_empty() {
+        form.push('&');
+    }
+    form.extend(form_urlencoded::byte_serialize(name.as_bytes()));
+    form.push('=');
+    form.extend(form_urlencoded::byte_serialize(text.as_bytes()));
+
+    if form.len() > bytes_max {
+        return Err(FormError::TooLarge);
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -1,11 +1,13 @@
 //! Compiles calls of functions, and the macros, which look like calls.
 
-use regex::RegexBuilder;
+use std::{borrow::Cow, ops::RangeInclusive};
+
+use regex::{Regex, RegexBuilder};
 
 use super::{Compiler, pattern::ticks_for_16_bytes};
 use crate::{
     LOOPS_MAX,
-    code::{Code, Loop, LoopKind},
+    code::{Code, Loop, LoopKind, RegexSearch},
     failure::Span,
     function,
     suggest::nearest,
@@ -18,19 +20,50 @@ const REGEX_SIZE_MAX: usize = 1 << 20;
 /// each level.
 const REGEX_LEVELS_MAX: u32 = 64;
 
-/// The loop macros, with their minimum and maximum argument counts.
-const LOOPS: [(&str, LoopKind, usize, usize); 10] = [
-    ("all", LoopKind::All, 2, 3),
-    ("exists", LoopKind::Exists, 2, 3),
-    ("exists_one", LoopKind::ExistsOne, 2, 3),
-    ("existsOne", LoopKind::ExistsOne, 2, 3),
-    ("filter", LoopKind::Filter, 2, 2),
-    ("map", LoopKind::Map, 2, 3),
-    ("sortBy", LoopKind::SortBy, 2, 2),
-    ("transformList", LoopKind::Map, 3, 4),
-    ("transformMap", LoopKind::Values, 3, 4),
-    ("transformMapEntry", LoopKind::Entries, 3, 4),
+/// A macro that compiles to a loop.
+struct LoopMacro {
+    name: &'static str,
+    purpose: LoopKind,
+    argument_counts: RangeInclusive<usize>,
+}
+
+static LOOPS: [LoopMacro; 10] = [
+    LoopMacro::new("all", LoopKind::All, 2..=3),
+    LoopMacro::new("exists", LoopKind::Exists, 2..=3),
+    LoopMacro::new("exists_one", LoopKind::ExistsOne, 2..=3),
+    LoopMacro::new("existsOne", LoopKind::ExistsOne, 2..=3),
+    LoopMacro::new("filter", LoopKind::Filter, 2..=2),
+    LoopMacro::new("map", LoopKind::Map, 2..=3),
+    LoopMacro::new("sortBy", LoopKind::SortBy, 2..=2),
+    LoopMacro::new("transformList", LoopKind::Map, 3..=4),
+    LoopMacro::new("transformMap", LoopKind::Values, 3..=4),
+    LoopMacro::new("transformMapEntry", LoopKind::Entries, 3..=4),
 ];
+
+impl LoopMacro {
+    const fn new(
+        name: &'static str,
+        purpose: LoopKind,
+        argument_counts: RangeInclusive<usize>,
+    ) -> Self {
+        Self {
+            name,
+            purpose,
+            argument_counts,
+        }
+    }
+
+    fn find(name: &str) -> Option<&'static Self> {
+        LOOPS.iter().find(|loop_macro| loop_macro.name == name)
+    }
+
+    /// True if a call with this many arguments defines two variables.
+    fn has_pairs(&self, argument_count: usize) -> bool {
+        let always_has_pairs = *self.argument_counts.start() == 3;
+        // `map` with three arguments has one variable and a condition.
+        always_has_pairs || (argument_count == 3 && self.purpose != LoopKind::Map)
+    }
+}
 
 /// The other functions that the compiler treats in a special way.
 const SPECIAL: [&str; 6] = [
@@ -45,7 +78,7 @@ const SPECIAL: [&str; 6] = [
 /// Returns the names of all functions of the language, such as `size` and `math.ceil`.
 pub fn function_names() -> impl Iterator<Item = &'static str> {
     function::names()
-        .chain(LOOPS.iter().map(|(name, ..)| *name))
+        .chain(LOOPS.iter().map(|loop_macro| loop_macro.name))
         .chain(SPECIAL)
 }
 
@@ -64,28 +97,23 @@ impl<'c> Compiler<'c> {
                 self.function(name, arguments, at)
             };
         };
+
         // `math.ceil(x)` is a function, unless there is a variable or name `math`.
-        if let Form::Name(space) = &target.form
-            && function::is_namespace(space)
-            && !self.variables.contains(&space.as_str())
-            && !self.scope.names().iter().any(|known| known.root() == space)
+        if let Form::Name(namespace) = &target.form
+            && function::is_namespace(namespace)
+            && !self.is_defined(namespace)
         {
-            return match (space.as_str(), name) {
+            return match (namespace.as_str(), name) {
                 ("cel", "bind") => self.bind(arguments, at),
-                _ => self.function(&format!("{space}.{name}"), arguments, at),
+                _ => self.function(&format!("{namespace}.{name}"), arguments, at),
             };
         }
+
         match name {
             "matches" => self.matches(target, arguments, at),
             "optMap" | "optFlatMap" => self.bind_optional(target, name, arguments, at),
-            _ => match LOOPS.iter().find(|(known, ..)| *known == name) {
-                Some((_, purpose, min, max)) => {
-                    self.check_count(name, arguments.len(), (*min, *max), at);
-                    if (*min..=*max).contains(&arguments.len()) {
-                        return self.repeat(target, *purpose, arguments, *min == 3, at);
-                    }
-                    self.code(target)
-                }
+            _ => match LoopMacro::find(name) {
+                Some(loop_macro) => self.repeat(target, loop_macro, arguments, at),
                 None => self.method(target, name, arguments, at),
             },
         }
@@ -103,16 +131,15 @@ impl<'c> Compiler<'c> {
 
         let codes = self.arguments(name, arguments);
         if let Some(function) = function::global(name) {
-            self.check_count(name, arguments.len(), function.counts, at);
+            self.check_count(name, arguments.len(), &function.argument_counts, at);
             return Code::Call(function, codes, at);
         }
 
-        let message =
-            if function::method(name).is_some() || LOOPS.iter().any(|(known, ..)| *known == name) {
-                format!("write `{name}` after the value: VALUE.{name}(…)")
-            } else {
-                unknown_function_message(name)
-            };
+        let message = if function::method(name).is_some() || LoopMacro::find(name).is_some() {
+            format!("write `{name}` after the value: VALUE.{name}(…)")
+        } else {
+            unknown_function_message(name)
+        };
         self.report_error(at, message)
     }
 
@@ -120,9 +147,10 @@ impl<'c> Compiler<'c> {
         let mut codes = vec![self.code(target)];
         codes.extend(arguments.iter().map(|tree| self.code(tree)));
         if let Some(function) = function::method(name) {
-            self.check_count(name, arguments.len(), function.counts, at);
+            self.check_count(name, arguments.len(), &function.argument_counts, at);
             return Code::Call(function, codes.into(), at);
         }
+
         let message = if function::global(name).is_some() {
             format!("write `{name}` before the value: {name}(VALUE)")
         } else {
@@ -131,10 +159,14 @@ impl<'c> Compiler<'c> {
         self.report_error(at, message)
     }
 
-    fn check_count(&mut self, name: &str, count: usize, (min, max): (usize, usize), at: Span) {
-        if (min..=max).contains(&count) {
+    /// Reports a wrong number of arguments.
+    fn check_count(&mut self, name: &str, count: usize, allowed: &RangeInclusive<usize>, at: Span) {
+        if allowed.contains(&count) {
             return;
         }
+
+        let min = *allowed.start();
+        let max = *allowed.end();
         let needs = match (min, max) {
             (0, 0) => "no arguments".to_owned(),
             (1, 1) => "one argument".to_owned(),
@@ -160,44 +192,24 @@ impl<'c> Compiler<'c> {
 
     /// Compiles `text.matches('regex')`. The regex must be a literal, so it is compiled only once.
     fn matches(&mut self, target: &'c Tree, arguments: &'c [Tree], at: Span) -> Code {
-        let target = self.code(target);
-        let pattern = match arguments {
-            [
-                Tree {
-                    form: Form::Literal(value),
-                    ..
-                },
-            ] => value.as_text(),
-            _ => None,
-        };
-        let Some(pattern) = pattern else {
+        let input = self.code(target);
+        let Some(pattern) = sole_string_literal(arguments) else {
             return self.report_error(
                 at,
                 "`matches` needs one regular expression in quotes: matches('^a+$')",
             );
         };
 
-        let mut builder = RegexBuilder::new(&pattern);
-        builder
-            .size_limit(REGEX_SIZE_MAX)
-            .dfa_size_limit(REGEX_SIZE_MAX)
-            .nest_limit(REGEX_LEVELS_MAX);
-        match builder.build() {
-            Ok(regex) => Code::Matches(Box::new((target, regex, ticks_for_16_bytes(&pattern))), at),
-            Err(regex::Error::CompiledTooBig(_)) => {
-                self.report_error(at, "this regular expression is too large")
+        match compile_regex(&pattern) {
+            Ok(regex) => {
+                let search = RegexSearch {
+                    input,
+                    regex,
+                    ticks_for_16_bytes: ticks_for_16_bytes(&pattern),
+                };
+                Code::Matches(Box::new(search), at)
             }
-            Err(error) => {
-                // The last line of the error has the reason. The others mark the position.
-                let reason = error.to_string();
-                let reason = reason
-                    .lines()
-                    .last()
-                    .unwrap_or_default()
-                    .trim_start_matches("error: ")
-                    .to_owned();
-                self.report_error(at, format!("invalid regular expression: {reason}"))
-            }
+            Err(error) => self.report_error(at, regex_error_message(&error)),
         }
     }
 
@@ -214,10 +226,10 @@ impl<'c> Compiler<'c> {
 
     /// Compiles code that may use these additional variables.
     fn compile_with_variables(&mut self, variables: &[&'c str], tree: &'c Tree) -> Code {
+        let outer_variables = self.variables.len();
         self.variables.extend(variables);
         let code = self.code(tree);
-        self.variables
-            .truncate(self.variables.len() - variables.len());
+        self.variables.truncate(outer_variables);
         code
     }
 
@@ -225,21 +237,25 @@ impl<'c> Compiler<'c> {
     fn repeat(
         &mut self,
         target: &'c Tree,
-        purpose: LoopKind,
+        loop_macro: &LoopMacro,
         arguments: &'c [Tree],
-        needs_pairs: bool,
         at: Span,
     ) -> Code {
+        let allowed = &loop_macro.argument_counts;
+        self.check_count(loop_macro.name, arguments.len(), allowed, at);
         let over = self.code(target);
-        // `map` with three arguments has one variable and a condition.
-        let has_pairs = needs_pairs || (arguments.len() == 3 && purpose != LoopKind::Map);
+        if !allowed.contains(&arguments.len()) {
+            return over;
+        }
+
+        let has_pairs = loop_macro.has_pairs(arguments.len());
         let (names, rest) = arguments.split_at(if has_pairs { 2 } else { 1 });
         let names: Vec<&str> = names.iter().map(|tree| self.variable(tree)).collect();
         if self.loops == LOOPS_MAX {
             return self.report_error(at, format!("at most {LOOPS_MAX} loops can be nested"));
         }
-        self.loops += 1;
 
+        self.loops += 1;
         let (condition, result) = match rest {
             [condition, result] => (
                 Some(self.compile_with_variables(&names, condition)),
@@ -249,8 +265,9 @@ impl<'c> Compiler<'c> {
             [] => (None, self.report_error(at, "the loop needs a result")),
         };
         self.loops -= 1;
+
         Code::Loop(Box::new(Loop {
-            purpose,
+            purpose: loop_macro.purpose,
             over,
             has_pairs,
             condition,
@@ -289,6 +306,37 @@ impl<'c> Compiler<'c> {
         );
         Code::BindOptional(Box::new(parts), macro_name == "optFlatMap", at)
     }
+}
+
+/// Returns the string if the arguments are exactly one string literal.
+pub(super) fn sole_string_literal(arguments: &[Tree]) -> Option<Cow<'_, str>> {
+    let [argument] = arguments else {
+        return None;
+    };
+    match &argument.form {
+        Form::Literal(value) => value.as_text(),
+        _ => None,
+    }
+}
+
+fn compile_regex(pattern: &str) -> Result<Regex, regex::Error> {
+    RegexBuilder::new(pattern)
+        .size_limit(REGEX_SIZE_MAX)
+        .dfa_size_limit(REGEX_SIZE_MAX)
+        .nest_limit(REGEX_LEVELS_MAX)
+        .build()
+}
+
+fn regex_error_message(error: &regex::Error) -> String {
+    if let regex::Error::CompiledTooBig(_) = error {
+        return "this regular expression is too large".to_owned();
+    }
+
+    // The last line of the error has the reason. The others mark the position.
+    let report = error.to_string();
+    let last_line = report.lines().last().unwrap_or_default();
+    let reason = last_line.trim_start_matches("error: ");
+    format!("invalid regular expression: {reason}")
 }
 
 fn unknown_function_message(name: &str) -> String {

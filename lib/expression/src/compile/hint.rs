@@ -16,19 +16,12 @@ impl Compiler<'_> {
         if let Some(object) = before[..start].strip_suffix('.')
             && word.contains('-')
         {
-            let object = &object[object
-                .rfind(|own| !is_in_word(own) && own != '.')
-                .map_or(0, |at| at + 1)..];
+            let separator = object.rfind(|character| !is_in_word(character) && character != '.');
+            let object = &object[separator.map_or(0, |offset| offset + 1)..];
             return format!("names with a hyphen need brackets: write {object}['{word}']");
         }
 
-        let names = self.scope.names();
-        let roots = names.iter().map(Name::root);
-        // A bare `id` is more often a variable of the path than the id of the request.
-        let is_member =
-            |full: &&str| full.rsplit('.').next() == Some(name) && *full != "request.id";
-        let member = names.iter().map(Name::as_str).find(is_member);
-        if let Some(meant) = nearest(name, self.variables.iter().copied().chain(roots)).or(member) {
+        if let Some(meant) = self.similar_name(name) {
             return format!("unknown name `{name}`; did you mean `{meant}`?");
         }
 
@@ -40,7 +33,10 @@ impl Compiler<'_> {
                 format!("unknown name `{word}`; a text needs quotes: '{word}'")
             };
         }
-        if !has_member && names.iter().any(|known| known.as_str() == "request.params") {
+
+        let names = self.scope.names();
+        let has_params = names.iter().any(|name| name.as_str() == "request.params");
+        if !has_member && has_params {
             return format!(
                 "unknown name `{name}`; for a variable of the path, write request.params.{name}; \
                  {}",
@@ -50,15 +46,28 @@ impl Compiler<'_> {
         format!("unknown name `{name}`; {}", self.known_names())
     }
 
+    /// Returns a name with a similar spelling, or else a dotted name that ends with `name`.
+    fn similar_name(&self, name: &str) -> Option<&str> {
+        if let Some(root) = nearest(name, self.roots()) {
+            return Some(root);
+        }
+
+        // A bare `id` is more often a variable of the path than the id of the request.
+        let mut full_names = self.scope.names().iter().map(Name::as_str);
+        full_names.find(|full| full.rsplit('.').next() == Some(name) && *full != "request.id")
+    }
+
+    /// Returns the loop variables, and the first part of each name in the scope.
+    fn roots(&self) -> Vec<&str> {
+        let mut roots: Vec<&str> = self.variables.clone();
+        roots.extend(self.scope.names().iter().map(Name::root));
+        roots
+    }
+
     /// Lists the names that can be used here.
     fn known_names(&self) -> String {
         let mut known: Vec<&str> = Vec::new();
-        for name in self
-            .variables
-            .iter()
-            .copied()
-            .chain(self.scope.names().iter().map(Name::root))
-        {
+        for name in self.roots() {
             if !known.contains(&name) {
                 known.push(name);
             }
@@ -78,8 +87,12 @@ fn is_in_word(character: char) -> bool {
 /// True if an expression looks like an unquoted string, such as `blue pen` or `application/json`.
 pub(crate) fn looks_like_unquoted_string(text: &str) -> bool {
     text.starts_with(char::is_alphabetic)
-        && text.chars().all(|own| {
-            is_in_word(own) || matches!(own, ' ' | '.' | '/' | ':' | ',' | ';' | '+' | '@' | '!')
+        && text.chars().all(|character| {
+            is_in_word(character)
+                || matches!(
+                    character,
+                    ' ' | '.' | '/' | ':' | ',' | ';' | '+' | '@' | '!'
+                )
         })
 }
 

@@ -22,30 +22,26 @@ enum Resolution {
 impl<'c> Compiler<'c> {
     /// Compiles a name, a member or an index.
     pub(super) fn selection(&mut self, tree: &'c Tree) -> Code {
-        let meaning = self.resolve(tree);
-        self.value_of(meaning, tree.at)
+        let resolution = self.resolve(tree);
+        self.value_of(resolution, tree.at)
     }
 
-    /// Compiles `key in of`.
-    pub(super) fn contains(&mut self, key: &'c Tree, of: &'c Tree, at: Span) -> Code {
-        match self.resolve(of) {
+    /// Compiles `key in collection`.
+    pub(super) fn contains(&mut self, key: &'c Tree, collection: &'c Tree, at: Span) -> Code {
+        match self.resolve(collection) {
             Resolution::Lookup(index) => {
                 let key = self.boxed(key);
-                Code::Has(Box::new(Code::Entry(
-                    self.name(index, Some(&key)),
-                    key,
-                    of.at,
-                )))
+                Code::Has(Box::new(self.entry(index, key, collection.at)))
             }
-            meaning => {
-                let of = self.value_of(meaning, of.at);
-                Code::Compare(Relation::In, Box::new((self.code(key), of)), at)
+            resolution => {
+                let collection = self.value_of(resolution, collection.at);
+                Code::Compare(Relation::In, Box::new((self.code(key), collection)), at)
             }
         }
     }
 
-    fn value_of(&mut self, meaning: Resolution, at: Span) -> Code {
-        match meaning {
+    fn value_of(&mut self, resolution: Resolution, at: Span) -> Code {
+        match resolution {
             Resolution::Value(code) => code,
             Resolution::Lookup(index) => {
                 let name = self.scope.names()[index].as_str();
@@ -69,76 +65,95 @@ impl<'c> Compiler<'c> {
         match &tree.form {
             Form::Name(name) => self.root(name, at),
             Form::Member {
-                of,
+                parent,
                 name,
                 is_optional,
-            } => match self.resolve(of) {
-                Resolution::Value(of) => optional(
-                    Code::Member(Box::new(of), name.as_str().into(), at),
-                    *is_optional,
-                ),
-                Resolution::Lookup(index) => {
-                    let key = Code::Constant(name.as_str().into());
-                    optional(
-                        Code::Entry(self.name(index, Some(&key)), Box::new(key), at),
-                        *is_optional,
-                    )
-                }
-                Resolution::Group(group) => self.member_of_group(&group, name, *is_optional, at),
-            },
+            } => {
+                let parent = self.resolve(parent);
+                self.resolve_member(parent, name, *is_optional, at)
+            }
             Form::Index {
-                of,
+                parent,
                 key,
                 is_optional,
-            } => match self.resolve(of) {
-                Resolution::Value(of) => {
-                    let code = match self.code(key) {
-                        Code::Constant(value) if value.as_text().is_some() => Code::Member(
-                            Box::new(of),
-                            value.as_text().unwrap_or_default().into(),
-                            at,
-                        ),
-                        key => Code::Index(Box::new((of, key)), at),
-                    };
-                    optional(code, *is_optional)
-                }
-                Resolution::Lookup(index) => {
-                    let key = self.boxed(key);
-                    optional(
-                        Code::Entry(self.name(index, Some(&key)), key, at),
-                        *is_optional,
-                    )
-                }
-                Resolution::Group(group) => match &key.form {
-                    Form::Literal(value) if value.as_text().is_some() => {
-                        let name = value.as_text().unwrap_or_default();
-                        self.member_of_group(&group, &name, *is_optional, at)
-                    }
-                    _ => {
-                        let message =
-                            format!("the members of `{group}` need fixed names: {group}.NAME");
-                        Resolution::Value(self.report_error(at, message))
-                    }
-                },
-            },
+            } => {
+                let parent = self.resolve(parent);
+                self.resolve_index(parent, key, *is_optional, at)
+            }
             _ => Resolution::Value(self.code(tree)),
         }
     }
 
+    /// Resolves `parent.name`.
+    fn resolve_member(
+        &mut self,
+        parent: Resolution,
+        name: &str,
+        is_optional: bool,
+        at: Span,
+    ) -> Resolution {
+        let code = match parent {
+            Resolution::Value(parent) => Code::Member(Box::new(parent), name.into(), at),
+            Resolution::Lookup(index) => {
+                let key = Box::new(Code::Constant(name.into()));
+                self.entry(index, key, at)
+            }
+            Resolution::Group(group) => return self.member_of_group(&group, name, is_optional, at),
+        };
+        optional(code, is_optional)
+    }
+
+    /// Resolves `parent[key]`.
+    fn resolve_index(
+        &mut self,
+        parent: Resolution,
+        key: &'c Tree,
+        is_optional: bool,
+        at: Span,
+    ) -> Resolution {
+        match parent {
+            Resolution::Value(parent) => {
+                let key = self.code(key);
+                optional(index_code(parent, key, at), is_optional)
+            }
+            Resolution::Lookup(index) => {
+                let key = self.boxed(key);
+                optional(self.entry(index, key, at), is_optional)
+            }
+            Resolution::Group(group) => {
+                if let Form::Literal(value) = &key.form
+                    && let Some(name) = value.as_text()
+                {
+                    return self.member_of_group(&group, &name, is_optional, at);
+                }
+                let message = format!("the members of `{group}` need fixed names: {group}.NAME");
+                Resolution::Value(self.report_error(at, message))
+            }
+        }
+    }
+
+    /// Returns the code that reads an entry of the lookup with this index in the scope.
+    fn entry(&mut self, index: usize, key: Box<Code>, at: Span) -> Code {
+        let name = self.record_name(index, Some(&key));
+        Code::Entry(name, key, at)
+    }
+
+    /// Resolves a name without dots. Inner variables hide outer variables and names of the scope.
     fn root(&mut self, name: &str, at: Span) -> Resolution {
-        if let Some(index) = self
+        let variable = self
             .variables
             .iter()
-            .rposition(|variable| *variable == name)
-        {
+            .rposition(|variable| *variable == name);
+        if let Some(index) = variable {
             return Resolution::Value(Code::Variable(index));
         }
-        if let Some(meaning) = self.resolve_name(name, at) {
-            return meaning;
+        if let Some(resolution) = self.resolve_name(name, at) {
+            return resolution;
         }
-        if let Some(known) = Type::from_name(name) {
-            return Resolution::Value(Code::Constant(Value(Kind::Type(known))));
+        if let Some(named_type) = Type::from_name(name) {
+            return Resolution::Value(Code::Constant(Value(Kind::Type(named_type))));
         }
+
         let message = self.unknown_name(name, at);
         Resolution::Value(self.report_error(at, message))
     }
@@ -153,9 +168,10 @@ impl<'c> Compiler<'c> {
         let full = format!("{group}.{name}");
         match self.resolve_name(&full, at) {
             Some(Resolution::Value(code)) => return optional(code, is_optional),
-            Some(meaning) => return meaning,
+            Some(resolution) => return resolution,
             None => {}
         }
+
         let members = self.members(group);
         let hint = match nearest(name, members.iter().copied()) {
             Some(meant) => format!("did you mean `{group}.{meant}`?"),
@@ -170,49 +186,62 @@ impl<'c> Compiler<'c> {
     fn resolve_name(&mut self, full: &str, at: Span) -> Option<Resolution> {
         let names = self.scope.names();
         if let Some(name) = names.iter().find(|name| name.as_str() == full) {
-            return Some(match name.is_lookup() {
-                true => Resolution::Lookup(name.index()),
-                false => Resolution::Value(Code::Fact(self.name(name.index(), None), at)),
-            });
+            if name.is_lookup() {
+                return Some(Resolution::Lookup(name.index()));
+            }
+            let index = self.record_name(name.index(), None);
+            return Some(Resolution::Value(Code::Fact(index, at)));
         }
 
-        let is_group = |name: &str| {
-            name.strip_prefix(full)
-                .is_some_and(|rest| rest.starts_with('.'))
-        };
-        names
+        let is_group = names
             .iter()
-            .any(|name| is_group(name.as_str()))
-            .then(|| Resolution::Group(full.to_owned()))
+            .any(|name| group_member(name.as_str(), full).is_some());
+        is_group.then(|| Resolution::Group(full.to_owned()))
     }
 
     /// Returns the members of a group, each once.
     fn members(&self, group: &str) -> Vec<&'c str> {
         let mut members = Vec::new();
         for name in self.scope.names() {
-            let rest = name
-                .as_str()
-                .strip_prefix(group)
-                .and_then(|rest| rest.strip_prefix('.'));
-            let member = rest.and_then(|rest| rest.split('.').next());
-            members.extend(member.filter(|member| !members.contains(member)));
+            if let Some(member) = group_member(name.as_str(), group)
+                && !members.contains(&member)
+            {
+                members.push(member);
+            }
         }
         members
     }
 
     /// Records that the expression reads a name of the scope, or its entry `key`. Returns the index
     /// of the name in the program.
-    fn name(&mut self, index: usize, key: Option<&Code>) -> usize {
+    fn record_name(&mut self, index: usize, key: Option<&Code>) -> usize {
         let mut name = self.scope.names()[index].clone();
         if let Some(Code::Constant(key)) = key {
             name.key = key.as_text().map(Box::from);
         }
-        if let Some(known) = self.names.iter().position(|known| *known == name) {
-            return known;
+
+        if let Some(position) = self.names.iter().position(|recorded| *recorded == name) {
+            return position;
         }
         self.names.push(name);
         self.names.len() - 1
     }
+}
+
+/// Returns the part of a dotted name after `group`: `user` for `steps.user.status` and `steps`.
+fn group_member<'n>(name: &'n str, group: &str) -> Option<&'n str> {
+    let rest = name.strip_prefix(group)?.strip_prefix('.')?;
+    rest.split('.').next()
+}
+
+/// Returns the code for `parent[key]`. `a['b']` compiles like `a.b`.
+fn index_code(parent: Code, key: Code, at: Span) -> Code {
+    if let Code::Constant(value) = &key
+        && let Some(name) = value.as_text()
+    {
+        return Code::Member(Box::new(parent), name.into(), at);
+    }
+    Code::Index(Box::new((parent, key)), at)
 }
 
 fn optional(code: Code, is_optional: bool) -> Resolution {

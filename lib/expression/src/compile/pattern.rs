@@ -4,15 +4,19 @@ use regex_syntax::hir::{Hir, HirKind};
 
 /// Up to this number of choices, the automaton of a regular expression is small.
 const FEW_CHOICES: u64 = 8;
+/// The cost of searching 16 bytes with a small automaton.
+const SMALL_AUTOMATON_TICKS: u64 = 4;
+/// The cost of searching 16 bytes with a large automaton, for each of its choices.
+const TICKS_PER_CHOICE: u64 = 10;
 
 /// Estimates the ticks to search 16 bytes. Most patterns need 1 ns per byte. A pattern such as
 /// `a.{200}b`, which tracks many partial matches at once, needs up to 10 ns per partial match.
 pub(super) fn ticks_for_16_bytes(pattern: &str) -> u64 {
     let choices = regex_syntax::parse(pattern).map_or(u64::MAX, |hir| choices(&hir));
     if choices <= FEW_CHOICES {
-        4
+        SMALL_AUTOMATON_TICKS
     } else {
-        choices.saturating_mul(10)
+        choices.saturating_mul(TICKS_PER_CHOICE)
     }
 }
 
@@ -28,10 +32,12 @@ fn choices(hir: &Hir) -> u64 {
         HirKind::Alternation(parts) => sum(parts).saturating_add(1),
         HirKind::Repetition(repetition) => {
             let times = repetition.max.unwrap_or(repetition.min).max(1);
-            let is_choice = u64::from(repetition.max != Some(repetition.min));
-            choices(&repetition.sub)
-                .max(is_choice)
-                .saturating_mul(times.into())
+            let mut per_iteration = choices(&repetition.sub);
+            if repetition.max != Some(repetition.min) {
+                // Whether to repeat once more is a choice itself.
+                per_iteration = per_iteration.max(1);
+            }
+            per_iteration.saturating_mul(times.into())
         }
     }
 }

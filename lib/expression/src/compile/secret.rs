@@ -6,7 +6,7 @@
 use base::secret_calls::{accepts_secret, find_names};
 use bytes::Bytes;
 
-use super::Compiler;
+use super::{Compiler, call::sole_string_literal};
 use crate::{
     code::Code,
     failure::Span,
@@ -18,7 +18,7 @@ impl<'c> Compiler<'c> {
     pub(super) fn arguments(&mut self, function: &str, trees: &'c [Tree]) -> Box<[Code]> {
         let mut codes = Vec::with_capacity(trees.len());
         for (position, tree) in trees.iter().enumerate() {
-            codes.push(match &tree.form {
+            let code = match &tree.form {
                 Form::Call {
                     target: None,
                     name,
@@ -30,7 +30,8 @@ impl<'c> Compiler<'c> {
                     }
                 }
                 _ => self.code(tree),
-            });
+            };
+            codes.push(code);
         }
         codes.into()
     }
@@ -52,20 +53,10 @@ impl<'c> Compiler<'c> {
             );
         };
 
-        let name = match arguments {
-            [
-                Tree {
-                    form: Form::Literal(value),
-                    ..
-                },
-            ] => value.as_text(),
-            _ => None,
-        };
-
         // Only these secrets are references in the config, which the rules for trials and freezes
         // read.
         let referenced = find_names(self.text);
-        let name = name.filter(|name| referenced.contains(&&**name));
+        let name = sole_string_literal(arguments).filter(|name| referenced.contains(&&**name));
         let Some(name) = name else {
             return Err("write secret('NAME'), with a fixed name and without spaces".to_owned());
         };

@@ -2,6 +2,8 @@
 
 mod lookalikes;
 
+use std::ops::Range;
+
 use super::Step;
 use crate::{
     Failure, Value,
@@ -36,7 +38,7 @@ struct Entry<'d> {
     /// The text between the previous value and this one: a comma, the name, and the colon.
     before: &'d [u8],
     /// The range of the name in `before`, with its quotes. It is empty for elements.
-    name: (u32, u32),
+    name: Range<u32>,
     /// The name of a member that was added or renamed.
     new_name: Option<Box<str>>,
     value: Part<'d>,
@@ -44,16 +46,15 @@ struct Entry<'d> {
 
 impl<'d> Draft<'d> {
     pub(super) fn new(document: &'d Value) -> Self {
-        Self(
-            document
-                .view()
-                .map_or_else(|| Part::New(document.clone()), Part::Old),
-        )
+        match document.view() {
+            Some(view) => Self(Part::Old(view)),
+            None => Self(Part::New(document.clone())),
+        }
     }
 
     /// Removes the members at a path.
     pub(super) fn remove(&mut self, path: &[Step], cost: &mut Cost<'_>) -> Result<(), Failure> {
-        self.0.visit(path, cost, &mut |object, name, _| {
+        self.0.apply(path, cost, &mut |object, name, _| {
             object.entries.retain(|entry| !entry.is_named(name));
             Ok(())
         })
@@ -66,16 +67,12 @@ impl<'d> Draft<'d> {
         new: &str,
         cost: &mut Cost<'_>,
     ) -> Result<(), Failure> {
-        self.0.visit(path, cost, &mut |object, name, _| {
-            if name == new || !object.entries.iter().any(|entry| entry.is_named(name)) {
+        self.0.apply(path, cost, &mut |object, name, _| {
+            if name == new || !object.has_member(name) {
                 return Ok(());
             }
             object.entries.retain(|entry| !entry.is_named(new));
-            for entry in object
-                .entries
-                .iter_mut()
-                .filter(|entry| entry.is_named(name))
-            {
+            for entry in object.members_named(name) {
                 entry.new_name = Some(new.into());
             }
             Ok(())
@@ -91,14 +88,10 @@ impl<'d> Draft<'d> {
     ) -> Result<(), Failure> {
         let size = value.measure(cost)?;
         self.0.create(path, cost)?;
-        self.0.visit(path, cost, &mut |object, name, cost| {
+        self.0.apply(path, cost, &mut |object, name, cost| {
             cost.spend_memory(size)?;
             let mut is_new = true;
-            for entry in object
-                .entries
-                .iter_mut()
-                .filter(|entry| entry.is_named(name))
-            {
+            for entry in object.members_named(name) {
                 entry.value = Part::New(value.clone());
                 is_new = false;
             }
@@ -121,7 +114,7 @@ type Change<'c, 'd> =
 
 impl<'d> Part<'d> {
     /// Applies a change to each object that the path leads to. The last step is the member name.
-    fn visit(
+    fn apply(
         &mut self,
         path: &[Step],
         cost: &mut Cost<'_>,
@@ -133,24 +126,21 @@ impl<'d> Part<'d> {
         let Some(container) = self.open(cost)? else {
             return Ok(());
         };
+
         match step {
             Step::Member(name) if container.start == b'{' => {
                 cost.spend_search(container.entries.len())?;
                 if rest.is_empty() {
                     return change(container, name, cost);
                 }
-                for entry in container
-                    .entries
-                    .iter_mut()
-                    .filter(|entry| entry.is_named(name))
-                {
-                    entry.value.visit(rest, cost, change)?;
+                for entry in container.members_named(name) {
+                    entry.value.apply(rest, cost, change)?;
                 }
             }
             Step::Each if container.start == b'[' => {
                 for entry in &mut container.entries {
                     cost.spend(1)?;
-                    entry.value.visit(rest, cost, change)?;
+                    entry.value.apply(rest, cost, change)?;
                 }
             }
             Step::Member(_) | Step::Each => {}
@@ -163,6 +153,7 @@ impl<'d> Part<'d> {
         let Some((step, rest)) = path.split_first() else {
             return Ok(());
         };
+
         let start = if *step == Step::Each { b'[' } else { b'{' };
         let container = self
             .open(cost)?
@@ -173,6 +164,7 @@ impl<'d> Part<'d> {
                 "a value on the path to set is not {needed}"
             )));
         };
+
         match step {
             Step::Each => {
                 for entry in &mut container.entries {
@@ -180,23 +172,19 @@ impl<'d> Part<'d> {
                     entry.value.create(rest, cost)?;
                 }
             }
-            // A missing list has no elements to change.
             Step::Member(name) if !rest.is_empty() => {
                 cost.spend_search(container.entries.len())?;
                 container
                     .entries
                     .retain(|entry| !(entry.is_named(name) && entry.value.is_null()));
-                if !container.entries.iter().any(|entry| entry.is_named(name)) {
+                if !container.has_member(name) {
+                    // A missing list has no elements to change.
                     if rest.first() == Some(&Step::Each) {
                         return Ok(());
                     }
                     container.add(name, Part::New(Value::object::<&str>([])), cost)?;
                 }
-                for entry in container
-                    .entries
-                    .iter_mut()
-                    .filter(|entry| entry.is_named(name))
-                {
+                for entry in container.members_named(name) {
                     entry.value.create(rest, cost)?;
                 }
             }
@@ -218,11 +206,11 @@ impl<'d> Part<'d> {
             cost.spend_fixed_memory(size_of::<Container<'_>>())?;
             *self = Self::Opened(Box::new(opened));
         }
-        Ok(if let Self::Opened(container) = self {
-            Some(container)
-        } else {
-            None
-        })
+
+        match self {
+            Self::Opened(container) => Ok(Some(container)),
+            Self::Old(_) | Self::New(_) => Ok(None),
+        }
     }
 
     fn is_null(&self) -> bool {
@@ -253,35 +241,40 @@ impl<'d> Container<'d> {
     fn from_document(view: View<'d>, cost: &mut Cost<'_>) -> Result<Self, Failure> {
         let start = view.first_byte();
         let document = view.document();
-        let count = view.children().count() / if start == b'{' { 2 } else { 1 };
+        let is_object = start == b'{';
+        let children_per_entry = if is_object { 2 } else { 1 };
+        let count = view.children().count() / children_per_entry;
         cost.spend_fixed_memory(count * size_of::<Entry<'_>>())?;
 
         let mut entries = Vec::with_capacity(count);
-        let (first, end) = view.range();
-        let mut last = first + 1;
+        let range = view.range();
+        let mut entry_start = range.start + 1;
         let mut children = view.children();
         while let Some(child) = children.next() {
-            let (from, to) = child.range();
             // In an object, each name is followed by its value.
-            let value = if start == b'{' { children.next() } else { None };
-            let (name, value) = match value {
-                Some(value) => ((position(from - last), position(to - last)), value),
-                None => ((0, 0), child),
+            let member_value = if is_object { children.next() } else { None };
+            let name = if member_value.is_some() {
+                let Range { start, end } = child.range();
+                position(start - entry_start)..position(end - entry_start)
+            } else {
+                0..0
             };
-            let (begin, end) = value.range();
+
+            let value = member_value.unwrap_or(child);
+            let value_range = value.range();
             entries.push(Entry {
-                before: &document[last..begin],
+                before: &document[entry_start..value_range.start],
                 name,
                 new_name: None,
                 value: Part::Old(value),
             });
-            last = end;
+            entry_start = value_range.end;
         }
 
         Ok(Self {
             start,
             entries,
-            space: &document[last..end - 1],
+            space: &document[entry_start..range.end - 1],
         })
     }
 
@@ -290,7 +283,7 @@ impl<'d> Container<'d> {
             cost.spend_memory(elements.size() * size_of::<Entry<'_>>())?;
             let entry = |value| Entry {
                 before: b"",
-                name: (0, 0),
+                name: 0..0,
                 new_name: None,
                 value: Part::New(value),
             };
@@ -314,6 +307,17 @@ impl<'d> Container<'d> {
         }))
     }
 
+    fn has_member(&self, name: &str) -> bool {
+        self.entries.iter().any(|entry| entry.is_named(name))
+    }
+
+    /// Returns all members with this name. A document can have duplicates.
+    fn members_named(&mut self, name: &str) -> impl Iterator<Item = &mut Entry<'d>> {
+        self.entries
+            .iter_mut()
+            .filter(move |entry| entry.is_named(name))
+    }
+
     /// Appends a member, indented like the first one.
     fn add(&mut self, name: &str, value: Part<'d>, cost: &mut Cost<'_>) -> Result<(), Failure> {
         let entry = Entry::new(name, value, self.entries.first());
@@ -332,23 +336,30 @@ impl<'d> Container<'d> {
 }
 
 impl<'d> Entry<'d> {
-    /// Returns a new member, indented like `like`.
-    fn new(name: &str, value: Part<'d>, like: Option<&Self>) -> Self {
-        let (before, range) = like.map_or((&b":"[..], (0, 0)), |other| (other.before, other.name));
+    /// Returns a new member, indented like its sibling.
+    fn new(name: &str, value: Part<'d>, sibling: Option<&Self>) -> Self {
         Self {
-            before,
-            name: range,
+            before: sibling.map_or(b":".as_slice(), |sibling| sibling.before),
+            name: sibling.map_or(0..0, |sibling| sibling.name.clone()),
             new_name: Some(name.into()),
             value,
         }
     }
 
+    /// Returns the name as the document spells it, without its quotes.
+    fn raw_name(&self) -> &[u8] {
+        let quoted = &self.before[self.name.start as usize..self.name.end as usize];
+        quoted
+            .get(1..quoted.len().saturating_sub(1))
+            .unwrap_or_default()
+    }
+
     fn is_named(&self, name: &str) -> bool {
-        if let Some(own) = &self.new_name {
-            return **own == *name;
+        if let Some(new_name) = &self.new_name {
+            return **new_name == *name;
         }
-        let own = &self.before[self.name.0 as usize..self.name.1 as usize];
-        let inner = own.get(1..own.len().saturating_sub(1)).unwrap_or_default();
+
+        let inner = self.raw_name();
         // Skips scanning a long name for escapes if the lengths rule out a match.
         let name = RawText::plain(name.as_bytes());
         RawText::json(inner, true).work_to_equal(name) > 0
@@ -356,8 +367,8 @@ impl<'d> Entry<'d> {
     }
 
     fn write(&self, is_first: bool, json: &mut Vec<u8>) {
-        let from = self.name.0 as usize;
-        let to = self.name.1 as usize;
+        let from = self.name.start as usize;
+        let to = self.name.end as usize;
         // Elements have no name, and only white space and a comma before them.
         let is_element = from == to && self.new_name.is_none();
         let space = if is_element {

@@ -17,18 +17,19 @@ pub enum Step {
 ///
 /// If the path is malformed, empty, or has too many levels.
 pub fn parse(path: &str) -> Result<Vec<Step>, Problem> {
-    let wrong = |rest: &str, message: &str| {
+    let error_at = |rest: &str, message: &str| {
         let column = path[..path.len() - rest.len()].chars().count() + 1;
         Err(Problem {
             column,
             message: message.to_owned(),
         })
     };
+
     let mut steps = Vec::new();
     let mut rest = path;
     while !rest.is_empty() {
         if steps.len() == JSON_LEVELS_MAX {
-            return wrong(rest, "the path has too many levels");
+            return error_at(rest, "the path has too many levels");
         }
         if let Some(after) = rest.strip_prefix("[]") {
             steps.push(Step::Each);
@@ -37,7 +38,7 @@ pub fn parse(path: &str) -> Result<Vec<Step>, Problem> {
         }
         if let Some(quoted) = rest.strip_prefix("['") {
             let Some((name, after)) = quoted.split_once("']") else {
-                return wrong(rest, "the name has no end: write ['NAME']");
+                return error_at(rest, "the name has no end: write ['NAME']");
             };
             steps.push(Step::Member(name.into()));
             rest = after;
@@ -46,21 +47,21 @@ pub fn parse(path: &str) -> Result<Vec<Step>, Problem> {
 
         if !steps.is_empty() {
             let Some(after) = rest.strip_prefix('.') else {
-                return wrong(rest, "expected `.`, `[]` or `['NAME']`");
+                return error_at(rest, "expected `.`, `[]` or `['NAME']`");
             };
             rest = after;
         }
 
         let end = rest.find(['.', '[', ']', '\'', '"']).unwrap_or(rest.len());
         if end == 0 {
-            return wrong(rest, "expected a name");
+            return error_at(rest, "expected a name");
         }
         steps.push(Step::Member(rest[..end].into()));
         rest = &rest[end..];
     }
 
     if steps.is_empty() {
-        wrong(rest, "the path is empty")
+        error_at(rest, "the path is empty")
     } else {
         Ok(steps)
     }

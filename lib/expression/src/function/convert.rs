@@ -10,23 +10,27 @@ use crate::{
 };
 
 pub(super) const FUNCTIONS: [Function; 10] = [
-    free_function("bool", 1, 1, to_bool),
-    free_function("bytes", 1, 1, to_bytes),
-    free_function("double", 1, 1, to_double),
-    free_function("dyn", 1, 1, |values, _| Ok(values[0].clone())),
-    free_function("int", 1, 1, to_int),
-    free_function("uint", 1, 1, to_uint),
-    free_function("size", 1, 1, size),
-    method_function("size", 0, 0, size),
-    free_function("string", 1, 1, to_string),
-    free_function("type", 1, 1, |values, _| {
+    free_function("bool", 1..=1, to_bool),
+    free_function("bytes", 1..=1, to_bytes),
+    free_function("double", 1..=1, to_double),
+    free_function("dyn", 1..=1, |values, _| Ok(values[0].clone())),
+    free_function("int", 1..=1, to_int),
+    free_function("uint", 1..=1, to_uint),
+    free_function("size", 1..=1, size),
+    method_function("size", 0..=0, size),
+    free_function("string", 1..=1, to_string),
+    free_function("type", 1..=1, |values, _| {
         Ok(Value(Kind::Type(values[0].type_of())))
     }),
 ];
 
+/// Some numbers with more digits are very slow to parse.
+const FAST_DIGITS_MAX: usize = 19;
+const SLOW_PARSE_TICKS: u64 = 1_000;
+
 #[cold]
-fn conversion_failure(what: &str) -> Failure {
-    Failure::invalid(format!("this text is not {what}"))
+fn conversion_failure(expected: &str) -> Failure {
+    Failure::invalid(format!("this text is not {expected}"))
 }
 
 fn to_bool(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
@@ -52,17 +56,17 @@ fn to_bytes(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
 }
 
 fn to_double(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
-    match values[0].read_text(cost)? {
-        Some(text) => {
-            cost.spend_memory(text.len())?;
-            // Some numbers with more than 19 digits are very slow to parse.
-            cost.spend(if text.len() > 19 { 1_000 } else { 0 })?;
-            text.parse::<f64>()
-                .map(Value::from)
-                .map_err(|_| conversion_failure("a number"))
-        }
-        None => Ok(number(&values[0], cost)?.to_double().into()),
+    let Some(text) = values[0].read_text(cost)? else {
+        return Ok(number(&values[0], cost)?.to_double().into());
+    };
+
+    cost.spend_memory(text.len())?;
+    if text.len() > FAST_DIGITS_MAX {
+        cost.spend(SLOW_PARSE_TICKS)?;
     }
+    text.parse::<f64>()
+        .map(Value::from)
+        .map_err(|_| conversion_failure("a number"))
 }
 
 fn to_int(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
@@ -73,6 +77,7 @@ fn to_int(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
             .map(Value::from)
             .map_err(|_| conversion_failure("an integer"));
     }
+
     let number = match number(&values[0], cost)? {
         Number::Double(value) => Number::Double(value.trunc()),
         number => number,
@@ -108,7 +113,7 @@ fn to_string(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
                 .map(Value::from)
                 .map_err(|_| Failure::invalid("the bytes are not UTF-8"))
         }
-        Kind::Type(own) => Ok(own.name().into()),
+        Kind::Type(value_type) => Ok(value_type.name().into()),
         _ if values[0].raw_text().is_some() => Ok(values[0].clone()),
         _ => match values[0].read_plain(cost)? {
             Some(text) => {
@@ -136,6 +141,7 @@ fn size(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
     } else {
         return Err(wrong_type(value, "a text, a list or an object"));
     };
+
     cost.spend_search(size)?;
     Ok(i64::try_from(size).unwrap_or(i64::MAX).into())
 }

@@ -7,23 +7,23 @@ use super::{Function, binary, free_function};
 use crate::{Failure, Value, cost::Cost};
 
 pub(super) const FUNCTIONS: [Function; 7] = [
-    free_function("hmac.sha1", 2, 2, |values, cost| {
+    free_function("hmac.sha1", 2..=2, |values, cost| {
         sign(hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, values, cost)
     }),
-    free_function("hmac.sha256", 2, 2, |values, cost| {
+    free_function("hmac.sha256", 2..=2, |values, cost| {
         sign(hmac::HMAC_SHA256, values, cost)
     }),
-    free_function("hmac.sha512", 2, 2, |values, cost| {
+    free_function("hmac.sha512", 2..=2, |values, cost| {
         sign(hmac::HMAC_SHA512, values, cost)
     }),
-    free_function("secureEquals", 2, 2, secure_equals),
-    free_function("sha1", 1, 1, |values, cost| {
+    free_function("secureEquals", 2..=2, secure_equals),
+    free_function("sha1", 1..=1, |values, cost| {
         hash(&digest::SHA1_FOR_LEGACY_USE_ONLY, values, cost)
     }),
-    free_function("sha256", 1, 1, |values, cost| {
+    free_function("sha256", 1..=1, |values, cost| {
         hash(&digest::SHA256, values, cost)
     }),
-    free_function("sha512", 1, 1, |values, cost| {
+    free_function("sha512", 1..=1, |values, cost| {
         hash(&digest::SHA512, values, cost)
     }),
 ];
@@ -55,7 +55,9 @@ fn sign(
     let key = binary(&values[0], cost)?;
     let data = binary(&values[1], cost)?;
     charge(4, key.len() + data.len(), cost)?;
-    Ok(Bytes::copy_from_slice(hmac::sign(&hmac::Key::new(algorithm, &key), &data).as_ref()).into())
+
+    let tag = hmac::sign(&hmac::Key::new(algorithm, &key), &data);
+    Ok(Bytes::copy_from_slice(tag.as_ref()).into())
 }
 
 /// Compares digests, because a direct comparison would end early if the lengths differ.
@@ -63,11 +65,11 @@ fn secure_equals(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure
     let a = binary(&values[0], cost)?;
     let b = binary(&values[1], cost)?;
     charge(2, a.len() + b.len(), cost)?;
+
     let a = digest::digest(&digest::SHA256, &a);
     let b = digest::digest(&digest::SHA256, &b);
-    Ok(verify_slices_are_equal(a.as_ref(), b.as_ref())
-        .is_ok()
-        .into())
+    let is_equal = verify_slices_are_equal(a.as_ref(), b.as_ref()).is_ok();
+    Ok(is_equal.into())
 }
 
 #[cfg(test)]

@@ -7,22 +7,22 @@ use super::{Function, binary, free_function, text};
 use crate::{Failure, Value, cost::Cost};
 
 pub(super) const FUNCTIONS: [Function; 6] = [
-    free_function("base64.decode", 1, 1, |values, cost| {
+    free_function("base64.decode", 1..=1, |values, cost| {
         decode_base64(&BASE64_NOPAD, "base64", values, cost)
     }),
-    free_function("base64.encode", 1, 1, |values, cost| {
+    free_function("base64.encode", 1..=1, |values, cost| {
         encode(&BASE64, values, cost)
     }),
-    free_function("base64url.decode", 1, 1, |values, cost| {
+    free_function("base64url.decode", 1..=1, |values, cost| {
         decode_base64(&BASE64URL_NOPAD, "base64url", values, cost)
     }),
-    free_function("base64url.encode", 1, 1, |values, cost| {
+    free_function("base64url.encode", 1..=1, |values, cost| {
         encode(&BASE64URL_NOPAD, values, cost)
     }),
-    free_function("hex.decode", 1, 1, |values, cost| {
+    free_function("hex.decode", 1..=1, |values, cost| {
         decode(&HEXLOWER_PERMISSIVE, "hex", &text(&values[0], cost)?, cost)
     }),
-    free_function("hex.encode", 1, 1, |values, cost| {
+    free_function("hex.encode", 1..=1, |values, cost| {
         encode(&HEXLOWER_PERMISSIVE, values, cost)
     }),
 ];

@@ -7,20 +7,21 @@ use crate::{
     value::{Kind, Number},
 };
 
-pub(super) const FUNCTIONS: [Function; 1] = [method_function("format", 1, 1, format)];
+pub(super) const FUNCTIONS: [Function; 1] = [method_function("format", 1..=1, format)];
 
 /// The maximum number of digits after the point.
 const PRECISION_MAX: usize = 100;
+const DEFAULT_PRECISION: usize = 6;
 
 fn format(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
     let pattern = text(&values[0], cost)?;
     let mut arguments = list(&values[1])?;
     let mut result = String::new();
     let mut rest = &*pattern;
-    while let Some(at) = rest.find('%') {
-        cost.spend_memory(at)?;
-        result.push_str(&rest[..at]);
-        rest = &rest[at + 1..];
+    while let Some(percent) = rest.find('%') {
+        cost.spend_memory(percent)?;
+        result.push_str(&rest[..percent]);
+        rest = &rest[percent + 1..];
         if let Some(after) = rest.strip_prefix('%') {
             result.push('%');
             rest = after;
@@ -52,7 +53,7 @@ fn format(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
 /// Reads the precision of `%.2f`.
 fn precision(rest: &mut &str) -> Result<usize, Failure> {
     let Some(after) = rest.strip_prefix('.') else {
-        return Ok(6);
+        return Ok(DEFAULT_PRECISION);
     };
     let digits = after.bytes().take_while(u8::is_ascii_digit).count();
     let precision = after[..digits]
@@ -71,22 +72,12 @@ fn format_value(
 ) -> Result<String, Failure> {
     Ok(match verb {
         's' => format_as_string(value, cost)?,
-        'd' => format_integer(value, cost, |size| size.to_string())?,
+        'd' => format_integer(value, cost, |magnitude| magnitude.to_string())?,
         'b' if value.as_bool().is_some() => u8::from(value.as_bool() == Some(true)).to_string(),
-        'b' => format_integer(value, cost, |size| format!("{size:b}"))?,
-        'o' => format_integer(value, cost, |size| format!("{size:o}"))?,
-        'x' | 'X' => {
-            let digits = match (value.read_text(cost)?, &value.0) {
-                (Some(text), _) => hex(text.as_bytes(), cost)?,
-                (None, Kind::Bytes(bytes)) => hex(bytes, cost)?,
-                _ => format_integer(value, cost, |size| format!("{size:x}"))?,
-            };
-            if verb == 'X' {
-                digits.to_ascii_uppercase()
-            } else {
-                digits
-            }
-        }
+        'b' => format_integer(value, cost, |magnitude| format!("{magnitude:b}"))?,
+        'o' => format_integer(value, cost, |magnitude| format!("{magnitude:o}"))?,
+        'x' => format_hex(value, cost)?,
+        'X' => format_hex(value, cost)?.to_ascii_uppercase(),
         'f' | 'e' => {
             let value = number(value, cost)?.to_double();
             if !value.is_finite() {
@@ -107,6 +98,17 @@ fn format_value(
     })
 }
 
+/// Returns a string, bytes or an integer as lowercase hex digits.
+fn format_hex(value: &Value, cost: &mut Cost<'_>) -> Result<String, Failure> {
+    if let Some(text) = value.read_text(cost)? {
+        return hex(text.as_bytes(), cost);
+    }
+    if let Kind::Bytes(bytes) = &value.0 {
+        return hex(bytes, cost);
+    }
+    format_integer(value, cost, |magnitude| format!("{magnitude:x}"))
+}
+
 /// Returns the sign of an integer and the `digits` of its absolute value.
 fn format_integer(
     value: &Value,
@@ -114,9 +116,10 @@ fn format_integer(
     digits: fn(u64) -> String,
 ) -> Result<String, Failure> {
     let number = number(value, cost)?;
-    if let Number::Uint(size) = number {
-        return Ok(digits(size));
+    if let Number::Uint(magnitude) = number {
+        return Ok(digits(magnitude));
     }
+
     let integer = number
         .to_int()
         .ok_or_else(|| Failure::invalid("this verb needs an integer"))?;
@@ -137,11 +140,12 @@ fn format_as_string(value: &Value, cost: &mut Cost<'_>) -> Result<String, Failur
     if let Kind::Optional(_) = value.0 {
         return Err(wrong_type(value, "a value"));
     }
+
     let size = value.measure(cost)?;
     cost.spend_memory(size)?;
     Ok(match &value.0 {
         Kind::Bytes(bytes) => String::from_utf8_lossy(bytes).into_owned(),
-        Kind::Type(own) => own.name().to_owned(),
+        Kind::Type(value_type) => value_type.name().to_owned(),
         _ => String::from_utf8_lossy(&value.to_json()).into_owned(),
     })
 }
@@ -149,7 +153,7 @@ fn format_as_string(value: &Value, cost: &mut Cost<'_>) -> Result<String, Failur
 /// Estimates the ticks to format a double with this precision. Each digit of a very large or very
 /// small double needs arithmetic with up to 1,100 bits.
 fn ticks_to_format(value: f64, precision: usize) -> u64 {
-    let bits = (value.to_bits() >> 52 & 0x7ff).abs_diff(1023);
+    let bits = Number::exponent_magnitude(value);
     // Ten bits are about three decimal digits.
     let digits = precision as u64 + bits * 3 / 10;
     8 + digits * (bits / 32 + 1) / 6

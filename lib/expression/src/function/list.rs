@@ -8,19 +8,19 @@ use crate::{
 };
 
 pub(super) const FUNCTIONS: [Function; 8] = [
-    method_function("distinct", 0, 0, distinct),
-    method_function("first", 0, 0, |values, _| {
+    method_function("distinct", 0..=0, distinct),
+    method_function("first", 0..=0, |values, _| {
         Ok(Value::optional(list(&values[0])?.next()))
     }),
-    method_function("flatten", 0, 1, flatten),
-    method_function("last", 0, 0, |values, cost| {
+    method_function("flatten", 0..=1, flatten),
+    method_function("last", 0..=0, |values, cost| {
         cost.spend_search(list(&values[0])?.size())?;
         Ok(Value::optional(list(&values[0])?.last()))
     }),
-    free_function("lists.range", 1, 1, range),
-    method_function("reverse", 0, 0, reverse),
-    method_function("slice", 2, 2, slice),
-    method_function("sort", 0, 0, sort),
+    free_function("lists.range", 1..=1, range),
+    method_function("reverse", 0..=0, reverse),
+    method_function("slice", 2..=2, slice),
+    method_function("sort", 0..=0, sort),
 ];
 
 /// Returns the elements of a list, and adds the memory of a new list to the cost.
@@ -41,11 +41,13 @@ fn distinct(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
 }
 
 fn flatten(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
-    let levels = values
-        .get(1)
-        .map_or(Ok(1), |levels| to_integer(levels, cost))?;
+    let levels = match values.get(1) {
+        Some(levels) => to_integer(levels, cost)?,
+        None => 1,
+    };
     let mut levels =
         u8::try_from(levels).map_err(|_| Failure::invalid("expected up to 255 levels"))?;
+
     let mut elements = copy(&values[0], cost)?;
     while levels > 0 && elements.iter().any(|element| element.list().is_some()) {
         levels -= 1;
@@ -89,6 +91,7 @@ fn slice(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
     let elements = list(&values[0])?;
     let size = elements.size();
     cost.spend_search(size)?;
+
     let start = position(&values[1], size, cost)?;
     let end = position(&values[2], size, cost)?;
     let Some(count) = end.checked_sub(start) else {
@@ -99,14 +102,11 @@ fn slice(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
 }
 
 fn sort(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
-    let elements = copy(&values[0], cost)?;
-    sort_by_keys(
-        &elements
-            .into_iter()
-            .map(|element| (element.clone(), element))
-            .collect::<Vec<_>>(),
-        cost,
-    )
+    let pairs: Vec<_> = copy(&values[0], cost)?
+        .into_iter()
+        .map(|element| (element.clone(), element))
+        .collect();
+    sort_by_keys(&pairs, cost)
 }
 
 /// Returns the values in the order of their keys, which must all be numbers, strings or booleans.
@@ -118,11 +118,10 @@ pub(crate) fn sort_by_keys(
     let mut sorted: Vec<(Sortable<'_>, &Value)> = Vec::with_capacity(pairs.len());
     let mut bytes: usize = 0;
     for (key, value) in pairs {
-        let key = key.sortable(cost)?.filter(|key| {
-            sorted
-                .first()
-                .is_none_or(|(first, _)| first.is_comparable(key))
-        });
+        let first_key = sorted.first().map(|(key, _)| *key);
+        let key = key
+            .sortable(cost)?
+            .filter(|key| first_key.is_none_or(|first| first.is_comparable(key)));
         let Some(key) = key else {
             return Err(Failure::invalid(
                 "only lists of numbers, of texts or of booleans can be sorted",

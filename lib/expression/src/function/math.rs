@@ -10,60 +10,60 @@ use crate::{
 };
 
 pub(super) const FUNCTIONS: [Function; 19] = [
-    free_function("math.abs", 1, 1, absolute),
-    free_function("math.bitAnd", 2, 2, |values, cost| {
+    free_function("math.abs", 1..=1, absolute),
+    free_function("math.bitAnd", 2..=2, |values, cost| {
         bits(values, cost, |a, b| a & b)
     }),
-    free_function("math.bitNot", 1, 1, |values, cost| {
+    free_function("math.bitNot", 1..=1, |values, cost| {
         match number(&values[0], cost)? {
             Number::Uint(value) => Ok(Number::Uint(!value).into()),
             _ => Ok((!to_integer(&values[0], cost)?).into()),
         }
     }),
-    free_function("math.bitOr", 2, 2, |values, cost| {
+    free_function("math.bitOr", 2..=2, |values, cost| {
         bits(values, cost, |a, b| a | b)
     }),
-    free_function("math.bitShiftLeft", 2, 2, |values, cost| {
+    free_function("math.bitShiftLeft", 2..=2, |values, cost| {
         shift(values, cost, u64::checked_shl)
     }),
-    free_function("math.bitShiftRight", 2, 2, |values, cost| {
+    free_function("math.bitShiftRight", 2..=2, |values, cost| {
         shift(values, cost, u64::checked_shr)
     }),
-    free_function("math.bitXor", 2, 2, |values, cost| {
+    free_function("math.bitXor", 2..=2, |values, cost| {
         bits(values, cost, |a, b| a ^ b)
     }),
-    free_function("math.ceil", 1, 1, |values, cost| {
+    free_function("math.ceil", 1..=1, |values, cost| {
         round(values, cost, f64::ceil)
     }),
-    free_function("math.floor", 1, 1, |values, cost| {
+    free_function("math.floor", 1..=1, |values, cost| {
         round(values, cost, f64::floor)
     }),
-    free_function("math.greatest", 1, usize::MAX, |values, cost| {
+    free_function("math.greatest", 1..=usize::MAX, |values, cost| {
         min_or_max(values, Ordering::Greater, cost)
     }),
-    free_function("math.isFinite", 1, 1, |values, cost| {
+    free_function("math.isFinite", 1..=1, |values, cost| {
         classify(values, cost, f64::is_finite)
     }),
-    free_function("math.isInf", 1, 1, |values, cost| {
+    free_function("math.isInf", 1..=1, |values, cost| {
         classify(values, cost, f64::is_infinite)
     }),
-    free_function("math.isNaN", 1, 1, |values, cost| {
+    free_function("math.isNaN", 1..=1, |values, cost| {
         classify(values, cost, f64::is_nan)
     }),
-    free_function("math.least", 1, usize::MAX, |values, cost| {
+    free_function("math.least", 1..=usize::MAX, |values, cost| {
         min_or_max(values, Ordering::Less, cost)
     }),
-    free_function("math.round", 1, 1, |values, cost| {
+    free_function("math.round", 1..=1, |values, cost| {
         round(values, cost, f64::round)
     }),
-    free_function("math.sign", 1, 1, sign),
-    free_function("math.sqrt", 1, 1, |values, cost| {
+    free_function("math.sign", 1..=1, sign),
+    free_function("math.sqrt", 1..=1, |values, cost| {
         Ok(number(&values[0], cost)?.to_double().sqrt().into())
     }),
-    free_function("math.trunc", 1, 1, |values, cost| {
+    free_function("math.trunc", 1..=1, |values, cost| {
         round(values, cost, f64::trunc)
     }),
-    method_function("sum", 0, 0, sum),
+    method_function("sum", 0..=0, sum),
 ];
 
 fn absolute(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
@@ -140,26 +140,32 @@ fn shift(
 
 /// Returns the greatest or least of the arguments, or of the elements of a list.
 fn min_or_max(values: &[Value], wanted: Ordering, cost: &mut Cost<'_>) -> Result<Value, Failure> {
-    let elements = match values {
-        [one] => one.list(),
-        _ => None,
-    };
+    if let [argument] = values
+        && let Some(elements) = argument.list()
+    {
+        return find_extreme(elements, wanted, cost);
+    }
+    find_extreme(values.iter().cloned(), wanted, cost)
+}
+
+/// Returns the first of the greatest or least numbers, with its original spelling.
+fn find_extreme(
+    candidates: impl Iterator<Item = Value>,
+    wanted: Ordering,
+    cost: &mut Cost<'_>,
+) -> Result<Value, Failure> {
     let mut best: Option<(Number, Value)> = None;
-    let consider = |value: Value| {
+    for value in candidates {
         cost.spend(1)?;
         let number = number(&value, cost)?;
-        if best
+        let is_better = best
             .as_ref()
-            .is_none_or(|(best, _)| number.compare(*best) == Some(wanted))
-        {
+            .is_none_or(|(best, _)| number.compare(*best) == Some(wanted));
+        if is_better {
             best = Some((number, value));
         }
-        Ok::<(), Failure>(())
-    };
-    match elements {
-        Some(mut elements) => elements.try_for_each(consider)?,
-        None => values.iter().cloned().try_for_each(consider)?,
     }
+
     best.map(|(_, value)| value)
         .ok_or_else(|| Failure::invalid("the list is empty"))
 }

@@ -3,18 +3,18 @@
 use bytes::Bytes;
 
 use super::{Function, list, method_function, text, wrong_type};
-use crate::{Failure, Value, cost::Cost};
+use crate::{Failure, Value, cost::Cost, value::MemberFilter};
 
 pub(super) const FUNCTIONS: [Function; 5] = [
-    method_function("merge", 1, 1, merge),
-    method_function("omit", 1, usize::MAX, |values, cost| {
-        filter(values, false, cost)
+    method_function("merge", 1..=1, merge),
+    method_function("omit", 1..=usize::MAX, |values, cost| {
+        filter(values, MemberFilter::Omit, cost)
     }),
-    method_function("parseJson", 0, 0, parse_json),
-    method_function("pick", 1, usize::MAX, |values, cost| {
-        filter(values, true, cost)
+    method_function("parseJson", 0..=0, parse_json),
+    method_function("pick", 1..=usize::MAX, |values, cost| {
+        filter(values, MemberFilter::Pick, cost)
     }),
-    method_function("toJson", 0, 0, to_json),
+    method_function("toJson", 0..=0, to_json),
 ];
 
 fn merge(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
@@ -24,16 +24,15 @@ fn merge(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
     if let Some(merged) = left.merge(right, cost)? {
         return Ok(merged);
     }
-    Err(wrong_type(
-        if left.is_object() { right } else { left },
-        "an object",
-    ))
+    let not_an_object = if left.is_object() { right } else { left };
+    Err(wrong_type(not_an_object, "an object"))
 }
 
-fn filter(values: &[Value], is_kept: bool, cost: &mut Cost<'_>) -> Result<Value, Failure> {
-    let (of, names) = values.split_first().ok_or_else(Failure::missing)?;
-    if of.list().is_none() && !of.is_object() {
-        return Err(wrong_type(of, "an object, or a list of objects"));
+/// Implements `pick` and `omit`. The names are separate arguments, or one list.
+fn filter(values: &[Value], filter: MemberFilter, cost: &mut Cost<'_>) -> Result<Value, Failure> {
+    let (receiver, names) = values.split_first().ok_or_else(Failure::missing)?;
+    if receiver.list().is_none() && !receiver.is_object() {
+        return Err(wrong_type(receiver, "an object, or a list of objects"));
     }
 
     let names = match names {
@@ -46,13 +45,14 @@ fn filter(values: &[Value], is_kept: bool, cost: &mut Cost<'_>) -> Result<Value,
     if let Some(wrong) = names.iter().find(|name| name.raw_text().is_none()) {
         return Err(wrong_type(wrong, "a text"));
     }
-    of.filter_members(names.into_iter(), is_kept, cost)
+    receiver.filter_members(names.into_iter(), filter, cost)
 }
 
 fn parse_json(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
     let json = text(&values[0], cost)?;
     cost.spend_memory(json.len().saturating_mul(2))?;
     cost.spend_memory(Value::json_memory(json.as_bytes()))?;
+
     let json = Bytes::copy_from_slice(json.as_bytes());
     let parsed = if values[0].is_strict() {
         Value::from_strict_json(json)

@@ -8,49 +8,59 @@ use super::{
 use crate::{Failure, Value, cost::Cost};
 
 pub(super) const FUNCTIONS: [Function; 14] = [
-    method_function("charAt", 1, 1, char_at),
-    method_function("contains", 1, 1, |values, cost| {
+    method_function("charAt", 1..=1, char_at),
+    method_function("contains", 1..=1, |values, cost| {
         search(values, cost, |text, part| text.contains(part))
     }),
-    method_function("endsWith", 1, 1, |values, cost| {
+    method_function("endsWith", 1..=1, |values, cost| {
         search(values, cost, |text, part| text.ends_with(part))
     }),
-    method_function("indexOf", 1, 2, |values, cost| {
-        index_of(values, cost, false)
+    method_function("indexOf", 1..=2, |values, cost| {
+        index_of(values, cost, Occurrence::First)
     }),
-    method_function("join", 0, 1, join),
-    method_function("lastIndexOf", 1, 2, |values, cost| {
-        index_of(values, cost, true)
+    method_function("join", 0..=1, join),
+    method_function("lastIndexOf", 1..=2, |values, cost| {
+        index_of(values, cost, Occurrence::Last)
     }),
-    method_function("lowerAscii", 0, 0, |values, cost| {
+    method_function("lowerAscii", 0..=0, |values, cost| {
         change(values, cost, |text| text.to_ascii_lowercase())
     }),
-    method_function("replace", 2, 3, replace),
-    method_function("split", 1, 2, split),
-    method_function("startsWith", 1, 1, |values, cost| {
+    method_function("replace", 2..=3, replace),
+    method_function("split", 1..=2, split),
+    method_function("startsWith", 1..=1, |values, cost| {
         search(values, cost, |text, part| text.starts_with(part))
     }),
-    free_function("strings.quote", 1, 1, |values, cost| {
+    free_function("strings.quote", 1..=1, |values, cost| {
         change(values, cost, quote)
     }),
-    method_function("substring", 1, 2, substring),
-    method_function("trim", 0, 0, |values, cost| {
+    method_function("substring", 1..=2, substring),
+    method_function("trim", 0..=0, |values, cost| {
         change(values, cost, |text| text.trim().to_owned())
     }),
-    method_function("upperAscii", 0, 0, |values, cost| {
+    method_function("upperAscii", 0..=0, |values, cost| {
         change(values, cost, |text| text.to_ascii_uppercase())
     }),
 ];
+
+/// Scanning a string by characters costs this many times as much as comparing its bytes.
+const SCAN_COST_FACTOR: usize = 8;
+
+/// The match that a search returns.
+#[derive(Clone, Copy)]
+enum Occurrence {
+    First,
+    Last,
+}
 
 fn search(
     values: &[Value],
     cost: &mut Cost<'_>,
     search: fn(&str, &str) -> bool,
 ) -> Result<Value, Failure> {
-    let own = text(&values[0], cost)?;
+    let input = text(&values[0], cost)?;
     let part = pattern(&values[1], cost)?;
-    cost.spend_reading(own.len())?;
-    Ok(search(&own, &part).into())
+    cost.spend_reading(input.len())?;
+    Ok(search(&input, &part).into())
 }
 
 fn change(
@@ -58,9 +68,9 @@ fn change(
     cost: &mut Cost<'_>,
     change: fn(&str) -> String,
 ) -> Result<Value, Failure> {
-    let own = text(&values[0], cost)?;
-    cost.spend_memory(own.len())?;
-    Ok(change(&own).into())
+    let input = text(&values[0], cost)?;
+    cost.spend_memory(input.len())?;
+    Ok(change(&input).into())
 }
 
 /// Reads a search string, and charges for preprocessing it.
@@ -77,53 +87,49 @@ fn byte_position(text: &str, character: usize) -> usize {
     }
     text.char_indices()
         .nth(character)
-        .map_or(text.len(), |(at, _)| at)
+        .map_or(text.len(), |(offset, _)| offset)
 }
 
 fn char_at(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
-    let own = text(&values[0], cost)?;
-    cost.spend_reading(own.len() * 8)?;
-    let at = position(&values[1], own.chars().count(), cost)?;
-    let rest = &own[byte_position(&own, at)..];
-    Ok(rest
-        .chars()
-        .next()
-        .map(String::from)
-        .unwrap_or_default()
-        .into())
+    let input = text(&values[0], cost)?;
+    cost.spend_reading(input.len() * SCAN_COST_FACTOR)?;
+
+    let index = position(&values[1], input.chars().count(), cost)?;
+    let character = input[byte_position(&input, index)..].chars().next();
+    Ok(character.map(String::from).unwrap_or_default().into())
 }
 
 /// Returns the position of a substring, or -1.
-fn index_of(values: &[Value], cost: &mut Cost<'_>, is_last: bool) -> Result<Value, Failure> {
-    let own = text(&values[0], cost)?;
+fn index_of(
+    values: &[Value],
+    cost: &mut Cost<'_>,
+    occurrence: Occurrence,
+) -> Result<Value, Failure> {
+    let input = text(&values[0], cost)?;
     let part = pattern(&values[1], cost)?;
-    cost.spend_reading(own.len() * 8)?;
-    let found = match (values.get(2), is_last) {
-        (None, false) => own.find(&*part),
-        (None, true) => own.rfind(&*part),
-        (Some(from), _) => {
-            let from = byte_position(&own, position(from, own.chars().count(), cost)?);
-            if is_last {
-                // A match may begin at `from`, and end after it.
-                own[..own.floor_char_boundary(from + part.len())].rfind(&*part)
-            } else {
-                own[from..].find(&*part).map(|at| at + from)
-            }
-        }
+    cost.spend_reading(input.len() * SCAN_COST_FACTOR)?;
+
+    let from = match (values.get(2), occurrence) {
+        (Some(from), _) => byte_position(&input, position(from, input.chars().count(), cost)?),
+        (None, Occurrence::First) => 0,
+        (None, Occurrence::Last) => input.len(),
     };
-    let characters = found.map(|at| own[..at].chars().count());
-    Ok(characters
-        .and_then(|count| i64::try_from(count).ok())
-        .unwrap_or(-1)
-        .into())
+    let offset = match occurrence {
+        Occurrence::First => input[from..].find(&*part).map(|offset| from + offset),
+        // A match may begin at `from`, and end after it.
+        Occurrence::Last => input[..input.floor_char_boundary(from + part.len())].rfind(&*part),
+    };
+
+    let index = offset.and_then(|offset| i64::try_from(input[..offset].chars().count()).ok());
+    Ok(index.unwrap_or(-1).into())
 }
 
 fn join(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
-    let separator = values
-        .get(1)
-        .map(|separator| text(separator, cost))
-        .transpose()?
-        .unwrap_or_default();
+    let separator = match values.get(1) {
+        Some(separator) => text(separator, cost)?,
+        None => Cow::Borrowed(""),
+    };
+
     let mut joined = String::new();
     for (index, element) in list(&values[0])?.enumerate() {
         let element = element
@@ -140,73 +146,78 @@ fn join(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
 
 /// Reads a limit argument. A negative value means no limit.
 fn limit(value: Option<&Value>, cost: &mut Cost<'_>) -> Result<usize, Failure> {
-    Ok(
-        usize::try_from(value.map_or(Ok(-1), |limit| to_integer(limit, cost))?)
-            .unwrap_or(usize::MAX),
-    )
+    let Some(value) = value else {
+        return Ok(usize::MAX);
+    };
+    let limit = to_integer(value, cost)?;
+    Ok(usize::try_from(limit).unwrap_or(usize::MAX))
 }
 
 fn replace(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
-    let own = text(&values[0], cost)?;
+    let input = text(&values[0], cost)?;
     let old = pattern(&values[1], cost)?;
     let new = text(&values[2], cost)?;
     let limit = limit(values.get(3), cost)?;
-    cost.spend_reading(own.len() * 8)?;
-    let count = own.matches(&*old).take(limit).count();
-    cost.spend_memory(own.len().saturating_add(count.saturating_mul(new.len())))?;
-    Ok(own.replacen(&*old, &new, count).into())
+
+    cost.spend_reading(input.len() * SCAN_COST_FACTOR)?;
+    let count = input.matches(&*old).take(limit).count();
+    cost.spend_memory(input.len().saturating_add(count.saturating_mul(new.len())))?;
+    Ok(input.replacen(&*old, &new, count).into())
 }
 
 fn split(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
-    let own = text(&values[0], cost)?;
+    let input = text(&values[0], cost)?;
     let separator = pattern(&values[1], cost)?;
     let limit = limit(values.get(2), cost)?;
-    cost.spend_reading(own.len() * 8)?;
+    cost.spend_reading(input.len() * SCAN_COST_FACTOR)?;
     if separator.is_empty() {
-        let count = own.chars().count().min(limit);
-        cost.spend_memory(own.len() + count * size_of::<Value>())?;
-        let mut rest = &*own;
-        let mut parts = Vec::with_capacity(count);
-        while let Some(character) = rest.chars().next() {
-            // The last part contains the rest.
-            let length = if parts.len() + 1 == limit {
-                rest.len()
-            } else {
-                character.len_utf8()
-            };
-            if parts.len() == limit {
-                break;
-            }
-            parts.push(Value::from(&rest[..length]));
-            rest = &rest[length..];
-        }
-        return Ok(parts.into());
+        return split_into_characters(&input, limit, cost);
     }
 
-    let count = own
+    let count = input
         .matches(&*separator)
         .count()
         .saturating_add(1)
         .min(limit);
-    cost.spend_memory(own.len() + count * size_of::<Value>())?;
-    Ok(own.splitn(limit, &*separator).collect())
+    cost.spend_memory(input.len() + count * size_of::<Value>())?;
+    Ok(input.splitn(limit, &*separator).collect())
+}
+
+/// Splits a string into at most `limit` parts. The last part contains the rest.
+fn split_into_characters(input: &str, limit: usize, cost: &mut Cost<'_>) -> Result<Value, Failure> {
+    let count = input.chars().count().min(limit);
+    cost.spend_memory(input.len() + count * size_of::<Value>())?;
+
+    let mut parts = Vec::with_capacity(count);
+    for (start, character) in input.char_indices().take(limit) {
+        let is_last = parts.len() + 1 == limit;
+        let end = if is_last {
+            input.len()
+        } else {
+            start + character.len_utf8()
+        };
+        parts.push(Value::from(&input[start..end]));
+    }
+    Ok(parts.into())
 }
 
 fn substring(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
-    let own = text(&values[0], cost)?;
-    cost.spend_reading(own.len() * 8)?;
-    let length = own.chars().count();
+    let input = text(&values[0], cost)?;
+    cost.spend_reading(input.len() * SCAN_COST_FACTOR)?;
+
+    let length = input.chars().count();
     let start = position(&values[1], length, cost)?;
-    let end = values
-        .get(2)
-        .map_or(Ok(length), |end| position(end, length, cost))?;
+    let end = match values.get(2) {
+        Some(end) => position(end, length, cost)?,
+        None => length,
+    };
     if start > end {
         return Err(Failure::invalid(
             "the start of the substring is after its end",
         ));
     }
 
-    let part = &own[byte_position(&own, start)..byte_position(&own, end)];
+    let part = &input[byte_position(&input, start)..byte_position(&input, end)];
     cost.spend_memory(part.len())?;
     Ok(part.into())
 }

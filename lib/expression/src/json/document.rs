@@ -1,10 +1,11 @@
 //! A checked document, and the values in it.
 
-use std::{borrow::Cow, fmt, sync::Arc};
+use std::{borrow::Cow, fmt, ops::Range, sync::Arc};
 
 use bytes::Bytes;
 
 use super::{ESCAPED, InvalidJson, LENGTH, NAME, RawText, Token, decode, position, scan};
+use crate::cost::search_ticks;
 
 /// A validated JSON document with the offsets of its values.
 pub(crate) struct Document {
@@ -81,23 +82,22 @@ impl<'d> View<'d> {
         matches!(self.first_byte(), b'-' | b'0'..=b'9')
     }
 
-    /// Returns the position of the value in the document: its first byte, and the byte after it.
+    /// Returns the byte range of the value in the document.
     #[inline]
-    pub(crate) fn range(self) -> (usize, usize) {
+    pub(crate) fn range(self) -> Range<usize> {
         let token = self.token();
         let start = token.start as usize;
         let end = match self.document.json[start] {
             b'{' | b'[' => self.document.tokens[token.info as usize - 1].start as usize + 1,
             _ => start + (token.info & LENGTH) as usize,
         };
-        (start, end)
+        start..end
     }
 
     /// Returns the raw bytes of the value in the document.
     #[inline]
     pub(crate) fn raw(self) -> &'d [u8] {
-        let (start, end) = self.range();
-        &self.document.json[start..end]
+        &self.document.json[self.range()]
     }
 
     /// Returns the whole document.
@@ -154,32 +154,44 @@ impl<'d> View<'d> {
         }
     }
 
-    /// Returns the last member of an object with this name, the number of members, and the number
-    /// of bytes of names that were compared.
-    pub(crate) fn member(self, name: RawText<'_>) -> (Option<Self>, usize, usize) {
+    /// Searches an object for the last member with this name.
+    pub(crate) fn member(self, name: RawText<'_>) -> MemberSearch<Self> {
         let mut children = self.children();
-        let mut found = None;
+        let mut member = None;
         let mut count = 0;
-        let mut compared = 0;
+        let mut compared_bytes = 0;
         let quoted_size = position(name.size() + 2);
         while let Some(key) = children.next() {
             let value = children.next();
             count += 1;
+
             // Most names differ in length, which the token stores.
             let info = key.token().info;
             if info & LENGTH != quoted_size && info & ESCAPED == 0 && !name.has_escapes() {
                 continue;
             }
+
             let key = key.inner();
             if key.can_equal(name) {
-                compared += key.work_to_order(name);
+                compared_bytes += key.work_to_order(name);
                 if key.equals(name) {
-                    found = value;
+                    member = value;
                 }
             }
         }
-        (found, count, compared)
+
+        MemberSearch {
+            member,
+            ticks: search_ticks(count, compared_bytes),
+        }
     }
+}
+
+/// The result of searching an object for a member.
+pub(crate) struct MemberSearch<V> {
+    pub(crate) member: Option<V>,
+    /// The cost of the search, which a run must charge.
+    pub(crate) ticks: u64,
 }
 
 /// The elements of a list, or the alternating names and values of an object.
@@ -194,14 +206,16 @@ impl<'d> Iterator for Children<'d> {
 
     #[inline]
     fn next(&mut self) -> Option<View<'d>> {
-        (self.next.index < self.end).then(|| {
-            let child = self.next;
-            let token = child.token();
-            self.next.index = match child.document.json[token.start as usize] {
-                b'{' | b'[' => token.info,
-                _ => child.index + 1,
-            };
-            child
-        })
+        if self.next.index >= self.end {
+            return None;
+        }
+
+        let child = self.next;
+        let token = child.token();
+        self.next.index = match child.document.json[token.start as usize] {
+            b'{' | b'[' => token.info,
+            _ => child.index + 1,
+        };
+        Some(child)
     }
 }

@@ -1,6 +1,6 @@
 //! Decodes and writes escapes in JSON strings.
 
-use std::{borrow::Cow, cmp::Ordering};
+use std::{borrow::Cow, cmp::Ordering, ops::Range};
 
 use super::IS_PLAIN;
 
@@ -13,6 +13,10 @@ pub(crate) struct RawText<'t> {
 
 /// The longest escape of one byte: `\u0061`.
 const ESCAPE_MAX: usize = 6;
+/// The first and second halves of surrogate pairs in UTF-16.
+const HIGH_SURROGATES: Range<u32> = 0xd800..0xdc00;
+const LOW_SURROGATES: Range<u32> = 0xdc00..0xe000;
+const HEX_DIGITS: &[u8; 16] = b"0123456789abcdef";
 
 impl<'t> RawText<'t> {
     /// Returns a string without escapes.
@@ -45,14 +49,20 @@ impl<'t> RawText<'t> {
     /// Returns false if the lengths already show that the strings differ.
     #[inline]
     pub(super) fn can_equal(self, other: Self) -> bool {
-        let own = self.bytes.len();
-        let others = other.bytes.len();
         if !self.has_escapes && !other.has_escapes {
-            return own == others;
+            return self.size() == other.size();
         }
-        // Only a string with escapes can be longer than the other one.
-        (own <= others || self.has_escapes && own / ESCAPE_MAX <= others)
-            && (others <= own || other.has_escapes && others / ESCAPE_MAX <= own)
+        self.decoded_size_min() <= other.size() && other.decoded_size_min() <= self.size()
+    }
+
+    /// Returns a lower bound for the decoded length in bytes.
+    #[inline]
+    fn decoded_size_min(self) -> usize {
+        if self.has_escapes {
+            self.size() / ESCAPE_MAX
+        } else {
+            self.size()
+        }
     }
 
     /// Returns an upper bound for the bytes that `==` reads. Bytes of a string with escapes are
@@ -148,9 +158,9 @@ impl Iterator for Decoded<'_> {
 pub(crate) fn decode(inner: &str) -> String {
     let mut text = Vec::with_capacity(inner.len());
     let mut rest = inner.as_bytes();
-    while let Some(at) = rest.iter().position(|byte| *byte == b'\\') {
-        text.extend_from_slice(&rest[..at]);
-        rest = &rest[at + 1..];
+    while let Some(offset) = rest.iter().position(|byte| *byte == b'\\') {
+        text.extend_from_slice(&rest[..offset]);
+        rest = &rest[offset + 1..];
         text.extend_from_slice(escape(&mut rest).encode_utf8(&mut [0; 4]).as_bytes());
     }
     text.extend_from_slice(rest);
@@ -174,23 +184,26 @@ fn escape(rest: &mut &[u8]) -> char {
 
 /// Reads the digits after `\u`, and the second half of a surrogate pair.
 fn code_point(rest: &mut &[u8]) -> char {
-    let unit = |text: &[u8]| {
-        let digits = text
-            .get(..4)
-            .and_then(|digits| std::str::from_utf8(digits).ok());
-        digits.and_then(|digits| u32::from_str_radix(digits, 16).ok())
-    };
-    let first = unit(rest).unwrap_or_default();
+    let first = code_unit(rest).unwrap_or_default();
     *rest = rest.get(4..).unwrap_or_default();
-    if (0xd800..0xdc00).contains(&first)
-        && let Some(second) = rest.strip_prefix(b"\\u").and_then(unit)
-        && (0xdc00..0xe000).contains(&second)
+
+    if HIGH_SURROGATES.contains(&first)
+        && let Some(second) = rest.strip_prefix(b"\\u").and_then(code_unit)
+        && LOW_SURROGATES.contains(&second)
     {
-        *rest = rest.get(6..).unwrap_or_default();
-        let code = 0x10000 + ((first - 0xd800) << 10) + (second - 0xdc00);
+        *rest = rest.get(ESCAPE_MAX..).unwrap_or_default();
+        let high_bits = first - HIGH_SURROGATES.start;
+        let low_bits = second - LOW_SURROGATES.start;
+        let code = 0x10000 + (high_bits << 10) + low_bits;
         return char::from_u32(code).unwrap_or(char::REPLACEMENT_CHARACTER);
     }
     char::from_u32(first).unwrap_or(char::REPLACEMENT_CHARACTER)
+}
+
+/// Parses the four hex digits at the start of `text`.
+fn code_unit(text: &[u8]) -> Option<u32> {
+    let digits = std::str::from_utf8(text.get(..4)?).ok()?;
+    u32::from_str_radix(digits, 16).ok()
 }
 
 /// Appends a string to a JSON document, in quotes and with the escapes that it needs.
@@ -202,32 +215,20 @@ pub fn write_json_text(text: &str, json: &mut Vec<u8>) {
 pub(crate) fn write_text(text: &[u8], json: &mut Vec<u8>) {
     json.push(b'"');
     let mut rest = text;
-    while let Some(at) = rest.iter().position(|byte| !IS_PLAIN[usize::from(*byte)]) {
-        json.extend_from_slice(&rest[..at]);
-        match rest[at] {
+    while let Some(offset) = rest.iter().position(|byte| !IS_PLAIN[usize::from(*byte)]) {
+        json.extend_from_slice(&rest[..offset]);
+        match rest[offset] {
             b'\n' => json.extend_from_slice(b"\\n"),
             b'\r' => json.extend_from_slice(b"\\r"),
             b'\t' => json.extend_from_slice(b"\\t"),
             byte @ (b'"' | b'\\') => json.extend_from_slice(&[b'\\', byte]),
             byte => {
-                let digit = |value: u8| {
-                    if value < 10 {
-                        b'0' + value
-                    } else {
-                        b'a' + value - 10
-                    }
-                };
-                json.extend_from_slice(&[
-                    b'\\',
-                    b'u',
-                    b'0',
-                    b'0',
-                    digit(byte >> 4),
-                    digit(byte & 15),
-                ]);
+                let high = HEX_DIGITS[usize::from(byte >> 4)];
+                let low = HEX_DIGITS[usize::from(byte & 0xf)];
+                json.extend_from_slice(&[b'\\', b'u', b'0', b'0', high, low]);
             }
         }
-        rest = &rest[at + 1..];
+        rest = &rest[offset + 1..];
     }
     json.extend_from_slice(rest);
     json.push(b'"');

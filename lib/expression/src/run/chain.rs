@@ -37,6 +37,7 @@ impl Run<'_, '_> {
         })
     }
 
+    /// Applies one operation to the result so far.
     fn join(
         &mut self,
         left: Accumulator,
@@ -52,47 +53,59 @@ impl Run<'_, '_> {
             (Accumulator::Text(left), _) => left.into(),
             (Accumulator::Value(left), _) => left,
         };
+
         if let (Some(a), Some(b)) = (left.read_number(self.cost)?, right.read_number(self.cost)?) {
             return a
                 .calculate(operation, b)
                 .map(|sum| Accumulator::Value(sum.into()))
                 .map_err(Failure::invalid);
         }
-        if operation == Operation::Add {
-            if let (Some(a), Some(b)) = (left.read_text(self.cost)?, right.read_text(self.cost)?) {
-                self.cost.spend_memory(a.len() + b.len())?;
-                return Ok(Accumulator::Text([&*a, &*b].concat()));
-            }
-            if let (Some(a), Some(b)) = (left.list(), right.list()) {
-                self.cost
-                    .spend_memory((a.size() + b.size()) * size_of::<Value>())?;
-                return Ok(Accumulator::Value(a.chain(b).collect()));
-            }
-            if let (Kind::Bytes(a), Kind::Bytes(b)) = (&left.0, &right.0) {
-                self.cost.spend_memory(a.len() + b.len())?;
-                return Ok(Accumulator::Value(
-                    Bytes::from([&a[..], &b[..]].concat()).into(),
-                ));
-            }
+        if operation == Operation::Add
+            && let Some(joined) = self.concatenate(&left, right)?
+        {
+            return Ok(joined);
         }
-
-        let verb = match operation {
-            Operation::Add => "added",
-            Operation::Subtract => "subtracted",
-            Operation::Multiply => "multiplied",
-            Operation::Divide | Operation::Remainder => "divided",
-        };
-        let has_text = left.raw_text().is_some() || right.raw_text().is_some();
-        let hint = if has_text && operation == Operation::Add {
-            "; write string(x) for a number"
-        } else {
-            ""
-        };
-        let message = format!(
-            "{} and {} can't be {verb}{hint}",
-            left.describe(),
-            right.describe()
-        );
-        Err(Failure::invalid(message))
+        Err(operand_mismatch(&left, operation, right))
     }
+
+    /// Concatenates two strings, lists or byte strings. Returns `None` for other operands.
+    fn concatenate(&mut self, left: &Value, right: &Value) -> Result<Option<Accumulator>, Failure> {
+        if let (Some(a), Some(b)) = (left.read_text(self.cost)?, right.read_text(self.cost)?) {
+            self.cost.spend_memory(a.len() + b.len())?;
+            return Ok(Some(Accumulator::Text([&*a, &*b].concat())));
+        }
+        if let (Some(a), Some(b)) = (left.list(), right.list()) {
+            let count = a.size() + b.size();
+            self.cost.spend_memory(count * size_of::<Value>())?;
+            return Ok(Some(Accumulator::Value(a.chain(b).collect())));
+        }
+        if let (Kind::Bytes(a), Kind::Bytes(b)) = (&left.0, &right.0) {
+            self.cost.spend_memory(a.len() + b.len())?;
+            let joined = Bytes::from([&a[..], &b[..]].concat());
+            return Ok(Some(Accumulator::Value(joined.into())));
+        }
+        Ok(None)
+    }
+}
+
+/// Returns the failure for operands whose types don't fit the operation.
+fn operand_mismatch(left: &Value, operation: Operation, right: &Value) -> Failure {
+    let verb = match operation {
+        Operation::Add => "added",
+        Operation::Subtract => "subtracted",
+        Operation::Multiply => "multiplied",
+        Operation::Divide | Operation::Remainder => "divided",
+    };
+    let has_text = left.raw_text().is_some() || right.raw_text().is_some();
+    let hint = if has_text && operation == Operation::Add {
+        "; write string(x) for a number"
+    } else {
+        ""
+    };
+    let message = format!(
+        "{} and {} can't be {verb}{hint}",
+        left.describe(),
+        right.describe()
+    );
+    Failure::invalid(message)
 }

@@ -71,21 +71,22 @@ type Each<'e, 'r, 'f> = dyn FnMut(&mut Run<'r, 'f>, Value) -> Result<Option<bool
 impl<'r, 'f> Run<'r, 'f> {
     /// Calls `each` with the first variable's value for every element that passes the loop's
     /// condition. Stops as soon as `each` returns a boolean.
-    pub(super) fn for_each(
+    pub(super) fn iterate(
         &mut self,
         repeat: &Loop,
         each: &mut Each<'_, 'r, 'f>,
     ) -> Result<Option<bool>, Failure> {
         let over = self.value(&repeat.over)?;
         over.check_all_members(self.cost)?;
-        let base = self.variables.len();
+
+        let outer_variables = self.variables.len();
         let needs_element = matches!(
             repeat.purpose,
             LoopKind::Filter | LoopKind::SortBy | LoopKind::Values
         );
         let mut result = Ok(None);
         for (first, second) in items(&over, repeat.has_pairs)? {
-            self.variables.truncate(base);
+            self.variables.truncate(outer_variables);
             let element = if needs_element {
                 first.clone()
             } else {
@@ -94,10 +95,10 @@ impl<'r, 'f> Run<'r, 'f> {
             self.variables.push(first);
             self.variables.extend(second);
 
-            let is_wanted = repeat
-                .condition
-                .as_ref()
-                .map_or(Ok(true), |code| self.boolean(code, repeat.at));
+            let is_wanted = match &repeat.condition {
+                Some(condition) => self.boolean(condition, repeat.at),
+                None => Ok(true),
+            };
             result = match is_wanted {
                 Ok(true) => each(self, element),
                 Ok(false) => continue,
@@ -107,20 +108,23 @@ impl<'r, 'f> Run<'r, 'f> {
                 break;
             }
         }
-        self.variables.truncate(base);
+
+        self.variables.truncate(outer_variables);
         result
     }
 
     pub(super) fn repeat(&mut self, repeat: &Loop) -> Result<Value, Failure> {
         let mut results = Results::default();
-        if let Some(decided) = self.for_each(repeat, &mut |run, element| {
+        let early_result = self.iterate(repeat, &mut |run, element| {
             run.step(repeat, element, &mut results)
-        })? {
-            return Ok(decided.into());
+        })?;
+        if let Some(result) = early_result {
+            return Ok(result.into());
         }
         if let Some(failure) = results.failure {
             return Err(failure);
         }
+
         Ok(match repeat.purpose {
             LoopKind::All => true.into(),
             LoopKind::Exists => false.into(),
@@ -145,17 +149,19 @@ impl<'r, 'f> Run<'r, 'f> {
                 match self.boolean(code, repeat.at) {
                     Ok(value) if value == decisive => return Ok(Some(decisive)),
                     Ok(_) => {}
+                    Err(failure) if failure.aborts_run() => return Err(failure),
                     Err(failure) => {
-                        if failure.aborts_run() {
-                            return Err(failure);
-                        }
                         // A failure takes more time than a value.
                         self.cost.spend(4)?;
                         results.failure.get_or_insert(failure);
                     }
                 }
             }
-            LoopKind::ExistsOne => results.count += usize::from(self.boolean(code, repeat.at)?),
+            LoopKind::ExistsOne => {
+                if self.boolean(code, repeat.at)? {
+                    results.count += 1;
+                }
+            }
             LoopKind::Filter => {
                 if self.boolean(code, repeat.at)? {
                     self.cost.spend_memory(size_of::<Value>())?;
@@ -169,31 +175,38 @@ impl<'r, 'f> Run<'r, 'f> {
             LoopKind::Values | LoopKind::SortBy => {
                 self.cost.spend_memory(2 * size_of::<Value>())?;
                 let value = self.value(code)?;
-                let is_sort = repeat.purpose == LoopKind::SortBy;
-                results.members.push(if is_sort {
-                    (value, element)
+                if repeat.purpose == LoopKind::SortBy {
+                    // The result is the sort key.
+                    results.members.push((value, element));
                 } else {
-                    (element, value)
-                });
+                    results.members.push((element, value));
+                }
             }
             LoopKind::Entries => {
                 let value = self.value(code)?;
-                let Some(members) = value.object_members() else {
-                    return Err(Failure::invalid(
-                        "the result of `transformMapEntry` must be an object",
-                    ));
-                };
-                self.cost
-                    .spend_memory(members.size() * 2 * size_of::<Value>())?;
-                for (key, value) in members {
-                    if results.names.find(&key, self.cost)?.is_some() {
-                        return Err(Failure::invalid("a member occurs twice"));
-                    }
-                    results.names.add(key.clone(), self.cost)?;
-                    results.members.push((key, value));
-                }
+                self.add_entries(&value, results)?;
             }
         }
         Ok(None)
+    }
+
+    /// Adds the members of one result of `transformMapEntry`.
+    fn add_entries(&mut self, value: &Value, results: &mut Results) -> Result<(), Failure> {
+        let Some(members) = value.object_members() else {
+            return Err(Failure::invalid(
+                "the result of `transformMapEntry` must be an object",
+            ));
+        };
+
+        self.cost
+            .spend_memory(members.size() * 2 * size_of::<Value>())?;
+        for (key, value) in members {
+            if results.names.find(&key, self.cost)?.is_some() {
+                return Err(Failure::invalid("a member occurs twice"));
+            }
+            results.names.add(key.clone(), self.cost)?;
+            results.members.push((key, value));
+        }
+        Ok(())
     }
 }

@@ -3,7 +3,8 @@
 use super::Run;
 use crate::{
     Failure, Value,
-    code::{Code, LoopKind},
+    code::{Code, Loop, LoopKind, ObjectMember},
+    failure::Span,
     json::RawText,
 };
 
@@ -11,53 +12,68 @@ impl Run<'_, '_> {
     /// Appends the value of a part of an expression as JSON.
     pub(crate) fn write(&mut self, code: &Code, json: &mut Vec<u8>) -> Result<(), Failure> {
         match code {
-            Code::Object(members, at)
-                if members
-                    .iter()
-                    .all(|(key, ..)| matches!(key, Code::Constant(_))) =>
-            {
-                self.cost.spend(1)?;
-                json.push(b'{');
-                for (key, code, is_optional) in members {
-                    let start = json.len();
-                    if json.last() != Some(&b'{') {
-                        json.push(b',');
-                    }
-                    if let Code::Constant(key) = key {
-                        let size = key.raw_text().map_or(0, RawText::size);
-                        // With its quotes, a colon and a comma.
-                        self.cost.spend_memory(size + 4)?;
-                        key.write_name(json);
-                    }
-                    json.push(b':');
-                    if !is_optional {
-                        self.write(code, json)?;
-                    } else if let Some(value) = self.element(code, true, *at)? {
-                        self.write_value(&value, json)?;
-                    } else {
-                        json.truncate(start);
-                    }
-                }
-                json.push(b'}');
+            Code::Object(members, at) if has_constant_keys(members) => {
+                self.write_object(members, *at, json)
             }
-            Code::Loop(repeat) if repeat.purpose == LoopKind::Map => {
-                self.cost.spend(1)?;
-                json.push(b'[');
-                let mut is_first = true;
-                let result = self.for_each(repeat, &mut |run, _| {
-                    if !std::mem::take(&mut is_first) {
-                        json.push(b',');
-                    }
-                    run.write(&repeat.result, json).map(|()| None)
-                });
-                result.map_err(|failure| failure.at(repeat.at))?;
-                json.push(b']');
-            }
+            Code::Loop(repeat) if repeat.purpose == LoopKind::Map => self.write_map(repeat, json),
             _ => {
                 let value = self.value(code)?;
-                self.write_value(&value, json)?;
+                self.write_value(&value, json)
             }
         }
+    }
+
+    /// Appends an object whose keys are constants, so they need no check for duplicates.
+    fn write_object(
+        &mut self,
+        members: &[ObjectMember],
+        at: Span,
+        json: &mut Vec<u8>,
+    ) -> Result<(), Failure> {
+        self.cost.spend(1)?;
+
+        json.push(b'{');
+        for member in members {
+            let start = json.len();
+            if json.last() != Some(&b'{') {
+                json.push(b',');
+            }
+            if let Code::Constant(key) = &member.key {
+                let size = key.raw_text().map_or(0, RawText::size);
+                // With its quotes, a colon and a comma.
+                self.cost.spend_memory(size + 4)?;
+                key.write_name(json);
+            }
+            json.push(b':');
+
+            if !member.is_optional {
+                self.write(&member.value, json)?;
+            } else if let Some(value) = self.element(&member.value, member.is_optional, at)? {
+                self.write_value(&value, json)?;
+            } else {
+                json.truncate(start);
+            }
+        }
+        json.push(b'}');
+        Ok(())
+    }
+
+    /// Appends the results of a `map` loop as a list.
+    fn write_map(&mut self, repeat: &Loop, json: &mut Vec<u8>) -> Result<(), Failure> {
+        self.cost.spend(1)?;
+
+        json.push(b'[');
+        let mut is_first = true;
+        let result = self.iterate(repeat, &mut |run, _| {
+            if !is_first {
+                json.push(b',');
+            }
+            is_first = false;
+            run.write(&repeat.result, json)?;
+            Ok(None)
+        });
+        result.map_err(|failure| failure.at(repeat.at))?;
+        json.push(b']');
         Ok(())
     }
 
@@ -68,9 +84,16 @@ impl Run<'_, '_> {
             json.extend_from_slice(raw);
             return Ok(());
         }
+
         let size = value.measure(self.cost)?;
         self.cost.spend_memory(size)?;
         value.write_json(json);
         Ok(())
     }
+}
+
+fn has_constant_keys(members: &[ObjectMember]) -> bool {
+    members
+        .iter()
+        .all(|member| matches!(member.key, Code::Constant(_)))
 }

@@ -1,7 +1,7 @@
 //! Splits the text of an expression into tokens.
 
 use super::{SourceError, literal::quoted};
-use crate::Value;
+use crate::{Value, value::Number};
 
 /// A token and its position in the text.
 #[derive(Debug, Clone)]
@@ -33,18 +33,18 @@ const SYMBOLS: [&str; 24] = [
 #[derive(Debug, Clone)]
 pub(super) struct Lexer<'t> {
     text: &'t str,
-    at: usize,
+    offset: usize,
 }
 
 impl<'t> Lexer<'t> {
     pub(super) fn new(text: &'t str) -> Self {
-        Self { text, at: 0 }
+        Self { text, offset: 0 }
     }
 
     /// Returns the next token. At the end of the text, this is [`Kind::End`].
     pub(super) fn next(&mut self) -> Result<Token<'t>, SourceError> {
         self.skip_space();
-        let start = self.at;
+        let start = self.offset;
         let rest = &self.text[start..];
         let kind = match rest.bytes().next() {
             None => Kind::End,
@@ -53,17 +53,17 @@ impl<'t> Lexer<'t> {
                 self.scan_number()?
             }
             Some(b'`') => {
-                let name = rest[1..].split_once('`').map(|(name, _)| name);
-                let name = name
-                    .ok_or_else(|| SourceError::new(start, "the name has no closing backquote"))?;
-                self.at += name.len() + 2;
+                let Some((name, _)) = rest[1..].split_once('`') else {
+                    return Err(SourceError::new(start, "the name has no closing backquote"));
+                };
+                self.offset += name.len() + 2;
                 Kind::Quoted(name)
             }
             Some(_) => {
-                if let Some((value, length)) =
-                    quoted(rest).map_err(|(at, message)| SourceError::new(start + at, message))?
-                {
-                    self.at += length;
+                let literal = quoted(rest)
+                    .map_err(|error| SourceError::new(start + error.offset, error.message))?;
+                if let Some((value, length)) = literal {
+                    self.offset += length;
                     Kind::Literal(value)
                 } else {
                     self.name_or_symbol()?
@@ -73,31 +73,31 @@ impl<'t> Lexer<'t> {
         Ok(Token {
             kind,
             start,
-            end: self.at,
+            end: self.offset,
         })
     }
 
     fn skip_space(&mut self) {
         loop {
-            let rest = &self.text[self.at..];
+            let rest = &self.text[self.offset..];
             let trimmed = rest.trim_start_matches([' ', '\t', '\n', '\r', '\u{c}']);
-            self.at = self.text.len() - trimmed.len();
+            self.offset = self.text.len() - trimmed.len();
             if !trimmed.starts_with("//") {
                 return;
             }
-            self.at += trimmed.find('\n').unwrap_or(trimmed.len());
+            self.offset += trimmed.find('\n').unwrap_or(trimmed.len());
         }
     }
 
     fn name_or_symbol(&mut self) -> Result<Kind<'t>, SourceError> {
-        let rest = &self.text[self.at..];
+        let rest = &self.text[self.offset..];
         let length = name_length(rest);
         if length > 0 {
-            self.at += length;
+            self.offset += length;
             return Ok(Kind::Name(&rest[..length]));
         }
         if let Some(symbol) = SYMBOLS.iter().find(|symbol| rest.starts_with(**symbol)) {
-            self.at += symbol.len();
+            self.offset += symbol.len();
             return Ok(Kind::Symbol(symbol));
         }
 
@@ -109,60 +109,57 @@ impl<'t> Lexer<'t> {
         };
         let character = rest.chars().next().unwrap_or_default();
         Err(SourceError::new(
-            self.at,
+            self.offset,
             format!("unexpected `{}`{hint}", character.escape_debug()),
         ))
     }
 
     fn scan_number(&mut self) -> Result<Kind<'t>, SourceError> {
-        let start = self.at;
+        let start = self.offset;
         let rest = &self.text[start..];
-        let wrong = |message: &str| Err(SourceError::new(start, message));
-        let digits = |text: &str| text.bytes().take_while(u8::is_ascii_digit).count();
-        let (length, whole) =
-            if let Some(hex) = rest.strip_prefix("0x").or_else(|| rest.strip_prefix("0X")) {
-                let count = hex.bytes().take_while(u8::is_ascii_hexdigit).count();
-                (count + 2, u64::from_str_radix(&hex[..count], 16))
-            } else {
-                let mut length = digits(rest);
-                let whole = rest[..length].parse();
-                let mut is_double = false;
-                if let Some(fraction) = rest[length..].strip_prefix('.')
-                    && digits(fraction) > 0
-                {
-                    length += 1 + digits(fraction);
-                    is_double = true;
-                }
-                if let Some(exponent) = rest[length..].strip_prefix(['e', 'E']) {
-                    let sign = usize::from(exponent.starts_with(['+', '-']));
-                    if digits(&exponent[sign..]) > 0 {
-                        length += 1 + sign + digits(&exponent[sign..]);
-                        is_double = true;
-                    }
-                }
-                if is_double {
-                    self.at += length;
-                    self.end_of_number(start)?;
-                    let value: f64 = rest[..length].parse().unwrap_or(f64::NAN);
-                    return Ok(Kind::Literal(value.into()));
-                }
-                (length, whole)
-            };
-        let Ok(whole) = whole else {
-            return wrong("this number is too large");
-        };
-        self.at += length;
-        if self.text[self.at..].starts_with(['u', 'U']) {
-            self.at += 1;
-            self.end_of_number(start)?;
-            return Ok(Kind::Literal(crate::value::Number::Uint(whole).into()));
+        if let Some(hex) = rest.strip_prefix("0x").or_else(|| rest.strip_prefix("0X")) {
+            let count = hex.bytes().take_while(u8::is_ascii_hexdigit).count();
+            self.offset += "0x".len() + count;
+            return self.finish_integer(start, &hex[..count], 16);
         }
+
+        let integer_end = count_digits(rest);
+        let fraction_end = integer_end + fraction_length(&rest[integer_end..]);
+        let end = fraction_end + exponent_length(&rest[fraction_end..]);
+        self.offset += end;
+        if end == integer_end {
+            return self.finish_integer(start, &rest[..end], 10);
+        }
+
         self.end_of_number(start)?;
-        Ok(Kind::Whole(whole))
+        let value: f64 = rest[..end].parse().unwrap_or(f64::NAN);
+        Ok(Kind::Literal(value.into()))
     }
 
+    /// Parses the digits that were just scanned, and reads the suffix of an unsigned integer.
+    fn finish_integer(
+        &mut self,
+        start: usize,
+        digits: &str,
+        radix: u32,
+    ) -> Result<Kind<'t>, SourceError> {
+        let Ok(value) = u64::from_str_radix(digits, radix) else {
+            return Err(SourceError::new(start, "this number is too large"));
+        };
+
+        let kind = if self.text[self.offset..].starts_with(['u', 'U']) {
+            self.offset += 1;
+            Kind::Literal(Number::Uint(value).into())
+        } else {
+            Kind::Whole(value)
+        };
+        self.end_of_number(start)?;
+        Ok(kind)
+    }
+
+    /// Fails if a name directly follows the number that begins at `start`.
     fn end_of_number(&self, start: usize) -> Result<(), SourceError> {
-        if name_length(&self.text[self.at..]) == 0 {
+        if name_length(&self.text[self.offset..]) == 0 {
             return Ok(());
         }
         Err(SourceError::new(
@@ -172,11 +169,36 @@ impl<'t> Lexer<'t> {
     }
 }
 
+/// Counts the decimal digits at the start of `text`.
+fn count_digits(text: &str) -> usize {
+    text.bytes().take_while(u8::is_ascii_digit).count()
+}
+
+/// Returns the length of a fraction such as `.25` at the start of `text`, or 0.
+fn fraction_length(text: &str) -> usize {
+    match text.strip_prefix('.').map(count_digits) {
+        None | Some(0) => 0,
+        Some(digits) => 1 + digits,
+    }
+}
+
+/// Returns the length of an exponent such as `e-3` at the start of `text`, or 0.
+fn exponent_length(text: &str) -> usize {
+    let Some(signed) = text.strip_prefix(['e', 'E']) else {
+        return 0;
+    };
+    let unsigned = signed.strip_prefix(['+', '-']).unwrap_or(signed);
+    match count_digits(unsigned) {
+        0 => 0,
+        digits => text.len() - unsigned.len() + digits,
+    }
+}
+
 /// Returns the length of the identifier at the start of `text`, or 0.
 fn name_length(text: &str) -> usize {
     if text.starts_with(|first: char| first.is_ascii_digit()) {
         // Only after a number: `12ab` is not a number followed by a name.
-        return text.bytes().take_while(u8::is_ascii_digit).count();
+        return count_digits(text);
     }
     text.bytes()
         .take_while(|byte| byte.is_ascii_alphanumeric() || *byte == b'_')

@@ -2,14 +2,15 @@
 
 use bytes::Bytes;
 
+use super::SourceError;
 use crate::Value;
 
-/// An error: its position and message.
-type LiteralError = (usize, &'static str);
+/// The quotes of literals, with the longer ones first.
+const QUOTES: [&str; 4] = ["'''", "\"\"\"", "'", "\""];
 
 /// Parses the string or bytes literal at the start of `text`, such as `'a'`, `r"\d"` or `b'''…'''`.
 /// Returns its value and length, or `None` if there is no such literal.
-pub(super) fn quoted(text: &str) -> Result<Option<(Value, usize)>, LiteralError> {
+pub(super) fn quoted(text: &str) -> Result<Option<(Value, usize)>, SourceError> {
     let prefix = text
         .bytes()
         .take(2)
@@ -22,75 +23,81 @@ pub(super) fn quoted(text: &str) -> Result<Option<(Value, usize)>, LiteralError>
     }
 
     let rest = &text[prefix..];
-    let Some(quote) = ["'''", "\"\"\"", "'", "\""]
-        .into_iter()
-        .find(|quote| rest.starts_with(*quote))
-    else {
+    let Some(quote) = QUOTES.into_iter().find(|quote| rest.starts_with(*quote)) else {
         return Ok(None);
     };
 
     let start = prefix + quote.len();
     let mut content = Vec::new();
-    let mut at = start;
+    let mut offset = start;
     loop {
-        let rest = &text[at..];
+        let rest = &text[offset..];
         if rest.starts_with(quote) {
             break;
         }
 
         let Some(character) = rest.chars().next() else {
-            return Err((0, "the text has no closing quote"));
+            return Err(SourceError::new(0, "the text has no closing quote"));
         };
         if character == '\\' && !is_raw {
-            at += escape(&rest[1..], is_bytes, &mut content).map_err(|message| (at, message))? + 1;
+            let length = escape(&rest[1..], is_bytes, &mut content)
+                .map_err(|message| SourceError::new(offset, message))?;
+            offset += 1 + length;
             continue;
         }
         if matches!(character, '\n' | '\r') && quote.len() == 1 {
-            return Err((0, "the text has no closing quote on its line"));
+            return Err(SourceError::new(
+                0,
+                "the text has no closing quote on its line",
+            ));
         }
         content.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
-        at += character.len_utf8();
+        offset += character.len_utf8();
     }
 
     let value = if is_bytes {
         Value::from(Bytes::from(content))
     } else {
         String::from_utf8(content)
-            .map_err(|_| (0, "invalid text"))?
+            .map_err(|_| SourceError::new(0, "invalid text"))?
             .into()
     };
-    Ok(Some((value, at + quote.len())))
+    Ok(Some((value, offset + quote.len())))
+}
+
+/// Returns the byte for an escape with one character, such as `\n`.
+fn simple_escape(byte: u8) -> Option<u8> {
+    match byte {
+        b'a' => Some(0x07),
+        b'b' => Some(0x08),
+        b'f' => Some(0x0c),
+        b'n' => Some(b'\n'),
+        b'r' => Some(b'\r'),
+        b't' => Some(b'\t'),
+        b'v' => Some(0x0b),
+        b'\\' | b'?' | b'"' | b'\'' | b'`' => Some(byte),
+        _ => None,
+    }
 }
 
 /// Decodes the escape after a backslash, and returns its length.
 fn escape(text: &str, is_bytes: bool, content: &mut Vec<u8>) -> Result<usize, &'static str> {
     const INVALID: &str = "invalid escape; write `\\\\` for a backslash";
+
     let (radix, start, length) = match text.bytes().next() {
         Some(b'x' | b'X') => (16, 1, 2),
         Some(b'u') if !is_bytes => (16, 1, 4),
         Some(b'U') if !is_bytes => (16, 1, 8),
         Some(b'0'..=b'3') => (8, 0, 3),
         Some(byte) => {
-            content.push(match byte {
-                b'a' => 7,
-                b'b' => 8,
-                b'f' => 12,
-                b'n' => b'\n',
-                b'r' => b'\r',
-                b't' => b'\t',
-                b'v' => 11,
-                b'\\' | b'?' | b'"' | b'\'' | b'`' => byte,
-                _ => return Err(INVALID),
-            });
+            content.push(simple_escape(byte).ok_or(INVALID)?);
             return Ok(1);
         }
         None => return Err(INVALID),
     };
+
     let digits = text.get(start..start + length).ok_or(INVALID)?;
-    if !digits
-        .bytes()
-        .all(|digit| char::from(digit).is_digit(radix))
-    {
+    if !digits.chars().all(|digit| digit.is_digit(radix)) {
         return Err(INVALID);
     }
 

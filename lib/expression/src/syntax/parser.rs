@@ -118,10 +118,9 @@ impl<'t> Parser<'t> {
         )
     }
 
-    /// Returns a node that spans from `start` to the previous token. `below` is the depth of its
-    /// children.
-    fn tree(&self, start: usize, below: usize, form: Form) -> Result<Tree, SourceError> {
-        if below >= LEVELS_MAX {
+    /// Returns a node that spans from `start` to the previous token.
+    fn tree(&self, start: usize, child_levels: usize, form: Form) -> Result<Tree, SourceError> {
+        if child_levels >= LEVELS_MAX {
             return Err(too_deep(start));
         }
         let position = |offset| u16::try_from(offset).unwrap_or(u16::MAX);
@@ -132,7 +131,7 @@ impl<'t> Parser<'t> {
         Ok(Tree {
             at,
             form,
-            levels: below + 1,
+            levels: child_levels + 1,
         })
     }
 
@@ -141,15 +140,15 @@ impl<'t> Parser<'t> {
         if self.levels == LEVELS_MAX {
             return Err(too_deep(start));
         }
-        self.levels += 1;
 
+        self.levels += 1;
         let mut tree = self.binary(1)?;
         if self.skip("?")? {
             let yes = self.binary(1)?;
             self.expect(":")?;
             let no = self.expression()?;
-            let below = tree.levels.max(yes.levels).max(no.levels);
-            tree = self.tree(start, below, Form::Choice(Box::new([tree, yes, no])))?;
+            let child_levels = tree.levels.max(yes.levels).max(no.levels);
+            tree = self.tree(start, child_levels, Form::Choice(Box::new([tree, yes, no])))?;
         }
         self.levels -= 1;
         Ok(tree)
@@ -159,8 +158,8 @@ impl<'t> Parser<'t> {
     fn binary(&mut self, lowest: u8) -> Result<Tree, SourceError> {
         let start = self.token.start;
         let mut left = self.unary()?;
-        while let Some((operator, precedence)) =
-            binary(&self.token.kind).filter(|(_, own)| *own >= lowest)
+        while let Some((operator, precedence)) = binary(&self.token.kind)
+            && precedence >= lowest
         {
             self.advance()?;
             let right = self.binary(precedence + 1)?;
@@ -177,18 +176,18 @@ impl<'t> Parser<'t> {
         left: Tree,
         right: Tree,
     ) -> Result<Tree, SourceError> {
-        let left_levels = left.levels;
-        let right_levels = right.levels;
-        let both = left_levels.max(right_levels);
-        let chain = (left_levels - 1).max(right_levels);
-        let (below, form) = match (operator, left.form) {
+        let nested_levels = left.levels.max(right.levels);
+        // An operand that extends a chain becomes a sibling of the chain's operands.
+        let chained_levels = (left.levels - 1).max(right.levels);
+
+        let (child_levels, form) = match (operator, left.form) {
             (Binary::Any, Form::Any(mut parts)) => {
                 parts.push(right);
-                (chain, Form::Any(parts))
+                (chained_levels, Form::Any(parts))
             }
             (Binary::All, Form::All(mut parts)) => {
                 parts.push(right);
-                (chain, Form::All(parts))
+                (chained_levels, Form::All(parts))
             }
             (Binary::Calculate(operation), Form::Chain(first, mut rest))
                 if rest
@@ -196,7 +195,7 @@ impl<'t> Parser<'t> {
                     .is_some_and(|(other, _)| is_additive(*other) == is_additive(operation)) =>
             {
                 rest.push((operation, right));
-                (chain, Form::Chain(first, rest))
+                (chained_levels, Form::Chain(first, rest))
             }
             (operator, form) => {
                 let left = Tree { form, ..left };
@@ -208,10 +207,10 @@ impl<'t> Parser<'t> {
                         Form::Chain(Box::new(left), vec![(operation, right)])
                     }
                 };
-                (both, form)
+                (nested_levels, form)
             }
         };
-        self.tree(start, below, form)
+        self.tree(start, child_levels, form)
     }
 
     fn unary(&mut self) -> Result<Tree, SourceError> {
@@ -221,127 +220,139 @@ impl<'t> Parser<'t> {
             let first = self.primary()?;
             return self.selectors(start, first);
         }
+
         self.advance()?;
+        // The sign is part of an integer literal, because `i64::MIN` has no positive counterpart.
         if !is_not && let Kind::Whole(size) = self.token.kind {
             self.advance()?;
-            let value = 0_i64.checked_sub_unsigned(size);
-            let value = value.ok_or_else(|| SourceError::new(start, "this number is too small"))?;
+            let value = 0_i64
+                .checked_sub_unsigned(size)
+                .ok_or_else(|| SourceError::new(start, "this number is too small"))?;
             let literal = self.tree(start, 0, Form::Literal(value.into()))?;
             return self.selectors(start, literal);
         }
+
         if self.levels == LEVELS_MAX {
             return Err(too_deep(start));
         }
         self.levels += 1;
-
         let operand = self.unary()?;
         self.levels -= 1;
-        let below = operand.levels;
+
+        let child_levels = operand.levels;
         let operand = Box::new(operand);
-        self.tree(
-            start,
-            below,
-            if is_not {
-                Form::Not(operand)
-            } else {
-                Form::Negative(operand)
-            },
-        )
+        let form = if is_not {
+            Form::Not(operand)
+        } else {
+            Form::Negative(operand)
+        };
+        self.tree(start, child_levels, form)
     }
 
     /// Parses `.name`, `.name(…)` and `[key]` after a value.
     fn selectors(&mut self, start: usize, mut tree: Tree) -> Result<Tree, SourceError> {
         loop {
             if self.skip(".")? {
-                let is_optional = self.skip("?")?;
-                let (Kind::Name(name) | Kind::Quoted(name)) = self.token.kind else {
-                    return Err(self.unexpected("the name of a member"));
-                };
-                self.advance()?;
-
-                let name = name.to_owned();
-                let below = tree.levels;
-                if !is_optional && self.skip("(")? {
-                    let (arguments, levels) = self.arguments()?;
-                    let form = Form::Call {
-                        target: Some(Box::new(tree)),
-                        name,
-                        arguments,
-                    };
-                    tree = self.tree(start, below.max(levels), form)?;
-                } else {
-                    let form = Form::Member {
-                        of: Box::new(tree),
-                        name,
-                        is_optional,
-                    };
-                    tree = self.tree(start, below, form)?;
-                }
+                tree = self.member_or_method(start, tree)?;
             } else if self.skip("[")? {
-                let is_optional = self.skip("?")?;
-                let key = self.expression()?;
-                self.expect("]")?;
-                let below = tree.levels.max(key.levels);
-                let form = Form::Index {
-                    of: Box::new(tree),
-                    key: Box::new(key),
-                    is_optional,
-                };
-                tree = self.tree(start, below, form)?;
+                tree = self.index(start, tree)?;
             } else {
                 return Ok(tree);
             }
         }
     }
 
+    /// Parses `name`, `?name` or `name(…)` after a dot.
+    fn member_or_method(&mut self, start: usize, parent: Tree) -> Result<Tree, SourceError> {
+        let is_optional = self.skip("?")?;
+        let (Kind::Name(name) | Kind::Quoted(name)) = self.token.kind else {
+            return Err(self.unexpected("the name of a member"));
+        };
+        self.advance()?;
+
+        let name = name.to_owned();
+        let parent_levels = parent.levels;
+        if !is_optional && self.skip("(")? {
+            let (arguments, levels) = self.arguments()?;
+            let form = Form::Call {
+                target: Some(Box::new(parent)),
+                name,
+                arguments,
+            };
+            return self.tree(start, parent_levels.max(levels), form);
+        }
+
+        let form = Form::Member {
+            parent: Box::new(parent),
+            name,
+            is_optional,
+        };
+        self.tree(start, parent_levels, form)
+    }
+
+    /// Parses `key]` or `?key]` after an opening bracket.
+    fn index(&mut self, start: usize, parent: Tree) -> Result<Tree, SourceError> {
+        let is_optional = self.skip("?")?;
+        let key = self.expression()?;
+        self.expect("]")?;
+
+        let child_levels = parent.levels.max(key.levels);
+        let form = Form::Index {
+            parent: Box::new(parent),
+            key: Box::new(key),
+            is_optional,
+        };
+        self.tree(start, child_levels, form)
+    }
+
     fn primary(&mut self) -> Result<Tree, SourceError> {
         let start = self.token.start;
-        let (below, form) = match self.token.kind.clone() {
+        match self.token.kind.clone() {
             Kind::Literal(value) => {
                 self.advance()?;
-                (0, Form::Literal(value))
+                self.tree(start, 0, Form::Literal(value))
             }
             Kind::Whole(value) => {
                 let value = i64::try_from(value)
                     .map_err(|_| SourceError::new(start, "this number is too large"))?;
                 self.advance()?;
-                (0, Form::Literal(value.into()))
+                self.tree(start, 0, Form::Literal(value.into()))
             }
             Kind::Name(name) if name != "in" => {
                 self.advance()?;
-                self.name(name)?
+                self.name_or_call(start, name)
             }
-            _ if self.skip("(")? => {
+            Kind::Symbol("(") => {
+                self.advance()?;
                 let tree = self.expression()?;
                 self.expect(")")?;
-                return Ok(tree);
+                Ok(tree)
             }
-            _ if self.skip("[")? => self.list()?,
-            _ if self.skip("{")? => self.object()?,
-            _ => return Err(self.unexpected("a value")),
-        };
-        self.tree(start, below, form)
+            Kind::Symbol("[") => self.list(start),
+            Kind::Symbol("{") => self.object(start),
+            _ => Err(self.unexpected("a value")),
+        }
     }
 
-    fn name(&mut self, name: &str) -> Result<(usize, Form), SourceError> {
-        let literal = match name {
-            "true" => Value::from(true),
-            "false" => Value::from(false),
-            "null" => Value::null(),
-            _ if self.skip("(")? => {
+    /// Parses a keyword, a name or a function call. The identifier is already consumed.
+    fn name_or_call(&mut self, start: usize, name: &str) -> Result<Tree, SourceError> {
+        let form = match name {
+            "true" => Form::Literal(Value::from(true)),
+            "false" => Form::Literal(Value::from(false)),
+            "null" => Form::Literal(Value::null()),
+            _ if self.token.kind == Kind::Symbol("(") => {
+                self.advance()?;
                 let (arguments, levels) = self.arguments()?;
-                return Ok((
-                    levels,
-                    Form::Call {
-                        target: None,
-                        name: name.to_owned(),
-                        arguments,
-                    },
-                ));
+                let call = Form::Call {
+                    target: None,
+                    name: name.to_owned(),
+                    arguments,
+                };
+                return self.tree(start, levels, call);
             }
-            _ => return Ok((0, Form::Name(name.to_owned()))),
+            _ => Form::Name(name.to_owned()),
         };
-        Ok((0, Form::Literal(literal)))
+        self.tree(start, 0, form)
     }
 
     /// Parses the remaining arguments of a call. Also returns their depth.
@@ -359,7 +370,9 @@ impl<'t> Parser<'t> {
         Ok((arguments, levels))
     }
 
-    fn list(&mut self) -> Result<(usize, Form), SourceError> {
+    fn list(&mut self, start: usize) -> Result<Tree, SourceError> {
+        self.expect("[")?;
+
         let mut elements = Vec::new();
         let mut levels = 0;
         while !self.skip("]")? {
@@ -371,10 +384,12 @@ impl<'t> Parser<'t> {
                 self.expect(",")?;
             }
         }
-        Ok((levels, Form::List(elements)))
+        self.tree(start, levels, Form::List(elements))
     }
 
-    fn object(&mut self) -> Result<(usize, Form), SourceError> {
+    fn object(&mut self, start: usize) -> Result<Tree, SourceError> {
+        self.expect("{")?;
+
         let mut members = Vec::new();
         let mut levels = 0;
         while !self.skip("}")? {
@@ -388,7 +403,7 @@ impl<'t> Parser<'t> {
                 self.expect(",")?;
             }
         }
-        Ok((levels, Form::Object(members)))
+        self.tree(start, levels, Form::Object(members))
     }
 }
 

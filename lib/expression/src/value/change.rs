@@ -6,26 +6,36 @@ use crate::{Failure, cost::Cost};
 /// The memory of a member of an object.
 const MEMBER_SIZE: usize = 2 * size_of::<Value>();
 
+/// How a list of names selects the members of an object.
+#[derive(Clone, Copy)]
+pub(crate) enum MemberFilter {
+    /// Keeps only the named members.
+    Pick,
+    /// Removes the named members.
+    Omit,
+}
+
 impl Value {
     /// Returns an object with only the named members, or without them. For a list, this applies to
     /// each element. Other values are returned unchanged.
     pub(crate) fn filter_members(
         &self,
         names: impl Iterator<Item = Self>,
-        is_kept: bool,
+        filter: MemberFilter,
         cost: &mut Cost<'_>,
     ) -> Result<Self, Failure> {
         let mut index = Index::default();
         for name in names {
             index.add(name, cost)?;
         }
+
         let Some(elements) = self.list() else {
-            return self.filter_own_members(&index, is_kept, cost);
+            return self.filter_own_members(&index, filter, cost);
         };
         let mut filtered = Vec::new();
         for element in elements {
             cost.spend_memory(size_of::<Self>())?;
-            filtered.push(element.filter_own_members(&index, is_kept, cost)?);
+            filtered.push(element.filter_own_members(&index, filter, cost)?);
         }
         Ok(filtered.into())
     }
@@ -33,7 +43,7 @@ impl Value {
     fn filter_own_members(
         &self,
         names: &Index,
-        is_kept: bool,
+        filter: MemberFilter,
         cost: &mut Cost<'_>,
     ) -> Result<Self, Failure> {
         let Some(members) = self.object_members() else {
@@ -49,7 +59,12 @@ impl Value {
         let mut is_changed = false;
         for (key, value) in members {
             cost.spend(1)?;
-            if names.find(&key, cost)?.is_some() == is_kept {
+            let is_named = names.find(&key, cost)?.is_some();
+            let is_kept = match filter {
+                MemberFilter::Pick => is_named,
+                MemberFilter::Omit => !is_named,
+            };
+            if is_kept {
                 cost.spend_memory(MEMBER_SIZE)?;
                 kept.push((key, value));
             } else {
@@ -67,7 +82,10 @@ impl Value {
     /// Returns an object with the members of both objects. Members of `other` replace members with
     /// the same name, keeping their position. Returns `None` unless both values are objects.
     pub(crate) fn merge(&self, other: &Self, cost: &mut Cost<'_>) -> Result<Option<Self>, Failure> {
-        let (Some(own), Some(others)) = (self.object_members(), other.object_members()) else {
+        let Some(members) = self.object_members() else {
+            return Ok(None);
+        };
+        let Some(replacements) = other.object_members() else {
             return Ok(None);
         };
         self.check_against(other, cost)?;
@@ -76,7 +94,7 @@ impl Value {
         // The replacement values, by the index of their name. Each is taken when used.
         let mut names = Index::default();
         let mut values = Vec::new();
-        for (key, value) in others {
+        for (key, value) in replacements {
             match names.find(&key, cost)? {
                 Some(position) => values[position] = Some(value),
                 None => {
@@ -87,18 +105,21 @@ impl Value {
         }
 
         let mut merged = Vec::new();
-        for (key, value) in own {
+        for (key, value) in members {
             cost.spend_memory(MEMBER_SIZE)?;
-            match names.find(&key, cost)? {
-                // A document can have duplicate members. Later ones are dropped.
-                Some(position) => merged.extend(values[position].take().map(|value| (key, value))),
-                None => merged.push((key, value)),
+            let Some(position) = names.find(&key, cost)? else {
+                merged.push((key, value));
+                continue;
+            };
+            // A document can have duplicate members. Later ones are dropped.
+            if let Some(replacement) = values[position].take() {
+                merged.push((key, replacement));
             }
         }
 
         cost.spend_memory(values.len() * MEMBER_SIZE)?;
-        let new = names.into_values().into_iter().zip(values);
-        merged.extend(new.filter_map(|(key, value)| Some((key, value?))));
+        let added = names.into_values().into_iter().zip(values);
+        merged.extend(added.filter_map(|(key, value)| Some((key, value?))));
         Ok(Some(Self::from_members(merged)))
     }
 }

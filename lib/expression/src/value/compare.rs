@@ -31,9 +31,10 @@ impl Value {
         }
 
         if self.is_number() && other.is_number() {
-            let a = self.read_number(cost)?;
-            let b = other.read_number(cost)?;
-            return Ok(a.zip(b).and_then(|(a, b)| a.compare(b)) == Some(Ordering::Equal));
+            return Ok(match (self.read_number(cost)?, other.read_number(cost)?) {
+                (Some(a), Some(b)) => a.compare(b) == Some(Ordering::Equal),
+                _ => false,
+            });
         }
         if let (Some(mut a), Some(mut b)) = (self.list(), other.list()) {
             loop {
@@ -57,40 +58,43 @@ impl Value {
                 a == b
             }
             (Kind::Type(a), Kind::Type(b)) => a == b,
-            (Kind::Optional(a), Kind::Optional(b)) => match (a, b) {
-                (Some(a), Some(b)) => a.equals(b, cost)?,
-                (None, None) => true,
-                _ => false,
-            },
+            (Kind::Optional(Some(a)), Kind::Optional(Some(b))) => a.equals(b, cost)?,
+            (Kind::Optional(None), Kind::Optional(None)) => true,
             _ => false,
         })
     }
 
     fn has_equal_members(&self, other: &Self, cost: &mut Cost<'_>) -> Result<bool, Failure> {
-        let (Some(own), Some(others)) = (self.object_members(), other.object_members()) else {
+        let Some(members) = self.object_members() else {
+            return Ok(false);
+        };
+        let Some(mut other_members) = other.object_members() else {
             return Ok(false);
         };
         self.check_against(other, cost)?;
         other.check_against(self, cost)?;
 
-        let own_size = own.size();
-        let other_size = others.size();
+        let own_size = members.size();
+        let other_size = other_members.size();
         cost.spend_search(own_size + other_size)?;
         if own_size != other_size {
             return Ok(false);
         }
 
         // Most equal objects have their members in the same order.
-        let mut others = others;
-        for (key, value) in own {
+        for (key, value) in members {
             cost.spend(6)?;
-            let same = match others.next() {
-                Some((other, value)) if other.equals(&key, cost)? => Some(value),
+            let counterpart = match other_members.next() {
+                Some((other_key, other_value)) if other_key.equals(&key, cost)? => {
+                    Some(other_value)
+                }
                 _ => other.entry(&key, cost)?,
             };
-            match same {
-                Some(other) if value.equals(&other, cost)? => {}
-                _ => return Ok(false),
+            let Some(counterpart) = counterpart else {
+                return Ok(false);
+            };
+            if !value.equals(&counterpart, cost)? {
+                return Ok(false);
             }
         }
         Ok(true)
@@ -102,17 +106,17 @@ impl Value {
             if key.is_strict_name() || self.has_strict_members() {
                 self.check_spellings(name, cost)?;
             }
-            let (found, ticks) = self.find(name);
-            cost.spend(ticks)?;
-            return Ok(found);
+            let search = self.find(name);
+            cost.spend(search.ticks)?;
+            return Ok(search.member);
         }
 
         let Kind::Object(members) = &self.0 else {
             return Ok(None);
         };
-        for (own, value) in members.iter() {
+        for (candidate, value) in members.iter() {
             cost.spend(1)?;
-            if own.equals(key, cost)? {
+            if candidate.equals(key, cost)? {
                 return Ok(Some(value.clone()));
             }
         }
@@ -173,9 +177,11 @@ impl Sortable<'_> {
 
     /// Orders comparable values. NaN is after all other numbers, so that any list can be sorted.
     pub(crate) fn total_order(&self, other: &Self) -> Ordering {
-        let is_nan =
-            |value: &Self| matches!(value, Self::Number(number) if number.to_double().is_nan());
         self.order(other)
-            .unwrap_or_else(|| is_nan(self).cmp(&is_nan(other)))
+            .unwrap_or_else(|| self.is_nan().cmp(&other.is_nan()))
+    }
+
+    fn is_nan(&self) -> bool {
+        matches!(self, Self::Number(number) if number.to_double().is_nan())
     }
 }

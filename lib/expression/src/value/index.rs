@@ -30,20 +30,20 @@ impl Index {
         cost: &mut Cost<'_>,
     ) -> Result<Option<usize>, Failure> {
         if self.values.len() <= LINEAR_SEARCH_MAX {
-            for (position, own) in self.values.iter().enumerate() {
+            for (position, candidate) in self.values.iter().enumerate() {
                 cost.spend(1)?;
-                if own.equals(value, cost)? {
+                if candidate.equals(value, cost)? {
                     return Ok(Some(position));
                 }
             }
             return Ok(None);
         }
-        for position in self
-            .positions
-            .get(&self.hash(value, cost)?)
-            .into_iter()
-            .flatten()
-        {
+
+        let hash = self.hash(value, cost)?;
+        let Some(positions) = self.positions.get(&hash) else {
+            return Ok(None);
+        };
+        for position in positions {
             cost.spend(1)?;
             if self.values[*position].equals(value, cost)? {
                 return Ok(Some(*position));
@@ -56,12 +56,13 @@ impl Index {
     pub(crate) fn add(&mut self, value: Value, cost: &mut Cost<'_>) -> Result<(), Failure> {
         cost.spend(4)?;
         self.values.push(value);
-        let new = match self.values.len() {
+
+        let first_unindexed = match self.values.len() {
             0..=LINEAR_SEARCH_MAX => return Ok(()),
             count if count == LINEAR_SEARCH_MAX + 1 => 0,
             count => count - 1,
         };
-        for position in new..self.values.len() {
+        for position in first_unindexed..self.values.len() {
             cost.spend(8)?;
             let hash = self.hash(&self.values[position], cost)?;
             self.positions.entry(hash).or_default().push(position);
@@ -86,13 +87,11 @@ impl Index {
             cost.spend_reading(text.len())?;
             return Ok(self.state.hash_one(&*text));
         }
-        // Adding 0 turns -0 into 0.
-        let bits = value
-            .read_number(cost)?
-            .map(|number| (number.to_double() + 0.0).to_bits());
-        Ok(bits.map_or_else(
-            || self.state.hash_one(value.type_of().name()),
-            |bits| self.state.hash_one(bits),
-        ))
+        if let Some(number) = value.read_number(cost)? {
+            // Adding 0 turns -0 into 0.
+            let bits = (number.to_double() + 0.0).to_bits();
+            return Ok(self.state.hash_one(bits));
+        }
+        Ok(self.state.hash_one(value.type_of().name()))
     }
 }

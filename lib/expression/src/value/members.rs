@@ -3,7 +3,10 @@
 use std::slice;
 
 use super::{Kind, Value};
-use crate::json::{Children, RawText, View};
+use crate::{
+    cost::search_ticks,
+    json::{Children, MemberSearch, RawText, View},
+};
 
 /// The elements of a list.
 #[derive(Clone)]
@@ -82,26 +85,20 @@ impl Iterator for Members<'_> {
 impl Value {
     /// Returns the elements of a list, or `None` for other types.
     pub(crate) fn list(&self) -> Option<Elements<'_>> {
-        match &self.0 {
-            Kind::List(elements) => Some(Elements::Values(elements.iter())),
-            _ => Some(Elements::Json(
-                self.view()
-                    .filter(|view| view.first_byte() == b'[')?
-                    .children(),
-            )),
+        if let Kind::List(elements) = &self.0 {
+            return Some(Elements::Values(elements.iter()));
         }
+        let view = self.view().filter(|view| view.first_byte() == b'[')?;
+        Some(Elements::Json(view.children()))
     }
 
     /// Returns the members of an object, or `None` for other types.
     pub(crate) fn object_members(&self) -> Option<Members<'_>> {
-        match &self.0 {
-            Kind::Object(members) => Some(Members::Values(members.iter())),
-            _ => Some(Members::Json(
-                self.view()
-                    .filter(|view| view.first_byte() == b'{')?
-                    .children(),
-            )),
+        if let Kind::Object(members) = &self.0 {
+            return Some(Members::Values(members.iter()));
         }
+        let view = self.view().filter(|view| view.first_byte() == b'{')?;
+        Some(Members::Json(view.children()))
     }
 
     /// Returns true for an object.
@@ -110,34 +107,43 @@ impl Value {
             || self.view().is_some_and(|view| view.first_byte() == b'{')
     }
 
-    /// Returns the last member with this name, and how long the search took, in ticks.
-    pub(crate) fn find(&self, name: RawText<'_>) -> (Option<Value>, u64) {
+    /// Searches an object for the last member with this name.
+    pub(crate) fn find(&self, name: RawText<'_>) -> MemberSearch<Value> {
         if let Kind::Object(members) = &self.0 {
-            let mut compared = 0;
-            let found = members.iter().find(|(key, _)| {
-                let Some(key) = key.raw_text() else {
-                    return false;
-                };
-                compared += key.work_to_equal(name);
-                key.equals(name)
-            });
-            return (
-                found.map(|(_, value)| value.clone()),
-                search_ticks(members.len(), compared),
-            );
+            return find_member(members, name);
         }
-        match self.view().filter(|view| view.first_byte() == b'{') {
-            Some(view) => {
-                let (found, count, compared) = view.member(name);
-                (found.map(View::to_value), search_ticks(count, compared))
-            }
-            None => (None, 0),
+        let Some(view) = self.view().filter(|view| view.first_byte() == b'{') else {
+            return MemberSearch {
+                member: None,
+                ticks: 0,
+            };
+        };
+
+        let search = view.member(name);
+        MemberSearch {
+            member: search.member.map(View::to_value),
+            ticks: search.ticks,
         }
     }
 }
 
-/// Returns the ticks for searching `count` members, comparing `compared` bytes.
-#[inline]
-fn search_ticks(count: usize, compared: usize) -> u64 {
-    count as u64 / 4 + compared as u64 / 32
+/// Searches an object that an expression has built.
+fn find_member(members: &[(Value, Value)], name: RawText<'_>) -> MemberSearch<Value> {
+    let mut member = None;
+    let mut compared_bytes = 0;
+    for (key, value) in members {
+        let Some(key) = key.raw_text() else {
+            continue;
+        };
+        compared_bytes += key.work_to_equal(name);
+        if key.equals(name) {
+            member = Some(value.clone());
+            break;
+        }
+    }
+
+    MemberSearch {
+        member,
+        ticks: search_ticks(members.len(), compared_bytes),
+    }
 }

@@ -22,9 +22,15 @@ pub(crate) enum Operation {
 }
 
 const OVERFLOW: &str = "the result is too large or too small";
+const DIVISION_BY_ZERO: &str = "division by zero";
 
 /// The maximum length of a 64-bit integer, in characters.
-const DIGITS_MAX: usize = 20;
+pub(super) const DIGITS_MAX: usize = 20;
+/// The number of digits of a long number that are parsed. They always fit into a `u64`.
+const SIGNIFICANT_DIGITS_MAX: usize = 19;
+/// The bounds of a decimal exponent. They leave room to shift the point without an overflow.
+const EXPONENT_MIN: i64 = i64::MIN / 4;
+const EXPONENT_MAX: i64 = i64::MAX / 4;
 
 impl Number {
     /// Reads a number of a JSON document. Integers with more than 64 bits become doubles.
@@ -49,7 +55,16 @@ impl Number {
     /// Estimates the ticks to format a double. Finding the shortest digits is slow for some very
     /// large and very small values.
     pub(crate) fn ticks_to_write(value: f64) -> u64 {
-        16 + (value.to_bits() >> 52 & 0x7ff).abs_diff(1023) / 8
+        16 + Self::exponent_magnitude(value) / 8
+    }
+
+    /// Returns the absolute value of a double's binary exponent (IEEE 754).
+    pub(crate) fn exponent_magnitude(value: f64) -> u64 {
+        const FRACTION_BITS: u32 = 52;
+        const EXPONENT_MASK: u64 = 0x7ff;
+        const EXPONENT_BIAS: u64 = 1023;
+
+        ((value.to_bits() >> FRACTION_BITS) & EXPONENT_MASK).abs_diff(EXPONENT_BIAS)
     }
 
     /// Returns the number as a double, rounded if it needs more than 53 bits.
@@ -67,10 +82,8 @@ impl Number {
         match self {
             Self::Int(value) => Some(value),
             Self::Uint(value) => value.try_into().ok(),
-            Self::Double(value) => to_exact_integer(value)
-                .filter(|_| value.fract() == 0.0)?
-                .try_into()
-                .ok(),
+            Self::Double(value) if value.fract() == 0.0 => to_exact_integer(value)?.try_into().ok(),
+            Self::Double(_) => None,
         }
     }
 
@@ -105,63 +118,38 @@ impl Number {
 
     /// Calculates with two numbers. The result is a double if either operand is a double.
     pub(crate) fn calculate(self, operation: Operation, other: Self) -> Result<Self, &'static str> {
-        let result = match (self, other) {
-            (Self::Int(a), Self::Int(b)) => match operation {
-                Operation::Add => a.checked_add(b),
-                Operation::Subtract => a.checked_sub(b),
-                Operation::Multiply => a.checked_mul(b),
-                Operation::Divide | Operation::Remainder if b == 0 => {
-                    return Err("division by zero");
-                }
-                Operation::Divide => a.checked_div(b),
-                Operation::Remainder => a.checked_rem(b),
-            }
-            .map(Self::Int),
+        match (self, other) {
+            (Self::Int(a), Self::Int(b)) => operation.apply_to_i64(a, b).map(Self::Int),
             (Self::Double(_), _) | (_, Self::Double(_)) => {
-                let a = self.to_double();
-                let b = other.to_double();
-                Some(Self::Double(match operation {
-                    Operation::Add => a + b,
-                    Operation::Subtract => a - b,
-                    Operation::Multiply => a * b,
-                    Operation::Divide => a / b,
-                    Operation::Remainder => a % b,
-                }))
+                let result = operation.apply_to_f64(self.to_double(), other.to_double());
+                Ok(Self::Double(result))
             }
-            (a, b) => {
-                let are_unsigned = matches!((a, b), (Self::Uint(_), Self::Uint(_)));
-                let a = a.as_whole().unwrap_or_default();
-                let b = b.as_whole().unwrap_or_default();
-                let result = match operation {
-                    Operation::Add => a.checked_add(b),
-                    Operation::Subtract => a.checked_sub(b),
-                    Operation::Multiply => a.checked_mul(b),
-                    Operation::Divide | Operation::Remainder if b == 0 => {
-                        return Err("division by zero");
-                    }
-                    Operation::Divide => a.checked_div(b),
-                    Operation::Remainder => a.checked_rem(b),
-                };
-                result.and_then(|result| Self::from_whole(result, are_unsigned))
+            (Self::Uint(a), Self::Uint(b)) => {
+                let result = operation.apply_to_i128(a.into(), b.into())?;
+                u64::try_from(result).map(Self::Uint).map_err(|_| OVERFLOW)
             }
-        };
-        result.ok_or(OVERFLOW)
+            (Self::Int(a), Self::Uint(b)) => {
+                Self::from_whole(operation.apply_to_i128(a.into(), b.into())?)
+            }
+            (Self::Uint(a), Self::Int(b)) => {
+                Self::from_whole(operation.apply_to_i128(a.into(), b.into())?)
+            }
+        }
     }
 
-    fn from_whole(value: i128, is_unsigned: bool) -> Option<Self> {
-        let signed = if is_unsigned {
-            None
-        } else {
-            i64::try_from(value).ok().map(Self::Int)
-        };
-        signed.or_else(|| u64::try_from(value).ok().map(Self::Uint))
+    /// Returns a signed integer if the value fits, and else an unsigned one.
+    fn from_whole(value: i128) -> Result<Self, &'static str> {
+        if let Ok(signed) = i64::try_from(value) {
+            return Ok(Self::Int(signed));
+        }
+        u64::try_from(value).map(Self::Uint).map_err(|_| OVERFLOW)
     }
 
     /// Returns the number with the opposite sign.
     pub(crate) fn negate(self) -> Result<Self, &'static str> {
         match self {
             Self::Int(value) => value.checked_neg().map(Self::Int).ok_or(OVERFLOW),
-            Self::Uint(value) => Self::from_whole(-i128::from(value), false).ok_or(OVERFLOW),
+            Self::Uint(value) => Self::from_whole(-i128::from(value)),
             Self::Double(value) => Ok(Self::Double(-value)),
         }
     }
@@ -180,55 +168,98 @@ impl Number {
     }
 }
 
+impl Operation {
+    fn apply_to_i64(self, a: i64, b: i64) -> Result<i64, &'static str> {
+        let result = match self {
+            Self::Add => a.checked_add(b),
+            Self::Subtract => a.checked_sub(b),
+            Self::Multiply => a.checked_mul(b),
+            Self::Divide | Self::Remainder if b == 0 => return Err(DIVISION_BY_ZERO),
+            Self::Divide => a.checked_div(b),
+            Self::Remainder => a.checked_rem(b),
+        };
+        result.ok_or(OVERFLOW)
+    }
+
+    fn apply_to_i128(self, a: i128, b: i128) -> Result<i128, &'static str> {
+        let result = match self {
+            Self::Add => a.checked_add(b),
+            Self::Subtract => a.checked_sub(b),
+            Self::Multiply => a.checked_mul(b),
+            Self::Divide | Self::Remainder if b == 0 => return Err(DIVISION_BY_ZERO),
+            Self::Divide => a.checked_div(b),
+            Self::Remainder => a.checked_rem(b),
+        };
+        result.ok_or(OVERFLOW)
+    }
+
+    fn apply_to_f64(self, a: f64, b: f64) -> f64 {
+        match self {
+            Self::Add => a + b,
+            Self::Subtract => a - b,
+            Self::Multiply => a * b,
+            Self::Divide => a / b,
+            Self::Remainder => a % b,
+        }
+    }
+}
+
+/// Parses a decimal exponent, saturating at its bounds.
+fn parse_exponent(raw: &[u8]) -> i64 {
+    let text = std::str::from_utf8(raw).unwrap_or_default();
+    match text.parse::<i64>() {
+        Ok(exponent) => exponent.clamp(EXPONENT_MIN, EXPONENT_MAX),
+        Err(_) if text.starts_with('-') => EXPONENT_MIN,
+        Err(_) => EXPONENT_MAX,
+    }
+}
+
 /// Parses a long number from its first 19 digits. With all digits, some numbers would take 500
 /// times as long, and the result differs at most in the last bit.
 fn parse_long_number(raw: &[u8]) -> f64 {
-    let (digits, exponent) = match raw.iter().position(|byte| matches!(byte, b'e' | b'E')) {
-        Some(at) => (
-            &raw[..at],
-            std::str::from_utf8(&raw[at + 1..]).unwrap_or_default(),
-        ),
-        None => (raw, "0"),
+    let (digits, mut exponent) = match raw.iter().position(|byte| matches!(byte, b'e' | b'E')) {
+        Some(offset) => (&raw[..offset], parse_exponent(&raw[offset + 1..])),
+        None => (raw, 0),
     };
-    let limit = if exponent.starts_with('-') {
-        i64::MIN / 4
-    } else {
-        i64::MAX / 4
-    };
-    let mut exponent = exponent
-        .parse()
-        .unwrap_or(limit)
-        .clamp(i64::MIN / 4, i64::MAX / 4);
+
     let mut first_digits = 0_u64;
     let mut count = 0;
     let mut is_fraction = false;
     for byte in digits {
         match byte {
             b'.' => is_fraction = true,
-            b'0'..=b'9' if count < 19 => {
+            b'0'..=b'9' if count < SIGNIFICANT_DIGITS_MAX => {
                 first_digits = first_digits * 10 + u64::from(byte - b'0');
                 // Leading zeros are not significant digits.
-                count += i32::from(first_digits > 0);
-                exponent -= i64::from(is_fraction);
+                if first_digits > 0 {
+                    count += 1;
+                }
+                if is_fraction {
+                    exponent -= 1;
+                }
             }
-            b'0'..=b'9' => exponent += i64::from(!is_fraction),
+            b'0'..=b'9' if !is_fraction => exponent += 1,
             _ => {}
         }
     }
 
-    let size: f64 = format!("{first_digits}e{exponent}")
+    let magnitude: f64 = format!("{first_digits}e{exponent}")
         .parse()
         .unwrap_or(f64::NAN);
-    if raw.starts_with(b"-") { -size } else { size }
+    if raw.starts_with(b"-") {
+        -magnitude
+    } else {
+        magnitude
+    }
 }
 
 /// Returns the shortest text that round-trips. Whole numbers have no fraction: `3`.
 fn format_double(value: f64) -> String {
-    let size = value.abs();
+    let magnitude = value.abs();
     if value.is_infinite() {
         return if value > 0.0 { "Infinity" } else { "-Infinity" }.to_owned();
     }
-    if size != 0.0 && !(1e-5..1e17).contains(&size) {
+    if magnitude != 0.0 && !(1e-5..1e17).contains(&magnitude) {
         format!("{value:e}")
     } else {
         format!("{value}")
@@ -241,6 +272,7 @@ fn to_exact_integer(value: f64) -> Option<i128> {
     (value.abs() < 1e38).then_some(value as i128)
 }
 
+/// Compares an integer with a double without rounding either.
 fn compare_whole(a: i128, b: f64) -> Option<Ordering> {
     if b.is_nan() {
         return None;
@@ -252,10 +284,10 @@ fn compare_whole(a: i128, b: f64) -> Option<Ordering> {
             Ordering::Greater
         });
     };
-    Some(
-        a.cmp(&whole)
-            .then_with(|| 0.0_f64.total_cmp(&(b.fract() + 0.0))),
-    )
+
+    // Adding 0 turns -0 into 0.
+    let fraction = b.fract() + 0.0;
+    Some(a.cmp(&whole).then_with(|| 0.0_f64.total_cmp(&fraction)))
 }
 
 #[cfg(test)]

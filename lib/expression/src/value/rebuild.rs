@@ -13,6 +13,7 @@ impl Value {
             self.write_picked(names, &mut json);
             return json;
         };
+
         json.push(b'[');
         for (index, element) in elements.enumerate() {
             if index > 0 {
@@ -28,6 +29,7 @@ impl Value {
         let Some(members) = self.object_members() else {
             return self.write_json(json);
         };
+
         json.push(b'{');
         for (key, value) in members {
             if names.iter().any(|name| is_named(&key, name.as_ref())) {
@@ -43,14 +45,15 @@ impl Value {
         let Some(members) = self.object_members() else {
             return false;
         };
-        json.push(b'{');
 
+        json.push(b'{');
         let mut is_written = false;
         for (key, old) in members {
             if !is_named(&key, name) {
                 write_member(&key, &old, json);
-            } else if !std::mem::replace(&mut is_written, true) {
+            } else if !is_written {
                 write_member(&key, value, json);
+                is_written = true;
             }
         }
         if !is_written {

@@ -107,10 +107,12 @@ impl Value {
 
     /// Fails if two members of a strict object have the same name, regardless of case.
     pub(crate) fn check_all_members(&self, cost: &mut Cost<'_>) -> Result<(), Failure> {
-        let members = self.object_members().filter(|_| self.has_strict_members());
-        let Some(members) = members else {
+        let Some(members) = self.object_members() else {
             return Ok(());
         };
+        if !self.has_strict_members() {
+            return Ok(());
+        }
 
         let mut names = HashSet::new();
         for (key, _) in members {

@@ -39,20 +39,22 @@ const TYPES: [(Type, &str, &str); 11] = [
 impl Type {
     /// Returns the name in expressions, such as `int`.
     pub(crate) fn name(self) -> &'static str {
-        TYPES[self as usize].1
+        let (_, name, _) = TYPES[self as usize];
+        name
     }
 
     /// Returns the description in errors, such as `a number`.
     pub(crate) fn description(self) -> &'static str {
-        TYPES[self as usize].2
+        let (_, _, description) = TYPES[self as usize];
+        description
     }
 
     /// Returns the type with this name in expressions.
     pub(crate) fn from_name(name: &str) -> Option<Self> {
         TYPES
             .into_iter()
-            .find(|(_, known, _)| *known == name)
-            .map(|(known, ..)| known)
+            .find(|(_, type_name, _)| *type_name == name)
+            .map(|(value_type, ..)| value_type)
     }
 }
 

@@ -1,11 +1,14 @@
 //! Writes values as JSON.
 
-use super::{Kind, Number, Value};
+use super::{Kind, Number, Value, number::DIGITS_MAX};
 use crate::{
     Failure,
     cost::Cost,
     json::{View, text_size, write_text},
 };
+
+/// The length of the longest double as JSON: `-2.2250738585072014e-308`.
+const DOUBLE_LENGTH_MAX: usize = 24;
 
 impl Value {
     /// Appends the value as JSON. Parts of a JSON document are copied unchanged, with their white
@@ -21,7 +24,7 @@ impl Value {
             Kind::Double(value) => Number::Double(*value).write(json),
             Kind::Short(text) => write_text(text.as_bytes(), json),
             Kind::Long(text) => write_text(text.as_bytes(), json),
-            Kind::Type(own) => write_text(own.name().as_bytes(), json),
+            Kind::Type(value_type) => write_text(value_type.name().as_bytes(), json),
             Kind::Bytes(bytes) => write_text(String::from_utf8_lossy(bytes).as_bytes(), json),
             Kind::List(elements) => {
                 json.push(b'[');
@@ -64,19 +67,20 @@ impl Value {
     pub(crate) fn measure(&self, cost: &mut Cost<'_>) -> Result<usize, Failure> {
         cost.spend(1)?;
         Ok(match &self.0 {
-            Kind::Null | Kind::True | Kind::Optional(None) => 4,
-            Kind::False => 5,
-            Kind::Int(_) | Kind::Uint(_) => 20,
+            Kind::Null | Kind::Optional(None) => "null".len(),
+            Kind::True => "true".len(),
+            Kind::False => "false".len(),
+            Kind::Int(_) | Kind::Uint(_) => DIGITS_MAX,
             Kind::Double(value) => {
                 cost.spend(Number::ticks_to_write(*value))?;
-                24
+                DOUBLE_LENGTH_MAX
             }
             Kind::Short(text) => text_size(text.as_bytes()),
             Kind::Long(text) => {
                 cost.spend_reading(text.len())?;
                 text_size(text.as_bytes())
             }
-            Kind::Type(own) => own.name().len() + 2,
+            Kind::Type(value_type) => value_type.name().len() + 2,
             Kind::Bytes(bytes) => {
                 cost.spend_reading(bytes.len())?;
                 // An invalid UTF-8 byte becomes U+FFFD, which takes three bytes.
@@ -95,9 +99,9 @@ impl Value {
             Kind::Object(members) => {
                 let mut size: usize = 2;
                 for (key, value) in members.iter() {
-                    // A name that is a number gets quotes.
-                    let both = key.measure(cost)?.saturating_add(value.measure(cost)?);
-                    size = size.saturating_add(both).saturating_add(4);
+                    let member_size = key.measure(cost)?.saturating_add(value.measure(cost)?);
+                    // A colon, a comma, and the quotes for a name that is a number.
+                    size = size.saturating_add(member_size).saturating_add(4);
                 }
                 size
             }

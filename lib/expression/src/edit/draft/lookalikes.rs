@@ -3,7 +3,11 @@
 use std::borrow::Cow;
 
 use super::{Draft, Entry, Part};
-use crate::{Failure, Spelling, Step, cost::Cost, json::decode};
+use crate::{
+    Failure, Spelling, Step,
+    cost::{Cost, search_ticks},
+    json::decode,
+};
 
 /// The names of the changed members of an object.
 struct EditedNames<'e> {
@@ -71,29 +75,33 @@ impl EditedNames<'_> {
             }
             None => {
                 cost.spend(comparison_ticks(entries).saturating_mul(self.names.len() as u64))?;
-                entries.retain(|entry| {
-                    let sent = entry.name();
-                    !self
-                        .names
-                        .iter()
-                        .any(|name| self.spelling.matches(&sent, name))
-                        || (is_exact && self.names.iter().any(|name| **name == *sent))
-                });
+                entries.retain(|entry| !self.must_remove(&entry.name(), is_exact));
             }
         }
         Ok(())
+    }
+
+    /// True if a target could read the member `sent` as an edited member, and the edit misses it.
+    fn must_remove(&self, sent: &str, is_exact: bool) -> bool {
+        let is_alike = self
+            .names
+            .iter()
+            .any(|name| self.spelling.matches(sent, name));
+        if !is_alike {
+            return false;
+        }
+        let is_edited = is_exact && self.names.iter().any(|name| **name == *sent);
+        !is_edited
     }
 }
 
 /// Returns the cost in ticks of comparing all member names with one name.
 fn comparison_ticks(entries: &[Entry<'_>]) -> u64 {
-    let bytes = |entry: &Entry<'_>| {
-        entry
-            .new_name
-            .as_ref()
-            .map_or((entry.name.1 - entry.name.0) as usize, |name| name.len())
-    };
-    (entries.iter().map(bytes).sum::<usize>() / 32 + entries.len() / 4) as u64
+    let name_sizes = entries.iter().map(|entry| match &entry.new_name {
+        Some(name) => name.len(),
+        None => entry.name.len(),
+    });
+    search_ticks(entries.len(), name_sizes.sum())
 }
 
 impl Entry<'_> {
@@ -102,12 +110,7 @@ impl Entry<'_> {
         if let Some(name) = &self.new_name {
             return Cow::Borrowed(name);
         }
-        let quoted = &self.before[self.name.0 as usize..self.name.1 as usize];
-        let inner = String::from_utf8_lossy(
-            quoted
-                .get(1..quoted.len().saturating_sub(1))
-                .unwrap_or_default(),
-        );
+        let inner = String::from_utf8_lossy(self.raw_name());
         if inner.contains('\\') {
             decode(&inner).into()
         } else {
