@@ -30,12 +30,17 @@ mod unconfirmed;
 mod voters;
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, atomic::AtomicU64},
     time::Duration,
 };
 
-use cluster_proto::{REPLY_BYTES_MAX, raft::raft_client::RaftClient};
+use cluster_proto::{
+    MESSAGE_BYTES_MAX, REPLY_BYTES_MAX,
+    common::KnownMember,
+    forward::forward_server::ForwardServer,
+    raft::{raft_client::RaftClient, raft_server::RaftServer},
+};
 use futures::FutureExt;
 use model::{
     Config, NodeId, Usage,
@@ -84,6 +89,8 @@ use crate::{
 
 /// Time limit for committing the first entry of a cluster.
 const FORM_TIMEOUT: Duration = Duration::from_secs(300);
+/// Time limit for each attempt to commit that entry.
+const FORM_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
 
 struct Inner {
     raft: Raft<Types, StateMachine>,
@@ -130,6 +137,9 @@ pub struct Consensus {
 impl Consensus {
     /// Starts Raft on this node. Other members can reach it only while [`Consensus::serve`] runs
     /// too. `announced` is the member list that this node received when it joined.
+    ///
+    /// # Errors
+    /// Fails if the settings are invalid, or if Raft can't load its state.
     pub async fn start(
         storage: Storage,
         identity: Identity,
@@ -142,9 +152,12 @@ impl Consensus {
         announced.retain(|node, _| *node <= identity.node_id);
         let directory = Directory::following(&storage, announced);
         let addresses = Addresses::default();
-        let known = directory.clone();
-        let book = addresses.clone();
-        let dial = Arc::new(TlsDial::new(&identity.cluster_id, &tls.client, known, book));
+        let dial = Arc::new(TlsDial::new(
+            &identity.cluster_id,
+            &tls.client,
+            directory.clone(),
+            addresses.clone(),
+        ));
         Self::start_over(
             storage,
             identity,
@@ -170,6 +183,7 @@ impl Consensus {
         let peers = Peers::new(identity.clone(), dial);
         let state_machine = storage.state_machine.clone();
         let log = storage.log.clone();
+
         let cutoff = compaction::Cutoff::default();
         let cluster = state_machine.cluster();
         let callers = stopped::Callers::default();
@@ -188,6 +202,7 @@ impl Consensus {
         )
         .await
         .map_err(|error| Error::Fatal(error.to_string()))?;
+
         let stop = CancellationToken::new();
         let mut tasks = JoinSet::new();
         let levels = Levels::new(identity.node_id, settings.feature_level);
@@ -203,6 +218,7 @@ impl Consensus {
 
         let (died, fatal) = watch::channel(None);
         tasks.spawn(watch_fatal(raft.clone(), died, stop.clone()));
+
         let inner = Inner {
             raft,
             peers,
@@ -216,7 +232,7 @@ impl Consensus {
             settings,
             contact: watch::Sender::default(),
             fatal,
-            stop: stop.clone(),
+            stop,
             tasks: tokio::sync::Mutex::new(tasks),
             directory,
             addresses,
@@ -228,20 +244,26 @@ impl Consensus {
         let consensus = Self {
             inner: Arc::new(inner),
         };
-        let running = [
-            member_probe::repeat(consensus.clone()).boxed(),
-            failover::watch_leader(consensus.clone()).boxed(),
-            compaction::run(consensus.clone(), cutoff).map(drop).boxed(),
-            health::run(consensus.clone()).boxed(),
-            report::log_changes(consensus.clone()).boxed(),
-            membership::reconcile(consensus.clone()).boxed(),
-        ];
-        let mut tasks = consensus.inner.tasks.lock().await;
-        for task in running {
-            tasks.spawn(stop.clone().run_until_cancelled_owned(task).map(drop));
-        }
-        drop(tasks);
+        consensus.spawn_background_tasks(cutoff).await;
         Ok(consensus)
+    }
+
+    /// Starts the tasks that run until consensus stops.
+    async fn spawn_background_tasks(&self, cutoff: compaction::Cutoff) {
+        let running = [
+            member_probe::repeat(self.clone()).boxed(),
+            failover::watch_leader(self.clone()).boxed(),
+            compaction::run(self.clone(), cutoff).map(drop).boxed(),
+            health::run(self.clone()).boxed(),
+            report::log_changes(self.clone()).boxed(),
+            membership::reconcile(self.clone()).boxed(),
+        ];
+
+        let mut tasks = self.inner.tasks.lock().await;
+        for task in running {
+            let stop = self.inner.stop.clone();
+            tasks.spawn(stop.run_until_cancelled_owned(task).map(drop));
+        }
     }
 
     /// Serves the Raft calls of other members and the services in `extra` on this listener, until
@@ -277,17 +299,14 @@ impl Consensus {
             budgets: Arc::default(),
         };
         let budgets = service.budgets.clone();
-        let routes = extra
-            .add_service(
-                cluster_proto::raft::raft_server::RaftServer::new(service.clone())
-                    .max_decoding_message_size(cluster_proto::MESSAGE_BYTES_MAX)
-                    .max_encoding_message_size(cluster_proto::MESSAGE_BYTES_MAX),
-            )
-            .add_service(
-                cluster_proto::forward::forward_server::ForwardServer::new(service)
-                    .max_decoding_message_size(cluster_proto::MESSAGE_BYTES_MAX)
-                    .max_encoding_message_size(cluster_proto::MESSAGE_BYTES_MAX),
-            );
+        let raft_server = RaftServer::new(service.clone())
+            .max_decoding_message_size(MESSAGE_BYTES_MAX)
+            .max_encoding_message_size(MESSAGE_BYTES_MAX);
+        let forward_server = ForwardServer::new(service)
+            .max_decoding_message_size(MESSAGE_BYTES_MAX)
+            .max_encoding_message_size(MESSAGE_BYTES_MAX);
+        let routes = extra.add_service(raft_server).add_service(forward_server);
+
         let consensus = self.clone();
         let authenticator = Authenticator {
             cluster_id: self.identity().cluster_id.as_str().into(),
@@ -303,36 +322,30 @@ impl Consensus {
 
     /// Forms a single-node group, which others will reach at `address`, and proposes its first
     /// `change`. A repeated call resumes where the previous one stopped.
+    ///
+    /// # Errors
+    /// Fails if the change is refused or not committed in time, or if Raft has stopped.
     pub async fn form(&self, address: &str, change: ClusterChange) -> Result<(), Error> {
-        let fatal = |error: &dyn std::fmt::Display| Error::Fatal(error.to_string());
-        if !self
-            .inner
-            .raft
+        let raft = &self.inner.raft;
+        let is_initialized = raft
             .is_initialized()
             .await
-            .map_err(|error| fatal(&error))?
-        {
-            let me = (
-                self.identity().node_id.0,
-                PeerNode {
-                    address: address.to_owned(),
-                },
-            );
-            let members = std::collections::BTreeMap::from([me]);
-            self.inner
-                .raft
-                .initialize(members)
+            .map_err(|error| Error::Fatal(error.to_string()))?;
+        if !is_initialized {
+            let node = PeerNode {
+                address: address.to_owned(),
+            };
+            let members = BTreeMap::from([(self.identity().node_id.0, node)]);
+            raft.initialize(members)
                 .await
-                .map_err(|error| fatal(&error))?;
+                .map_err(|error| Error::Fatal(error.to_string()))?;
         }
 
         // On a slow disk, even a node alone needs a while to commit an entry.
         let until = Instant::now() + FORM_TIMEOUT;
         let outcome = loop {
-            match self
-                .cluster_change(change.clone(), "init", None, Duration::from_secs(30))
-                .await
-            {
+            let attempt = self.cluster_change(change.clone(), "init", None, FORM_ATTEMPT_TIMEOUT);
+            match attempt.await {
                 Err(Error::NoQuorum | Error::TimedOut(_)) if Instant::now() < until => {}
                 outcome => break outcome?,
             }
@@ -355,6 +368,9 @@ impl Consensus {
     }
 
     /// Returns the mTLS channel to a member. It connects lazily, on the first call.
+    ///
+    /// # Errors
+    /// Fails if this node knows no valid address of the member.
     pub fn channel(&self, node: NodeId) -> Result<Channel, Error> {
         self.inner.peers.channel(node, &self.address_of(node)?)
     }
@@ -370,26 +386,26 @@ impl Consensus {
     }
 
     fn address_of(&self, node: NodeId) -> Result<String, Error> {
-        let address = self
-            .cluster()
-            .borrow()
-            .nodes
-            .get(&node)
-            .map(|node| node.address.clone());
-        let address = address.or_else(|| {
-            let metrics = self.inner.raft.metrics();
-            let metrics = metrics.borrow_watched();
-            metrics
-                .membership_config
-                .membership()
-                .get_node(&node.0)
-                .map(|node| node.address.clone())
-        });
-        let address = address.or_else(|| self.inner.addresses.own(node));
-        address.ok_or_else(|| Error::Refused {
-            code: model::Code::NotFound,
-            reason: format!("node {node} is not a member of the cluster"),
-        })
+        self.address_in_state(node)
+            .or_else(|| self.address_in_raft(node))
+            .or_else(|| self.inner.addresses.own(node))
+            .ok_or_else(|| Error::Refused {
+                code: model::Code::NotFound,
+                reason: format!("node {node} is not a member of the cluster"),
+            })
+    }
+
+    fn address_in_state(&self, node: NodeId) -> Option<String> {
+        let cluster = self.cluster();
+        let cluster = cluster.borrow();
+        Some(cluster.nodes.get(&node)?.address.clone())
+    }
+
+    fn address_in_raft(&self, node: NodeId) -> Option<String> {
+        let metrics = self.inner.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let membership = metrics.membership_config.membership();
+        Some(membership.get_node(&node.0)?.address.clone())
     }
 
     /// The header of a request to this member.
@@ -449,19 +465,18 @@ impl Consensus {
 
     /// The members in the applied state, with their public keys and the addresses at which this
     /// node reaches them.
-    pub fn known_members(&self) -> Vec<cluster_proto::common::KnownMember> {
+    pub fn known_members(&self) -> Vec<KnownMember> {
         let cluster = self.cluster().borrow().clone();
-        let member =
-            |(id, node): (&NodeId, &model::cluster::Node)| cluster_proto::common::KnownMember {
+        let addresses = &self.inner.addresses;
+        cluster
+            .nodes
+            .iter()
+            .map(|(id, node)| KnownMember {
                 node_id: id.0,
                 public_key: node.public_key.clone(),
-                address: self
-                    .inner
-                    .addresses
-                    .own(*id)
-                    .unwrap_or_else(|| node.address.clone()),
-            };
-        cluster.nodes.iter().map(member).collect()
+                address: addresses.own(*id).unwrap_or_else(|| node.address.clone()),
+            })
+            .collect()
     }
 
     /// Probes the other members now, which updates [`Consensus::was_removed_itself`].
@@ -489,6 +504,7 @@ impl Consensus {
         if let Some(bad) = addresses.iter().find(|address| !is_host_port(address)) {
             return invalid(format!("{bad:?} is not an address such as 10.0.0.2:7000"));
         }
+
         self.inner.addresses.suggest(addresses);
         Ok(member_probe::ask(self).await.answered)
     }
@@ -512,6 +528,7 @@ impl Consensus {
     }
 }
 
+/// Sends the reason to `died` if Raft stops before `stop` is cancelled.
 async fn watch_fatal(
     raft: Raft<Types, StateMachine>,
     died: watch::Sender<Option<String>>,
@@ -529,7 +546,8 @@ async fn watch_fatal(
             biased;
             () = stop.cancelled() => return,
             changed = WatchReceiver::changed(&mut metrics) => if changed.is_err() {
-                died.send_replace(Some("Raft has stopped without an error, most likely because of a panic".to_owned()));
+                let reason = "Raft has stopped without an error, most likely because of a panic";
+                died.send_replace(Some(reason.to_owned()));
                 return;
             },
         }

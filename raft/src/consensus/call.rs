@@ -30,11 +30,17 @@ impl Consensus {
     ///
     /// A follower runs the check too, before it forwards the change. So a change that crashes the
     /// check takes down only this node, and not one leader after another.
+    ///
+    /// # Errors
+    /// Fails if the change is invalid, conflicts or is refused, or if there is no quorum. After
+    /// [`Error::TimedOut`], the outcome is unknown.
     pub async fn change(&self, mut edit: Edit, timeout: Duration) -> Result<Outcome, Error> {
         // If the answer is lost, the retry uses the same key, so the change can't happen twice.
         edit.idempotency_key.get_or_insert_with(random_key);
         let edit = &edit;
         let prechecked = &OnceCell::new();
+
+        // `leader` is `None` if this node is the leader.
         let attempt = |leader: Option<NodeId>, left| async move {
             let Some(leader) = leader else {
                 return self
@@ -48,16 +54,19 @@ impl Consensus {
             let is_valid = *prechecked
                 .get_or_try_init(|| self.proposer().precheck(config, edit))
                 .await?;
-            match self
-                .unless_replaced(leader, self.forward_to(leader, left)?.change(edit.clone()))
-                .await
-            {
+
+            let client = self.forward_to(leader, left)?;
+            let answer = self
+                .unless_replaced(leader, client.change(edit.clone()))
+                .await;
+            match answer {
                 // Don't retry: against a newer config, the leader's check may have got further than
                 // the local one, and crashed the leader.
                 Err(ForwardError::Lost) if !is_valid => Err(Error::TimedOut(timeout).into()),
                 answer => answer,
             }
         };
+
         match self.call_leader(timeout, attempt).await? {
             Response::Change(outcome) => Ok(outcome),
             Response::None | Response::Cluster(_) => Err(key_reused()),
@@ -65,6 +74,10 @@ impl Consensus {
     }
 
     /// Changes the replicated state of the cluster besides the config. Works on any node.
+    ///
+    /// # Errors
+    /// Fails if the leader refuses to propose the change, or if there is no quorum. After
+    /// [`Error::TimedOut`], the outcome is unknown.
     pub async fn cluster_change(
         &self,
         change: ClusterChange,
@@ -77,6 +90,9 @@ impl Consensus {
     }
 
     /// Like [`Consensus::cluster_change`], but records the admin's request in the history.
+    ///
+    /// # Errors
+    /// See [`Consensus::cluster_change`].
     pub async fn act(
         &self,
         change: ClusterChange,
@@ -85,11 +101,16 @@ impl Consensus {
         idempotency_key: Option<String>,
         timeout: Duration,
     ) -> Result<ClusterOutcome, Error> {
+        let idempotency_key = match idempotency_key {
+            None if !change.is_repeatable() => Some(random_key()),
+            key => key,
+        };
         let request = &Request {
-            idempotency_key: idempotency_key.or_else(|| (!change.is_repeatable()).then(random_key)),
+            idempotency_key,
             action,
             ..Request::new(author, Command::Cluster(change))
         };
+
         let attempt = |leader: Option<NodeId>, left| async move {
             let Some(leader) = leader else {
                 return self
@@ -99,13 +120,11 @@ impl Consensus {
             self.check_leader(leader, |admission| {
                 admission.feature_level(&request.command)
             })?;
-            self.unless_replaced(
-                leader,
-                self.forward_to(leader, left)?
-                    .cluster_change(request.clone()),
-            )
-            .await
+            let client = self.forward_to(leader, left)?;
+            self.unless_replaced(leader, client.cluster_change(request.clone()))
+                .await
         };
+
         match self.call_leader(timeout, attempt).await? {
             Response::Cluster(outcome) => Ok(outcome),
             Response::None | Response::Change(_) => Err(key_reused()),
@@ -122,34 +141,36 @@ impl Consensus {
         if let Some(node) = request.command.removed_node() {
             return removal::commit(self, caller, node, request, timeout).await;
         }
-        let joining = match &request.command {
+
+        let joining_level = match &request.command {
             Command::Cluster(ClusterChange::Admit { feature_level, .. }) => Some(*feature_level),
             _ => None,
         };
-        let stopped = match &request.command {
+        let stopped_node = match &request.command {
             Command::Cluster(ClusterChange::Update { node_id, node }) => {
                 (node.presence == Presence::Stopped).then_some(*node_id)
             }
             _ => None,
         };
+
         let started = Instant::now();
+        let conditions = Conditions {
+            caller,
+            attendance: None,
+        };
         let response = self
             .proposer()
-            .request(
-                request,
-                Conditions {
-                    caller,
-                    attendance: None,
-                },
-                timeout,
-            )
+            .request(request, conditions, timeout)
             .await?;
-        if let (Some(level), Response::Cluster(ClusterOutcome::Admitted(node))) =
-            (joining, &response)
+
+        if let Some(level) = joining_level
+            && let Response::Cluster(ClusterOutcome::Admitted(node)) = &response
         {
             self.inner.levels.set(*node, level);
         }
-        if let (Some(node), Response::Cluster(ClusterOutcome::Done)) = (stopped, &response) {
+        if let Some(node) = stopped_node
+            && response == Response::Cluster(ClusterOutcome::Done)
+        {
             self.wait_for_handover(node, timeout.saturating_sub(started.elapsed()))
                 .await?;
         }
@@ -175,11 +196,9 @@ impl Consensus {
                         .await
                 }
                 Some(leader) => {
-                    self.unless_replaced(
-                        leader,
-                        self.forward_to(leader, left)?.report_usage(report),
-                    )
-                    .await
+                    let client = self.forward_to(leader, left)?;
+                    self.unless_replaced(leader, client.report_usage(report))
+                        .await
                 }
             }
         };
@@ -197,54 +216,52 @@ impl Consensus {
         if level >= Some(self.inner.levels.own()) {
             return Ok(());
         }
+
         let needed = needed(self.proposer().admission());
         let checked = self.inner.levels.check(&needed, &self.cluster().borrow());
-        // An unknown level arrives with the next member probe. The caller retries.
-        checked.map_err(|error| {
-            if level.is_some() {
-                ForwardError::Failed(error)
-            } else {
-                ForwardError::NotReady
-            }
-        })
+        match checked {
+            Ok(()) => Ok(()),
+            // An unknown level arrives with the next member probe. The caller retries.
+            Err(_) if level.is_none() => Err(ForwardError::NotReady),
+            Err(error) => Err(ForwardError::Failed(error)),
+        }
     }
 
     /// Returns once everything that was committed before the call is applied here (ReadIndex:
     /// Ongaro, "Consensus", 6.4). `timeout` applies to the answer of the leader, and to each period
     /// in which this node receives none of the entries that it lacks.
+    ///
+    /// # Errors
+    /// [`Error::NoQuorum`] after the timeout, and [`Error::Fatal`] if consensus has stopped.
     pub async fn read_barrier(&self, timeout: Duration) -> Result<(), Error> {
         self.barrier(timeout, false).await
     }
 
     /// Like [`Self::read_barrier`], but the leader waits for its next heartbeats instead of sending
     /// extra ones to all members. Use it for calls that every node makes at intervals.
+    ///
+    /// # Errors
+    /// See [`Self::read_barrier`].
     pub async fn background_read_barrier(&self, timeout: Duration) -> Result<(), Error> {
         self.barrier(timeout, true).await
     }
 
     async fn barrier(&self, timeout: Duration, is_background: bool) -> Result<(), Error> {
-        let index = self
-            .call_leader(timeout, |leader, left| async move {
-                match leader {
-                    None => self.read_index(left, is_background).await,
-                    Some(leader) => {
-                        self.unless_replaced(
-                            leader,
-                            self.forward_to(leader, left)?.read_index(is_background),
-                        )
-                        .await
-                    }
-                }
-            })
-            .await
+        let attempt = |leader: Option<NodeId>, left| async move {
+            let Some(leader) = leader else {
+                return self.read_index(left, is_background).await;
+            };
+            let client = self.forward_to(leader, left)?;
+            self.unless_replaced(leader, client.read_index(is_background))
+                .await
+        };
+        let index = match self.call_leader(timeout, attempt).await {
+            Ok(index) => index,
             // A read changes nothing, so a lost answer doesn't leave an unknown outcome.
-            .map_err(|error| {
-                if matches!(error, Error::TimedOut(_)) {
-                    Error::NoQuorum
-                } else {
-                    error
-                }
-            })?;
+            Err(Error::TimedOut(_)) => return Err(Error::NoQuorum),
+            Err(error) => return Err(error),
+        };
+
         let mut applied = self.inner.state_machine.applied();
         let reached = pin!(async {
             applied
@@ -282,6 +299,9 @@ impl Consensus {
 
     /// Transfers the leadership to the voter `to`, or with `None` to the voter with the newest log.
     /// Returns the new leader.
+    ///
+    /// # Errors
+    /// Fails if the node can't become the leader, or if there is no new leader within `timeout`.
     pub async fn transfer(&self, to: Option<NodeId>, timeout: Duration) -> Result<NodeId, Error> {
         self.call_leader(timeout, |leader, left| async move {
             match leader {

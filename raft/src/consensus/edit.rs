@@ -20,12 +20,18 @@ pub trait Admission: Send + Sync + 'static {
 
     /// Like [`Self::check`], for a change that its first node has checked. It must not compile the
     /// change, because a crash would end one leader after another.
+    ///
+    /// # Errors
+    /// See [`Self::check`].
     fn recheck(&self, config: &Config, change: &Change) -> Result<Config, Vec<Violation>> {
         self.check(config, change)
     }
 
     /// Like [`Self::check`], for a revert or rollback. It may restore objects that an older release
     /// has accepted.
+    ///
+    /// # Errors
+    /// See [`Self::check`].
     fn check_undo(&self, config: &Config, change: &Change) -> Result<Config, Vec<Violation>> {
         self.check(config, change)
     }

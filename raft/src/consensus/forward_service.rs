@@ -18,7 +18,7 @@ use crate::{
         service::{Reply, Service, convert_error},
         usage_request,
     },
-    state::types::{Command, read_usage_report},
+    state::types::{self, Command, read_usage_report},
 };
 
 /// Maximum timeout that a call may request.
@@ -29,7 +29,7 @@ fn timeout(ms: u64) -> Duration {
 }
 
 fn reply(answer: Result<Answer, ForwardError>) -> Response<proto::ForwardReply> {
-    let answer = answer.unwrap_or_else(|why| Answer::Failure(forward::failure(&why)));
+    let answer = answer.unwrap_or_else(|error| Answer::Failure(forward::failure(&error)));
     Response::new(proto::ForwardReply {
         result: Some(answer),
     })
@@ -37,6 +37,23 @@ fn reply(answer: Result<Answer, ForwardError>) -> Response<proto::ForwardReply> 
 
 fn outcome(response: Result<convert::Response, ForwardError>) -> Response<proto::ForwardReply> {
     reply(response.map(|response| Answer::Response((&response).into())))
+}
+
+/// Fails if the member `caller` may not request this change.
+fn authorize(change: &ClusterChange, caller: NodeId) -> Result<(), Status> {
+    let reason = match change {
+        ClusterChange::Update { node_id, .. } if *node_id != caller => {
+            "a member may only change its own entry"
+        }
+        // Otherwise a compromised node could choose the new secrets.
+        ClusterChange::Release { .. } => "only the leader may complete a removal",
+        // A former leader has missed the renewals that the new leader got.
+        ClusterChange::ExpireLeases { .. } => "only the leader expires leases",
+        // Otherwise a compromised follower could keep audit records from their sinks.
+        ClusterChange::AuditDelivered { .. } => "only the leader sends the audit log",
+        _ => return Ok(()),
+    };
+    Err(Status::permission_denied(reason))
 }
 
 #[tonic::async_trait]
@@ -58,14 +75,12 @@ impl Forward for Service {
             },
             None => None,
         };
+
         let timeout = timeout(message.timeout_ms);
         let edit = forward::read_change(message).map_err(convert_error)?;
-        Ok(outcome(
-            self.consensus
-                .proposer()
-                .change(edit, Conditions::forwarded_by(caller), timeout)
-                .await,
-        ))
+        let conditions = Conditions::forwarded_by(caller);
+        let proposer = self.consensus.proposer();
+        Ok(outcome(proposer.change(edit, conditions, timeout).await))
     }
 
     async fn cluster_change(
@@ -74,42 +89,19 @@ impl Forward for Service {
     ) -> Reply<proto::ForwardReply> {
         let (caller, message) = self.open(request, |message| message.header.take())?;
         let change = convert::cluster_change(&message.change).map_err(convert_error)?;
-        if matches!(change, ClusterChange::Update { node_id, .. } if node_id != caller) {
-            return Err(Status::permission_denied(
-                "a member may only change its own entry",
-            ));
-        }
+        authorize(&change, caller)?;
 
-        // Only the leader may propose this. Otherwise a compromised node could choose the new
-        // secrets.
-        if matches!(change, ClusterChange::Release { .. }) {
-            return Err(Status::permission_denied(
-                "only the leader may complete a removal",
-            ));
-        }
-
-        // A former leader has missed the renewals that the new leader got.
-        if matches!(change, ClusterChange::ExpireLeases { .. }) {
-            return Err(Status::permission_denied("only the leader expires leases"));
-        }
-        // Otherwise a compromised follower could keep audit records from their sinks.
-        if matches!(change, ClusterChange::AuditDelivered { .. }) {
-            return Err(Status::permission_denied(
-                "only the leader sends the audit log",
-            ));
-        }
-
-        let request = crate::state::types::Request {
+        let request = types::Request {
             idempotency_key: Some(message.idempotency_key).filter(|key| !key.is_empty()),
             action: convert::action(&message.action).map_err(convert_error)?,
-            ..crate::state::types::Request::new(&message.author, Command::Cluster(change))
+            ..types::Request::new(&message.author, Command::Cluster(change))
         };
         let timeout = timeout(message.timeout_ms);
-        Ok(outcome(
-            self.consensus
-                .commit_cluster_change(Some(caller), request, timeout)
-                .await,
-        ))
+        let response = self
+            .consensus
+            .commit_cluster_change(Some(caller), request, timeout)
+            .await;
+        Ok(outcome(response))
     }
 
     async fn report_usage(
@@ -126,12 +118,10 @@ impl Forward for Service {
 
         let request = usage_request(report);
         let conditions = Conditions::forwarded_by(caller);
-        Ok(outcome(
-            self.consensus
-                .proposer()
-                .request(request, conditions, timeout(message.timeout_ms))
-                .await,
-        ))
+        let timeout = timeout(message.timeout_ms);
+        let proposer = self.consensus.proposer();
+        let response = proposer.request(request, conditions, timeout).await;
+        Ok(outcome(response))
     }
 
     async fn read_index(
@@ -140,12 +130,11 @@ impl Forward for Service {
     ) -> Reply<proto::ForwardReply> {
         let (_, message) = self.open(request, |message| message.header.take())?;
         let timeout = self.consensus.inner.settings.election_max;
-        Ok(reply(
-            self.consensus
-                .read_index(timeout, message.is_background)
-                .await
-                .map(Answer::Index),
-        ))
+        let index = self
+            .consensus
+            .read_index(timeout, message.is_background)
+            .await;
+        Ok(reply(index.map(Answer::Index)))
     }
 
     async fn transfer(

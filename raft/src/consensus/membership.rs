@@ -102,17 +102,18 @@ fn next_step(consensus: &Consensus, tracker: &mut Tracker) -> Option<Step> {
         .copied()
         .filter(|id| consensus.fault(*id).is_some())
         .collect();
+
     let metrics = consensus.inner.raft.metrics();
     let metrics = metrics.borrow_watched();
-    let leads = metrics.current_leader == Some(metrics.id) && cluster.founding.is_some();
-    let mut step = None;
-    let mut dismissed = BTreeSet::new();
-    if leads {
+    let is_leader = metrics.current_leader == Some(metrics.id) && cluster.founding.is_some();
+    if is_leader {
         tracker.update(&metrics);
     }
 
+    let mut step = None;
+    let mut dismissed = BTreeSet::new();
     // Raft allows one membership change at a time, so the last one must be committed first.
-    if leads && metrics.membership_config == metrics.committed_membership_config {
+    if is_leader && metrics.membership_config == metrics.committed_membership_config {
         let fitness = |id: NodeId| {
             if faulty.contains(&id) {
                 Fitness::Lost
@@ -133,13 +134,15 @@ fn next_step(consensus: &Consensus, tracker: &mut Tracker) -> Option<Step> {
         }
     }
 
-    consensus
-        .inner
-        .dismissed
-        .send_if_modified(|known| std::mem::replace(known, dismissed) != *known);
+    consensus.inner.dismissed.send_if_modified(|published| {
+        let is_modified = *published != dismissed;
+        *published = dismissed;
+        is_modified
+    });
     step
 }
 
+/// Returns the next step that brings `membership` closer to the nodes of `cluster`.
 fn decide(
     me: NodeId,
     cluster: &Cluster,
@@ -147,15 +150,16 @@ fn decide(
     fitness: impl Fn(NodeId) -> Fitness,
     is_answering: impl Fn(NodeId) -> bool,
 ) -> Option<Step> {
-    let released = cluster
+    let released: Vec<NodeId> = cluster
         .leaving
         .keys()
         .copied()
-        .filter(|id| membership.get_node(&id.0).is_none());
-    let released: Vec<NodeId> = released.collect();
+        .filter(|id| membership.get_node(&id.0).is_none())
+        .collect();
     if !released.is_empty() {
         return Some(Step::Release(released));
     }
+
     for (id, node) in &cluster.nodes {
         let node = PeerNode {
             address: node.address.clone(),
@@ -170,26 +174,28 @@ fn decide(
     let sets = membership.get_joint_config();
     let voters: BTreeSet<NodeId> = sets.last()?.iter().copied().map(NodeId).collect();
     let mut chosen = voters::choose(cluster, &voters, Some(me), fitness);
-    let has_quorum =
-        |set: &BTreeSet<NodeId>| 2 * set.iter().filter(|id| is_answering(**id)).count() > set.len();
-    if (chosen != voters || sets.len() > 1) && has_quorum(&chosen) {
-        let successor = chosen.intersection(&voters).copied().find(|id| {
-            is_answering(*id)
-                && cluster
-                    .nodes
-                    .get(id)
-                    .is_some_and(|node| node.presence == Presence::Running)
-        });
-        if let Some(successor) = successor.filter(|_| !chosen.contains(&me)) {
+    let is_joint = sets.len() > 1;
+    let needs_change = chosen != voters || is_joint;
+    if needs_change && has_quorum(&chosen, &is_answering) {
+        let successor = chosen
+            .intersection(&voters)
+            .copied()
+            .find(|id| is_answering(*id) && presence(cluster, *id) == Some(Presence::Running));
+        if let Some(successor) = successor
+            && !chosen.contains(&me)
+        {
             return Some(Step::TransferLeadership(successor));
         }
 
         // The leader keeps its vote until there is a voter that can follow it. As an additional
         // voter, it could give its zone half of the votes.
-        let postponed = voters::stand_in_for(cluster, &voters, &chosen, me);
-        chosen.retain(|id| Some(*id) != postponed || !is_answering(me));
+        if let Some(postponed) = voters::stand_in_for(cluster, &voters, &chosen, me)
+            && is_answering(me)
+        {
+            chosen.remove(&postponed);
+        }
         chosen.insert(me);
-        if chosen != voters || sets.len() > 1 {
+        if chosen != voters || is_joint {
             return Some(Step::SetVoters(chosen));
         }
     }
@@ -198,6 +204,16 @@ fn decide(
         .non_write_voter_ids()
         .find(|id| !cluster.nodes.contains_key(&NodeId(*id)))
         .map(Step::Remove)
+}
+
+fn has_quorum(voters: &BTreeSet<NodeId>, is_answering: &impl Fn(NodeId) -> bool) -> bool {
+    let answering = voters.iter().filter(|id| is_answering(**id)).count();
+    2 * answering > voters.len()
+}
+
+/// Returns the presence of a node, or `None` if the node is not a member.
+fn presence(cluster: &Cluster, id: NodeId) -> Option<Presence> {
+    cluster.nodes.get(&id).map(|node| node.presence)
 }
 
 async fn run_step(consensus: &Consensus, step: Step) -> Result<(), String> {
@@ -253,79 +269,29 @@ pub(crate) async fn transfer(
     timeout: Duration,
 ) -> Result<NodeId, ForwardError> {
     let me = consensus.identity().node_id;
-    let refused = |code, reason: &str| Error::Refused {
-        code,
-        reason: reason.to_owned(),
-    };
     let metrics = consensus.inner.raft.metrics().borrow_watched().clone();
     if metrics.current_leader != Some(me.0) {
         return Err(ForwardError::NotReady);
     }
 
-    let voters: BTreeSet<u64> = metrics.membership_config.voter_ids().collect();
-    let presence = |id: u64| {
-        consensus
-            .cluster()
-            .borrow()
-            .nodes
-            .get(&NodeId(id))
-            .map(|node| node.presence)
-    };
-    let name = |id: NodeId| consensus.cluster().borrow().name_of(id);
     let to = match to {
         Some(to) if to == me => return Ok(me),
-        Some(to) if voters.contains(&to.0) => {
-            if let Some(fault) = consensus.fault(to) {
-                let reason = format!("node {} can't become the leader, because {fault}", name(to));
-                return Err(refused(Code::Conflict, &reason).into());
-            }
-            // A transfer stops all changes until it has succeeded or timed out.
-            if !health::answers_heartbeat(consensus, to).await {
-                let reason = format!(
-                    "node {} can't become the leader, because it does not answer",
-                    name(to)
-                );
-                return Err(refused(Code::Conflict, &reason).into());
-            }
+        Some(to) => {
+            check_successor(consensus, &metrics, to).await?;
             to
         }
-        Some(to) => {
-            let reason = format!(
-                "node {} has no vote, so it can't become the leader",
-                name(to)
-            );
-            return Err(refused(Code::Invalid, &reason).into());
-        }
-        None => {
-            let others = voters
-                .iter()
-                .filter(|id| **id != me.0 && presence(**id).is_some());
-            let none = || {
-                refused(
-                    Code::Conflict,
-                    "no other node has a vote, so none can become the leader",
-                )
-            };
-            let order = |id: u64| {
-                (
-                    is_answering(&metrics, id),
-                    consensus.fault(NodeId(id)).is_none(),
-                    presence(id) == Some(Presence::Running),
-                    matched_index(&metrics, id),
-                )
-            };
-            NodeId(*others.max_by_key(|id| order(**id)).ok_or_else(none)?)
-        }
+        None => choose_successor(consensus, &metrics)?,
     };
+
     let until = Instant::now() + timeout;
     let mut watched = consensus.inner.raft.metrics();
     let asked = consensus.inner.raft.trigger().transfer_leader(to.0).await;
     asked.map_err(|error| Error::Fatal(error.to_string()))?;
+
     loop {
-        if let Some(leader) = watched
-            .borrow_watched()
-            .current_leader
-            .filter(|leader| *leader != me.0)
+        let leader = watched.borrow_watched().current_leader;
+        if let Some(leader) = leader
+            && leader != me.0
         {
             return Ok(NodeId(leader));
         }
@@ -335,6 +301,57 @@ pub(crate) async fn transfer(
             Err(_) => return Err(Error::TimedOut(timeout).into()),
         }
     }
+}
+
+/// Fails if the node `to` can't become the leader.
+async fn check_successor(
+    consensus: &Consensus,
+    metrics: &Metrics,
+    to: NodeId,
+) -> Result<(), Error> {
+    let refuse = |code, problem: &str| {
+        let name = consensus.cluster().borrow().name_of(to);
+        let reason = format!("node {name} {problem}");
+        Err(Error::Refused { code, reason })
+    };
+
+    let is_voter = metrics.membership_config.voter_ids().any(|id| id == to.0);
+    if !is_voter {
+        return refuse(Code::Invalid, "has no vote, so it can't become the leader");
+    }
+    if let Some(fault) = consensus.fault(to) {
+        let problem = format!("can't become the leader, because {fault}");
+        return refuse(Code::Conflict, &problem);
+    }
+    // A transfer stops all changes until it has succeeded or timed out.
+    if !health::answers_heartbeat(consensus, to).await {
+        let problem = "can't become the leader, because it does not answer";
+        return refuse(Code::Conflict, problem);
+    }
+    Ok(())
+}
+
+/// Returns the healthiest other voter. Among equals, the newest log wins.
+fn choose_successor(consensus: &Consensus, metrics: &Metrics) -> Result<NodeId, Error> {
+    let me = consensus.identity().node_id;
+    let voters: BTreeSet<NodeId> = metrics.membership_config.voter_ids().map(NodeId).collect();
+    let presence_of = |id| presence(&consensus.cluster().borrow(), id);
+
+    let best = voters
+        .into_iter()
+        .filter(|&id| id != me && presence_of(id).is_some())
+        .max_by_key(|&id| {
+            (
+                is_answering(metrics, id.0),
+                consensus.fault(id).is_none(),
+                presence_of(id) == Some(Presence::Running),
+                matched_index(metrics, id.0),
+            )
+        });
+    best.ok_or_else(|| Error::Refused {
+        code: Code::Conflict,
+        reason: "no other node has a vote, so none can become the leader".to_owned(),
+    })
 }
 
 #[cfg(test)]

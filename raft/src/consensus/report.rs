@@ -59,9 +59,10 @@ fn report_silent(consensus: &Consensus, watched: &mut BTreeMap<NodeId, Watched>)
 
         let name = cluster.nodes.get(&node).map_or("", |node| &node.name);
         let address = cluster.nodes.get(&node).map_or("", |node| &node.address);
-        match is_silent {
-            true => tracing::warn!(%node, name, address, "a member can't be reached"),
-            false => tracing::info!(%node, name, address, "a member can be reached again"),
+        if is_silent {
+            tracing::warn!(%node, name, address, "a member can't be reached");
+        } else {
+            tracing::info!(%node, name, address, "a member can be reached again");
         }
     }
 }

@@ -19,6 +19,8 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const WITHOUT_QUORUM_MAX: Duration = Duration::from_secs(3);
 /// How often a node checks whether an announcement is still of use.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+/// The time limit for transferring the leadership to a nearby node.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Consensus {
     /// Announces that this node is draining or has stopped serving clients. The leader then gives
@@ -48,11 +50,14 @@ impl Consensus {
 
     /// Transfers the leadership if this node has it, and stops. Acknowledged writes are already on
     /// the disk, so this does not wait for a disk that hangs.
+    ///
+    /// # Errors
+    /// [`Error::Fatal`] if Raft does not stop cleanly, or if the disk is stalled.
     pub async fn shutdown(self) -> Result<(), Error> {
         let status = self.status();
         if status.role == Role::Leader && status.voters.len() > 1 {
             // Otherwise the others would notice only after a timeout, and need an election.
-            let timeout = Duration::from_secs(2) + self.distance_allowance();
+            let timeout = TRANSFER_TIMEOUT + self.distance_allowance();
             if let Err(why) = membership::transfer(&self, None, timeout).await {
                 tracing::warn!(%why, "the leadership was not transferred before the shutdown");
             }
@@ -88,18 +93,20 @@ impl Consensus {
         let _ = self.inner.raft.shutdown().await;
     }
 
+    /// Returns once no other member is running. Fails once the quorum is lost for too long.
     async fn until_announcing_is_useless(&self) -> Result<(), Error> {
         let me = self.identity().node_id;
         let began = Instant::now();
         loop {
             let cluster = self.cluster().borrow().clone();
-            if !cluster
+            let has_running_peer = cluster
                 .nodes
                 .iter()
-                .any(|(id, node)| *id != me && node.presence == Presence::Running)
-            {
+                .any(|(id, node)| *id != me && node.presence == Presence::Running);
+            if !has_running_peer {
                 return Ok(());
             }
+
             let status = self.status();
             let silence = status.quorum_contact.unwrap_or_else(|| began.elapsed());
             if !status.quorum && silence > WITHOUT_QUORUM_MAX {
@@ -133,11 +140,10 @@ impl Consensus {
             Some(())
         };
 
-        // The caller asks again, and the next leader continues the handover.
-        timeout(limit, waiting)
-            .await
-            .ok()
-            .flatten()
-            .ok_or(ForwardError::Lost)
+        match timeout(limit, waiting).await {
+            Ok(Some(())) => Ok(()),
+            // The caller asks again, and the next leader continues the handover.
+            Ok(None) | Err(_) => Err(ForwardError::Lost),
+        }
     }
 }
