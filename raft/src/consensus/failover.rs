@@ -134,7 +134,9 @@ async fn replace_if_lost(consensus: &Consensus, contact: Contact) {
     }
 
     consensus.inner.contact.send_if_modified(|current| {
-        if let Some(current) = current.as_mut().filter(|current| current.at == contact.at) {
+        if let Some(current) = current
+            && current.at == contact.at
+        {
             current.is_lost = true;
         }
         // A notification would cancel this attempt.
@@ -158,14 +160,8 @@ async fn stand_if_best(consensus: &Consensus, contact: &Contact) {
         );
         // Voters ignore the leader's lease for a transfer. That is safe, because no read relies on
         // the lease. openraft ignores the request if the vote has changed.
-        drop(
-            raft.handle_transfer_leader(TransferLeaderRequest::new(
-                contact.vote,
-                candidate.0,
-                None,
-            ))
-            .await,
-        );
+        let request = TransferLeaderRequest::new(contact.vote, candidate.0, None);
+        let _ = raft.handle_transfer_leader(request).await;
     }
 }
 
@@ -173,6 +169,10 @@ async fn stand_if_best(consensus: &Consensus, contact: &Contact) {
 /// ends the probe at once.
 async fn probe(consensus: &Consensus, contact: &Contact) -> Option<LeaderState> {
     let settings = &consensus.inner.settings;
+    let backoff = Backoff {
+        base: BACKOFF,
+        max: settings.heartbeat,
+    };
     let calling = async {
         let mut retry = 0;
         loop {
@@ -180,16 +180,7 @@ async fn probe(consensus: &Consensus, contact: &Contact) -> Option<LeaderState> 
                 Ok(reply) => return reply.is_leader.then_some(reply),
                 Err(status) if never_connected(&status) => return None,
                 // A broken connection says nothing about the leader. The next call connects again.
-                Err(_) => {
-                    sleep(
-                        Backoff {
-                            base: BACKOFF,
-                            max: settings.heartbeat,
-                        }
-                        .delay(retry),
-                    )
-                    .await
-                }
+                Err(_) => sleep(backoff.delay(retry)).await,
             }
             retry += 1;
         }
@@ -220,15 +211,12 @@ async fn poll_voters(consensus: &Consensus, contact: &Contact) -> Option<NodeId>
     let mut answers: FuturesUnordered<_> = others
         .map(|voter| async move { (*voter, poll(consensus, *voter, contact.vote).await) })
         .collect();
-    let own = consensus
-        .leader_state(me)
-        .await
-        .ok()?
-        .last
-        .map(wire::read_log_id);
-    let mut logs = BTreeMap::from([(me, own)]);
+
+    let own_state = consensus.leader_state(me).await.ok()?;
+    let mut logs = BTreeMap::from([(me, own_state.last.map(wire::read_log_id))]);
     while !status.has_majority(|voter| logs.contains_key(&voter)) {
-        logs.extend([answers.next().await?]);
+        let (voter, last) = answers.next().await?;
+        logs.insert(voter, last);
     }
 
     // Voters that are a little slower may be better candidates, and would stand too.
@@ -259,12 +247,11 @@ async fn poll(consensus: &Consensus, voter: NodeId, vote: Vote) -> Option<LogId>
     }
 }
 
-async fn leader_state(consensus: &Consensus, of: NodeId) -> Result<LeaderState, Status> {
-    Ok(consensus
-        .probe(of, ProbeDetail::LeaderState, None)
-        .await?
-        .leader_state
-        .unwrap_or_default())
+async fn leader_state(consensus: &Consensus, node: NodeId) -> Result<LeaderState, Status> {
+    let reply = consensus
+        .probe(node, ProbeDetail::LeaderState, None)
+        .await?;
+    Ok(reply.leader_state.unwrap_or_default())
 }
 
 impl Consensus {
@@ -277,17 +264,17 @@ impl Consensus {
             let _ = sender.send((*state.vote_ref(), state.log_ids.last().copied()));
         });
         reading.await.map_err(stopped)?;
+        let (vote, mut last) = state.await.map_err(stopped)?;
 
-        let (vote, last) = state.await.map_err(stopped)?;
         // A node whose disk has a fault reports no log, so that it is the last choice as a
         // candidate.
-        let last = last.filter(|_| !self.is_faulty(self.identity().node_id));
-        let contact = self
-            .inner
-            .contact
-            .borrow()
-            .filter(|contact| contact.vote == vote);
-        let is_lost = contact.is_some_and(|contact| contact.is_lost || contact.is_failing);
+        if last.is_some() && self.is_faulty(self.identity().node_id) {
+            last = None;
+        }
+
+        let contact = *self.inner.contact.borrow();
+        let is_lost = contact
+            .is_some_and(|contact| contact.vote == vote && (contact.is_lost || contact.is_failing));
         Ok(LeaderState {
             is_leader: vote.committed && vote.leader_id.voted_for == self.identity().node_id.0,
             lost: is_lost.then(|| wire::vote(&vote)),

@@ -15,7 +15,10 @@ use cluster_proto::{
     raft::{Members, ProbeDetail, ProbeRequest},
 };
 use futures::{StreamExt, stream::FuturesUnordered};
-use model::{NodeId, cluster::REJOIN_ADVICE};
+use model::{
+    NodeId,
+    cluster::{Cluster, REJOIN_ADVICE},
+};
 use prost::Message;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -84,12 +87,12 @@ pub(crate) async fn repeat(consensus: Consensus) {
         was_removed = is_removed;
 
         // Members that came back at new addresses may be needed to elect a leader.
-        sleep(if consensus.status().quorum {
+        let interval = if consensus.status().quorum {
             INTERVAL
         } else {
             INTERVAL_WITHOUT_QUORUM
-        })
-        .await;
+        };
+        sleep(interval).await;
     }
 }
 
@@ -99,6 +102,7 @@ fn choose_few(consensus: &Consensus, round: usize, is_current: bool) -> Vec<Node
     let status = consensus.status();
     let me = consensus.identity().node_id;
     let cluster = consensus.cluster().borrow().clone();
+
     // Each node begins after its own id, so that they don't all ask the same followers.
     let mut followers: Vec<NodeId> = cluster
         .serving()
@@ -148,7 +152,8 @@ async fn ask_these(consensus: &Consensus, mut asked: Vec<NodeId>) -> ProbeResult
     let me = consensus.identity();
     let status = consensus.status();
     let own = consensus.own_lists();
-    let (cluster, known) = (consensus.cluster().borrow().clone(), known_ids(consensus));
+    let cluster = consensus.cluster().borrow().clone();
+    let known = known_ids(consensus);
     asked.retain(|id| *id != me.node_id);
 
     let detail = ProbeDetail::Members.into();
@@ -158,9 +163,11 @@ async fn ask_these(consensus: &Consensus, mut asked: Vec<NodeId>) -> ProbeResult
         members_digest,
         ..ProbeRequest::default()
     };
-    let own = (public_keys(own.members), public_keys(own.leaving));
+    let own_members = public_keys(own.members);
+    let own_leaving = public_keys(own.leaving);
     let call = |id: NodeId| async move { (id, consensus.send_probe(id, request.clone()).await) };
     let mut calls: FuturesUnordered<_> = asked.iter().copied().map(call).collect();
+
     let mut answers = Vec::new();
     let mut answered = Vec::new();
     let mut refusals = 0;
@@ -168,8 +175,8 @@ async fn ask_these(consensus: &Consensus, mut asked: Vec<NodeId>) -> ProbeResult
     let began = Instant::now();
     let mut round_trip = Duration::ZERO;
     loop {
-        // Quick followers don't end the wait for the voters, nor removed voters that for the
-        // others.
+        // Wait for a majority of the voters, and for half of all asked members. Followers may
+        // answer before the voters, and the known voters may have been removed.
         let has_majority = status.has_majority(|id| id == me.node_id || answered.contains(&id))
             && 2 * answered.len() >= asked.len();
         let wait = if has_majority {
@@ -180,65 +187,26 @@ async fn ask_these(consensus: &Consensus, mut asked: Vec<NodeId>) -> ProbeResult
         let Ok(Some((from, reply))) = timeout_at(began + wait, calls.next()).await else {
             break;
         };
-        match reply.map(|reply| reply.members) {
-            Ok(Some(Members {
-                members,
-                leaving,
-                applied,
-                may_lag,
-                is_same,
-            })) => {
-                round_trip = began.elapsed();
-                // Skip this node's own address, or the duplicate check would find the node itself
-                // there.
-                let is_third = |id: u64| id != from.0 && id != me.node_id.0;
-                for member in members.iter().filter(|member| is_third(member.node_id)) {
-                    consensus
-                        .inner
-                        .addresses
-                        .set_relayed(NodeId(member.node_id), &member.address);
-                }
-
-                let lists = if is_same {
-                    own.clone()
-                } else {
-                    (public_keys(members), public_keys(leaving))
-                };
-                is_outdated |= Some(applied) > status.applied_index && lists != own;
-
-                let (members, leaving) = lists;
-                answered.push(from);
-                answers.push(MemberReport {
-                    from,
-                    applied,
-                    may_lag,
-                    members,
-                    leaving,
-                });
+        let lists = match reply.map(|reply| reply.members) {
+            Ok(Some(lists)) => lists,
+            Err(refusal) if is_removal_refusal(&refusal) => {
+                refusals += 1;
+                continue;
             }
-            Err(refusal) if is_removal_refusal(&refusal) => refusals += 1,
-            Ok(None) | Err(_) => {}
-        }
+            Ok(None) | Err(_) => continue,
+        };
+        round_trip = began.elapsed();
+        record_relayed_addresses(consensus, from, &lists.members);
+
+        let report = read_report(from, lists, &own_members, &own_leaving);
+        let differs = report.members != own_members || report.leaving != own_leaving;
+        is_outdated |= differs && Some(report.applied) > status.applied_index;
+        answered.push(from);
+        answers.push(report);
     }
 
     consensus.set_longest_round_trip(round_trip);
-    // A silent member can't be at the address of a member that still answers there.
-    let has_left = |id: &NodeId, address: &String| {
-        !answered.contains(id)
-            || consensus
-                .inner
-                .addresses
-                .own(*id)
-                .is_some_and(|own| own != *address)
-    };
-    let left = cluster
-        .nodes
-        .iter()
-        .filter(|(id, node)| asked.contains(id) && has_left(id, &node.address));
-    consensus
-        .inner
-        .addresses
-        .set_listed(left.map(|(_, node)| node.address.clone()).collect());
+    list_vacated_addresses(consensus, &cluster, &asked, &answered);
     consensus
         .inner
         .addresses
@@ -252,6 +220,58 @@ async fn ask_these(consensus: &Consensus, mut asked: Vec<NodeId>) -> ProbeResult
         refusals,
         is_outdated,
     }
+}
+
+/// Reads a member's answer, which leaves out the lists if they equal those of this node.
+fn read_report(
+    from: NodeId,
+    lists: Members,
+    own_members: &PublicKeys,
+    own_leaving: &PublicKeys,
+) -> MemberReport {
+    let (members, leaving) = if lists.is_same {
+        (own_members.clone(), own_leaving.clone())
+    } else {
+        (public_keys(lists.members), public_keys(lists.leaving))
+    };
+    MemberReport {
+        from,
+        applied: lists.applied,
+        may_lag: lists.may_lag,
+        members,
+        leaving,
+    }
+}
+
+/// Stores the addresses at which the member `from` reaches other members.
+fn record_relayed_addresses(consensus: &Consensus, from: NodeId, members: &[KnownMember]) {
+    for member in members {
+        let id = NodeId(member.node_id);
+        // Skip this node's own address, or the duplicate check would find the node itself there.
+        if id != from && id != consensus.identity().node_id {
+            consensus.inner.addresses.set_relayed(id, &member.address);
+        }
+    }
+}
+
+/// Lists the addresses at which to look for silent members. A silent member can't be at the
+/// address of a member that still answers there.
+fn list_vacated_addresses(
+    consensus: &Consensus,
+    cluster: &Cluster,
+    asked: &[NodeId],
+    answered: &[NodeId],
+) {
+    let addresses = &consensus.inner.addresses;
+    let has_moved = |id, listed: &str| addresses.own(id).is_some_and(|own| own != listed);
+    let vacated = cluster
+        .nodes
+        .iter()
+        .filter(|(id, _)| asked.contains(id))
+        .filter(|(id, node)| !answered.contains(id) || has_moved(**id, &node.address))
+        .map(|(_, node)| node.address.clone())
+        .collect();
+    addresses.set_listed(vacated);
 }
 
 impl Consensus {

@@ -82,17 +82,19 @@ fn unreachable(error: impl ToString) -> RpcError {
     RPCError::Unreachable(Unreachable::from_string(error))
 }
 
-fn network(status: &Status) -> RpcError {
+fn network_error(error: impl ToString) -> RpcError {
+    RPCError::Network(NetworkError::from_string(error))
+}
+
+fn status_error(status: &Status) -> RpcError {
     match status.code() {
         tonic::Code::Unavailable | tonic::Code::PermissionDenied => unreachable(status),
-        _ => RPCError::Network(NetworkError::from_string(status)),
+        _ => network_error(status),
     }
 }
 
-fn missing(what: &str) -> RpcError {
-    RPCError::Network(NetworkError::from_string(format!(
-        "the reply has no {what}"
-    )))
+fn missing(field: &str) -> RpcError {
+    network_error(format!("the reply has no {field}"))
 }
 
 impl Link {
@@ -116,12 +118,11 @@ impl Link {
         timeout: Duration,
         call: impl Future<Output = Result<Response<T>, Status>>,
     ) -> Result<T, RpcError> {
-        let reply = tokio::time::timeout(timeout, call).await;
-        let reply =
-            reply.map_err(|_| RPCError::Network(NetworkError::from_string("no reply in time")))?;
-        reply
-            .map(Response::into_inner)
-            .map_err(|status| network(&status))
+        match tokio::time::timeout(timeout, call).await {
+            Ok(Ok(reply)) => Ok(reply.into_inner()),
+            Ok(Err(status)) => Err(status_error(&status)),
+            Err(_elapsed) => Err(network_error("no reply in time")),
+        }
     }
 
     fn vote_request(&self, rpc: &VoteRequest<Types>) -> proto::VoteRequest {
@@ -171,18 +172,17 @@ impl RaftNetworkV2<Types> for Link {
         rpc: AppendEntriesRequest<Types>,
         _: RPCOption,
     ) -> Result<AppendResult<Types>, RpcError> {
-        if rpc
-            .entries
-            .first()
-            .is_some_and(|first| self.cutoff.covers(first.log_id.index))
+        if let Some(first) = rpc.entries.first()
+            && self.cutoff.covers(first.log_id.index)
         {
             // After an error, openraft purges the log, and sends the snapshot.
-            return Err(RPCError::Network(NetworkError::from_string(
+            return Err(network_error(
                 "the snapshot is smaller than the missing entries",
-            )));
+            ));
         }
 
         self.pause.wait(self.to).await.map_err(unreachable)?;
+
         // The log limits the bytes of one batch.
         let entries: Vec<_> = rpc.entries.iter().map(wire::entry).collect();
         let bytes: usize = entries.iter().map(prost::Message::encoded_len).sum();
@@ -199,6 +199,7 @@ impl RaftNetworkV2<Types> for Link {
             committed: rpc.leader_commit.as_ref().map(wire::log_id_message),
             upload: None,
         };
+
         if bytes > INLINE_BYTES_MAX {
             // Ask without the entries first, so that they are not uploaded only to conflict.
             let entries = std::mem::take(&mut request.entries);
@@ -206,12 +207,12 @@ impl RaftNetworkV2<Types> for Link {
             if let Err(refusal) = append_result(reply, rpc.prev_log_id, rpc.prev_log_id)? {
                 return Ok(Err(refusal));
             }
+
             let uploading = outgoing::send_entries(&self.peers, self.uploader(&rpc.vote)?, entries);
-            request.upload = Some(
-                Box::pin(uploading)
-                    .await
-                    .map_err(|status| network(&status))?,
-            );
+            let upload = Box::pin(uploading)
+                .await
+                .map_err(|status| status_error(&status))?;
+            request.upload = Some(upload);
         }
 
         // Entries are acknowledged after they are on the disk. With a short timeout, a slow disk
@@ -231,9 +232,9 @@ impl RaftNetworkV2<Types> for Link {
         rpc: VoteRequest<Types>,
         _: RPCOption,
     ) -> Result<VoteResponse<Types>, RpcError> {
-        vote_response(
-            Self::call(REPLY_TIMEOUT, self.client()?.vote(self.vote_request(&rpc))).await?,
-        )
+        let request = self.vote_request(&rpc);
+        let reply = Self::call(REPLY_TIMEOUT, self.client()?.vote(request)).await?;
+        vote_response(reply)
     }
 
     async fn pre_vote(
@@ -241,13 +242,9 @@ impl RaftNetworkV2<Types> for Link {
         rpc: VoteRequest<Types>,
         _: RPCOption,
     ) -> Result<VoteResponse<Types>, RpcError> {
-        vote_response(
-            Self::call(
-                REPLY_TIMEOUT,
-                self.client()?.pre_vote(self.vote_request(&rpc)),
-            )
-            .await?,
-        )
+        let request = self.vote_request(&rpc);
+        let reply = Self::call(REPLY_TIMEOUT, self.client()?.pre_vote(request)).await?;
+        vote_response(reply)
     }
 
     async fn full_snapshot(
@@ -261,7 +258,7 @@ impl RaftNetworkV2<Types> for Link {
         let sending = outgoing::send_snapshot(self.uploader(&vote)?, vote, snapshot);
         let reply = tokio::select! {
             biased;
-            reply = sending => reply.map_err(|status| network(&status))?,
+            reply = sending => reply.map_err(|status| status_error(&status))?,
             closed = cancel => return Err(closed.into()),
         };
         let vote = reply.vote.ok_or_else(|| missing("vote"))?;
@@ -283,7 +280,8 @@ impl RaftNetworkV2<Types> for Link {
         if reply.accepted {
             return Ok(Ok(()));
         }
-        Ok(Err(match reply.vote {
+
+        let refusal = match reply.vote {
             Some(vote) => TransferLeaderError::VoteChanged {
                 expected: *rpc.from_leader(),
                 actual: wire::read_vote(vote),
@@ -292,6 +290,7 @@ impl RaftNetworkV2<Types> for Link {
                 expected: rpc.last_log_id().copied(),
                 actual: None,
             },
-        }))
+        };
+        Ok(Err(refusal))
     }
 }

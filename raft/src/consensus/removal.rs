@@ -44,18 +44,14 @@ impl Consensus {
             // A node that lags may not know the member yet.
             self.read_barrier(timeout).await?;
         }
+
         if !is_leaving() && (is_itself || self.cluster().borrow().nodes.contains_key(&node_id)) {
             let left = until.saturating_duration_since(Instant::now());
-            match self
-                .act(
-                    ClusterChange::Remove { node_id },
-                    author,
-                    action,
-                    idempotency_key,
-                    left,
-                )
-                .await
-            {
+            let change = ClusterChange::Remove { node_id };
+            let outcome = self
+                .act(change, author, action, idempotency_key, left)
+                .await;
+            match outcome {
                 Ok(ClusterOutcome::Done) if !is_itself => {}
                 // The leader rejects calls from a removed node, so a successful removal can end in
                 // an error.
@@ -80,9 +76,11 @@ impl Consensus {
     /// Waits until another member refuses this node's calls. From then on, the quorum does not need
     /// this node.
     async fn wait_until_refused(&self) {
-        while !self.inner.directory.is_removed_itself()
-            && member_probe::ask(self).await.refusals == 0
-        {
+        while !self.inner.directory.is_removed_itself() {
+            let probe = member_probe::ask(self).await;
+            if probe.refusals > 0 {
+                return;
+            }
             tokio::time::sleep(LEAVE_POLL_INTERVAL).await;
         }
     }
@@ -149,6 +147,7 @@ pub(crate) async fn commit(
     let until = Instant::now() + timeout;
     let attendance =
         wait_for_majority_without(consensus, node, timeout.min(MAJORITY_TIMEOUT)).await?;
+
     // The proposer checks the attendance again, because concurrent removals could break the quorum.
     let conditions = Conditions {
         caller,
@@ -159,6 +158,7 @@ pub(crate) async fn commit(
         .proposer()
         .request(request, conditions, left)
         .await?;
+
     if matches!(response, Response::Cluster(ClusterOutcome::Done)) {
         let released = tokio::time::timeout_at(until, wait_until_released(consensus, node)).await;
         // The next leader continues the removal and knows its outcome.
@@ -184,12 +184,12 @@ async fn wait_for_majority_without(
         }
 
         let has_answered = |id: &NodeId| {
-            let at = metrics
+            let acked_at = metrics
                 .heartbeat
                 .as_ref()
                 .and_then(|all| all.get(&id.0)?.as_ref());
-            let answers =
-                id.0 == metrics.id || at.is_some_and(|at| at.elapsed() <= start.elapsed());
+            let answers = id.0 == metrics.id
+                || acked_at.is_some_and(|acked_at| acked_at.elapsed() <= start.elapsed());
             answers && consensus.fault(*id).is_none()
         };
         let attendance = Attendance {
@@ -200,32 +200,35 @@ async fn wait_for_majority_without(
             return Ok(attendance);
         };
 
-        // A timeout of only a few heartbeats is too short to conclude that a node is down.
-        let is_too_short = timeout < consensus.inner.settings.election_min;
-        if start.elapsed() >= timeout && (is_too_short || !consensus.status().quorum) {
-            return Err(ForwardError::NotReady);
-        }
         if start.elapsed() >= timeout {
-            let cluster = consensus.cluster().borrow().clone();
-            let silent: Vec<String> = silent.iter().map(|id| cluster.name_of(*id)).collect();
-            let name = cluster.name_of(node);
-            let reason = format!(
-                "without node {name}, the cluster would have no quorum. First start or remove the \
-                 nodes that don't answer or can't store changes: {}",
-                silent.join(", ")
-            );
-            return Err(Error::Refused {
-                code: Code::Conflict,
-                reason,
+            // A timeout of only a few heartbeats is too short to conclude that a node is down.
+            let is_too_short = timeout < consensus.inner.settings.election_min;
+            if is_too_short || !consensus.status().quorum {
+                return Err(ForwardError::NotReady);
             }
-            .into());
+            return Err(quorum_loss_error(consensus, node, &silent).into());
         }
 
-        if let Ok(changed) =
-            tokio::time::timeout_at(start + timeout, WatchReceiver::changed(&mut watched)).await
-        {
+        let next_change = WatchReceiver::changed(&mut watched);
+        if let Ok(changed) = tokio::time::timeout_at(start + timeout, next_change).await {
             changed.map_err(|_| ForwardError::NotReady)?;
         }
+    }
+}
+
+/// Explains that `node` can't be removed while the `silent` members don't answer.
+fn quorum_loss_error(consensus: &Consensus, node: NodeId, silent: &[NodeId]) -> Error {
+    let cluster = consensus.cluster().borrow().clone();
+    let silent: Vec<String> = silent.iter().map(|id| cluster.name_of(*id)).collect();
+    let name = cluster.name_of(node);
+    let reason = format!(
+        "without node {name}, the cluster would have no quorum. First start or remove the nodes \
+         that don't answer or can't store changes: {}",
+        silent.join(", ")
+    );
+    Error::Refused {
+        code: Code::Conflict,
+        reason,
     }
 }
 
@@ -249,7 +252,9 @@ async fn wait_until_released(consensus: &Consensus, node: NodeId) -> Result<(), 
             }
         }
         tokio::select! {
-            changed = WatchReceiver::changed(&mut watched) => changed.map_err(|_| ForwardError::Lost)?,
+            changed = WatchReceiver::changed(&mut watched) => {
+                changed.map_err(|_| ForwardError::Lost)?;
+            }
             changed = cluster.changed() => changed.map_err(|_| ForwardError::Lost)?,
         }
     }

@@ -29,6 +29,7 @@ use crate::{
         types::{Types, Vote},
         wire,
     },
+    storage::state_machine::StateMachine,
 };
 
 /// The service. Cheap to clone.
@@ -63,6 +64,7 @@ pub(crate) fn check(
         epoch,
         ..
     } = consensus.identity();
+
     if header.cluster_id != *cluster_id || header.epoch != *epoch {
         return Err(Status::failed_precondition(format!(
             "this node belongs to cluster {cluster_id}, epoch {epoch}; the request is for {}, \
@@ -116,6 +118,14 @@ fn missing(what: &'static str) -> Status {
 }
 
 impl Service {
+    fn raft(&self) -> &openraft::Raft<Types, StateMachine> {
+        &self.consensus.inner.raft
+    }
+
+    fn current_term(&self) -> u64 {
+        self.raft().metrics().borrow_watched().current_term
+    }
+
     /// Returns the calling member and its message, if the header passes the [`check`].
     pub(super) fn open<T>(
         &self,
@@ -123,9 +133,8 @@ impl Service {
         take_header: fn(&mut T) -> Option<Header>,
     ) -> Result<(NodeId, T), Status> {
         let (_, extensions, mut message) = request.into_parts();
-        let caller = self
-            .consensus
-            .caller(&extensions, take_header(&mut message))?;
+        let header = take_header(&mut message);
+        let caller = self.consensus.caller(&extensions, header)?;
         Ok((caller, message))
     }
 
@@ -136,29 +145,20 @@ impl Service {
         from: NodeId,
         upload: &Upload,
     ) -> Result<(M, Option<OwnedSemaphorePermit>), Status> {
-        let permit = self
-            .budgets
-            .reserve(from, usize::try_from(upload.bytes).unwrap_or(usize::MAX))
-            .await;
+        let bytes = usize::try_from(upload.bytes).unwrap_or(usize::MAX);
+        let permit = self.budgets.reserve(from, bytes).await;
+
         let data = self.consensus.inner.inbox.read(from, upload)?;
-        let message = cluster_proto::codec::decode::<M>(&data);
-        Ok((
-            message.map_err(|error| Status::invalid_argument(error.to_string()))?,
-            permit,
-        ))
+        let message = cluster_proto::codec::decode::<M>(&data)
+            .map_err(|error| Status::invalid_argument(error.to_string()))?;
+        Ok((message, permit))
     }
 
     /// Reads the vote of a candidate or leader.
     fn read_vote(&self, vote: Option<proto::Vote>, from: NodeId) -> Result<Vote, Status> {
         let vote = wire::read_vote(vote.ok_or_else(|| missing("vote"))?);
-        let own_term = self
-            .consensus
-            .inner
-            .raft
-            .metrics()
-            .borrow_watched()
-            .current_term;
-        message_validation::check_vote(&vote, from, own_term).map(|()| vote)
+        message_validation::check_vote(&vote, from, self.current_term())?;
+        Ok(vote)
     }
 
     fn vote_request(
@@ -201,31 +201,29 @@ impl RaftService for Service {
             }
             None => None,
         };
+
         let entries = message
             .entries
             .into_iter()
             .map(wire::read_entry)
-            .collect::<Result<Vec<_>, _>>();
+            .collect::<Result<Vec<_>, _>>()
+            .map_err(convert_error)?;
         let rpc = AppendEntriesRequest {
             vote,
             prev_log_id: message.prev.map(wire::read_log_id),
-            entries: entries.map_err(convert_error)?,
+            entries,
             leader_commit: message.committed.map(wire::read_log_id),
         };
         message_validation::check_entries(rpc.prev_log_id.as_ref(), &rpc.entries, &vote)?;
         message_validation::check_log_id(rpc.leader_commit.as_ref(), &vote)?;
 
-        let reply = self
-            .consensus
-            .inner
-            .raft
-            .append_entries(rpc)
-            .await
-            .map_err(stopped)?;
+        let reply = self.raft().append_entries(rpc).await.map_err(stopped)?;
         if !matches!(reply, Err(AppendError::HigherVote(_))) {
             self.consensus.record_leader_contact(vote);
         }
-        if let (Ok(_), Some(upload)) = (&reply, &message.upload) {
+        if reply.is_ok()
+            && let Some(upload) = &message.upload
+        {
             self.consensus.inner.inbox.remove(from, &upload.key);
         }
 
@@ -246,23 +244,15 @@ impl RaftService for Service {
     }
 
     async fn vote(&self, request: Request<proto::VoteRequest>) -> Reply<proto::VoteReply> {
-        self.consensus
-            .inner
-            .raft
-            .vote(self.vote_request(request)?)
-            .await
-            .map(vote_reply)
-            .map_err(stopped)
+        let rpc = self.vote_request(request)?;
+        let reply = self.raft().vote(rpc).await.map_err(stopped)?;
+        Ok(vote_reply(reply))
     }
 
     async fn pre_vote(&self, request: Request<proto::VoteRequest>) -> Reply<proto::VoteReply> {
-        self.consensus
-            .inner
-            .raft
-            .pre_vote(self.vote_request(request)?)
-            .await
-            .map(vote_reply)
-            .map_err(stopped)
+        let rpc = self.vote_request(request)?;
+        let reply = self.raft().pre_vote(rpc).await.map_err(stopped)?;
+        Ok(vote_reply(reply))
     }
 
     async fn snapshot(
@@ -278,7 +268,7 @@ impl RaftService for Service {
         }
 
         // openraft checks the vote too, but only once the whole snapshot is on the disk.
-        let current = self.consensus.inner.raft.metrics().borrow_watched().vote;
+        let current = self.raft().metrics().borrow_watched().vote;
         let is_current = vote >= current;
         if !is_current {
             return Ok(Response::new(proto::SnapshotReply {
@@ -292,23 +282,17 @@ impl RaftService for Service {
             last_log_id: head.last.map(wire::read_log_id),
             last_membership: wire::read_stored_membership(membership).map_err(convert_error)?,
         };
-        let applied = self
-            .consensus
-            .inner
-            .raft
-            .metrics()
-            .borrow_watched()
-            .last_applied;
+        let applied = self.raft().metrics().borrow_watched().last_applied;
         message_validation::check_snapshot(meta.last_log_id.as_ref(), applied.as_ref(), &vote)?;
         message_validation::check_log_id(meta.last_membership.log_id().as_ref(), &vote)?;
 
         let inner = &self.consensus.inner;
         let upload = head.upload.ok_or_else(|| missing("upload"))?;
-        let snapshot = match self
+        let received = self
             .incoming
             .receive(&inner.inbox, &inner.snapshots, from, &upload)
-            .await?
-        {
+            .await?;
+        let snapshot = match received {
             Received::Whole(snapshot) => snapshot,
             Received::Partly(bytes) => {
                 return Ok(Response::new(proto::SnapshotReply {
@@ -317,13 +301,12 @@ impl RaftService for Service {
                 }));
             }
         };
+
         let reply = self
-            .consensus
-            .inner
-            .raft
+            .raft()
             .install_full_snapshot(vote, Snapshot { meta, snapshot })
-            .await;
-        let reply = reply.map_err(stopped)?;
+            .await
+            .map_err(stopped)?;
         Ok(Response::new(proto::SnapshotReply {
             vote: Some(wire::vote(&reply.vote)),
             received: None,
@@ -346,14 +329,8 @@ impl RaftService for Service {
 
     async fn send_part(&self, request: Request<proto::PartRequest>) -> Reply<proto::PartReply> {
         let (from, part) = self.open(request, |message| message.header.take())?;
-        let term = self
-            .consensus
-            .inner
-            .raft
-            .metrics()
-            .borrow_watched()
-            .current_term;
-        if (1..term).contains(&part.term) {
+        // An upload with the term 0 does not depend on its sender being the leader.
+        if (1..self.current_term()).contains(&part.term) {
             return Err(Status::aborted("the sender is no longer the leader"));
         }
         self.consensus
@@ -375,18 +352,14 @@ impl RaftService for Service {
 
         let rpc = TransferLeaderRequest::new(vote, message.to, last);
         let reply = self
-            .consensus
-            .inner
-            .raft
+            .raft()
             .handle_transfer_leader(rpc)
             .await
             .map_err(stopped)?;
-        let (accepted, vote) = match reply {
-            Ok(()) => (true, None),
-            Err(TransferLeaderError::VoteChanged { actual, .. }) => {
-                (false, Some(wire::vote(&actual)))
-            }
-            Err(TransferLeaderError::LogNotFlushed { .. }) => (false, None),
+        let accepted = reply.is_ok();
+        let vote = match reply {
+            Err(TransferLeaderError::VoteChanged { actual, .. }) => Some(wire::vote(&actual)),
+            Ok(()) | Err(TransferLeaderError::LogNotFlushed { .. }) => None,
         };
         Ok(Response::new(proto::TransferLeaderReply { vote, accepted }))
     }

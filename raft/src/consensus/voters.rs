@@ -69,29 +69,52 @@ pub(super) fn choose(
         })
         .filter(|candidate| candidate.votes || candidate.fitness <= Fitness::Current)
         .collect();
-    let size = count(&candidates, voters.len(), cluster.voters_max());
+
+    let size = voter_count(&candidates, voters.len(), cluster.voters_max());
     let fittest = pick(&candidates, leader, size, size);
     if fittest.is_empty() || fittest == *voters {
         return voters.clone();
     }
 
-    // The number of further failures that a set tolerates. `None` if it has no quorum.
-    let margin = |set: &BTreeSet<NodeId>| {
-        let healthy = candidates
-            .iter()
-            .filter(|one| one.fitness != Fitness::Lost && set.contains(&one.id));
-        healthy.count().checked_sub(set.len() / 2 + 1)
-    };
-    let required = margin(voters).min(margin(&fittest)).unwrap_or(0);
-    let spread = (3..=size).step_by(2).filter_map(|size| {
-        Some(pick(&candidates, leader, size, size / 2)).filter(|set| set.len() == size)
-    });
+    spread_over_zones(&candidates, leader, size, voters, &fittest).unwrap_or(fittest)
+}
 
-    // Of equal sets, `max_by_key` returns the last, which is the largest.
-    spread
-        .filter(|set| margin(set) >= Some(required))
-        .max_by_key(margin)
-        .unwrap_or(fittest)
+/// Returns the best set of at most `size_max` voters in which no zone has a majority. The set must
+/// have a quorum, and tolerate as many failures as the `present` voters or the `fittest` ones.
+fn spread_over_zones(
+    candidates: &[Candidate<'_>],
+    leader: Option<NodeId>,
+    size_max: usize,
+    present: &BTreeSet<NodeId>,
+    fittest: &BTreeSet<NodeId>,
+) -> Option<BTreeSet<NodeId>> {
+    let mut required = tolerated_failures(candidates, present)
+        .min(tolerated_failures(candidates, fittest))
+        .unwrap_or(0);
+
+    let mut best = None;
+    for size in (3..=size_max).step_by(2) {
+        let set = pick(candidates, leader, size, size / 2);
+        // Of two equally tolerant sets, the larger one wins.
+        if set.len() == size
+            && let Some(tolerated) = tolerated_failures(candidates, &set)
+            && tolerated >= required
+        {
+            required = tolerated;
+            best = Some(set);
+        }
+    }
+    best
+}
+
+/// Returns how many further failures these voters tolerate, or `None` if they have no quorum.
+fn tolerated_failures(candidates: &[Candidate<'_>], voters: &BTreeSet<NodeId>) -> Option<usize> {
+    let healthy = candidates
+        .iter()
+        .filter(|candidate| candidate.fitness != Fitness::Lost && voters.contains(&candidate.id))
+        .count();
+    let quorum = voters.len() / 2 + 1;
+    healthy.checked_sub(quorum)
 }
 
 /// Returns the best `size` candidates, with at most `per_zone` in each zone. Returns fewer if there
@@ -105,18 +128,18 @@ fn pick(
     let mut chosen = BTreeSet::<NodeId>::new();
     let mut by_zone = BTreeMap::<&str, usize>::new();
     for _ in 0..size {
-        let in_zone = |one: &Candidate<'_>| by_zone.get(one.zone).copied().unwrap_or(0);
+        let in_zone = |candidate: &Candidate<'_>| by_zone.get(candidate.zone).copied().unwrap_or(0);
         let best = candidates
             .iter()
-            .filter(|one| !chosen.contains(&one.id) && in_zone(one) < per_zone)
-            .min_by_key(|one| {
+            .filter(|candidate| !chosen.contains(&candidate.id) && in_zone(candidate) < per_zone)
+            .min_by_key(|candidate| {
                 (
-                    one.rank(),
-                    in_zone(one),
-                    !one.votes,
-                    Some(one.id) != leader,
-                    one.fitness,
-                    one.id,
+                    candidate.rank(),
+                    in_zone(candidate),
+                    !candidate.votes,
+                    Some(candidate.id) != leader,
+                    candidate.fitness,
+                    candidate.id,
                 )
             });
         let Some(best) = best else { break };
@@ -149,7 +172,7 @@ pub(super) fn stand_in_for(
 /// Returns the number of voters that tolerates most further failures, and the larger of two equal
 /// ones. It is odd, because a fourth or sixth voter tolerates no more. Failures never bring it
 /// below three, so that a change is always stored on two machines.
-fn count(candidates: &[Candidate<'_>], voters: usize, voters_max: usize) -> usize {
+fn voter_count(candidates: &[Candidate<'_>], voters: usize, voters_max: usize) -> usize {
     let ranked = |rank| {
         candidates
             .iter()
@@ -165,8 +188,13 @@ fn count(candidates: &[Candidate<'_>], voters: usize, voters_max: usize) -> usiz
     if possible <= 3 {
         return possible;
     }
+
     let useful = possible.min(healthy + 1).max(3);
-    useful - (1 - useful % 2)
+    if useful.is_multiple_of(2) {
+        useful - 1
+    } else {
+        useful
+    }
 }
 
 #[cfg(test)]
