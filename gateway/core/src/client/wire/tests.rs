@@ -1,11 +1,15 @@
 //! Tests of an HTTP/1.1 client connection: heads, bodies, interim responses, and clients that
 //! disconnect.
 
-use futures::task::noop_waker_ref;
-use http_body_util::BodyExt;
-use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
+use std::pin::Pin;
 
-use super::*;
+use futures::task::noop_waker_ref;
+use http_body::Body;
+use http_body_util::BodyExt;
+use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream};
+
+use super::{disconnect::READ_AHEAD_BYTES_MAX, interim::INTERIM_BYTES_MAX, *};
+use crate::message::body::BodyError;
 
 const LIMITS: fn() -> Limits = Limits::default;
 const POST: &str =
