@@ -80,6 +80,13 @@ pub enum Shape {
 }
 
 impl Shape {
+    /// The [kind](Self::kinds) of a literal segment.
+    pub const LITERAL: u8 = 1;
+    /// The kind of a variable for one segment.
+    pub const WILDCARD: u8 = 2;
+    /// The kind of a variable for all remaining segments.
+    pub const REST: u8 = 3;
+
     /// Returns the shape of a prefix with this many segments.
     pub(crate) fn prefix(depth: usize) -> Self {
         Self::Prefix(u8::try_from(SEGMENTS_MAX.saturating_sub(depth)).unwrap_or(0))
@@ -324,12 +331,12 @@ impl Template {
     fn code(&self) -> [u8; 16] {
         let mut code = 0_u128;
         for (position, segment) in self.segments.iter().enumerate() {
-            let kind: u128 = match segment {
-                Segment::Literal(_) => 1,
-                Segment::Wildcard => 2,
-                Segment::Rest => 3,
+            let kind = match segment {
+                Segment::Literal(_) => Shape::LITERAL,
+                Segment::Wildcard => Shape::WILDCARD,
+                Segment::Rest => Shape::REST,
             };
-            code |= kind << kind_shift(position);
+            code |= u128::from(kind) << kind_shift(position);
         }
         code.to_be_bytes()
     }

@@ -332,9 +332,10 @@ impl Router {
                 for kind in Shape::kinds(code) {
                     let segment = segments.get(position)?;
                     match kind {
-                        1 => hash_piece(&mut hash, segment),
-                        2 if segment.is_empty() => return None,
-                        2 => {}
+                        Shape::LITERAL => hash_piece(&mut hash, segment),
+                        Shape::WILDCARD if segment.is_empty() => return None,
+                        Shape::WILDCARD => {}
+                        // `Shape::REST` matches all remaining segments.
                         _ => return Some(hash.finish()),
                     }
                     position += 1;
