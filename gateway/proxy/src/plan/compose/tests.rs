@@ -119,6 +119,18 @@ fn a_wrong_step_is_reported_with_its_field_and_what_to_write() {
             ".pass_errors",
             "remove pass_errors or each",
         ),
+    ] {
+        assert_reported(
+            &violations(&step(fields)),
+            &format!(".compose.steps.user{path}"),
+            message,
+        );
+    }
+}
+
+#[test]
+fn a_wrong_each_is_reported_with_its_field_and_what_to_write() {
+    for (fields, path, message) in [
         ("each: {as: x}", ".each", "in"),
         (
             "each: {in: '[1]', as: id}",

@@ -68,7 +68,6 @@ fn rewriting(host: &str, path: Value, rewrite: Value) -> Value {
 #[test]
 fn each_way_to_a_protected_path_gets_a_warning_with_a_request() {
     let matching = |one: Value| json!({"hosts": ["b"], "match": [one], "upstream": "u"});
-    let step = |path: &str| json!({"steps": {"s": {"upstream": "u", "path": path}}});
     let split = json!([
         {"upstream": "other"},
         {"upstream": "u", "request": {"path": {"full": "/admin/a"}}},
@@ -127,6 +126,20 @@ fn each_way_to_a_protected_path_gets_a_warning_with_a_request() {
             matching(json!({"path": {"regex": "/[a-z]+"}})),
             "GET b/admin ",
         ),
+    ] {
+        assert_warning(
+            &apply(&mut protected(), json!({"routes": {"r": route}})),
+            expected,
+        );
+    }
+    let tcp = json!({"tcp_routes": {"t": {"upstream": "twin"}}});
+    assert_warning(&apply(&mut protected(), tcp), "TCP route t reaches /admin ");
+}
+
+#[test]
+fn each_rewrite_to_a_protected_path_gets_a_warning_with_a_request() {
+    let step = |path: &str| json!({"steps": {"s": {"upstream": "u", "path": path}}});
+    for (route, expected) in [
         (
             rewriting("api", json!({"prefix": "/v1"}), json!({"prefix": "/"})),
             "GET api/v1/admin ",
@@ -172,8 +185,6 @@ fn each_way_to_a_protected_path_gets_a_warning_with_a_request() {
             expected,
         );
     }
-    let tcp = json!({"tcp_routes": {"t": {"upstream": "twin"}}});
-    assert_warning(&apply(&mut protected(), tcp), "TCP route t reaches /admin ");
 }
 
 #[test]
