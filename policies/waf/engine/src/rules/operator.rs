@@ -88,7 +88,8 @@ impl Operator {
         } else {
             parameter.trim()
         };
-        let mut compare = |test| Ok(Self::Text(test, Template::parse(parameter, names)?));
+
+        let mut template = || Template::parse(parameter, names);
         Ok(match name.to_ascii_lowercase().as_str() {
             // Rules use it to capture each value.
             "rx" if parameter == "^.*$" => Self::Always,
@@ -98,38 +99,23 @@ impl Operator {
                 Self::Phrases(Arc::new(Phrases::parse(parameter)?))
             }
             "pmfromfile" | "pmf" => {
-                budget.spend(PHRASES_COST)?;
-                let mut phrases = Vec::new();
-                for name in parameter.split_ascii_whitespace() {
-                    let file = files.get(&format!("{folder}{name}")).ok_or_else(|| {
-                        Problem::new(format!(
-                            "the file {folder}{name} is missing; add it to the archive"
-                        ))
-                    })?;
-                    budget.spend(file.len() * PHRASE_BYTE_COST)?;
-                    phrases.extend(file.split(|byte| *byte == b'\n'));
-                }
-                Self::Phrases(Arc::new(Phrases::from_lines(&phrases)?))
+                let phrases = read_phrase_files(parameter, folder, files, budget)?;
+                Self::Phrases(Arc::new(phrases))
             }
-            "streq" => return compare(TextTest::Equals),
-            "contains" => return compare(TextTest::Contains),
-            "beginswith" => return compare(TextTest::StartsWith),
-            "endswith" => return compare(TextTest::EndsWith),
-            "within" => return compare(TextTest::Within),
-            "eq" => Self::Number(NumberTest::Equal, Template::parse(parameter, names)?),
-            "lt" => Self::Number(NumberTest::Less, Template::parse(parameter, names)?),
-            "le" => Self::Number(NumberTest::LessOrEqual, Template::parse(parameter, names)?),
-            "gt" => Self::Number(NumberTest::Greater, Template::parse(parameter, names)?),
-            "ge" => Self::Number(
-                NumberTest::GreaterOrEqual,
-                Template::parse(parameter, names)?,
-            ),
-            "ipmatch" => Self::ClientIn(
-                parameter
-                    .split(',')
-                    .map(Network::parse)
-                    .collect::<Result<_, _>>()?,
-            ),
+            "streq" => Self::Text(TextTest::Equals, template()?),
+            "contains" => Self::Text(TextTest::Contains, template()?),
+            "beginswith" => Self::Text(TextTest::StartsWith, template()?),
+            "endswith" => Self::Text(TextTest::EndsWith, template()?),
+            "within" => Self::Text(TextTest::Within, template()?),
+            "eq" => Self::Number(NumberTest::Equal, template()?),
+            "lt" => Self::Number(NumberTest::Less, template()?),
+            "le" => Self::Number(NumberTest::LessOrEqual, template()?),
+            "gt" => Self::Number(NumberTest::Greater, template()?),
+            "ge" => Self::Number(NumberTest::GreaterOrEqual, template()?),
+            "ipmatch" => {
+                let networks = parameter.split(',').map(Network::parse);
+                Self::ClientIn(networks.collect::<Result<_, _>>()?)
+            }
             "detectsqli" => Self::Sql,
             "detectxss" => Self::Script,
             "validatebyterange" => Self::OnlyBytes(parse_bytes(parameter)?),
@@ -182,7 +168,7 @@ impl Operator {
         position: &mut OperatorPosition,
         work: &mut WorkMeter,
     ) -> Result<Option<Range<usize>>, Yielded> {
-        let found = match self {
+        let range = match self {
             Self::Phrases(phrases) => phrases.find(value, &mut position.phrases, work)?,
             Self::Sql => position.sql.advance(value, work)?,
             Self::Script => position.script.advance(value, work)?,
@@ -192,39 +178,39 @@ impl Operator {
             }
         };
         *position = OperatorPosition::default();
-        Ok(found)
+        Ok(range)
     }
 
     /// Runs the operators that are fast enough to never yield.
     fn find_at_once(&self, value: &[u8], parameter: &[u8]) -> Option<Range<usize>> {
-        let is_match = match self {
-            Self::Regex(_) | Self::Phrases(_) | Self::Sql | Self::Script => false,
-            Self::Text(test, _) => return test.find(value, parameter),
-            Self::Number(test, _) => test.is_match(number(value), number(parameter)),
+        let whole = 0..value.len();
+        match self {
+            Self::Regex(_) | Self::Phrases(_) | Self::Sql | Self::Script => None,
+            Self::Text(test, _) => test.find(value, parameter),
+            Self::Number(test, _) => test
+                .is_match(number(value), number(parameter))
+                .then_some(whole),
             Self::ClientIn(networks) => {
-                let address = std::str::from_utf8(value)
-                    .ok()
-                    .and_then(|text| text.parse().ok());
-                address
-                    .is_some_and(|address| networks.iter().any(|network| network.contains(address)))
+                let address: IpAddr = std::str::from_utf8(value).ok()?.parse().ok()?;
+                let is_listed = networks.iter().any(|network| network.contains(address));
+                is_listed.then_some(whole)
             }
             Self::OnlyBytes(allowed) => {
-                return value
-                    .iter()
-                    .position(|byte| !allowed.contains(*byte))
-                    .map(|at| at..at + 1);
+                let start = value.iter().position(|byte| !allowed.contains(*byte))?;
+                Some(start..start + 1)
             }
             Self::UrlEncoding => {
-                return find_invalid_escape(value).map(|at| at..value.len().min(at + 3));
+                let start = find_invalid_escape(value)?;
+                Some(start..value.len().min(start + 3))
             }
             Self::Utf8 => {
                 let error = std::str::from_utf8(value).err()?;
-                let at = error.valid_up_to();
-                return Some(at..value.len().min(at + error.error_len().unwrap_or(1)));
+                let start = error.valid_up_to();
+                let len = error.error_len().unwrap_or(1);
+                Some(start..value.len().min(start + len))
             }
-            Self::Always => true,
-        };
-        is_match.then_some(0..value.len())
+            Self::Always => Some(whole),
+        }
     }
 }
 
@@ -233,7 +219,7 @@ impl TextTest {
         let len = parameter.len();
         match self {
             Self::Equals => (value == parameter).then_some(0..len),
-            Self::Contains => memmem::find(value, parameter).map(|at| at..at + len),
+            Self::Contains => memmem::find(value, parameter).map(|start| start..start + len),
             Self::StartsWith => value.starts_with(parameter).then_some(0..len),
             Self::EndsWith => value
                 .ends_with(parameter)
@@ -255,6 +241,29 @@ impl NumberTest {
     }
 }
 
+/// Reads the phrases in the files that `@pmFromFile` names.
+fn read_phrase_files(
+    names: &str,
+    folder: &str,
+    files: &Files,
+    budget: &Budget,
+) -> Result<Phrases, Problem> {
+    budget.spend(PHRASES_COST)?;
+
+    let mut lines = Vec::new();
+    for name in names.split_ascii_whitespace() {
+        let path = format!("{folder}{name}");
+        let Some(file) = files.get(&path) else {
+            return Err(Problem::new(format!(
+                "the file {path} is missing; add it to the archive"
+            )));
+        };
+        budget.spend(file.len() * PHRASE_BYTE_COST)?;
+        lines.extend(file.split(|byte| *byte == b'\n'));
+    }
+    Phrases::from_lines(&lines)
+}
+
 /// Parses the leading integer of a string, or returns 0.
 pub(super) fn number(text: &[u8]) -> i64 {
     let text = text.trim_ascii_start();
@@ -263,40 +272,42 @@ pub(super) fn number(text: &[u8]) -> i64 {
         [b'+', digits @ ..] => (false, digits),
         digits => (false, digits),
     };
-    let digits = digits.iter().take_while(|byte| byte.is_ascii_digit());
-    let number = digits.fold(0_i64, |number, digit| {
-        number
-            .saturating_mul(10)
-            .saturating_add(i64::from(digit - b'0'))
-    });
+
+    let mut number = 0_i64;
+    for byte in digits.iter().take_while(|byte| byte.is_ascii_digit()) {
+        let digit = i64::from(byte - b'0');
+        number = number.saturating_mul(10).saturating_add(digit);
+    }
     if is_negative { -number } else { number }
 }
 
 /// Returns the offset of a `%` without two hexadecimal digits.
 fn find_invalid_escape(value: &[u8]) -> Option<usize> {
-    memchr::memchr_iter(b'%', value).find(|at| {
-        let digits = value.get(at + 1..at + 3);
+    memchr::memchr_iter(b'%', value).find(|start| {
+        let digits = value.get(start + 1..start + 3);
         !digits.is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit))
     })
 }
 
 /// Parses `9,10,32-126`.
 fn parse_bytes(text: &str) -> Result<ByteSet, Problem> {
-    let range = |part: &str| {
-        let (first, last) = part.split_once('-').unwrap_or((part, part));
-        Some(ByteSet::range(
-            first.trim().parse().ok()?,
-            last.trim().parse().ok()?,
-        ))
-    };
-    text.split(',').try_fold(ByteSet::EMPTY, |set, part| {
-        let range = range(part).ok_or_else(|| {
-            Problem::new(format!(
+    let mut set = ByteSet::EMPTY;
+    for part in text.split(',') {
+        let Some(range) = parse_byte_range(part) else {
+            return Err(Problem::new(format!(
                 "{part:?} is no range of bytes; write a list such as 9,10,32-126"
-            ))
-        })?;
-        Ok(set.union(range))
-    })
+            )));
+        };
+        set = set.union(range);
+    }
+    Ok(set)
+}
+
+fn parse_byte_range(text: &str) -> Option<ByteSet> {
+    let (first, last) = text.split_once('-').unwrap_or((text, text));
+    let first = first.trim().parse().ok()?;
+    let last = last.trim().parse().ok()?;
+    Some(ByteSet::range(first, last))
 }
 
 /// A CIDR range: `10.0.0.0/8`.
@@ -308,23 +319,24 @@ pub(super) struct Network {
 
 impl Network {
     fn parse(text: &str) -> Result<Self, Problem> {
-        let wrong = || {
+        let invalid = || {
             Problem::new(format!(
                 "{text:?} is no address; write a list such as 10.0.0.0/8,::1"
             ))
         };
-        let (address, bits) = text
-            .trim()
-            .split_once('/')
-            .map_or((text.trim(), None), |(address, bits)| (address, Some(bits)));
-        let address: IpAddr = address.parse().map_err(|_| wrong())?;
+        let (address, prefix) = match text.trim().split_once('/') {
+            Some((address, prefix)) => (address, Some(prefix)),
+            None => (text.trim(), None),
+        };
+        let address: IpAddr = address.parse().map_err(|_| invalid())?;
+
         let bits_max = if address.is_ipv4() { 32_u32 } else { 128 };
-        let bits = bits
-            .map_or(Ok(bits_max), str::parse)
-            .ok()
-            .filter(|bits| *bits <= bits_max)
-            .ok_or_else(wrong)?;
-        let mask = u128::MAX.checked_shl(bits_max - bits).unwrap_or_default();
+        let prefix_bits: u32 = match prefix {
+            Some(prefix) => prefix.parse().map_err(|_| invalid())?,
+            None => bits_max,
+        };
+        let host_bits = bits_max.checked_sub(prefix_bits).ok_or_else(invalid)?;
+        let mask = u128::MAX.checked_shl(host_bits).unwrap_or_default();
         Ok(Self {
             address: address_bits(address) & mask,
             mask,

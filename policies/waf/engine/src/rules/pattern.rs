@@ -38,15 +38,16 @@ impl Pattern {
 
     /// Returns the syntax tree. It is not cached, since it is far larger than the pattern.
     pub(super) fn tree(&self) -> Result<Hir, Problem> {
-        let mut parser = regex_syntax::ParserBuilder::new();
-        let parser = parser
+        let mut parser = regex_syntax::ParserBuilder::new()
             .nest_limit(REGEX_LEVELS_MAX)
             .utf8(false)
             .unicode(false)
-            .dot_matches_new_line(true);
-        parser.build().parse(&self.text).map_err(|error| {
-            let reason = error.to_string();
-            let reason = reason
+            .dot_matches_new_line(true)
+            .build();
+        parser.parse(&self.text).map_err(|error| {
+            // The other lines quote the translated pattern, which the user did not write.
+            let report = error.to_string();
+            let reason = report
                 .lines()
                 .last()
                 .unwrap_or_default()
@@ -66,13 +67,11 @@ impl Pattern {
     }
 
     fn regex(&self, ignores_case: bool, bytes_max: usize) -> Result<regex::bytes::Regex, Problem> {
-        let mut builder = regex::bytes::RegexBuilder::new(&self.text);
-        let builder = builder
+        regex::bytes::RegexBuilder::new(&self.text)
             .size_limit(bytes_max)
             .unicode(false)
             .dot_matches_new_line(true)
-            .case_insensitive(ignores_case);
-        builder
+            .case_insensitive(ignores_case)
             .build()
             .map_err(|error| Problem::new(format!("the regular expression is too large: {error}")))
     }
@@ -82,10 +81,10 @@ pub(super) fn is_word(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || byte == b'_'
 }
 
-fn unsupported(what: &str) -> Problem {
+fn unsupported(feature: &str) -> Problem {
     let reason = "because such searches can take very long";
     Problem::unsupported(&format!(
-        "{what} in regular expressions is not supported, {reason}"
+        "{feature} in regular expressions is not supported, {reason}"
     ))
 }
 
@@ -98,8 +97,8 @@ fn translate(text: &str) -> Result<String, Problem> {
     while let Some(byte) = bytes.next() {
         let after_repetition = std::mem::take(&mut is_repetition);
         match byte {
-            b'\\' => escape(&mut bytes, &mut output)?,
-            b'[' => class(&mut bytes, &mut output)?,
+            b'\\' => translate_escape(&mut bytes, &mut output)?,
+            b'[' => translate_class(&mut bytes, &mut output)?,
             b'(' => {
                 output.push('(');
                 check_group(&bytes)?;
@@ -111,18 +110,10 @@ fn translate(text: &str) -> Result<String, Problem> {
                 is_repetition = !(byte == b'?' && after_repetition);
             }
             b'{' => {
-                let rest: Vec<u8> = bytes
-                    .clone()
-                    .take_while(|byte| byte.is_ascii_digit() || *byte == b',')
-                    .collect();
-                is_repetition = rest.first().is_some_and(u8::is_ascii_digit)
-                    && bytes
-                        .clone()
-                        .nth(rest.len())
-                        .is_none_or(|byte| byte == b'}');
-                if is_repetition {
+                if let Some(len) = repetition_bounds_len(&bytes) {
+                    is_repetition = true;
                     output.push('{');
-                    output.extend(bytes.by_ref().take(rest.len() + 1).map(char::from));
+                    output.extend(bytes.by_ref().take(len + 1).map(char::from));
                 } else {
                     output.push_str("\\{");
                 }
@@ -136,6 +127,19 @@ fn translate(text: &str) -> Result<String, Problem> {
     Ok(output)
 }
 
+/// Returns the length of the bounds after `{`, as in `{2,5}`. In PCRE, a `{` without bounds is a
+/// literal character.
+fn repetition_bounds_len(bytes: &Bytes<'_>) -> Option<usize> {
+    let first = bytes.clone().next()?;
+    let len = bytes
+        .clone()
+        .take_while(|byte| byte.is_ascii_digit() || *byte == b',')
+        .count();
+    let is_closed = bytes.clone().nth(len).is_none_or(|byte| byte == b'}');
+    (first.is_ascii_digit() && is_closed).then_some(len)
+}
+
+/// Fails if the group after `(` needs backtracking.
 fn check_group(bytes: &Bytes<'_>) -> Result<(), Problem> {
     let start: Vec<u8> = bytes.clone().take(3).collect();
     match start.as_slice() {
@@ -151,7 +155,7 @@ fn check_group(bytes: &Bytes<'_>) -> Result<(), Problem> {
 }
 
 /// Reads the digits of `\x5c` or `\x{e2}`.
-fn hexadecimal(bytes: &mut Bytes<'_>) -> Result<u8, Problem> {
+fn read_hexadecimal(bytes: &mut Bytes<'_>) -> Result<u8, Problem> {
     let in_braces = bytes.next_if_eq(&b'{').is_some();
     let mut number = 0_u32;
     let mut count = 0;
@@ -162,6 +166,7 @@ fn hexadecimal(bytes: &mut Bytes<'_>) -> Result<u8, Problem> {
         count += 1;
         bytes.next();
     }
+
     if in_braces && bytes.next_if_eq(&b'}').is_none() {
         return Err(Problem::new("`\\x{` in a regular expression lacks its `}`"));
     }
@@ -170,12 +175,12 @@ fn hexadecimal(bytes: &mut Bytes<'_>) -> Result<u8, Problem> {
     })
 }
 
-fn escape(bytes: &mut Bytes<'_>, output: &mut String) -> Result<(), Problem> {
+fn translate_escape(bytes: &mut Bytes<'_>, output: &mut String) -> Result<(), Problem> {
     let byte = bytes
         .next()
         .ok_or_else(|| Problem::new("the regular expression ends with a backslash"))?;
     match byte {
-        b'x' => output.push_str(&format!("\\x{:02x}", hexadecimal(bytes)?)),
+        b'x' => output.push_str(&format!("\\x{:02x}", read_hexadecimal(bytes)?)),
         b'0' => output.push_str("\\x00"),
         b'1'..=b'9' => return Err(unsupported("a back reference, as `\\1`,")),
         b'e' => output.push_str("\\x1b"),
@@ -196,7 +201,7 @@ fn escape(bytes: &mut Bytes<'_>, output: &mut String) -> Result<(), Problem> {
 }
 
 /// Translates a class. In PCRE, `[` and `&&` are literal characters in it.
-fn class(bytes: &mut Bytes<'_>, output: &mut String) -> Result<(), Problem> {
+fn translate_class(bytes: &mut Bytes<'_>, output: &mut String) -> Result<(), Problem> {
     output.push('[');
     if bytes.next_if_eq(&b'^').is_some() {
         output.push('^');
@@ -220,10 +225,13 @@ fn class(bytes: &mut Bytes<'_>, output: &mut String) -> Result<(), Problem> {
             b'-' if is_first || after_class || output.ends_with('-') => output.push_str("\\x2d"),
             // Between two characters, `-` forms a range. The parser takes a trailing `-` literally.
             b'-' => output.push('-'),
-            b'\\' if bytes.next_if_eq(&b'b').is_some() => output.push_str("\\x08"),
-            b'\\' if bytes.next_if_eq(&b'h').is_some() => output.push_str(" \\t"),
-            b'\\' if bytes.next_if_eq(&b'v').is_some() => output.push_str("\\n-\\r"),
-            b'\\' => escape(bytes, output)?,
+            // These escapes have another meaning or translation inside a class.
+            b'\\' => match bytes.next_if(|letter| b"bhv".contains(letter)) {
+                Some(b'b') => output.push_str("\\x08"),
+                Some(b'h') => output.push_str(" \\t"),
+                Some(b'v') => output.push_str("\\n-\\r"),
+                _ => translate_escape(bytes, output)?,
+            },
             _ if is_word(byte) => output.push(char::from(byte)),
             _ => output.push_str(&format!("\\x{byte:02x}")),
         }

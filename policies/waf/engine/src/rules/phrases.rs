@@ -17,15 +17,9 @@ impl Phrases {
         let mut phrases = Vec::new();
         let mut phrase = Vec::new();
         for (index, part) in text.split('|').enumerate() {
-            if index % 2 == 1 {
-                let bytes = part
-                    .split_ascii_whitespace()
-                    .map(|byte| u8::from_str_radix(byte, 16));
-                let bytes: Result<Vec<u8>, _> = bytes.collect();
-                let bytes = bytes.map_err(|_| {
-                    Problem::new(format!("|{part}| must have bytes such as |41 42|"))
-                })?;
-                phrase.extend(bytes);
+            let is_between_bars = index % 2 == 1;
+            if is_between_bars {
+                phrase.extend(parse_hexadecimal(part)?);
                 continue;
             }
             for (index, word) in part.split(' ').enumerate() {
@@ -41,13 +35,13 @@ impl Phrases {
 
     /// Makes a list from the lines of a file. Lines that begin with `#` are comments.
     pub(super) fn from_lines(lines: &[&[u8]]) -> Result<Self, Problem> {
-        let lines = lines.iter().map(|line| line.trim_ascii());
-        Self::new(
-            lines
-                .filter(|line| !line.starts_with(b"#"))
-                .map(<[u8]>::to_vec)
-                .collect(),
-        )
+        let phrases = lines
+            .iter()
+            .map(|line| line.trim_ascii())
+            .filter(|line| !line.starts_with(b"#"))
+            .map(<[u8]>::to_vec)
+            .collect();
+        Self::new(phrases)
     }
 
     fn new(mut phrases: Vec<Vec<u8>>) -> Result<Self, Problem> {
@@ -66,14 +60,14 @@ impl Phrases {
         work: &mut WorkMeter,
     ) -> Result<Option<Range<usize>>, Yielded> {
         let mut first = None;
-        self.searcher.search(value, position, work, |found| {
-            first = Some(found.start..found.end);
+        self.searcher.search(value, position, work, |occurrence| {
+            first = Some(occurrence.start..occurrence.end);
             true
         })?;
-
         let Some(mut first) = first else {
             return Ok(None);
         };
+
         // Another phrase may lie inside this one, and so end earlier.
         let beginning = value.get(..first.end - 1).unwrap_or_default();
         let mut inside = first.start + 1;
@@ -81,13 +75,21 @@ impl Phrases {
             beginning,
             &mut inside,
             &mut WorkMeter::unlimited(),
-            |found| {
-                if found.end < first.end {
-                    first = found.start..found.end;
+            |occurrence| {
+                if occurrence.end < first.end {
+                    first = occurrence.start..occurrence.end;
                 }
                 false
             },
         )?;
         Ok(Some(first))
     }
+}
+
+/// Parses `41 42`.
+fn parse_hexadecimal(text: &str) -> Result<Vec<u8>, Problem> {
+    text.split_ascii_whitespace()
+        .map(|byte| u8::from_str_radix(byte, 16))
+        .collect::<Result<Vec<u8>, _>>()
+        .map_err(|_| Problem::new(format!("|{text}| must have bytes such as |41 42|")))
 }

@@ -11,6 +11,7 @@ use super::{
     budget::Budget,
     condition::Condition,
     constants::Constants,
+    effect::Effect,
     filter::{CONDITIONS_MAX, Filter},
     names::{Names, TxId},
     operator::{Operator, number},
@@ -48,6 +49,20 @@ impl Settings {
             variables: vec![("early_blocking".to_owned(), "1".to_owned())],
             skips_unsupported: false,
         }
+    }
+
+    /// Returns the variables that rules can't change. The threshold has no value, since each
+    /// inspection sets its own.
+    fn pinned_variables(&self) -> Vec<(String, Option<String>)> {
+        let mut pinned = Vec::new();
+        for name in PARANOIA {
+            pinned.push((name.to_owned(), Some(self.paranoia.to_string())));
+        }
+        pinned.push((THRESHOLD.to_owned(), None));
+        for (name, value) in &self.variables {
+            pinned.push((name.clone(), Some(value.clone())));
+        }
+        pinned
     }
 }
 
@@ -94,6 +109,9 @@ const PARANOIA: [&str; 4] = [
     "executing_paranoia_level",
 ];
 
+/// The id of the next program. An unused `Scratch` has the id 0.
+static NEXT_NUMBER: AtomicU64 = AtomicU64::new(1);
+
 impl Program {
     /// Compiles the rules.
     ///
@@ -101,21 +119,8 @@ impl Program {
     ///
     /// All rules that are in use but not supported, unless [`Settings::skips_unsupported`] is set.
     pub fn compile(rules: &RuleSet, settings: &Settings) -> Result<Self, Vec<Problem>> {
-        let level = settings.paranoia.to_string();
-        let mut pinned: Vec<_> = PARANOIA
-            .iter()
-            .map(|name| ((*name).to_owned(), Some(level.clone())))
-            .collect();
-        pinned.push((THRESHOLD.to_owned(), None));
-        pinned.extend(
-            settings
-                .variables
-                .iter()
-                .map(|(name, value)| (name.clone(), Some(value.clone()))),
-        );
-
         let mut compiler = Compiler {
-            constants: Constants::new(rules.names.clone(), &pinned),
+            constants: Constants::new(rules.names.clone(), &settings.pinned_variables()),
             steps: Vec::new(),
             problems: Vec::new(),
             skipped: Vec::new(),
@@ -126,13 +131,15 @@ impl Program {
                 .iter()
                 .any(|item| matches!(item, Item::Rule(rule) if rule.reads_earlier_groups())),
         };
-        let phases = Phase::ALL.map(|phase| {
+
+        let mut phases: [Range<usize>; Phase::ALL.len()] = Default::default();
+        for (phase, steps) in Phase::ALL.into_iter().zip(&mut phases) {
             let start = compiler.steps.len();
             if phase <= settings.last_phase {
                 compiler.add_phase(phase, rules);
             }
-            start..compiler.steps.len()
-        });
+            *steps = start..compiler.steps.len();
+        }
         compiler.finish(phases)
     }
 
@@ -170,28 +177,31 @@ struct Compiler<'a> {
     shares_groups: bool,
 }
 
+/// A step that skips the rules up to a marker for some requests.
+struct Jump<'a> {
+    step: usize,
+    marker: &'a str,
+}
+
 impl Compiler<'_> {
     fn add_phase(&mut self, phase: Phase, rules: &RuleSet) {
         // While set, all rules up to this marker are skipped for every request.
         let mut skip: Option<&str> = None;
-        // The steps that skip rules for some requests, and their markers.
-        let mut jumps: Vec<(usize, &str)> = Vec::new();
+        // The jumps whose markers are still to come.
+        let mut jumps: Vec<Jump<'_>> = Vec::new();
         for item in &rules.items {
             if self.constants.budget.spend(jumps.len()).is_err() {
                 return;
             }
             match item {
                 Item::Marker(marker) => {
-                    skip = skip.filter(|skipped| skipped != marker);
-                    let next = self.steps.len();
-                    jumps.retain(|(step, wanted)| {
-                        if wanted == marker
-                            && let Some(step) = self.steps.get_mut(*step)
-                        {
-                            step.next = Some(next);
-                        }
-                        wanted != marker
-                    });
+                    let marker = marker.as_str();
+                    if skip == Some(marker) {
+                        skip = None;
+                    }
+                    for jump in jumps.extract_if(.., |jump| jump.marker == marker) {
+                        self.resolve(&jump);
+                    }
                 }
                 Item::Rule(rule) => {
                     let is_ignored = self.settings.ignored_rules.contains(&rule.id)
@@ -204,7 +214,10 @@ impl Compiler<'_> {
                         Match::Never => {}
                         Match::Always => skip = skip_after,
                         Match::Sometimes => {
-                            jumps.extend(skip_after.map(|marker| (self.steps.len() - 1, marker)))
+                            if let Some(marker) = skip_after {
+                                let step = self.steps.len() - 1;
+                                jumps.push(Jump { step, marker });
+                            }
                         }
                     }
                 }
@@ -212,12 +225,16 @@ impl Compiler<'_> {
         }
 
         // Without the marker, no further rule of the phase runs.
-        let end = self.steps.len();
-        for (step, _) in jumps {
-            self.steps
-                .get_mut(step)
-                .into_iter()
-                .for_each(|step| step.next = Some(end));
+        for jump in &jumps {
+            self.resolve(jump);
+        }
+    }
+
+    /// Makes a jump lead to the next step that will be added.
+    fn resolve(&mut self, jump: &Jump<'_>) {
+        let next = self.steps.len();
+        if let Some(step) = self.steps.get_mut(jump.step) {
+            step.next = Some(next);
         }
     }
 
@@ -226,27 +243,55 @@ impl Compiler<'_> {
     fn add_rule(&mut self, rule: &Rule, is_certain: bool) -> Match {
         let mut rule = rule.clone();
         self.constants.exclude(&mut rule);
-        let reads_matches = |link: &Link| {
-            link.targets
-                .iter()
-                .any(|target| matches!(target.source, Source::Matched { .. }))
+        let Some(links) = self.fold_chain(rule.links, is_certain) else {
+            return Match::Never;
         };
-        let reads_matches = rule.links.iter().any(reads_matches);
+        rule.links = links;
+
+        let is_always = is_certain && rule.links.iter().all(Link::is_always);
+        if is_always && rule.decision == Decision::Deny {
+            let message = rule
+                .message
+                .constant()
+                .map(String::from_utf8_lossy)
+                .unwrap_or_default();
+            let problem = Problem::new(format!("rule {} refuses each request: {message}", rule.id));
+            self.problems.push(problem.at(&rule.location));
+            return Match::Never;
+        }
+        if is_always && rule.links.is_empty() {
+            return Match::Always;
+        }
+
+        let is_added = self.add_step(rule);
+        if !is_added {
+            Match::Never
+        } else if is_always {
+            Match::Always
+        } else {
+            Match::Sometimes
+        }
+    }
+
+    /// Returns the links that must run for each request, or `None` if the chain never matches and
+    /// has no effects.
+    fn fold_chain(&mut self, chain: Vec<Link>, is_certain: bool) -> Option<Vec<Link>> {
+        let reads_matches = chain
+            .iter()
+            .flat_map(|link| &link.targets)
+            .any(|target| matches!(target.source, Source::Matched { .. }));
+
         let mut links: Vec<Link> = Vec::new();
-        for mut link in rule.links {
+        for mut link in chain {
             self.constants.fold(&mut link);
-            let is_always = links.iter().all(Link::is_always);
+            let is_always_reached = links.iter().all(Link::is_always);
             match self.constants.result(&link) {
-                Some(false) if links.iter().all(|link| link.effects.is_empty()) => {
-                    return Match::Never;
-                }
-                Some(true) if is_always && !link.captures && !reads_matches => {
+                Some(false) if links.iter().all(|link| link.effects.is_empty()) => return None,
+                Some(true) if is_always_reached && !link.captures && !reads_matches => {
                     if is_certain {
-                        link.effects.retain(|effect| !self.constants.apply(effect));
+                        link.effects = self.apply_effects(link.effects);
                     } else {
-                        link.effects
-                            .iter()
-                            .for_each(|effect| self.constants.forget(effect));
+                        self.forget_effects(&link.effects);
                     }
                     if !link.effects.is_empty() || link.unsupported.is_some() {
                         links.push(Link {
@@ -257,36 +302,30 @@ impl Compiler<'_> {
                     }
                 }
                 _ => {
-                    link.effects
-                        .iter()
-                        .for_each(|effect| self.constants.forget(effect));
+                    self.forget_effects(&link.effects);
                     links.push(link);
                 }
             }
         }
+        Some(links)
+    }
 
-        rule.links = links;
-        let is_always = is_certain && rule.links.iter().all(Link::is_always);
-        if is_always && rule.decision == Decision::Deny {
-            let message = rule
-                .message
-                .constant()
-                .map(String::from_utf8_lossy)
-                .unwrap_or_default();
-            self.problems.push(
-                Problem::new(format!("rule {} refuses each request: {message}", rule.id))
-                    .at(&rule.location),
-            );
-            return Match::Never;
+    /// Records effects that apply to every request. Returns the effects that must still run.
+    fn apply_effects(&mut self, effects: Vec<Effect>) -> Vec<Effect> {
+        let mut remaining = Vec::new();
+        for effect in effects {
+            let is_folded = self.constants.apply(&effect);
+            if !is_folded {
+                remaining.push(effect);
+            }
         }
+        remaining
+    }
 
-        if (!rule.links.is_empty() || !is_always) && !self.add_step(rule) {
-            return Match::Never;
-        }
-        if is_always {
-            Match::Always
-        } else {
-            Match::Sometimes
+    /// Records effects that apply only to some requests.
+    fn forget_effects(&mut self, effects: &[Effect]) {
+        for effect in effects {
+            self.constants.forget(effect);
         }
     }
 
@@ -300,27 +339,31 @@ impl Compiler<'_> {
                 ..problem
             }
             .at(&rule.location);
-            let list = if self.settings.skips_unsupported {
-                &mut self.skipped
+            if self.settings.skips_unsupported {
+                self.skipped.push(problem);
             } else {
-                &mut self.problems
-            };
-            list.push(problem);
+                self.problems.push(problem);
+            }
             return false;
         }
 
         if rule.links.is_empty() {
             rule.links.push(Link::default());
         }
+
         // Most CRS rules capture groups only for ModSecurity's log.
         let needs_groups = self.shares_groups || rule.reads_groups();
-        let regexes = rule
-            .links
-            .iter()
-            .map(|link| self.regex(link, needs_groups))
-            .collect::<Result<_, _>>();
-        let regexes = regexes.map_err(|problem| self.problems.push(problem.at(&rule.location)));
-        let Ok(regexes) = regexes else { return false };
+        let mut regexes = Vec::with_capacity(rule.links.len());
+        for link in &rule.links {
+            match self.compile_regex(link, needs_groups) {
+                Ok(regex) => regexes.push(regex),
+                Err(problem) => {
+                    self.problems.push(problem.at(&rule.location));
+                    return false;
+                }
+            }
+        }
+
         self.steps.push(Step {
             rule,
             bit: None,
@@ -331,31 +374,30 @@ impl Compiler<'_> {
     }
 
     /// Compiles the regex of a link, if it has one.
-    fn regex(&mut self, link: &Link, needs_groups: bool) -> Result<Option<Regex>, Problem> {
+    fn compile_regex(&mut self, link: &Link, needs_groups: bool) -> Result<Option<Regex>, Problem> {
         let Operator::Regex(pattern) = &link.operator else {
             return Ok(None);
         };
-        let detail = match (link.is_negated, link.captures && needs_groups) {
-            (true, _) => Detail::Existence,
-            (false, false) => Detail::Range,
-            (false, true) => Detail::Groups,
+        let detail = if link.is_negated {
+            Detail::Existence
+        } else if link.captures && needs_groups {
+            Detail::Groups
+        } else {
+            Detail::Range
         };
+        let index = self.regexes;
         self.regexes += 1;
 
-        let regex = Regex::new(&pattern.tree()?, detail, self.regexes - 1);
+        let regex = Regex::new(&pattern.tree()?, detail, index);
         // A regex that exceeds the size limit is charged the maximum.
-        self.constants
-            .budget
-            .spend(regex.as_ref().map_or(NFA_BYTES_MAX, Regex::bytes))?;
+        let cost = regex.as_ref().map_or(NFA_BYTES_MAX, Regex::bytes);
+        self.constants.budget.spend(cost)?;
         regex.map(Some)
     }
 
-    fn finish(mut self, phases: [Range<usize>; Phase::ALL.len()]) -> Result<Program, Vec<Problem>> {
-        if let Err(problem) = self.constants.budget.check() {
-            return Err(vec![problem]);
-        }
+    /// Returns the prefilter conditions, and gives each step the index of its condition.
+    fn assign_conditions(&mut self, budget: &Budget) -> Vec<Condition> {
         let mut conditions = Vec::new();
-        let budget = Budget::default();
         for step in &mut self.steps {
             if conditions.len() == CONDITIONS_MAX {
                 break;
@@ -363,13 +405,22 @@ impl Compiler<'_> {
             let Some(link) = step.rule.links.first().filter(|link| is_filtered(link)) else {
                 continue;
             };
-            let condition = Condition::from_operator(&link.operator, &budget);
+            let condition = Condition::from_operator(&link.operator, budget);
             if condition != Condition::Always {
                 step.bit = Some(conditions.len());
                 conditions.push(condition);
             }
         }
+        conditions
+    }
 
+    fn finish(mut self, phases: [Range<usize>; Phase::ALL.len()]) -> Result<Program, Vec<Problem>> {
+        if let Err(problem) = self.constants.budget.check() {
+            return Err(vec![problem]);
+        }
+
+        let budget = Budget::default();
+        let conditions = self.assign_conditions(&budget);
         let filtered = self
             .steps
             .iter()
@@ -382,9 +433,8 @@ impl Compiler<'_> {
         }
 
         let (names, initial) = self.constants.into_initial();
-        static PROGRAMS: AtomicU64 = AtomicU64::new(1);
         Ok(Program {
-            number: PROGRAMS.fetch_add(1, Relaxed),
+            number: NEXT_NUMBER.fetch_add(1, Relaxed),
             steps: self.steps,
             phases,
             paranoia: self.settings.paranoia,

@@ -64,6 +64,7 @@ impl Readers {
     ) -> Result<Vec<Self>, Problem> {
         let mut readers: Vec<Vec<Reader<'a>>> = (0..List::COUNT).map(|_| Vec::new()).collect();
         for (link, condition) in links {
+            // With `multiMatch`, a rule reads the value after each prefix of its transformations.
             let first = if link.is_multi_match {
                 0
             } else {
@@ -81,14 +82,15 @@ impl Readers {
                     let Some(readers) = readers.get_mut(*list as usize) else {
                         continue;
                     };
-                    let transforms = (first..=link.transforms.len())
-                        .filter_map(|len| link.transforms.get(..len));
-                    readers.extend(transforms.map(|transforms| Reader {
-                        name,
-                        transforms,
-                        condition,
-                        shortest,
-                    }));
+                    for len in first..=link.transforms.len() {
+                        let transforms = link.transforms.get(..len).unwrap_or_default();
+                        readers.push(Reader {
+                            name,
+                            transforms,
+                            condition,
+                            shortest,
+                        });
+                    }
                 }
             }
         }
@@ -107,50 +109,48 @@ impl Readers {
         // Each name gets a group of its own, for which all readers are examined.
         budget.spend(names.len() * readers.len() * READER_COST)?;
 
-        let sequences = |name: Option<&[u8]>| {
-            let mut sequences: Vec<Sequence> = Vec::new();
-            for reader in readers
-                .iter()
-                .filter(|reader| reader.name.is_none() || reader.name == name)
-            {
-                let known = sequences
-                    .iter()
-                    .position(|sequence| sequence.transforms == reader.transforms);
-                let index = known.unwrap_or_else(|| {
-                    sequences.push(Sequence::new(reader.transforms));
-                    sequences.len() - 1
-                });
-                if let Some(sequence) = sequences.get_mut(index) {
-                    sequence.conditions.insert(reader.condition);
-                    sequence.shortest = sequence.shortest.min(Sequence::shortest(reader));
-                    sequence.shortest_result = sequence.shortest_result.min(reader.shortest);
-                }
-            }
-            Group::new(sequences)
-        };
-        Ok(Self {
-            named: names
-                .iter()
-                .map(|name| (name.to_vec(), sequences(Some(name))))
-                .collect(),
-            others: sequences(None),
-        })
+        let named = names
+            .into_iter()
+            .map(|name| (name.to_vec(), Group::for_name(readers, Some(name))))
+            .collect();
+        let others = Group::for_name(readers, None);
+        Ok(Self { named, others })
     }
 
     /// Returns the group for a value with this name, and the group's index.
     pub(super) fn group(&self, name: &[u8]) -> (usize, &Group) {
-        let named = self
-            .named
-            .iter()
-            .enumerate()
-            .find(|(_, (known, _))| known.eq_ignore_ascii_case(name));
-        named.map_or((self.named.len(), &self.others), |(number, (_, group))| {
-            (number, group)
-        })
+        for (index, (group_name, group)) in self.named.iter().enumerate() {
+            if group_name.eq_ignore_ascii_case(name) {
+                return (index, group);
+            }
+        }
+        (self.named.len(), &self.others)
     }
 }
 
 impl Group {
+    /// Returns the group for values with this name. `None` stands for names that no rule mentions.
+    fn for_name(readers: &[Reader<'_>], name: Option<&[u8]>) -> Self {
+        let mut sequences: Vec<Sequence> = Vec::new();
+        for reader in readers {
+            if reader.name.is_some() && reader.name != name {
+                continue;
+            }
+
+            let existing = sequences
+                .iter_mut()
+                .find(|sequence| sequence.transforms == reader.transforms);
+            if let Some(sequence) = existing {
+                sequence.add(reader);
+            } else {
+                let mut sequence = Sequence::new(reader.transforms);
+                sequence.add(reader);
+                sequences.push(sequence);
+            }
+        }
+        Self::new(sequences)
+    }
+
     fn new(mut sequences: Vec<Sequence>) -> Self {
         // Some transformations, such as `base64Decode`, change any value.
         let always = TransformSet::triggered_by(ByteSet::EMPTY);
@@ -159,6 +159,7 @@ impl Group {
             .iter()
             .take_while(|sequence| !sequence.transform_set.intersects(always))
             .count();
+
         let mut group = Self {
             sequences,
             len,
@@ -173,12 +174,6 @@ impl Group {
 }
 
 impl Sequence {
-    /// Returns the minimum input length that can match after the transformations.
-    fn shortest(reader: &Reader<'_>) -> usize {
-        let before = |len: usize, transform: &Transform| transform.shortest_input(len);
-        reader.transforms.iter().rev().fold(reader.shortest, before)
-    }
-
     fn new(transforms: &[Transform]) -> Self {
         let transform_set = TransformSet::from_transforms(transforms);
         Self {
@@ -188,5 +183,16 @@ impl Sequence {
             shortest: usize::MAX,
             shortest_result: usize::MAX,
         }
+    }
+
+    fn add(&mut self, reader: &Reader<'_>) {
+        let mut shortest_input = reader.shortest;
+        for transform in reader.transforms.iter().rev() {
+            shortest_input = transform.shortest_input(shortest_input);
+        }
+
+        self.conditions.insert(reader.condition);
+        self.shortest = self.shortest.min(shortest_input);
+        self.shortest_result = self.shortest_result.min(reader.shortest);
     }
 }

@@ -26,9 +26,16 @@ pub(super) struct ConditionCache {
     hasher: RandomState,
 }
 
+/// Identifies the rules that read a value, by the indexes of its list and of its reader group.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
+struct ReadersId {
+    list: usize,
+    group: usize,
+}
+
 #[derive(Debug, Default)]
 struct Entry {
-    readers: (usize, usize),
+    readers: ReadersId,
     value: Vec<u8>,
     met: ConditionSet,
 }
@@ -36,18 +43,21 @@ struct Entry {
 /// A cache key: a value, and the rules that read it.
 #[derive(Debug, Clone, Copy, Hash)]
 pub(super) struct Key<'a> {
-    /// The indexes of the list and of its reader group.
-    readers: (usize, usize),
+    readers: ReadersId,
     value: &'a [u8],
 }
 
 impl<'a> Key<'a> {
     /// Returns `None` for a value that is too long.
     pub(super) fn new(list: List, group: usize, value: &'a [u8]) -> Option<Self> {
-        (value.len() <= BYTES_MAX).then_some(Self {
-            readers: (list as usize, group),
-            value,
-        })
+        if value.len() > BYTES_MAX {
+            return None;
+        }
+        let readers = ReadersId {
+            list: list as usize,
+            group,
+        };
+        Some(Self { readers, value })
     }
 }
 
@@ -65,7 +75,7 @@ impl ConditionCache {
         usize::try_from(self.hasher.hash_one(key) % SLOTS as u64).unwrap_or_default()
     }
 
-    /// Returns the conditions that a value or one of its transformations satisfies.
+    /// Returns the conditions that a value satisfies, as it is or after transformations.
     pub(super) fn get(&self, key: Key<'_>) -> Option<ConditionSet> {
         let entry = self.slots.get(self.slot(key))?.as_ref()?;
         (entry.readers == key.readers && entry.value == key.value).then_some(entry.met)
@@ -73,8 +83,9 @@ impl ConditionCache {
 
     pub(super) fn insert(&mut self, key: Key<'_>, met: ConditionSet) {
         self.slots.resize_with(SLOTS, || None);
-        let slot = self.slot(key);
-        if let Some(entry) = self.slots.get_mut(slot).map(Option::get_or_insert_default) {
+        let index = self.slot(key);
+        if let Some(slot) = self.slots.get_mut(index) {
+            let entry = slot.get_or_insert_default();
             entry.readers = key.readers;
             entry.met = met;
             key.value.clone_into(&mut entry.value);

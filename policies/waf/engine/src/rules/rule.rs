@@ -88,10 +88,11 @@ impl Rule {
 
     /// True if the rule reads `TX:1` or a later group.
     pub(super) fn reads_groups(&self) -> bool {
-        self.links
+        let in_links = self
+            .links
             .iter()
-            .any(|link| link.compares_groups() || link.copies_groups())
-            || self.message.targets().any(Target::reads_groups)
+            .any(|link| link.compares_groups() || link.copies_groups());
+        in_links || self.message.targets().any(Target::reads_groups)
     }
 
     /// True if the rule may read groups that an earlier rule has captured.
@@ -99,11 +100,10 @@ impl Rule {
         let Some(capturing) = self.links.iter().position(|link| link.captures) else {
             return self.reads_groups();
         };
-        self.links
-            .iter()
-            .take(capturing + 1)
-            .any(Link::compares_groups)
-            || self.links.iter().take(capturing).any(Link::copies_groups)
+        // A link compares before it captures, and runs its effects afterwards.
+        let mut compared_before = self.links.iter().take(capturing + 1);
+        let mut applied_before = self.links.iter().take(capturing);
+        compared_before.any(Link::compares_groups) || applied_before.any(Link::copies_groups)
     }
 }
 

@@ -38,8 +38,33 @@ struct Skip {
     marker: String,
 }
 
+/// A `SecRuleUpdateTargetById` or `SecRuleUpdateTargetByTag` directive.
+struct TargetUpdate {
+    rules: RuleFilter,
+    /// Added to the first link of each rule.
+    targets: Vec<Target>,
+    /// Excluded from all links.
+    excluded: Vec<Target>,
+}
+
+impl TargetUpdate {
+    fn cost(&self, rule: &Rule) -> usize {
+        targets_cost(&self.targets) + targets_cost(&self.excluded) * rule.links.len()
+    }
+
+    fn apply(&self, rule: &mut Rule) {
+        for link in &mut rule.links {
+            link.excluded.extend_from_slice(&self.excluded);
+        }
+        if let Some(link) = rule.links.first_mut() {
+            link.targets.extend_from_slice(&self.targets);
+        }
+    }
+}
+
 #[derive(Default)]
 struct Parser {
+    /// The directory of the current file, with its final slash.
     folder: String,
     budget: Budget,
     names: Names,
@@ -50,7 +75,7 @@ struct Parser {
     chain: Option<Rule>,
     skips: Vec<Skip>,
     removed: Vec<RuleFilter>,
-    updated: Vec<(RuleFilter, Vec<Target>, Vec<Target>)>,
+    updates: Vec<TargetUpdate>,
 }
 
 impl RuleSet {
@@ -74,32 +99,29 @@ impl RuleSet {
                 continue;
             };
 
-            let directives = directives(name, text, &parser.budget).unwrap_or_else(|errors| {
-                problems.extend(errors);
-                Vec::new()
-            });
+            let directives = match directives(name, text, &parser.budget) {
+                Ok(directives) => directives,
+                Err(errors) => {
+                    problems.extend(errors);
+                    Vec::new()
+                }
+            };
             for directive in directives {
                 let location = directive.location.clone();
-                problems.extend(
-                    parser
-                        .add(directive, files)
-                        .err()
-                        .map(|problem| problem.at(&location)),
-                );
-                parser
-                    .budget
-                    .check()
-                    .map_err(|problem| vec![problem.at(&location)])?;
+                if let Err(problem) = parser.add(directive, files) {
+                    problems.push(problem.at(&location));
+                }
+                if let Err(problem) = parser.budget.check() {
+                    return Err(vec![problem.at(&location)]);
+                }
             }
 
             if parser.budget.check().is_err() {
                 return Err(problems);
             }
             if let Some(rule) = parser.chain.take() {
-                problems.push(
-                    Problem::new("the rule ends with `chain`, but no rule follows")
-                        .at(&rule.location),
-                );
+                let problem = Problem::new("the rule ends with `chain`, but no rule follows");
+                problems.push(problem.at(&rule.location));
             }
         }
 
@@ -120,13 +142,13 @@ impl Parser {
         } = directive;
         let mut arguments = arguments.iter().map(String::as_str);
         let mut next = || arguments.next().unwrap_or_default();
+
         match name.to_ascii_lowercase().as_str() {
             "secrule" => {
                 let targets = next();
                 let operator = next();
-                let actions = next();
-                let actions = Actions::parse(actions, &mut self.names)?;
-                let link = self.link(targets, operator, files)?;
+                let actions = Actions::parse(next(), &mut self.names)?;
+                let link = self.parse_link(targets, operator, files)?;
                 self.add_link(location, link, actions)?;
             }
             "secaction" => {
@@ -180,24 +202,36 @@ impl Parser {
 
     fn update(&mut self, rules: RuleFilter, targets: &str) -> Result<(), Problem> {
         let (targets, excluded) = parse_targets(targets, &mut self.names)?;
-        self.updated.push((rules, targets, excluded));
+        self.updates.push(TargetUpdate {
+            rules,
+            targets,
+            excluded,
+        });
         Ok(())
     }
 
     /// Parses the targets and the operator of a link.
-    fn link(&mut self, targets: &str, operator: &str, files: &Files) -> Result<Link, Problem> {
-        let (is_negated, operator) = operator
-            .strip_prefix('!')
-            .map_or((false, operator), |rest| (true, rest));
+    fn parse_link(
+        &mut self,
+        targets: &str,
+        operator: &str,
+        files: &Files,
+    ) -> Result<Link, Problem> {
+        let is_negated = operator.starts_with('!');
+        let operator = operator.strip_prefix('!').unwrap_or(operator);
         let mut link = Link {
             is_negated,
             ..Link::default()
         };
-        let parsed = parse_targets(targets, &mut self.names).and_then(|(targets, excluded)| {
-            link.targets = targets;
-            link.excluded = excluded;
-            Operator::parse(operator, &self.folder, files, &mut self.names, &self.budget)
-        });
+
+        let parsed = match parse_targets(targets, &mut self.names) {
+            Ok((targets, excluded)) => {
+                link.targets = targets;
+                link.excluded = excluded;
+                Operator::parse(operator, &self.folder, files, &mut self.names, &self.budget)
+            }
+            Err(problem) => Err(problem),
+        };
         match parsed {
             Ok(operator) => link.operator = operator,
             Err(problem) if problem.is_unsupported => link.unsupported = Some(problem),
@@ -206,6 +240,7 @@ impl Parser {
         Ok(link)
     }
 
+    /// Adds a link to the open chain, or begins a rule with it.
     fn add_link(
         &mut self,
         location: SourceLocation,
@@ -213,10 +248,10 @@ impl Parser {
         actions: Actions,
     ) -> Result<(), Problem> {
         let is_first = self.chain.is_none();
-        let phase = self
-            .chain
-            .as_ref()
-            .map_or(actions.phase.unwrap_or(Phase::Body), |rule| rule.phase);
+        let phase = match &self.chain {
+            Some(rule) => rule.phase,
+            None => actions.phase.unwrap_or(Phase::Body),
+        };
         self.budget.spend(self.skips.len())?;
 
         let none = Actions::default();
@@ -250,31 +285,43 @@ impl Parser {
         if is_first && rule.id == 0 {
             return Err(Problem::new("the rule needs an id, such as id:100"));
         }
-        if let Some(count) = actions.skip.filter(|_| is_first) {
-            let marker = format!("after the rules that rule {} skips", rule.id);
-            rule.skip_after = Some(marker.clone());
-            // The rule itself comes before the marker, too.
-            self.skips.push(Skip {
-                phase,
-                left: count.saturating_add(1),
-                marker,
-            });
+        if is_first && let Some(count) = actions.skip {
+            self.begin_skip(&mut rule, count);
         }
 
         rule.links.push(link);
         if actions.is_chain {
             self.chain = Some(rule);
         } else {
-            self.items.push(Item::Rule(Arc::new(rule)));
-            for skip in self.skips.iter_mut().filter(|skip| skip.phase == phase) {
-                skip.left -= 1;
-                if skip.left == 0 {
-                    self.items.push(Item::Marker(skip.marker.clone()));
-                }
-            }
-            self.skips.retain(|skip| skip.left > 0);
+            self.end_rule(rule);
         }
         Ok(())
+    }
+
+    /// Turns `skip:count` into `skipAfter` with a generated marker.
+    fn begin_skip(&mut self, rule: &mut Rule, count: usize) {
+        let marker = format!("after the rules that rule {} skips", rule.id);
+        rule.skip_after = Some(marker.clone());
+        // The rule itself comes before the marker, too.
+        self.skips.push(Skip {
+            phase: rule.phase,
+            left: count.saturating_add(1),
+            marker,
+        });
+    }
+
+    /// Adds a complete rule, and the markers of the skips that end after it.
+    fn end_rule(&mut self, rule: Rule) {
+        let phase = rule.phase;
+        self.items.push(Item::Rule(Arc::new(rule)));
+
+        for skip in self.skips.iter_mut().filter(|skip| skip.phase == phase) {
+            skip.left -= 1;
+            if skip.left == 0 {
+                self.items.push(Item::Marker(skip.marker.clone()));
+            }
+        }
+        self.skips.retain(|skip| skip.left > 0);
     }
 
     /// Applies rule removals and updates, regardless of the order of their directives.
@@ -282,30 +329,25 @@ impl Parser {
         let filters = self
             .removed
             .iter()
-            .chain(self.updated.iter().map(|(filter, ..)| filter));
+            .chain(self.updates.iter().map(|update| &update.rules));
         let filters_size: usize = filters.map(RuleFilter::size).sum();
+
         for item in &self.items {
             let Item::Rule(rule) = item else { continue };
             self.budget.spend(filters_size * (1 + rule.tags.len()))?;
         }
+
         self.items.retain(|item| match item {
             Item::Rule(rule) => !self.removed.iter().any(|filter| filter.is_match(rule)),
             Item::Marker(_) => true,
         });
+
         for item in &mut self.items {
             let Item::Rule(rule) = item else { continue };
-            for (filter, targets, excluded) in &self.updated {
-                if !filter.is_match(rule) {
-                    continue;
-                }
-                self.budget
-                    .spend(targets_cost(targets) + targets_cost(excluded) * rule.links.len())?;
-                let rule = Arc::make_mut(rule);
-                for link in &mut rule.links {
-                    link.excluded.extend(excluded.iter().cloned());
-                }
-                if let Some(link) = rule.links.first_mut() {
-                    link.targets.extend(targets.iter().cloned());
+            for update in &self.updates {
+                if update.rules.is_match(rule) {
+                    self.budget.spend(update.cost(rule))?;
+                    update.apply(Arc::make_mut(rule));
                 }
             }
         }

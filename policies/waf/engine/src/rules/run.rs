@@ -56,9 +56,11 @@ pub(super) struct Match {
 impl Match {
     /// True if both have the same value. A short value can have been transformed twice.
     fn is_same(&self, other: &Self, texts: &Texts) -> bool {
-        self.origin == other.origin
-            && (self.value == other.value
-                || (self.name == other.name && texts.bytes(self.value) == texts.bytes(other.value)))
+        if self.origin != other.origin {
+            return false;
+        }
+        self.value == other.value
+            || (self.name == other.name && texts.bytes(self.value) == texts.bytes(other.value))
     }
 }
 
@@ -174,11 +176,13 @@ impl Run<'_> {
                 0
             }
         };
+
         for (number, link) in rule.links.iter().enumerate().skip(first) {
-            if !self
-                .run_link(number, link)
-                .inspect_err(|_| self.state.position.link = Some(number))?
-            {
+            let Ok(is_match) = self.run_link(number, link) else {
+                self.state.position.link = Some(number);
+                return Err(Yielded);
+            };
+            if !is_match {
                 return Ok(false);
             }
         }
@@ -210,28 +214,35 @@ impl Run<'_> {
         };
         if link.is_always() {
             self.record_match(&comparison, None);
-        } else {
-            if let Some(template) = link.operator.parameter() {
-                let kept = self.state.position.parameter.take();
-                comparison.parameter = kept.map_or_else(|| self.render(template), Cow::Owned);
-            }
-            for (index, target) in link
-                .targets
-                .iter()
-                .enumerate()
-                .skip(take(&mut self.state.position.target))
-            {
-                if self.compare_target(&comparison, target).is_err() {
-                    self.state.position.target = index;
-                    self.state.position.parameter = link
-                        .operator
-                        .parameter()
-                        .map(|_| comparison.parameter.into_owned());
-                    return Err(Yielded);
-                }
+            return Ok(take(&mut self.state.position.has_match));
+        }
+
+        let template = link.operator.parameter();
+        if let Some(template) = template {
+            comparison.parameter = match self.state.position.parameter.take() {
+                Some(saved) => Cow::Owned(saved),
+                None => self.render(template),
+            };
+        }
+
+        let first = take(&mut self.state.position.target);
+        for (index, target) in link.targets.iter().enumerate().skip(first) {
+            if let Err(Yielded) = self.compare_target(&comparison, target) {
+                self.state.position.target = index;
+                self.state.position.parameter = template.map(|_| comparison.parameter.into_owned());
+                return Err(Yielded);
             }
         }
         Ok(take(&mut self.state.position.has_match))
+    }
+
+    /// Returns the index of a link's prefilter condition. Only the first link can have one.
+    fn prefilter_bit(&self, comparison: &Comparison<'_>) -> Option<usize> {
+        if comparison.number == 0 {
+            self.step.bit
+        } else {
+            None
+        }
     }
 
     fn compare_target(
@@ -239,27 +250,26 @@ impl Run<'_> {
         comparison: &Comparison<'_>,
         target: &Target,
     ) -> Result<(), Yielded> {
-        if let (false, Source::Request(lists)) = (target.is_count, target.source) {
-            for (index, list) in lists
-                .iter()
-                .enumerate()
-                .skip(take(&mut self.state.position.list))
-            {
+        if !target.is_count
+            && let Source::Request(lists) = target.source
+        {
+            let first = take(&mut self.state.position.list);
+            for (index, list) in lists.iter().enumerate().skip(first) {
                 self.compare_list(comparison, target, *list)
                     .inspect_err(|_| self.state.position.list = index)?;
             }
             return Ok(());
         }
 
-        let mut derived = self
-            .state
-            .position
-            .derived
-            .take()
-            .map(|derived| *derived)
-            .unwrap_or_default();
+        let mut derived = match self.state.position.derived.take() {
+            Some(saved) => *saved,
+            None => Derived::default(),
+        };
         let compared = self.compare_derived(comparison, target, &mut derived);
-        compared.inspect_err(|_| self.state.position.derived = Some(Box::new(derived)))
+        if compared.is_err() {
+            self.state.position.derived = Some(Box::new(derived));
+        }
+        compared
     }
 
     /// Compares a target's derived values: computed by rules, or a count.
@@ -270,11 +280,8 @@ impl Run<'_> {
         derived: &mut Derived,
     ) -> Result<(), Yielded> {
         let candidates = self.derive(comparison.link, target, &comparison.parameter, derived)?;
-        for (index, candidate) in candidates
-            .iter()
-            .enumerate()
-            .skip(take(&mut self.state.position.value))
-        {
+        let first = take(&mut self.state.position.value);
+        for (index, candidate) in candidates.iter().enumerate().skip(first) {
             self.compare(comparison, *candidate)
                 .inspect_err(|_| self.state.position.value = index)?;
         }
@@ -288,18 +295,23 @@ impl Run<'_> {
         list: List,
     ) -> Result<(), Yielded> {
         let values = self.state.values.range(list);
-        let bit = self.step.bit.filter(|_| comparison.number == 0);
-        let mut rest = values.start.max(take(&mut self.state.position.value))..values.end;
-        while let Some(index) = match bit {
-            Some(bit) => self.state.survey.first_satisfying(rest.clone(), bit),
-            None => rest.next(),
-        } {
+        let bit = self.prefilter_bit(comparison);
+        let resumed = take(&mut self.state.position.value);
+        let mut rest = values.start.max(resumed)..values.end;
+        loop {
+            let next = match bit {
+                Some(bit) => self.state.survey.first_satisfying(rest.clone(), bit),
+                None => rest.next(),
+            };
+            let Some(index) = next else {
+                return Ok(());
+            };
             rest.start = index + 1;
-            let compared = self.compare_value(comparison, target, list, index);
-            compared.inspect_err(|_| self.state.position.value = index)?;
+
+            self.compare_value(comparison, target, list, index)
+                .inspect_err(|_| self.state.position.value = index)?;
             self.state.texts.work.add(VALUE_COST);
         }
-        Ok(())
     }
 
     /// Compares a value of the request, if the target selects it.
@@ -311,15 +323,11 @@ impl Run<'_> {
         index: usize,
     ) -> Result<(), Yielded> {
         self.state.texts.work.check()?;
-        let selected = self
-            .state
-            .position
-            .candidate
-            .take()
-            .or_else(|| self.candidate(target, list, index));
-        let Some(candidate) = selected else {
+        let saved = self.state.position.candidate.take();
+        let Some(candidate) = saved.or_else(|| self.candidate(target, list, index)) else {
             return Ok(());
         };
+
         self.compare(comparison, candidate)
             .inspect_err(|_| self.state.position.candidate = Some(candidate))?;
         if let Some(mark) = self.state.mark.take() {
@@ -340,12 +348,8 @@ impl Run<'_> {
         // A transformation can prove to be a no-op just before a yield. The next value must still
         // start at 0.
         let tested = take(&mut self.state.position.tested);
-        if !self
-            .state
-            .texts
-            .changed_by(text)
-            .intersects(link.transform_set)
-        {
+        let effective = self.state.texts.changed_by(text);
+        if !effective.intersects(link.transform_set) {
             return self.test(comparison, candidate, text);
         }
 
@@ -374,47 +378,41 @@ impl Run<'_> {
         candidate: Candidate,
         text: TextId,
     ) -> Result<(), Yielded> {
-        let Comparison { number, link, .. } = comparison;
-        let bit = self.step.bit.filter(|_| *number == 0);
-        let value = self.state.texts.span(text);
-        // Comparing a short text is faster than looking for exceptions.
-        let is_long = value.len() >= LONG_BYTES_MIN;
+        let link = comparison.link;
         let is_included = take(&mut self.state.position.is_included);
-        if bit.is_some_and(|bit| !self.state.texts.may_match(text, bit))
-            || (is_long && !is_included && self.is_excluded(link, candidate))
+        if let Some(bit) = self.prefilter_bit(comparison)
+            && !self.state.texts.may_match(text, bit)
         {
             return Ok(());
         }
 
-        let found = self
+        // Comparing a short text is faster than looking for exceptions.
+        let value = self.state.texts.span(text);
+        let is_long = value.len() >= LONG_BYTES_MIN;
+        if is_long && !is_included && self.is_excluded(link, candidate) {
+            return Ok(());
+        }
+
+        let first_match = self
             .search(comparison, value)
             .inspect_err(|_| self.state.position.is_included = is_long)?;
-        let FirstMatch { range, groups } = match (found, link.is_negated) {
-            (Some(found), false) => found,
-            (None, true) => FirstMatch {
-                range: 0..value.len(),
-                groups: Groups::new(),
-            },
+        let FirstMatch { range, groups } = match first_match {
+            Some(first_match) if !link.is_negated => first_match,
+            None if link.is_negated => FirstMatch::without_groups(0..value.len()),
             _ => return Ok(()),
         };
         if !is_long && self.is_excluded(link, candidate) {
             return Ok(());
         }
 
-        let Candidate {
-            variable,
-            name,
-            origin,
-            ..
-        } = candidate;
-        let found = Match {
-            variable,
-            name,
+        let matched = Match {
+            variable: candidate.variable,
+            name: candidate.name,
             value,
             part: Texts::part(value, &range),
-            origin,
+            origin: candidate.origin,
         };
-        self.record_match(comparison, Some((found, &groups)));
+        self.record_match(comparison, Some((matched, &groups)));
         Ok(())
     }
 
@@ -433,62 +431,29 @@ impl Run<'_> {
         let (bytes, work) = texts.bytes_and_work(value);
         work.check()?;
 
-        let found = if let Some(Some(regex)) = self.step.regexes.get(comparison.number) {
-            let found = regex.find(bytes, &mut position.search, &mut self.scratch.tables, work)?;
+        let first_match = if let Some(Some(regex)) = self.step.regexes.get(comparison.number) {
+            let first_match =
+                regex.find(bytes, &mut position.search, &mut self.scratch.tables, work)?;
             *searches += 1;
-            found
+            first_match
         } else {
-            let found = comparison.link.operator.advance(
-                bytes,
-                &comparison.parameter,
-                &mut position.operator,
-                work,
-            )?;
-            found.map(|range| FirstMatch {
-                range,
-                groups: Groups::new(),
-            })
+            let operator = &comparison.link.operator;
+            let range =
+                operator.advance(bytes, &comparison.parameter, &mut position.operator, work)?;
+            range.map(FirstMatch::without_groups)
         };
         work.add(COMPARISON_COST);
-        Ok(found)
+        Ok(first_match)
     }
 
     /// Records a match, and runs its effects.
-    fn record_match(&mut self, comparison: &Comparison<'_>, found: Option<(Match, &Groups)>) {
+    fn record_match(&mut self, comparison: &Comparison<'_>, matched: Option<(Match, &Groups)>) {
         let Comparison { number, link, .. } = *comparison;
         self.state.position.has_match = true;
-        if let Some((found, groups)) = found {
-            let State {
-                matches,
-                texts,
-                mark,
-                ..
-            } = &mut *self.state;
-
-            // A later link may compare the same value again.
-            if number > 0 {
-                texts.work.add(matches.len() * EARLIER_MATCH_COST);
-                matches.retain(|known| !known.is_same(&found, texts));
-            }
-            texts.work.add(MATCH_COST);
-            if let Some(mark) = mark {
-                mark.keep_bytes();
-            }
-            if matches.len() == matches.capacity() {
-                if self.step.rule.reads_all_matches() {
-                    matches.reserve(texts.work.items_to_reserve::<Match>(
-                        matches.len(),
-                        1,
-                        MATCH_COST,
-                    ));
-                } else {
-                    matches.clear();
-                }
-            }
-
-            matches.push(found);
+        if let Some((matched, groups)) = matched {
+            self.store_match(matched, number);
             if link.captures {
-                self.set_captures(found, groups);
+                self.set_captures(matched, groups);
             }
         }
 
@@ -498,5 +463,35 @@ impl Run<'_> {
         if number + 1 == self.step.rule.links.len() {
             self.report();
         }
+    }
+
+    /// Stores a match for `MATCHED_VARS` and for the finding.
+    fn store_match(&mut self, matched: Match, link_number: usize) {
+        let State {
+            matches,
+            texts,
+            mark,
+            ..
+        } = &mut *self.state;
+
+        // A later link may compare the same value again.
+        if link_number > 0 {
+            texts.work.add(matches.len() * EARLIER_MATCH_COST);
+            matches.retain(|earlier| !earlier.is_same(&matched, texts));
+        }
+        texts.work.add(MATCH_COST);
+        if let Some(mark) = mark {
+            mark.keep_bytes();
+        }
+
+        let len = matches.len();
+        if len == matches.capacity() {
+            if self.step.rule.reads_all_matches() {
+                matches.reserve(texts.work.items_to_reserve::<Match>(len, 1, MATCH_COST));
+            } else {
+                matches.clear();
+            }
+        }
+        matches.push(matched);
     }
 }

@@ -13,6 +13,7 @@ pub struct Scratch {
 }
 
 impl Scratch {
+    /// Clears the caches if another program has used them.
     pub(super) fn prepare(&mut self, program: &Program) {
         if self.program != program.number {
             *self = Self {

@@ -1,8 +1,8 @@
 //! Regex searches that can yield after any byte, and that count their work (ADR 0070).
 //!
 //! A search has up to three stages. A forward [`Scan`] finds the end of the first match, a reverse
-//! scan finds its start, and a [`GroupSearch`] finds its capture groups. The results equal those of
-//! the `regex` crate.
+//! scan finds its start, and a [`GroupSearch`] finds its capture groups. The results are the same
+//! as with the `regex` crate.
 
 mod automaton;
 mod groups;
@@ -17,7 +17,7 @@ use regex_syntax::hir::Hir;
 use self::{
     automaton::Automaton,
     groups::GroupSearch,
-    scan::{Scan, is_known_mismatch},
+    scan::{Goal, Scan, is_known_mismatch},
 };
 pub(super) use self::{groups::Groups, table::DfaCache};
 use super::problem::Problem;
@@ -51,6 +51,15 @@ pub(super) struct FirstMatch {
     pub groups: Groups,
 }
 
+impl FirstMatch {
+    pub(super) fn without_groups(range: Range<usize>) -> Self {
+        Self {
+            range,
+            groups: Groups::new(),
+        }
+    }
+}
+
 /// A search in progress. It can resume on another thread, with other [`DfaCache`].
 #[derive(Debug)]
 pub(super) enum Search {
@@ -80,13 +89,20 @@ impl Regex {
         } else {
             WhichCaptures::None
         };
-        let forward = Automaton::new(compile(pattern, captures, false)?, 2 * number);
-        let backward = (detail != Detail::Existence && !forward.is_anchored)
-            .then(|| compile(pattern, WhichCaptures::None, true))
-            .transpose()?;
+
+        let config = thompson::Config::new().which_captures(captures);
+        let forward = Automaton::new(compile(pattern, config)?, 2 * number);
+        let backward = if detail == Detail::Existence || forward.is_anchored {
+            None
+        } else {
+            let config = thompson::Config::new()
+                .which_captures(WhichCaptures::None)
+                .reverse(true);
+            Some(Automaton::new(compile(pattern, config)?, 2 * number + 1))
+        };
         Ok(Self {
             forward,
-            backward: backward.map(|nfa| Automaton::new(nfa, 2 * number + 1)),
+            backward,
             detail,
         })
     }
@@ -113,13 +129,17 @@ impl Regex {
         if suspended.is_none() && is_known_mismatch(&self.forward, text, tables, work) {
             return Ok(None);
         }
-        let begin = || Search::End(Scan::new(0, self.detail == Detail::Existence));
-        let mut search = suspended.take().unwrap_or_else(begin);
-        let found = self.advance(&mut search, text, tables, work);
-        if found.is_err() {
+
+        let mut search = match suspended.take() {
+            Some(search) => search,
+            None if self.detail == Detail::Existence => Search::End(Scan::new(0, Goal::AnyMatch)),
+            None => Search::End(Scan::new(0, Goal::BestMatch)),
+        };
+        let result = self.advance(&mut search, text, tables, work);
+        if result.is_err() {
             *suspended = Some(search);
         }
-        found
+        result
     }
 
     fn advance(
@@ -137,7 +157,7 @@ impl Regex {
                     };
                     if backward.is_some() {
                         *search = Search::Start {
-                            scan: Scan::new(text.len() - end, false),
+                            scan: Scan::new(text.len() - end, Goal::BestMatch),
                             end,
                         };
                         continue;
@@ -153,6 +173,7 @@ impl Regex {
                     return groups.advance(&self.forward.nfa, text, work).map(Some);
                 }
             };
+
             if self.detail == Detail::Groups {
                 if let Some(groups) = GroupSearch::new(&self.forward.nfa, range.clone(), work) {
                     *search = Search::Groups(Box::new(groups));
@@ -161,20 +182,14 @@ impl Regex {
                 // Later rules would miss the capture groups, so the inspection ends.
                 work.exhaust();
             }
-            return Ok(Some(FirstMatch {
-                range,
-                groups: Groups::new(),
-            }));
+            return Ok(Some(FirstMatch::without_groups(range)));
         }
     }
 }
 
-fn compile(pattern: &Hir, captures: WhichCaptures, is_backward: bool) -> Result<NFA, Problem> {
-    let config = thompson::Config::new()
-        .utf8(false)
-        .nfa_size_limit(Some(NFA_BYTES_MAX));
+fn compile(pattern: &Hir, config: thompson::Config) -> Result<NFA, Problem> {
     thompson::Compiler::new()
-        .configure(config.which_captures(captures).reverse(is_backward))
+        .configure(config.utf8(false).nfa_size_limit(Some(NFA_BYTES_MAX)))
         .build_from_hir(pattern)
         .map_err(|error| {
             Problem::new(format!(

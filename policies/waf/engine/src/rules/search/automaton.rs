@@ -52,9 +52,16 @@ pub(super) struct Step {
     /// The number of states that the step has looked at.
     pub visits: usize,
     stack: Vec<StateID>,
-    /// For each state, the last step that visited it, and the last step that reached it.
-    marks: Vec<(u64, u64)>,
+    /// The marks of each state. They hold step numbers, so that they never need to be cleared.
+    marks: Vec<Marks>,
     number: u64,
+}
+
+/// The last step that visited a state, and the last step that reached it.
+#[derive(Debug, Clone, Copy, Default)]
+struct Marks {
+    visited: u64,
+    reached: u64,
 }
 
 impl Automaton {
@@ -67,14 +74,13 @@ impl Automaton {
             class_count: 0,
             is_anchored,
         };
+
         let classes = automaton.find_classes();
         for (class, bytes) in (0..=u8::MAX).zip(&classes) {
             for byte in bytes.iter() {
-                automaton
-                    .classes
-                    .get_mut(usize::from(byte))
-                    .into_iter()
-                    .for_each(|slot| *slot = class);
+                if let Some(slot) = automaton.classes.get_mut(usize::from(byte)) {
+                    *slot = class;
+                }
             }
         }
         automaton.class_count = classes.len();
@@ -83,13 +89,10 @@ impl Automaton {
 
     /// Computes byte classes. The NFA's own are ranges, so `a` and `A` would never share one.
     fn find_classes(&self) -> Vec<ByteSet> {
-        let kind = |kind| {
-            (0..=u8::MAX)
-                .filter(|byte| self.before(*byte) == kind)
-                .fold(ByteSet::EMPTY, ByteSet::with)
-        };
-        let mut sets =
-            ahash::AHashSet::from([kind(PreviousByte::Word), kind(PreviousByte::LineBreak)]);
+        let mut sets = ahash::AHashSet::from([
+            self.bytes_of_kind(PreviousByte::Word),
+            self.bytes_of_kind(PreviousByte::LineBreak),
+        ]);
         for transitions in self.nfa.states().iter().map(transitions) {
             for target in transitions {
                 let same = transitions.iter().filter(|other| other.next == target.next);
@@ -99,19 +102,23 @@ impl Automaton {
             }
         }
 
-        sets.into_iter().fold(vec![ByteSet::ALL], |classes, set| {
-            let halves = |class: ByteSet| {
-                [
-                    class.intersection(set),
-                    class.intersection(set.complement()),
-                ]
-            };
-            classes
+        // Each set splits every class into the bytes inside and outside the set.
+        let mut classes = vec![ByteSet::ALL];
+        for set in sets {
+            let outside = set.complement();
+            classes = classes
                 .into_iter()
-                .flat_map(halves)
+                .flat_map(|class| [class.intersection(set), class.intersection(outside)])
                 .filter(|class| *class != ByteSet::EMPTY)
-                .collect()
-        })
+                .collect();
+        }
+        classes
+    }
+
+    fn bytes_of_kind(&self, kind: PreviousByte) -> ByteSet {
+        (0..=u8::MAX)
+            .filter(|byte| self.before(*byte) == kind)
+            .fold(ByteSet::EMPTY, ByteSet::with)
     }
 
     #[inline]
@@ -143,12 +150,10 @@ impl Automaton {
         step: &mut Step,
     ) -> bool {
         step.begin(self.nfa.states().len());
-        step.stack.extend(
-            states
-                .iter()
-                .rev()
-                .filter_map(|state| StateID::new(*state as usize).ok()),
-        );
+        let ids = states
+            .iter()
+            .filter_map(|state| StateID::new(*state as usize).ok());
+        step.stack.extend(ids.rev());
 
         let mut is_match = false;
         while let Some(id) = step.stack.pop() {
@@ -165,12 +170,13 @@ impl Automaton {
                 // This match has priority over the remaining states.
                 State::Match { .. } if !self.nfa.is_reverse() => return true,
                 State::Match { .. } => is_match = true,
-                state => byte
-                    .and_then(|byte| follow(state, byte))
-                    .into_iter()
-                    .for_each(|next| {
+                state => {
+                    if let Some(byte) = byte
+                        && let Some(next) = follow(state, byte)
+                    {
                         step.reach(next.as_u32());
-                    }),
+                    }
+                }
             }
         }
         is_match
@@ -200,13 +206,13 @@ pub(super) fn follow(state: &State, byte: u8) -> Option<StateID> {
     transitions(state)
         .iter()
         .find(|transition| transition.matches_byte(byte))
-        .map(|found| found.next)
+        .map(|transition| transition.next)
 }
 
 impl Step {
     fn begin(&mut self, states: usize) {
         if self.marks.len() < states {
-            self.marks.resize(states, (0, 0));
+            self.marks.resize(states, Marks::default());
         }
         self.number += 1;
         self.visits = 0;
@@ -217,14 +223,20 @@ impl Step {
     /// Returns true for the first visit of a state in this step.
     fn visit(&mut self, state: StateID) -> bool {
         self.visits += 1;
-        let mark = self.marks.get_mut(state.as_usize());
-        mark.is_some_and(|(visited, _)| std::mem::replace(visited, self.number) != self.number)
+        let Some(marks) = self.marks.get_mut(state.as_usize()) else {
+            return false;
+        };
+        let is_first = marks.visited != self.number;
+        marks.visited = self.number;
+        is_first
     }
 
     /// Adds a state to the result, once.
     pub(super) fn reach(&mut self, state: u32) {
-        let mark = self.marks.get_mut(state as usize);
-        if mark.is_some_and(|(_, reached)| std::mem::replace(reached, self.number) != self.number) {
+        if let Some(marks) = self.marks.get_mut(state as usize)
+            && marks.reached != self.number
+        {
+            marks.reached = self.number;
             self.reached.push(state);
         }
     }

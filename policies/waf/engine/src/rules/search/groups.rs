@@ -10,8 +10,10 @@ use regex_automata::{
 use smallvec::SmallVec;
 
 use super::{FirstMatch, automaton::follow};
-use crate::rules::names::CAPTURES;
-use crate::work::{WorkMeter, Yielded};
+use crate::{
+    rules::names::CAPTURES,
+    work::{WorkMeter, Yielded},
+};
 
 /// The maximum length of a match whose capture groups are searched, in bytes.
 const BYTES_MAX: usize = 16 << 10;
@@ -78,29 +80,28 @@ impl GroupSearch {
         while let Some(task) = self.tasks.pop() {
             match task {
                 Task::Try { state, position } => {
-                    if self.mark(nfa, state, position) && self.visit(nfa, state, text, position) {
+                    let is_new = self.mark(nfa, state, position);
+                    let is_complete = is_new && self.expand(nfa, state, text, position);
+                    if is_complete {
                         break;
                     }
                 }
                 Task::Restore { slot, value } => {
-                    self.slots
-                        .get_mut(slot)
-                        .into_iter()
-                        .for_each(|saved| *saved = value);
+                    if let Some(saved) = self.slots.get_mut(slot) {
+                        *saved = value;
+                    }
                 }
             }
             work.add(PAIR_COST);
             work.check()?;
         }
 
-        let groups = self
-            .slots
-            .as_chunks()
-            .0
+        // Group 0 is the whole match.
+        let (bounds, _) = self.slots.as_chunks::<2>();
+        let groups = bounds
             .iter()
             .take(nfa.group_info().all_group_len())
-            .skip(1);
-        let groups = groups
+            .skip(1)
             .map(|[start, end]| Some((*start)?..(*end)?))
             .collect();
         Ok(FirstMatch {
@@ -112,14 +113,17 @@ impl GroupSearch {
     /// Returns true if a state is tried at this position for the first time.
     fn mark(&mut self, nfa: &NFA, state: StateID, position: usize) -> bool {
         let pair = (position - self.range.start) * nfa.states().len() + state.as_usize();
-        let bit = 1 << (pair % 64);
-        self.tried
-            .get_mut(pair / 64)
-            .is_some_and(|word| std::mem::replace(word, *word | bit) & bit == 0)
+        let Some(word) = self.tried.get_mut(pair / 64) else {
+            return false;
+        };
+        let bit = 1_u64 << (pair % 64);
+        let is_first = *word & bit == 0;
+        *word |= bit;
+        is_first
     }
 
     /// Adds the tasks that follow from a state. Returns true if the match is complete.
-    fn visit(&mut self, nfa: &NFA, state: StateID, text: &[u8], position: usize) -> bool {
+    fn expand(&mut self, nfa: &NFA, state: StateID, text: &[u8], position: usize) -> bool {
         let here = |state: &StateID| Task::Try {
             state: *state,
             position,
@@ -141,12 +145,15 @@ impl GroupSearch {
                 self.tasks.push(here(next));
             }
             state => {
-                let byte = text.get(position).filter(|_| position < self.range.end);
-                let next = byte.and_then(|byte| follow(state, *byte));
-                self.tasks.extend(next.map(|state| Task::Try {
-                    state,
-                    position: position + 1,
-                }));
+                if position < self.range.end
+                    && let Some(byte) = text.get(position)
+                    && let Some(next) = follow(state, *byte)
+                {
+                    self.tasks.push(Task::Try {
+                        state: next,
+                        position: position + 1,
+                    });
+                }
             }
         }
         false

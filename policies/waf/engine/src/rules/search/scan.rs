@@ -21,24 +21,32 @@ const FIRST_BYTES: usize = 32;
 /// Texts below this length are first tried with [`is_known_mismatch`].
 const SHORT_BYTES_MAX: usize = 128;
 
+/// The match at which a scan ends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Goal {
+    /// The first match that the scan sees.
+    AnyMatch,
+    /// The match that the pattern prefers.
+    BestMatch,
+}
+
 /// A pass over a text. Its positions count the bytes in the direction of the automaton.
 #[derive(Debug)]
 pub(in crate::rules) struct Scan {
     position: usize,
     /// The end of the best match so far.
     end: Option<usize>,
-    /// True if any match will do.
-    takes_first: bool,
+    goal: Goal,
     /// The key of the DFA state in which the scan yielded.
     suspended: Option<Vec<u32>>,
 }
 
 impl Scan {
-    pub(super) fn new(position: usize, takes_first: bool) -> Self {
+    pub(super) fn new(position: usize, goal: Goal) -> Self {
         Self {
             position,
             end: None,
-            takes_first,
+            goal,
             suspended: None,
         }
     }
@@ -52,91 +60,87 @@ impl Scan {
         work: &mut WorkMeter,
     ) -> Result<Option<usize>, Yielded> {
         let is_backward = automaton.nfa.is_reverse();
-        let byte_at = |position: usize| {
-            text.get(if is_backward {
-                text.len().checked_sub(position + 1)?
-            } else {
-                position
-            })
-            .copied()
-        };
-        let mut state = match self.suspended.take() {
-            Some(key) => tables.state(automaton, &key, work),
-            None => {
-                let before = self.position.checked_sub(1).and_then(byte_at);
-                tables.first(
-                    automaton,
-                    before.map_or(PreviousByte::Nothing, |byte| automaton.before(byte)),
-                    work,
-                )
-            }
-        };
+        let mut state = self.resume(automaton, text, tables, work);
         loop {
-            let transitions = tables.transitions(automaton);
-            let rest = text.len() - self.position;
-            let len = work.left() / BYTE_COST;
-            let mut walk = Walk {
-                automaton,
-                transitions,
-                state,
-                read: 0,
-                steps: 0,
-            };
-            if is_backward {
-                walk.follow(
-                    text.get(rest.saturating_sub(len)..rest)
-                        .unwrap_or_default()
-                        .iter()
-                        .rev(),
-                );
-            } else {
-                walk.follow_fast(
-                    text.get(self.position..self.position + rest.min(len))
-                        .unwrap_or_default(),
-                );
-            }
-
+            let len_max = work.left() / BYTE_COST;
+            let mut walk = Walk::new(automaton, tables, state);
+            walk.follow_text(text, self.position, len_max);
             state = walk.state;
-            self.position = self.position + walk.read;
+            self.position += walk.read;
             work.add(walk.steps * BYTE_COST + STOP_COST);
 
-            let byte = byte_at(self.position);
+            // Take the transition that has stopped the fast loop.
+            let byte = byte_at(automaton, text, self.position);
             let class = byte.map_or(automaton.class_count, |byte| automaton.class(byte));
-            let known = transitions
-                .get(state as usize + class)
-                .copied()
-                .filter(|known| *known != UNKNOWN);
-            let transition = known.unwrap_or_else(|| tables.compute(automaton, state, byte, work));
+            let cached = cached_transition(walk.transitions, state, class);
+            let transition = if cached == UNKNOWN {
+                tables.compute(automaton, state, byte, work)
+            } else {
+                cached
+            };
+
             if transition & MATCHES != 0 {
                 // Many patterns end with `.*`, after which each byte is the end of a longer match.
-                if known == Some(state | MATCHES) && !is_backward && !self.takes_first {
-                    let repeats = |byte: &&u8| {
-                        tables
-                            .transitions(automaton)
-                            .get(state as usize + automaton.class(**byte))
-                            == Some(&transition)
-                    };
-                    let later = text
-                        .iter()
-                        .skip(self.position + 1)
-                        .take(len)
-                        .take_while(repeats)
-                        .count();
-                    self.position += later;
-                    work.add(later);
+                if cached == state | MATCHES && !is_backward && self.goal == Goal::BestMatch {
+                    let later = text.iter().skip(self.position + 1).take(len_max);
+                    let count = Walk::new(automaton, tables, state).count_matching_loops(later);
+                    self.position += count;
+                    work.add(count);
                 }
                 self.end = Some(self.position);
             }
-
-            if transition & ENDS != 0 || (self.takes_first && self.end.is_some()) {
+            if transition & ENDS != 0 || (self.goal == Goal::AnyMatch && self.end.is_some()) {
                 return Ok(self.end);
             }
+
             state = transition & !MATCHES;
-            self.position = self.position + 1;
-            work.check()
-                .inspect_err(|_| self.suspended = Some(tables.key(automaton, state).to_vec()))?;
+            self.position += 1;
+            if work.must_yield() {
+                self.suspended = Some(tables.key(automaton, state).to_vec());
+                return Err(Yielded);
+            }
         }
     }
+
+    /// Returns the DFA state in which the scan yielded, or else its start state.
+    #[inline]
+    fn resume(
+        &mut self,
+        automaton: &Automaton,
+        text: &[u8],
+        tables: &mut DfaCache,
+        work: &mut WorkMeter,
+    ) -> u32 {
+        if let Some(key) = self.suspended.take() {
+            return tables.state(automaton, &key, work);
+        }
+        let before = self
+            .position
+            .checked_sub(1)
+            .and_then(|previous| byte_at(automaton, text, previous))
+            .map_or(PreviousByte::Nothing, |byte| automaton.before(byte));
+        tables.first(automaton, before, work)
+    }
+}
+
+/// Returns the byte at a position, which counts in the direction of the automaton.
+#[inline]
+fn byte_at(automaton: &Automaton, text: &[u8], position: usize) -> Option<u8> {
+    let index = if automaton.nfa.is_reverse() {
+        text.len().checked_sub(position + 1)?
+    } else {
+        position
+    };
+    text.get(index).copied()
+}
+
+/// Returns the transition from a state for a byte class, or [`UNKNOWN`] if it is not cached.
+#[inline]
+fn cached_transition(transitions: &[u32], state: u32, class: usize) -> u32 {
+    transitions
+        .get(state as usize + class)
+        .copied()
+        .unwrap_or(UNKNOWN)
 }
 
 /// True if cached transitions show that a short text has no match. This is the usual case, and
@@ -148,28 +152,22 @@ pub(super) fn is_known_mismatch(
     tables: &DfaCache,
     work: &mut WorkMeter,
 ) -> bool {
-    let Some(mut state) = tables
-        .cached_start_state(automaton, PreviousByte::Nothing)
-        .filter(|_| text.len() < SHORT_BYTES_MAX)
-    else {
+    if text.len() >= SHORT_BYTES_MAX {
+        return false;
+    }
+    let Some(mut state) = tables.cached_start_state(automaton, PreviousByte::Nothing) else {
         return false;
     };
 
     let transitions = tables.transitions(automaton);
-    let next = |state: u32, class: usize| {
-        transitions
-            .get(state as usize + class)
-            .copied()
-            .unwrap_or(UNKNOWN)
-    };
     work.add(text.len() * BYTE_COST);
     for byte in text {
-        state = next(state, automaton.class(*byte));
+        state = cached_transition(transitions, state, automaton.class(*byte));
         if state >= ENDS {
             return state == ENDS;
         }
     }
-    next(state, automaton.class_count) == ENDS
+    cached_transition(transitions, state, automaton.class_count) == ENDS
 }
 
 /// The fast loop: follows cached transitions until one is unknown or yields a result.
@@ -183,13 +181,44 @@ struct Walk<'a> {
     steps: usize,
 }
 
-impl Walk<'_> {
+impl<'a> Walk<'a> {
+    #[inline]
+    fn new(automaton: &'a Automaton, tables: &'a DfaCache, state: u32) -> Self {
+        Self {
+            automaton,
+            transitions: tables.transitions(automaton),
+            state,
+            read: 0,
+            steps: 0,
+        }
+    }
+
     #[inline]
     fn next(&self, state: u32, byte: u8) -> u32 {
-        self.transitions
-            .get(state as usize + self.automaton.class(byte))
-            .copied()
-            .unwrap_or(UNKNOWN)
+        cached_transition(self.transitions, state, self.automaton.class(byte))
+    }
+
+    /// Counts the leading bytes that extend a match without leaving the current state.
+    #[inline]
+    fn count_matching_loops<'t>(&self, bytes: impl Iterator<Item = &'t u8>) -> usize {
+        let matching_loop = self.state | MATCHES;
+        bytes
+            .take_while(|byte| self.next(self.state, **byte) == matching_loop)
+            .count()
+    }
+
+    /// Follows at most `len_max` bytes from `position`, in the direction of the automaton.
+    #[inline]
+    fn follow_text(&mut self, text: &[u8], position: usize, len_max: usize) {
+        let rest = text.len() - position;
+        let len = rest.min(len_max);
+        if self.automaton.nfa.is_reverse() {
+            let bytes = text.get(rest - len..rest).unwrap_or_default();
+            self.follow(bytes.iter().rev());
+        } else {
+            let bytes = text.get(position..position + len).unwrap_or_default();
+            self.follow_fast(bytes);
+        }
     }
 
     /// Returns false if it has stopped before the end of the bytes.
@@ -200,7 +229,9 @@ impl Walk<'_> {
             if next >= ENDS {
                 return false;
             }
-            (self.state, self.read, self.steps) = (next, self.read + 1, self.steps + 1);
+            self.state = next;
+            self.read += 1;
+            self.steps += 1;
         }
         true
     }
@@ -214,16 +245,19 @@ impl Walk<'_> {
                 .min(self.read + LANE_BYTES_MIN)
                 .min(LANE_BYTES_MAX);
             let uses_lanes = lane_len >= LANE_BYTES_MIN && self.read >= FIRST_BYTES;
-            let (block, rest) = bytes.split_at(if uses_lanes {
+            let block_len = if uses_lanes {
                 lane_len * LANES
             } else {
                 bytes.len().min(LANE_BYTES_MIN)
-            });
-            if !(if uses_lanes {
+            };
+
+            let (block, rest) = bytes.split_at(block_len);
+            let has_reached_end = if uses_lanes {
                 self.follow_lanes(block, lane_len)
             } else {
                 self.follow(block.iter())
-            }) {
+            };
+            if !has_reached_end {
                 return;
             }
             bytes = rest;
@@ -247,10 +281,15 @@ impl Walk<'_> {
                     .get(state as usize + usize::from(*class))
                     .copied()
             };
-            let [e, f, g, h] = states;
-            match (|| Some([next(e, a)?, next(f, b)?, next(g, c)?, next(h, d)?]))() {
-                Some([e, f, g, h]) if e | f | g | h < ENDS => states = [e, f, g, h],
-                _ => return (states, done),
+            if let Some(next_a) = next(states[0], a)
+                && let Some(next_b) = next(states[1], b)
+                && let Some(next_c) = next(states[2], c)
+                && let Some(next_d) = next(states[3], d)
+                && (next_a | next_b | next_c | next_d) < ENDS
+            {
+                states = [next_a, next_b, next_c, next_d];
+            } else {
+                return (states, done);
             }
         }
         (states, len)
@@ -264,6 +303,27 @@ impl Walk<'_> {
     fn follow_lanes(&mut self, block: &[u8], len: usize) -> bool {
         let lanes: [&[u8]; LANES] =
             std::array::from_fn(|lane| block.get(lane * len..(lane + 1) * len).unwrap_or_default());
+        let guesses = self.guess_start_states(lanes, len);
+        let (states, done) = self.follow_all(guesses, lanes);
+        self.steps += (GUESSING_BYTES + done) * 3 / 2;
+
+        for ((lane, guess), state) in lanes.into_iter().zip(guesses).zip(states) {
+            let scanned = if self.state == guess { done } else { 0 };
+            if scanned > 0 {
+                self.state = state;
+                self.read += scanned;
+            }
+            let has_reached_end = self.follow(lane.iter().skip(scanned));
+            if !has_reached_end {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Guesses the start state of each lane of `len` bytes from the end of the lane before.
+    #[inline]
+    fn guess_start_states(&self, lanes: [&[u8]; LANES], len: usize) -> [u32; LANES] {
         let [a, b, c, _] = lanes;
         let mut guesses = [self.state; LANES];
         for ((a, b), c) in a.iter().zip(b).zip(c).skip(len - GUESSING_BYTES) {
@@ -273,19 +333,6 @@ impl Walk<'_> {
                 *state = if next < ENDS { next } else { *state };
             }
         }
-
-        let (states, done) = self.follow_all(guesses, lanes);
-        self.steps += (GUESSING_BYTES + done) * 3 / 2;
-        lanes
-            .into_iter()
-            .zip(guesses)
-            .zip(states)
-            .all(|((lane, guess), state)| {
-                let known = if self.state == guess { done } else { 0 };
-                if known > 0 {
-                    (self.state, self.read) = (state, self.read + known);
-                }
-                self.follow(lane.iter().skip(known))
-            })
+        guesses
     }
 }
