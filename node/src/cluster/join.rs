@@ -28,7 +28,7 @@ use tokio::{
     task::{AbortHandle, JoinSet},
     time::timeout,
 };
-use tokio_rustls::{TlsAcceptor, TlsConnector, client::TlsStream};
+use tokio_rustls::{Accept, TlsAcceptor, TlsConnector, client::TlsStream};
 use tonic::transport::{Channel, Endpoint};
 
 pub(crate) use self::{
@@ -49,6 +49,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time limit for an answer. The leader first connects back to this node, and commits the change.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(15);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
+/// The backoff after the listener has failed to accept a connection.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 /// The maximum number of concurrent TLS handshakes on the port of a node that joins.
 const HANDSHAKES_MAX: usize = 16;
 /// TLS needs a server name, but it is not checked here.
@@ -71,6 +73,30 @@ pub(crate) enum Invitation<'a> {
     Secret(&'a Calls),
 }
 
+impl Invitation<'_> {
+    fn calls(&self) -> Option<&Calls> {
+        match *self {
+            Self::Token(_) => None,
+            Self::Secret(calls) => Some(calls),
+        }
+    }
+}
+
+/// A parsed [`Invitation`].
+enum Credential<'a> {
+    Token(tokens::Join),
+    Secret(&'a tokens::JoinSecret),
+}
+
+impl<'a> Credential<'a> {
+    fn parse(invitation: &Invitation<'a>) -> Result<Self, Error> {
+        match *invitation {
+            Invitation::Token(text) => Ok(Self::Token(tokens::Join::parse(text)?)),
+            Invitation::Secret(calls) => Ok(Self::Secret(&calls.secret)),
+        }
+    }
+}
+
 /// Joins the cluster of this invitation through the member at `address`. `info` has the name and
 /// the addresses of this node, and its advertised address must lead to `listener`. The identity is
 /// stored when this returns.
@@ -84,63 +110,26 @@ pub(crate) async fn join(
     info: &NodeInfo,
     listener: &TcpListener,
 ) -> Result<NodeIdentity, Error> {
-    let (parsed, calls) = match invitation {
-        Invitation::Token(text) => (Some(tokens::Join::parse(text)?), None),
-        Invitation::Secret(calls) => (None, Some(*calls)),
-    };
+    let credential = Credential::parse(invitation)?;
     identity::check_address("the advertised address", &info.advertise)?;
+    let key = load_or_generate_key(data)?;
 
-    let file = data.path().join(JOINING_FILE);
-    let key = match identity::read_file::<Joining>(data, JOINING_FILE)? {
-        Some(joining) => Key::from_pem(&joining.key_pem.0).map_err(|error| Error::Corrupt {
-            file: file.clone(),
-            reason: error.to_string(),
-        })?,
-        None => {
-            let key = Key::generate()?;
-            identity::write_file(
-                data,
-                JOINING_FILE,
-                &Joining {
-                    key_pem: Secret(key.pem()),
-                },
-            )?;
-            key
-        }
-    };
+    // The leader connects back to this node before it replies.
     let request = request_without_token(info, key.csr()?);
-    let answering = answer(listener, &key, calls)?;
-    let asking = async {
-        let stream =
-            connect_with_timeout(address, parsed.as_ref().map(|token| token.ca_sha256)).await?;
-        let token = parsed.or_else(|| Some(calls?.secret.token(server_ca_sha256(&stream)?)));
-        let token = token.ok_or_else(|| {
-            Error::refused(Code::NotFound, format!("{address} is in no cluster yet"))
-        })?;
-        let token_id = token.id.clone();
-        let token_secret = token.secret.clone();
-        let reply = ask(
-            address,
-            stream,
-            JoinRequest {
-                token_id,
-                token_secret,
-                ..request
-            },
-        )
-        .await?;
-        Ok::<_, Error>((reply, token))
-    };
+    let answering = answer(listener, &key, invitation.calls())?;
     let (reply, token) = tokio::select! {
-        answered = asking => answered?,
+        admitted = request_admission(address, credential, request) => admitted?,
         never = answering => never,
     };
-    if let Some(Calls { secret, .. }) = calls
-        && !tokens::constant_time_eq(&reply.secret_proof, &secret.proof(&token.ca_sha256))
-    {
-        let reason =
-            format!("{address} does not have the join secret: this node does not trust it");
-        return Err(Error::refused(Code::Denied, reason));
+
+    // With a join secret, no CA was pinned. So the member must prove that it has the secret too.
+    if let Invitation::Secret(calls) = invitation {
+        let expected = calls.secret.proof(&token.ca_sha256);
+        if !tokens::constant_time_eq(&reply.secret_proof, &expected) {
+            let reason =
+                format!("{address} does not have the join secret: this node does not trust it");
+            return Err(Error::refused(Code::Denied, reason));
+        }
     }
 
     let identity = NodeIdentity::issued(data, &key, reply)?;
@@ -150,8 +139,55 @@ pub(crate) async fn join(
         });
     }
     identity.store()?;
-    identity::remove_file(&file)?;
+    identity::remove_file(&data.path().join(JOINING_FILE))?;
     Ok(identity)
+}
+
+/// Returns the key of an earlier attempt to join, or generates and stores a new key.
+fn load_or_generate_key(data: &DataDir) -> Result<Key, Error> {
+    if let Some(joining) = identity::read_file::<Joining>(data, JOINING_FILE)? {
+        return Key::from_pem(&joining.key_pem.0).map_err(|error| Error::Corrupt {
+            file: data.path().join(JOINING_FILE),
+            reason: error.to_string(),
+        });
+    }
+
+    let key = Key::generate()?;
+    let key_pem = Secret(key.pem());
+    identity::write_file(data, JOINING_FILE, &Joining { key_pem })?;
+    Ok(key)
+}
+
+/// Sends the request to the member at `address`. Returns the reply, and the token that was sent.
+async fn request_admission(
+    address: &str,
+    credential: Credential<'_>,
+    request: JoinRequest,
+) -> Result<(JoinReply, tokens::Join), Error> {
+    let pinned_ca = match &credential {
+        Credential::Token(token) => Some(token.ca_sha256),
+        Credential::Secret(_) => None,
+    };
+    let stream = connect_with_timeout(address, pinned_ca).await?;
+
+    let token = match credential {
+        Credential::Token(token) => token,
+        Credential::Secret(secret) => {
+            let Some(ca_sha256) = server_ca_sha256(&stream) else {
+                let reason = format!("{address} is in no cluster yet");
+                return Err(Error::refused(Code::NotFound, reason));
+            };
+            secret.token(ca_sha256)
+        }
+    };
+
+    let request = JoinRequest {
+        token_id: token.id.clone(),
+        token_secret: token.secret.clone(),
+        ..request
+    };
+    let reply = send_request(address, stream, request).await?;
+    Ok((reply, token))
 }
 
 /// Asks the cluster at `address` for its id and epoch, without joining it. Fails unless the cluster
@@ -164,20 +200,13 @@ pub(crate) async fn dry_run(
 ) -> Result<JoinReply, Error> {
     let token = tokens::Join::parse(token)?;
     let stream = connect_with_timeout(address, Some(token.ca_sha256)).await?;
-    let token_id = token.id.clone();
-    let token_secret = token.secret.clone();
-    let request = request_without_token(info, identity.csr()?);
-    ask(
-        address,
-        stream,
-        JoinRequest {
-            token_id,
-            token_secret,
-            dry_run: true,
-            ..request
-        },
-    )
-    .await
+    let request = JoinRequest {
+        token_id: token.id,
+        token_secret: token.secret,
+        dry_run: true,
+        ..request_without_token(info, identity.csr()?)
+    };
+    send_request(address, stream, request).await
 }
 
 fn request_without_token(info: &NodeInfo, csr: Vec<u8>) -> JoinRequest {
@@ -209,15 +238,16 @@ async fn connect_with_timeout(
 /// The hash of the CA that has signed the server's certificate. `None` for a node that is in no
 /// cluster.
 fn server_ca_sha256(stream: &TlsStream<TcpStream>) -> Option<[u8; 32]> {
-    let (leaf, others) = stream.get_ref().1.peer_certificates()?.split_first()?;
+    let (_, connection) = stream.get_ref();
+    let (leaf, issuers) = connection.peer_certificates()?.split_first()?;
     let now = UnixTime::now();
-    others
+    issuers
         .iter()
-        .find(|other| identity::chain(leaf, other, now).is_ok())
+        .find(|issuer| identity::chain(leaf, issuer, now).is_ok())
         .map(|ca| identity::sha256(ca))
 }
 
-async fn ask(
+async fn send_request(
     address: &str,
     stream: TlsStream<TcpStream>,
     request: JoinRequest,
@@ -226,20 +256,16 @@ async fn ask(
         .await
         .map_err(|error| Error::unreachable(address, error))?;
     let mut client = JoinClient::new(channel);
-    let reply = timeout(JOIN_TIMEOUT, client.join(request)).await;
-    match reply.map_err(|_| Error::unreachable(address, "no answer within 15 s"))? {
-        Ok(reply) => Ok(reply.into_inner()),
+    let reply = timeout(JOIN_TIMEOUT, client.join(request))
+        .await
+        .map_err(|_| Error::unreachable(address, "no answer within 15 s"))?;
+
+    let reply = reply.map_err(|status| match status.code() {
         // Members never answer with these codes: the other side speaks HTTP, but not this protocol.
-        Err(status)
-            if matches!(
-                status.code(),
-                tonic::Code::Internal | tonic::Code::Unimplemented
-            ) =>
-        {
-            Err(no_peer_port(address))
-        }
-        Err(status) => Err(status.into()),
-    }
+        tonic::Code::Internal | tonic::Code::Unimplemented => no_peer_port(address),
+        _ => Error::from(status),
+    })?;
+    Ok(reply.into_inner())
 }
 
 /// Connects to a server. `ca_sha256`, if given, pins the CA, and is checked before any data is
@@ -248,36 +274,41 @@ async fn connect(
     address: &str,
     ca_sha256: Option<[u8; 32]>,
 ) -> Result<TlsStream<TcpStream>, Error> {
-    let check: Box<ServerCheck> = Box::new(move |leaf, others, now| {
+    let check: Box<ServerCheck> = Box::new(move |leaf, issuers, now| {
         let Some(ca_sha256) = ca_sha256 else {
             return Ok(());
         };
-        let wanted = others
+        let ca = issuers
             .iter()
-            .find(|other| identity::sha256(other) == ca_sha256);
-        let ca = wanted.ok_or(CertificateError::ApplicationVerificationFailure)?;
+            .find(|issuer| identity::sha256(issuer) == ca_sha256)
+            .ok_or(CertificateError::ApplicationVerificationFailure)?;
         identity::chain(leaf, ca, now)
     });
-    connect_checked(address, check).await.map_err(|error| {
-        match tls_error(&error) {
-            Some(rustls::Error::InvalidCertificate(
-                expired @ (CertificateError::Expired
-                | CertificateError::ExpiredContext { .. }
-                | CertificateError::NotValidYet
-                | CertificateError::NotValidYetContext { .. }),
-            )) => Error::unreachable(address, format!("{expired}; is a clock wrong?")),
-            Some(rustls::Error::InvalidCertificate(_) | rustls::Error::NoCertificatesPresented) => {
-                Error::WrongCa {
-                    address: address.to_owned(),
-                }
+    connect_checked(address, check)
+        .await
+        .map_err(|error| explain_connect_error(address, error))
+}
+
+/// Converts the error of a connection to one that names the likely cause.
+fn explain_connect_error(address: &str, error: io::Error) -> Error {
+    match tls_error(&error) {
+        Some(rustls::Error::InvalidCertificate(
+            expired @ (CertificateError::Expired
+            | CertificateError::ExpiredContext { .. }
+            | CertificateError::NotValidYet
+            | CertificateError::NotValidYetContext { .. }),
+        )) => Error::unreachable(address, format!("{expired}; is a clock wrong?")),
+        Some(rustls::Error::InvalidCertificate(_) | rustls::Error::NoCertificatesPresented) => {
+            Error::WrongCa {
+                address: address.to_owned(),
             }
-            // The server doesn't speak TLS, or rejects handshakes without one of its host names.
-            Some(rustls::Error::InvalidMessage(_) | rustls::Error::AlertReceived(_)) => {
-                no_peer_port(address)
-            }
-            _ => Error::unreachable(address, error),
         }
-    })
+        // The server doesn't speak TLS, or rejects handshakes without one of its host names.
+        Some(rustls::Error::InvalidMessage(_) | rustls::Error::AlertReceived(_)) => {
+            no_peer_port(address)
+        }
+        _ => Error::unreachable(address, error),
+    }
 }
 
 /// Opens a TLS connection to a server that is only trusted if it passes `check`.
@@ -344,29 +375,30 @@ fn answer<'a, R>(
                 // Reap finished tasks first. Otherwise they would pile up in a flood.
                 biased;
                 Some(ended) = handshakes.join_next_with_id() => {
-                    let ended = ended.map_or_else(|error| error.id(), |(id, ())| id);
+                    let id = match ended {
+                        Ok((id, ())) => id,
+                        Err(error) => error.id(),
+                    };
                     // The limiter no longer tracks the handshakes that it has evicted.
-                    if limiter.remove(|task| task.id() == ended).is_none() && let Some(calls) = calls {
+                    let was_evicted = limiter.remove(|task| task.id() == id).is_none();
+                    if was_evicted && let Some(calls) = calls {
                         calls.record_drop();
                     }
                 }
                 accepted = listener.accept() => match accepted {
                     Ok((stream, from)) => {
-                        let accepting = acceptor.accept(stream);
-                        let calls = calls.cloned();
-                        let handshake = timeout(HANDSHAKE_TIMEOUT, async move {
-                            let stream = accepting.await.ok()?;
-                            calls?.receive(stream).await
-                        });
-                        // Handshake errors are ignored here, because the client reports them.
-                        let task = handshakes.spawn(panics::contain(panics::Operation::Connection, handshake));
+                        let serving = serve_connection(acceptor.accept(stream), calls.cloned());
+                        let task = handshakes.spawn(panics::contain(
+                            panics::Operation::Connection,
+                            timeout(HANDSHAKE_TIMEOUT, serving),
+                        ));
                         limiter.add(network(from.ip()), task);
                     }
                     // Most likely there are no file descriptors left. Some are freed when other
                     // connections end.
                     Err(error) => {
                         tracing::warn!(%error, "a connection to the peer port was not accepted");
-                        tokio::time::sleep(Duration::from_millis(100)).await;
+                        tokio::time::sleep(ACCEPT_BACKOFF).await;
                     }
                 },
             }
@@ -374,23 +406,33 @@ fn answer<'a, R>(
     })
 }
 
+/// Completes a handshake, and receives a call if this node expects any. Handshake errors are
+/// ignored, because the client reports them.
+async fn serve_connection(handshake: Accept<TcpStream>, calls: Option<Calls>) {
+    let Ok(stream) = handshake.await else {
+        return;
+    };
+    if let Some(calls) = calls {
+        calls.receive(stream).await;
+    }
+}
+
 /// Converts a gRPC status to an error code.
 fn status_to_code(status: &tonic::Status) -> Code {
-    use Code::{
-        Conflict, Denied, Exhausted, Invalid, NotFound, Timeout, Unauthenticated, Unavailable,
-    };
-    [
-        Invalid,
-        Unauthenticated,
-        Denied,
-        NotFound,
-        Conflict,
-        Exhausted,
-        Timeout,
-    ]
-    .into_iter()
-    .find(|code| i32::from(code.grpc_status()) == status.code() as i32)
-    .unwrap_or(Unavailable)
+    const CODES: [Code; 7] = [
+        Code::Invalid,
+        Code::Unauthenticated,
+        Code::Denied,
+        Code::NotFound,
+        Code::Conflict,
+        Code::Exhausted,
+        Code::Timeout,
+    ];
+
+    CODES
+        .into_iter()
+        .find(|code| i32::from(code.grpc_status()) == status.code() as i32)
+        .unwrap_or(Code::Unavailable)
 }
 
 impl From<tonic::Status> for Error {

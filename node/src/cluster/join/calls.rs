@@ -78,10 +78,15 @@ impl Calls {
             .read_to_string(&mut text)
             .await
             .ok()?;
-        let (address, shown) = text.split_once(' ')?;
-        let expected = prove(&self.secret, stream.get_ref().1, address)?;
-        tokens::constant_time_eq(shown, &expected)
-            .then(|| *self.caller.lock() = Some(address.to_owned()))
+        let (address, proof) = text.split_once(' ')?;
+
+        let (_, connection) = stream.get_ref();
+        let expected = prove(&self.secret, connection, address)?;
+        if !tokens::constant_time_eq(proof, &expected) {
+            return None;
+        }
+        *self.caller.lock() = Some(address.to_owned());
+        Some(())
     }
 }
 
@@ -114,15 +119,18 @@ pub(crate) async fn keep_calling(member: Arc<Member>, addresses: Vec<String>, se
             continue;
         };
 
-        let answering = followers
+        let answering: Vec<&String> = followers
             .iter()
-            .filter(|(_, silence)| silence.is_some_and(|time| time < TIMEOUT));
-        let members = answering
+            .filter(|(_, silence)| silence.is_some_and(|time| time < TIMEOUT))
             .filter_map(|(id, _)| cluster.nodes.get(id))
-            .chain([own]);
-        let taken: Vec<&String> = members.map(|node| &node.address).collect();
+            .chain([own])
+            .map(|node| &node.address)
+            .collect();
         let mut calls = Vec::new();
-        for address in addresses.iter().filter(|address| !taken.contains(address)) {
+        for address in &addresses {
+            if answering.contains(&address) {
+                continue;
+            }
             calls.push(timeout(TIMEOUT, call(address, &own.address, &secret)));
         }
         join_all(calls).await;
@@ -131,11 +139,14 @@ pub(crate) async fn keep_calling(member: Arc<Member>, addresses: Vec<String>, se
 
 /// Sends `own`, the address of this member, to the node at `address` if that is in no cluster.
 async fn call(address: &str, own: &str, secret: &JoinSecret) -> Option<()> {
-    let mut stream = connect(address, None)
-        .await
-        .ok()
-        .filter(|stream| server_ca_sha256(stream).is_none())?;
-    let text = format!("{own} {}", prove(secret, stream.get_ref().1, own)?);
+    let mut stream = connect(address, None).await.ok()?;
+    let is_in_cluster = server_ca_sha256(&stream).is_some();
+    if is_in_cluster {
+        return None;
+    }
+
+    let (_, connection) = stream.get_ref();
+    let text = format!("{own} {}", prove(secret, connection, own)?);
     stream.write_all(text.as_bytes()).await.ok()?;
     stream.shutdown().await.ok()?;
     // Wait until the node closes the connection. Closing first could reset it, and lose the call.

@@ -38,10 +38,10 @@ async fn invite(consensus: &Consensus, secret: &JoinSecret) {
 
     let token = secret.token(ca_sha256);
     let now_ms = Timestamp::now().as_millis();
-    let known = cluster.join_tokens.get(&token.id);
-    if known.is_some_and(|known| {
-        known.expires_at_ms > now_ms + TTL_MS / 2 && known.uses_left > USES / 2
-    }) {
+    if let Some(stored) = cluster.join_tokens.get(&token.id)
+        && stored.expires_at_ms > now_ms + TTL_MS / 2
+        && stored.uses_left > USES / 2
+    {
         return;
     }
 
@@ -49,10 +49,8 @@ async fn invite(consensus: &Consensus, secret: &JoinSecret) {
         id: token.id.clone(),
         token: token.stored(now_ms + TTL_MS, USES),
     };
-    if let Err(error) = consensus
-        .cluster_change(change, AUTHOR, None, TIMEOUT)
-        .await
-    {
+    let proposal = consensus.cluster_change(change, AUTHOR, None, TIMEOUT);
+    if let Err(error) = proposal.await {
         tracing::debug!(%error, "nodes with the join secret can't join yet");
     }
 }

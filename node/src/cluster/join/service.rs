@@ -26,7 +26,7 @@ use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, watch},
     time::timeout,
 };
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response, Status, metadata::MetadataValue};
 
 use super::{Group, JOIN_TIMEOUT, connect_checked, status, surplus::is_spare, tls_error};
 use crate::{
@@ -53,6 +53,18 @@ const DIAL_BACK_TIMEOUT: Duration = Duration::from_secs(3);
 /// The header of a request that a member has forwarded to the leader. It is ignored unless a member
 /// sent the request, because others could use it to hide rejected joins.
 const FORWARDED: &str = "phalanx-forwarded";
+/// The address under which callers without a valid token share one rate limit, so that they can't
+/// keep the leader busy.
+const ANY_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
+/// The author of changes in the audit log.
+const AUTHOR: &str = "join";
+
+/// Who has sent a request to this node.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Caller {
+    JoiningNode,
+    ForwardingMember,
+}
 
 /// The join service of a member. Its callers have no certificate yet, only a join token.
 pub(crate) struct JoinService<G> {
@@ -123,137 +135,110 @@ impl<G: Group> JoinService<G> {
         JoinServer::new(self).max_decoding_message_size(REQUEST_BYTES_MAX)
     }
 
+    /// Admits the node if this member is the leader, and forwards the request otherwise.
+    async fn answer(
+        &self,
+        request: JoinRequest,
+        address: IpAddr,
+        caller: Caller,
+    ) -> Result<JoinReply, Status> {
+        validate_request(&request)?;
+
+        let is_leader = self.group.leader() == Some(self.identity.node_id);
+        let digest = tokens::sha256_hex(request.token_secret.as_bytes());
+        let cluster = self.cluster.borrow().clone();
+        let entering = match find_token(&cluster, &request.token_id, &digest) {
+            Ok(token) if is_usable(token) => self.invited.enter(address),
+            Ok(_) => self.spent_tokens.enter(ANY_ADDRESS),
+            Err(unknown) if is_leader => return Err(unknown),
+            Err(_) => self.unauthenticated.enter(ANY_ADDRESS),
+        };
+        drop(cluster);
+        let slot = entering.await?;
+
+        if is_leader {
+            self.admit(request).await
+        } else {
+            self.forward(request, caller, slot).await
+        }
+    }
+
+    /// Forwards a request to the leader, unless another member has already forwarded it.
     async fn forward(
         &self,
         request: JoinRequest,
-        forwarded: bool,
+        caller: Caller,
         slot: OwnedSemaphorePermit,
     ) -> Result<JoinReply, Status> {
-        let nobody = || {
-            status(
-                Code::Unavailable,
-                "the cluster has no leader now: try again",
-            )
+        let leader = match self.group.leader() {
+            Some(leader) if caller == Caller::JoiningNode => leader,
+            _ => return Err(try_again("the cluster has no leader now")),
         };
-        let leader = self
-            .group
-            .leader()
-            .filter(|_| !forwarded)
-            .ok_or_else(nobody)?;
         let channel = self.group.channel(leader).map_err(refusal)?;
         let mut request = Request::new(request);
         request
             .metadata_mut()
-            .insert(FORWARDED, tonic::metadata::MetadataValue::from_static("1"));
+            .insert(FORWARDED, MetadataValue::from_static("1"));
 
         // The caller must not be able to cancel the call. After many cancelled calls, the leader
         // would close the connection, which Raft uses too.
         let call = tokio::spawn(panics::catch_future(async move {
             let _slot = slot;
-            timeout(JOIN_TIMEOUT, JoinClient::new(channel).join(request))
-                .await
-                .ok()
+            timeout(JOIN_TIMEOUT, JoinClient::new(channel).join(request)).await
         }));
-        let silent = || status(Code::Unavailable, "the leader did not answer: try again");
-        match call
-            .await
-            .ok()
-            .and_then(Result::ok)
-            .flatten()
-            .ok_or_else(silent)?
-        {
+        // The task may have been cancelled, have panicked, or have timed out.
+        let Ok(Ok(Ok(reply))) = call.await else {
+            return Err(try_again("the leader did not answer"));
+        };
+
+        match reply {
+            Ok(reply) => Ok(reply.into_inner()),
             // Only errors of the connection have a source. Refusals of the leader have none.
             Err(error) if std::error::Error::source(&error).is_some() => {
                 let cause = "the leader can't be reached, so the cluster may have lost its quorum";
-                Err(status(
-                    Code::Unavailable,
-                    format!("{cause} ({})", error.message()),
-                ))
+                let reason = format!("{cause} ({})", error.message());
+                Err(status(Code::Unavailable, reason))
             }
-            reply => reply.map(Response::into_inner),
+            Err(refusal) => Err(refusal),
         }
     }
 
+    /// On the leader, checks a request, adds the node to the cluster, and signs its certificate.
     async fn admit(&self, request: JoinRequest) -> Result<JoinReply, Status> {
         check_addresses(&request)?;
-        let public_key = identity::csr_public_key(&request.csr_der).map_err(|error| {
-            status(
-                Code::Invalid,
-                format!("the signing request is invalid: {error}"),
-            )
-        })?;
+        let public_key = identity::csr_public_key(&request.csr_der)
+            .map_err(|error| invalid(format!("the signing request is invalid: {error}")))?;
+
         let cluster = self.cluster.borrow().clone();
         let digest = tokens::sha256_hex(request.token_secret.as_bytes());
         check_token(&cluster, &request.token_id, &digest, &public_key)?;
-
-        let replaced = find_address_owner(&cluster, &request.advertise, &public_key);
-        if let Some(id) = replaced.filter(|_| !self.is_derived_from_secret(&request.token_id)) {
-            let name = cluster.name_of(id);
-            let address = &request.advertise;
-            let reason =
-                format!("node {name} already has the address {address}: remove that node first");
-            return Err(status(Code::Conflict, reason));
-        }
-
-        let checked = cluster.check_feature_level(request.feature_level);
-        checked.map_err(|reason| status(Code::Conflict, reason.to_string()))?;
+        let replaced = self.find_replaced_member(&cluster, &request, &public_key)?;
+        cluster
+            .check_feature_level(request.feature_level)
+            .map_err(|reason| status(Code::Conflict, reason.to_string()))?;
         let authority = identity::authority(&cluster).map_err(refusal)?;
-        dial_back(&request.advertise, &public_key)
-            .await
-            .map_err(|reason| {
-                let address = &request.advertise;
-                let advice = "check --advertise, and the network between the nodes";
-                status(
-                    Code::Invalid,
-                    format!("address {address} can't be dialled back: {reason}; {advice}"),
-                )
-            })?;
-
+        dial_back(&request.advertise, &public_key).await?;
         if request.dry_run {
             return Ok(self.describe(&cluster));
         }
+
         if let Some(node_id) = replaced {
             // The new node answers at the member's address, so the member has lost its data. The
             // removal deletes the token, which the leader creates again (docs/adr/0066).
-            let removed = self
-                .group
-                .propose(ClusterChange::Remove { node_id }, "join")
-                .await;
-            removed.map_err(refusal)?;
+            self.propose(ClusterChange::Remove { node_id }).await?;
             tracing::warn!(node = %node_id, "removed a member, because a new node has its address");
             let name = cluster.name_of(node_id);
-            return Err(status(
-                Code::Unavailable,
-                format!("node {name} had this address: try again"),
-            ));
+            return Err(try_again(&format!("node {name} had this address")));
         }
-
         self.make_room(&public_key).await?;
-        let node = Node {
-            name: request.name,
-            address: request.advertise,
-            admin: request.admin,
-            public_key,
-            version: request.version,
-            joined_at_ms: 0, // set when the entry is applied
-            voting: Voting {
-                zone: request.zone,
-                never_votes: request.never_votes,
-                voters_max: request.voters_max,
-            },
-            presence: Presence::Running,
-        };
 
         // Signs a test certificate first. If no certificate can contain the node's name, this must
         // fail before the node is admitted.
+        let node = new_member(&request, public_key);
         let sign = |id| {
-            let signed = authority.sign(&request.csr_der, id, &node);
-            signed.map_err(|error| {
-                status(
-                    Code::Invalid,
-                    format!("no certificate can be made: {error}"),
-                )
-            })
+            authority
+                .sign(&request.csr_der, id, &node)
+                .map_err(|error| invalid(format!("no certificate can be made: {error}")))
         };
         sign(self.identity.node_id)?;
 
@@ -263,55 +248,74 @@ impl<G: Group> JoinService<G> {
             node: node.clone(),
             feature_level: request.feature_level,
         };
-        let outcome = self.group.propose(change, "join").await.map_err(refusal)?;
-        let id = match outcome {
-            ClusterOutcome::Admitted(id) => id,
-            ClusterOutcome::Refused { code, reason } => return Err(status(code, reason)),
-            ClusterOutcome::Done | ClusterOutcome::Purged(_) => {
-                return Err(status(
-                    Code::Unavailable,
-                    "the node was not admitted: try again",
-                ));
-            }
-        };
+        let id = admitted_id(self.propose(change).await?)?;
         tracing::info!(node = %id, name = node.name, address = node.address, "a node was admitted");
+
+        let addresses = cluster.nodes.values().map(|node| node.address.clone());
         Ok(JoinReply {
             node_id: id.0,
             certificate_pem: sign(id)?,
             ca_pem: authority.certificate_pem.clone(),
-            addresses: cluster
-                .nodes
-                .values()
-                .map(|node| node.address.clone())
-                .collect(),
+            addresses: addresses.collect(),
             members: self.group.members(),
             ..self.describe(&cluster)
         })
     }
 
+    /// Returns the member that already uses the new node's address with a different key. Only a
+    /// node with the join secret may replace it. For any other node, this is an error.
+    fn find_replaced_member(
+        &self,
+        cluster: &Cluster,
+        request: &JoinRequest,
+        public_key: &str,
+    ) -> Result<Option<NodeId>, Status> {
+        let address = &request.advertise;
+        let owner = cluster
+            .nodes
+            .iter()
+            .find(|(_, node)| node.address == *address && node.public_key != public_key);
+        let Some((&id, _)) = owner else {
+            return Ok(None);
+        };
+        if self.is_derived_from_secret(&request.token_id) {
+            return Ok(Some(id));
+        }
+
+        let name = cluster.name_of(id);
+        let reason =
+            format!("node {name} already has the address {address}: remove that node first");
+        Err(status(Code::Conflict, reason))
+    }
+
     /// Evicts the oldest stopped member if the cluster is too full for the node with this key.
     async fn make_room(&self, public_key: &str) -> Result<(), Status> {
-        let (cluster, voters) = (self.cluster.borrow().clone(), self.group.voters());
-        let is_full = cluster
+        let cluster = self.cluster.borrow().clone();
+        let voters = self.group.voters();
+        let other_members = cluster
             .nodes
             .values()
             .filter(|node| node.public_key != public_key)
-            .count()
-            >= NODES_MAX;
-        let mut stopped = cluster
+            .count();
+        if other_members < NODES_MAX {
+            return Ok(());
+        }
+
+        let spare = cluster
             .nodes
             .keys()
             .copied()
-            .filter(|id| is_full && cluster.is_stopped(*id));
-        let Some(node_id) = stopped.find(|id| is_spare(&cluster, &voters, *id)) else {
+            .find(|id| cluster.is_stopped(*id) && is_spare(&cluster, &voters, *id));
+        let Some(node_id) = spare else {
             return Ok(());
         };
-        self.group
-            .propose(ClusterChange::Evict { node_id }, "join")
-            .await
-            .map_err(refusal)?;
+        self.propose(ClusterChange::Evict { node_id }).await?;
         tracing::warn!(node = %node_id, "removed a stopped member, because the cluster is full");
         Ok(())
+    }
+
+    async fn propose(&self, change: ClusterChange) -> Result<ClusterOutcome, Status> {
+        self.group.propose(change, AUTHOR).await.map_err(refusal)
     }
 
     /// Returns the part of a reply that is the same for all nodes.
@@ -329,51 +333,28 @@ impl<G: Group> JoinService<G> {
 
     /// True if this join token is derived from the join secret.
     fn is_derived_from_secret(&self, token_id: &str) -> bool {
-        let secret = self.secret.as_ref().zip(self.identity.ca_sha256().ok());
-        secret.is_some_and(|(secret, ca_sha256)| secret.token(ca_sha256).id == token_id)
+        let Some(secret) = &self.secret else {
+            return false;
+        };
+        self.identity
+            .ca_sha256()
+            .is_ok_and(|ca_sha256| secret.token(ca_sha256).id == token_id)
+    }
+
+    /// Returns the proof that this member has the join secret, or `None` if it has none.
+    fn secret_proof(&self) -> Option<String> {
+        let secret = self.secret.as_ref()?;
+        let ca_sha256 = self.identity.ca_sha256().ok()?;
+        Some(secret.proof(&ca_sha256))
     }
 
     fn is_member(&self, connection: &raft::PeerConnection) -> bool {
+        let Some(certificate) = &connection.certificate else {
+            return false;
+        };
         let cluster = self.cluster.borrow();
-        connection.certificate.as_ref().is_some_and(|certificate| {
-            let node = cluster.nodes.get(&certificate.node_id);
-            node.is_some_and(|node| node.public_key == certificate.public_key)
-        })
-    }
-
-    async fn answer(
-        &self,
-        request: JoinRequest,
-        address: IpAddr,
-        forwarded: bool,
-    ) -> Result<JoinReply, Status> {
-        validate_request(&request)?;
-        let leads = self.group.leader() == Some(self.identity.node_id);
-        let digest = tokens::sha256_hex(request.token_secret.as_bytes());
-        let is_usable = |token: &JoinToken| {
-            token.uses_left > 0 && token.expires_at_ms > Timestamp::now().as_millis()
-        };
-        let invited = find_token(&self.cluster.borrow(), &request.token_id, &digest).map(is_usable);
-        let slot = match invited {
-            Err(unknown) if leads => return Err(unknown),
-            Ok(true) => self.invited.enter(address).await?,
-            // All addresses share one rate limit, so that they can't keep the leader busy.
-            Ok(false) => {
-                self.spent_tokens
-                    .enter(Ipv4Addr::UNSPECIFIED.into())
-                    .await?
-            }
-            Err(_) => {
-                self.unauthenticated
-                    .enter(Ipv4Addr::UNSPECIFIED.into())
-                    .await?
-            }
-        };
-        if leads {
-            self.admit(request).await
-        } else {
-            self.forward(request, forwarded, slot).await
-        }
+        let node = cluster.nodes.get(&certificate.node_id);
+        node.is_some_and(|node| node.public_key == certificate.public_key)
     }
 }
 
@@ -381,43 +362,37 @@ impl<G: Group> JoinService<G> {
 impl<G: Group> Join for JoinService<G> {
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinReply>, Status> {
         let connection = request.extensions().get::<raft::PeerConnection>();
-        let address = connection.map_or(Ipv4Addr::UNSPECIFIED.into(), |connection| {
-            connection.address.ip()
-        });
-        let forwarded = request.metadata().contains_key(FORWARDED)
+        let address = connection.map_or(ANY_ADDRESS, |connection| connection.address.ip());
+        let is_forwarded = request.metadata().contains_key(FORWARDED)
             && connection.is_some_and(|connection| self.is_member(connection));
-        let reply = self.answer(request.into_inner(), address, forwarded).await;
+        let caller = if is_forwarded {
+            Caller::ForwardingMember
+        } else {
+            Caller::JoiningNode
+        };
+        let reply = self.answer(request.into_inner(), address, caller).await;
 
         // If a member has forwarded the request, that member logs the rejection, because it knows
         // the caller's address.
         if let Err(refused) = &reply
             && refused.code() == tonic::Code::Unauthenticated
-            && !forwarded
+            && !is_forwarded
         {
             self.auth_failures
                 .refuse(PEER_PORT, address, None, refused.message());
         }
-        reply.map(|reply| {
-            let proof = self.secret.as_ref().zip(self.identity.ca_sha256().ok());
-            let secret_proof = proof
-                .map(|(secret, ca_sha256)| secret.proof(&ca_sha256))
-                .unwrap_or_default();
-            Response::new(JoinReply {
-                secret_proof,
-                ..reply
-            })
-        })
+
+        let mut reply = reply?;
+        reply.secret_proof = self.secret_proof().unwrap_or_default();
+        Ok(Response::new(reply))
     }
 
     async fn check_eviction(
         &self,
         request: Request<EvictionRequest>,
     ) -> Result<Response<EvictionReply>, Status> {
-        let is_evicted = self
-            .cluster
-            .borrow()
-            .evicted
-            .contains(&NodeId(request.get_ref().node_id));
+        let node_id = NodeId(request.get_ref().node_id);
+        let is_evicted = self.cluster.borrow().evicted.contains(&node_id);
         Ok(Response::new(EvictionReply { is_evicted }))
     }
 }
@@ -434,41 +409,27 @@ fn validate_request(request: &JoinRequest) -> Result<(), Status> {
             request.protocol_max,
             env!("CARGO_PKG_VERSION"),
         );
-        return Err(status(Code::Invalid, reason));
+        return Err(invalid(reason));
     }
 
     if request.csr_der.len() > identity::CSR_BYTES_MAX {
-        return Err(status(
-            Code::Invalid,
-            "the signing request is larger than 1 KiB",
-        ));
+        return Err(invalid("the signing request is larger than 1 KiB"));
     }
 
-    let JoinRequest {
-        name,
-        advertise,
-        admin,
-        version,
-        token_id,
-        token_secret,
-        zone,
-        ..
-    } = request;
     let texts = [
-        name,
-        advertise,
-        admin,
-        version,
-        token_id,
-        token_secret,
-        zone,
+        &request.name,
+        &request.advertise,
+        &request.admin,
+        &request.version,
+        &request.token_id,
+        &request.token_secret,
+        &request.zone,
     ];
-    if texts
+    let has_invalid_text = texts
         .iter()
-        .any(|text| text.len() > TEXT_BYTES_MAX || text.chars().any(char::is_control))
-    {
-        return Err(status(
-            Code::Invalid,
+        .any(|text| text.len() > TEXT_BYTES_MAX || text.chars().any(char::is_control));
+    if has_invalid_text {
+        return Err(invalid(
             "a name, address, zone, version or token is longer than 300 bytes or contains control \
              characters",
         ));
@@ -495,15 +456,21 @@ fn find_token<'c>(cluster: &'c Cluster, id: &str, digest: &str) -> Result<&'c Jo
     })
 }
 
+fn is_usable(token: &JoinToken) -> bool {
+    token.uses_left > 0 && token.expires_at_ms > Timestamp::now().as_millis()
+}
+
 /// Checks that the token admits this key now. The log entry that admits the node checks it again.
 fn check_token(cluster: &Cluster, id: &str, digest: &str, public_key: &str) -> Result<(), Status> {
     let refused = |reason: &str| Err(status(Code::Unauthenticated, reason));
     let token = find_token(cluster, id, digest)?;
-    if cluster
+
+    // A node whose reply was lost is a member already, and may have used up the token itself.
+    let is_member = cluster
         .nodes
         .values()
-        .any(|node| node.public_key == public_key)
-    {
+        .any(|node| node.public_key == public_key);
+    if is_member {
         return Ok(());
     }
     if token.expires_at_ms <= Timestamp::now().as_millis() {
@@ -515,32 +482,66 @@ fn check_token(cluster: &Cluster, id: &str, digest: &str, public_key: &str) -> R
     Ok(())
 }
 
-/// Returns the member that already uses this address with a different key.
-fn find_address_owner(cluster: &Cluster, address: &str, public_key: &str) -> Option<NodeId> {
-    let mut members = cluster.nodes.iter();
-    members
-        .find(|(_, node)| node.address == address && node.public_key != public_key)
-        .map(|(id, _)| *id)
+/// Returns the joining node's entry for the list of members.
+fn new_member(request: &JoinRequest, public_key: String) -> Node {
+    Node {
+        name: request.name.clone(),
+        address: request.advertise.clone(),
+        admin: request.admin.clone(),
+        public_key,
+        version: request.version.clone(),
+        joined_at_ms: 0, // set when the entry is applied
+        voting: Voting {
+            zone: request.zone.clone(),
+            never_votes: request.never_votes,
+            voters_max: request.voters_max,
+        },
+        presence: Presence::Running,
+    }
+}
+
+/// Returns the id of the new member from the outcome of [`ClusterChange::Admit`].
+fn admitted_id(outcome: ClusterOutcome) -> Result<NodeId, Status> {
+    match outcome {
+        ClusterOutcome::Admitted(id) => Ok(id),
+        ClusterOutcome::Refused { code, reason } => Err(status(code, reason)),
+        ClusterOutcome::Done | ClusterOutcome::Purged(_) => {
+            Err(try_again("the node was not admitted"))
+        }
+    }
 }
 
 /// Connects to this address, and checks that the server has the private key for `public_key`.
-async fn dial_back(address: &str, public_key: &str) -> Result<(), String> {
+async fn dial_back(address: &str, public_key: &str) -> Result<(), Status> {
     let expected = public_key.to_owned();
     let check: Box<ServerCheck> =
         Box::new(move |leaf, _, _| match identity::leaf_public_key(leaf) {
-            Ok(found) if found == expected => Ok(()),
+            Ok(presented) if presented == expected => Ok(()),
             _ => Err(CertificateError::ApplicationVerificationFailure.into()),
         });
-    let dialled = timeout(DIAL_BACK_TIMEOUT, connect_checked(address, check)).await;
-    dialled
-        .map_err(|_| "no answer within 3 s")?
-        .map(drop)
-        .map_err(|error| match tls_error(&error) {
+
+    let reason = match timeout(DIAL_BACK_TIMEOUT, connect_checked(address, check)).await {
+        Ok(Ok(_)) => return Ok(()),
+        Ok(Err(error)) => match tls_error(&error) {
             Some(rustls::Error::InvalidCertificate(_)) => {
                 "another node or program answers there".to_owned()
             }
             _ => error.to_string(),
-        })
+        },
+        Err(_) => "no answer within 3 s".to_owned(),
+    };
+    let advice = "check --advertise, and the network between the nodes";
+    Err(invalid(format!(
+        "address {address} can't be dialled back: {reason}; {advice}"
+    )))
+}
+
+fn invalid(reason: impl Into<String>) -> Status {
+    status(Code::Invalid, reason)
+}
+
+fn try_again(reason: &str) -> Status {
+    status(Code::Unavailable, format!("{reason}: try again"))
 }
 
 fn refusal(error: impl Into<identity::Error>) -> Status {

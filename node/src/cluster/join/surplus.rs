@@ -55,20 +55,21 @@ async fn remove_one(
             .is_some_and(|silence| silence < 2 * INTERVAL)
     };
     let voters = needed_voters(&cluster, consensus.status().voters, answers);
-    let members = followers
-        .into_iter()
-        .filter(|(id, _)| is_spare(&cluster, &voters, *id));
-    let silences = members.map(|(id, silence)| {
-        let known_for = seen.entry(id).or_insert_with(Instant::now).elapsed();
-        (id, silence.unwrap_or(known_for))
-    });
-    let Some(node_id) = choose(silences.collect(), cluster.nodes.len(), size, after) else {
+
+    let mut silences = Vec::new();
+    for (id, silence) in followers {
+        if is_spare(&cluster, &voters, id) {
+            let first_seen = seen.entry(id).or_insert_with(Instant::now);
+            silences.push((id, silence.unwrap_or_else(|| first_seen.elapsed())));
+        }
+    }
+    let Some(node_id) = choose(silences, cluster.nodes.len(), size, after) else {
         return seen;
     };
-    match consensus
-        .cluster_change(ClusterChange::Evict { node_id }, AUTHOR, None, TIMEOUT)
-        .await
-    {
+
+    let change = ClusterChange::Evict { node_id };
+    let proposal = consensus.cluster_change(change, AUTHOR, None, TIMEOUT);
+    match proposal.await {
         Ok(_) => {
             tracing::warn!(node = %node_id, size, "removed a silent member above `cluster_size`")
         }
@@ -93,10 +94,10 @@ fn needed_voters(
             .get(&id)
             .is_some_and(|node| !node.voting.never_votes)
     };
-    if cluster
+    let has_successor = cluster
         .serving()
-        .any(|id| !voters.contains(&id) && may_vote(id) && answers(id))
-    {
+        .any(|id| !voters.contains(&id) && may_vote(id) && answers(id));
+    if has_successor {
         voters.retain(|id| !cluster.is_stopped(*id));
     }
     voters

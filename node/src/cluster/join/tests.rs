@@ -495,7 +495,10 @@ async fn without_a_leader_or_within_a_foreign_version_nobody_joins() {
     let stream = connect_with_timeout(&fixture.address, Some(fixture.token.ca_sha256))
         .await
         .unwrap();
-    let error = ask(&fixture.address, stream, request).await.err().unwrap();
+    let error = send_request(&fixture.address, stream, request)
+        .await
+        .err()
+        .unwrap();
     assert!(
         error
             .to_string()
