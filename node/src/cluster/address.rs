@@ -33,15 +33,16 @@ pub(crate) fn choose(
     let is_unchanged = before
         .as_ref()
         .is_some_and(|before| before.settings.as_ref() == settings);
-    let known = before
+    let previous = before
         .as_ref()
         .map(|before| before.address.clone())
         .or(listed);
     let address = match given {
         Some(given) => Some(given),
-        None if is_unchanged => known.or_else(|| settings.cloned()),
-        None => settings.cloned().or(known),
+        None if is_unchanged => previous.or_else(|| settings.cloned()),
+        None => settings.cloned().or(previous),
     }?;
+
     let chosen = StoredAddress {
         address: address.clone(),
         settings: settings.cloned(),

@@ -68,9 +68,9 @@ impl Admission for Checks {
 
     fn check_undo(&self, config: &Config, change: &Change) -> CheckResult {
         check_with(config, change, |after| {
-            let of_model = model::check::check_restored(after, change, &self.catalog);
-            if !of_model.is_empty() {
-                return of_model;
+            let model_violations = model::check::check_restored(after, change, &self.catalog);
+            if !model_violations.is_empty() {
+                return model_violations;
             }
 
             let mut violations = gateway_proxy::check_applied(&self.catalog, config, after, change);
@@ -213,30 +213,37 @@ fn find_violations(
     change: &Change,
 ) -> Vec<Violation> {
     let mut violations = model::check::check_applied(after, change, catalog);
-    let found: BTreeSet<(String, String)> = violations
+    let model_messages: BTreeSet<(String, String)> = violations
         .iter()
-        .map(|found| (found.path.clone(), found.message.clone()))
+        .map(|violation| (violation.path.clone(), violation.message.clone()))
         .collect();
-    let is_found = |violation: &Violation| {
-        let part = format!("{}.", violation.path);
-        let at = |path: &str| found.range((path.to_owned(), String::new())..);
-        at(&violation.path)
-            .next()
-            .is_some_and(|(path, _)| *path == violation.path)
-            || at(&part)
-                .take_while(|(path, _)| path.starts_with(&part))
-                .filter_map(|(_, message)| message.strip_prefix(violation.message.as_str()))
-                .any(|hint| hint.is_empty() || hint.starts_with(": "))
-    };
-    let of_data_plane = gateway_proxy::check_applied(catalog, config, after, change);
-    violations.extend(
-        of_data_plane
-            .into_iter()
-            .filter(|violation| !is_found(violation)),
-    );
+
+    for violation in gateway_proxy::check_applied(catalog, config, after, change) {
+        if !is_duplicate(&violation, &model_messages) {
+            violations.push(violation);
+        }
+    }
     violations.sort();
     violations.dedup();
     violations
+}
+
+/// True if `reported`, a set of paths with messages, has the path of this violation, or its message
+/// at a path below.
+fn is_duplicate(violation: &Violation, reported: &BTreeSet<(String, String)>) -> bool {
+    let nearest = reported
+        .range((violation.path.clone(), String::new())..)
+        .next();
+    if nearest.is_some_and(|(path, _)| *path == violation.path) {
+        return true;
+    }
+
+    let prefix = format!("{}.", violation.path);
+    reported
+        .range((prefix.clone(), String::new())..)
+        .take_while(|(path, _)| path.starts_with(&prefix))
+        .filter_map(|(_, message)| message.strip_prefix(violation.message.as_str()))
+        .any(|hint| hint.is_empty() || hint.starts_with(": "))
 }
 
 #[cfg(test)]

@@ -114,15 +114,19 @@ impl Timekeeper {
         // The clock of a follower may confirm that of a single voter. It outvotes nobody.
         let own = (is_voter || others.len() < 2).then_some(own_ms);
         let majority_ms = majority(others.values().copied().chain(own).collect());
-        let only_voter_ms = if is_voter {
-            own
+        let only_voter_ms = if !has_one_voter {
+            None
+        } else if is_voter {
+            Some(own_ms)
         } else {
             others.values().next().copied()
         };
+
         let is_supported = others.values().any(|ms| agree(*ms, 0));
-        let source = match only_voter_ms.filter(|_| has_one_voter).or(majority_ms) {
+        let source = match only_voter_ms.or(majority_ms) {
             Some(ms) if agree(ms, own_ms) => Source::System,
-            Some(ms) => Source::Running(if ms.unsigned_abs() > NOISE_MS { ms } else { 0 }),
+            Some(ms) if ms.unsigned_abs() > NOISE_MS => Source::Running(ms),
+            Some(_) => Source::Running(0),
             None if agree(own_ms, 0) => Source::System,
             None if is_supported || now < self.supported_at + HOLD => Source::Running(0),
             None => Source::System,

@@ -51,22 +51,16 @@ impl Renewals {
             address,
             ttl,
         } = renewal;
-        self.0
-            .lock()
-            .await
-            .renew(upstream, *address, Instant::now());
+        let mut timers = self.0.lock().await;
+        timers.renew(upstream, *address, Instant::now());
+        drop(timers);
 
-        let lease = member
-            .consensus
-            .cluster()
-            .borrow()
-            .leases
-            .find(upstream, *address);
-        lease
-            == Some(Lease {
-                ttl: *ttl,
-                is_held: false,
-            })
+        let expected = Lease {
+            ttl: *ttl,
+            is_held: false,
+        };
+        let cluster = member.consensus.cluster().borrow().clone();
+        cluster.leases.find(upstream, *address) == Some(expected)
     }
 
     /// Expires leases while this node is the leader. Without leases, it needs no timer.
@@ -75,11 +69,13 @@ impl Renewals {
     /// state is shared with [`Self::renew`].
     pub(crate) async fn expire(&self, member: &Member) {
         let mut cluster = member.consensus.cluster();
-        while cluster
-            .wait_for(|cluster| cluster.leases.upstreams().next().is_some())
-            .await
-            .is_ok()
-        {
+        loop {
+            let has_leases =
+                cluster.wait_for(|cluster| cluster.leases.upstreams().next().is_some());
+            if has_leases.await.is_err() {
+                return;
+            }
+
             let mut timers = self.0.lock().await;
             if let Err(error) = Box::pin(expire_due(member, &mut timers)).await {
                 tracing::debug!(%error, "leases can't expire now");
@@ -95,23 +91,22 @@ impl Renewals {
 async fn expire_due(member: &Member, timers: &mut Timers) -> Result<(), raft::Error> {
     let config = member.consensus.config().borrow().clone();
     // An upstream that this version can't read would look as if it was deleted.
-    let term = member
-        .leading_term()
-        .filter(|_| config.unreadable.is_empty());
+    let term = if config.unreadable.is_empty() {
+        member.leading_term()
+    } else {
+        None
+    };
     let hold = |upstream: &Name, address: SocketAddr| {
-        Some(
-            config
-                .upstreams
-                .get(upstream)?
-                .spec
-                .admitting_target(address)?
-                .hold_or_default(),
-        )
+        let upstream = config.upstreams.get(upstream)?;
+        let target = upstream.spec.admitting_target(address)?;
+        Some(target.hold_or_default())
     };
     let due = timers.find_due(term, &config.leases, hold, Instant::now());
+
     for ((upstream, expiry), addresses) in due {
         // An entry that is appended without a quorum could be committed when the hosts are back.
         member.consensus.read_barrier(QUORUM_TIMEOUT).await?;
+
         let request = format!("DELETE /v1/upstreams/{upstream}/targets");
         let message = expiry.describe();
         let action = Action::of_cluster(&request, message.to_owned());

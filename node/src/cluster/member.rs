@@ -63,11 +63,13 @@ pub(crate) struct PeerPort {
 impl PeerPort {
     /// Binds a TCP and a UDP socket to the same port.
     pub(crate) async fn bind(settings: &Settings) -> anyhow::Result<Self> {
-        let what = || format!("listen for other nodes on {}", settings.peer);
-        let tcp = TcpListener::bind(settings.peer).await.with_context(what)?;
+        let context = || format!("listen for other nodes on {}", settings.peer);
+        let tcp = TcpListener::bind(settings.peer)
+            .await
+            .with_context(context)?;
         let udp = UdpSocket::bind(tcp.local_addr()?)
             .await
-            .with_context(what)?;
+            .with_context(context)?;
         Ok(Self { tcp, udp })
     }
 }
@@ -126,15 +128,12 @@ impl Member {
     pub(crate) fn silences(&self) -> impl Fn(NodeId) -> Duration {
         let peers = self.gossip.peers();
         move |id: NodeId| {
-            let heard = peers
-                .iter()
-                .find(|peer| peer.node_id == id)
-                .and_then(|peer| peer.last_contact);
             if id == self.identity.node_id {
-                Duration::ZERO
-            } else {
-                heard.map_or_else(|| self.since.elapsed(), |at| at.elapsed())
+                return Duration::ZERO;
             }
+            let peer = peers.iter().find(|peer| peer.node_id == id);
+            let last_contact = peer.and_then(|peer| peer.last_contact);
+            last_contact.unwrap_or(self.since).elapsed()
         }
     }
 
@@ -188,6 +187,7 @@ impl Member {
         let members = cluster.nodes.keys().copied().filter(|id| *id != me);
         let (silent, asked): (Vec<NodeId>, Vec<NodeId>) =
             members.partition(|id| silent.contains(id) || cluster.is_stopped(*id));
+
         let asking = asked
             .into_iter()
             .chain([me])
@@ -218,14 +218,17 @@ impl Member {
     /// Returns the members that nobody should miss: they have shut down gracefully, have no vote,
     /// and the cluster has `cluster_size` members without them. The leader removes them soon.
     pub(crate) fn scaled_in(&self, cluster_size: Option<usize>) -> Vec<NodeId> {
-        let (cluster, voters) = (
-            self.consensus.cluster().borrow().clone(),
-            self.consensus.status().voters,
-        );
+        let cluster = self.consensus.cluster().borrow().clone();
+        let voters = self.consensus.status().voters;
         let has_enough = cluster_size.is_some_and(|size| cluster.serving().count() >= size);
-        let members = cluster.nodes.keys().copied();
-        members
-            .filter(|id| has_enough && cluster.is_stopped(*id) && !voters.contains(id))
+        if !has_enough {
+            return Vec::new();
+        }
+        cluster
+            .nodes
+            .keys()
+            .copied()
+            .filter(|id| cluster.is_stopped(*id) && !voters.contains(id))
             .collect()
     }
 

@@ -84,12 +84,13 @@ impl Timers {
                 upstreams: BTreeMap::new(),
             };
         }
-        self.upstreams.retain(|upstream, timers| {
+        self.upstreams
+            .retain(|upstream, _| leases.get(upstream).is_some());
+        for (upstream, timers) in &mut self.upstreams {
             timers
                 .leases
                 .retain(|address, _| leases.find(upstream, *address).is_some());
-            leases.get(upstream).is_some()
-        });
+        }
 
         let mut due: BTreeMap<_, Vec<_>> = BTreeMap::new();
         if term.is_none() {
@@ -124,20 +125,24 @@ impl UpstreamTimers {
             .entry(address)
             .or_insert_with(|| Timer::new(now));
         let overdue = (now - timer.renewed).checked_sub(lease.ttl)?;
+        if overdue >= hold {
+            return Some(Expiry::Ended);
+        }
+
         let others_renew = self
             .renewed
             .is_some_and(|renewed| now - renewed < lease.ttl / 2);
-        match (lease.is_held, others_renew) {
-            _ if overdue >= hold => Some(Expiry::Ended),
-            (false, true) => Some(Expiry::Ended),
-            (false, false) => Some(Expiry::Held),
-            (true, false) => None,
-            // After an outage, the first host that is back must not get all requests.
-            (true, true) => {
-                let resumed = *timer.others_resumed.get_or_insert(now);
-                (now - resumed >= lease.ttl).then_some(Expiry::Ended)
-            }
+        if !others_renew {
+            // This looks like an outage, so the lease is held.
+            return (!lease.is_held).then_some(Expiry::Held);
         }
+        if !lease.is_held {
+            return Some(Expiry::Ended);
+        }
+
+        // After an outage, the first host that is back must not get all requests.
+        let resumed = *timer.others_resumed.get_or_insert(now);
+        (now - resumed >= lease.ttl).then_some(Expiry::Ended)
     }
 }
 
